@@ -20,10 +20,20 @@ const SECONDS: &str = "0.5";
 /// How long a member waits for the others.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// G1: how long an all-reduce takes with 2 and with 4 processes: milliseconds for each size, until the slowest process has the sum.
+/// G1: how long an all-reduce over TCP takes with 2 and with 4 processes: milliseconds for each size, until the slowest process has the sum.
 ///
 /// Limited by copies between the processes and the kernel. On a machine with two cores, 4 processes also share each core.
-pub fn all_reduce(settings: &Settings) -> anyhow::Result<Vec<Row>> {
+pub fn over_tcp(settings: &Settings) -> anyhow::Result<Vec<Row>> {
+    // Connections come from 127.0.0.1, so another address looks like another machine.
+    all_reduce(settings, "G1", "127.0.0.2")
+}
+
+/// G2: the same through shared memory.
+pub fn through_memory(settings: &Settings) -> anyhow::Result<Vec<Row>> {
+    all_reduce(settings, "G2", "127.0.0.1")
+}
+
+fn all_reduce(settings: &Settings, id: &str, host: &str) -> anyhow::Result<Vec<Row>> {
     let mut rows = Vec::new();
     for members in [2, 4] {
         let row = |bytes: usize| {
@@ -31,10 +41,10 @@ pub fn all_reduce(settings: &Settings) -> anyhow::Result<Vec<Row>> {
                 0 => format!("{} KB", bytes >> 10),
                 size => format!("{size} MB"),
             };
-            let name = format!("G1 all-reduce of {size}, {members} processes");
+            let name = format!("{id} all-reduce of {size}, {members} processes");
             (name, "ms", "Gloo")
         };
-        let ours = || reduce_times(members);
+        let ours = || reduce_times(members, host);
         let theirs = |gloo: &Baseline| {
             let results = gloo.results(&["--procs", &members.to_string(), "--secs", SECONDS])?;
             let mut times = [0.0; SIZES.len()];
@@ -50,11 +60,11 @@ pub fn all_reduce(settings: &Settings) -> anyhow::Result<Vec<Row>> {
 }
 
 /// Milliseconds for each size. Starts `bonfire-reduce` for each member; the first one prints the times.
-fn reduce_times(members: usize) -> anyhow::Result<[f64; SIZES.len()]> {
+fn reduce_times(members: usize, host: &str) -> anyhow::Result<[f64; SIZES.len()]> {
     let program = std::env::current_exe()?.with_file_name("bonfire-reduce");
     let start = |number: usize| {
         let mut command = Command::new(&program);
-        command.args([&number.to_string(), SECONDS]);
+        command.args([&number.to_string(), SECONDS, host]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()
     };
     let started: Result<Vec<Child>, _> = (0..members).map(start).collect();
@@ -87,18 +97,18 @@ fn reduce_times(members: usize) -> anyhow::Result<[f64; SIZES.len()]> {
     times.with_context(|| format!("bonfire-reduce printed {text:?}"))
 }
 
-/// A process of the measurement: `bonfire-reduce NUMBER SECONDS`. It prints its address and reads those of all members. The first one
+/// A process of the measurement: `bonfire-reduce NUMBER SECONDS HOST`. It prints its address and reads those of all members. The first one
 /// prints the times.
 ///
 /// # Errors
 /// Wrong arguments, a broken group, or a wrong sum.
 pub fn all_reduce_member() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [number, seconds] = &arguments[..] else {
-        anyhow::bail!("usage: bonfire-reduce NUMBER SECONDS");
+    let [number, seconds, host] = &arguments[..] else {
+        anyhow::bail!("usage: bonfire-reduce NUMBER SECONDS HOST");
     };
     let (number, seconds): (usize, f64) = (number.parse()?, seconds.parse()?);
-    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let listener = TcpListener::bind((host.as_str(), 0))?;
     let identity = Identity::new(false)?;
     let own = Member {
         address: listener.local_addr()?.to_string(),

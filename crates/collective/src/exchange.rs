@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollFd, PollTimeout, poll};
 
 use crate::identity::Member;
 use crate::stream::Stream;
@@ -370,9 +370,13 @@ fn wait(streams: &[Option<Stream>], sending_to: &[usize], receiving_from: &[usiz
     let mut sockets: Vec<PollFd<'_>> = Vec::new();
     for (member, stream) in streams.iter().enumerate() {
         let Some(stream) = stream else { continue };
-        let mut flags = PollFlags::empty();
-        flags.set(PollFlags::POLLOUT, sending_to.contains(&member));
-        flags.set(PollFlags::POLLIN, receiving_from.contains(&member));
+        let (sends, receives) = (
+            sending_to.contains(&member),
+            receiving_from.contains(&member),
+        );
+        let Some(flags) = stream.events(sends, receives) else {
+            return;
+        };
         if !flags.is_empty() {
             sockets.push(PollFd::new(stream.as_fd(), flags));
         }

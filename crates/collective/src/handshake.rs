@@ -7,6 +7,7 @@ use std::time::Duration;
 use rustls::Connection;
 
 use crate::identity::{Identity, Member, fingerprint};
+use crate::shared_memory::{Location, SharedMemory};
 use crate::stream::Stream;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +31,7 @@ pub(crate) fn connect_to(
                 send(&mut stream, hello.as_bytes())?;
                 // The other side may still have an old list of members and refuse the connection.
                 receive(&mut stream, &mut [0])?;
-                send(&mut stream, b".")?;
+                offer_memory(&mut stream)?;
                 return Ok(stream);
             }
             Err(error) => last_error = error,
@@ -62,8 +63,39 @@ pub(crate) fn accept(
         return Err(refused());
     }
     send(&mut stream, b".")?;
-    receive(&mut stream, &mut [0])?; // fails if the other side has given up meanwhile
+    accept_memory(&mut stream)?; // fails if the other side has given up meanwhile
     Ok((other_rank, stream))
+}
+
+/// Sends the location of shared memory if the other side may be on this machine, and zeros otherwise. Uses it if the other side agrees.
+fn offer_memory(stream: &mut Stream) -> io::Result<()> {
+    let created = stream.is_local().then(SharedMemory::create);
+    let (memory, location) = created.and_then(Result::ok).unzip();
+    send(stream, bytemuck::bytes_of(&location.unwrap_or_default()))?;
+    let Some(memory) = memory else {
+        return Ok(());
+    };
+    let mut is_accepted = [0];
+    receive(stream, &mut is_accepted)?;
+    if is_accepted == [1] {
+        stream.switch_to(memory)?;
+    }
+    Ok(())
+}
+
+/// The other side of [`offer_memory`].
+fn accept_memory(stream: &mut Stream) -> io::Result<()> {
+    let mut location = Location::default();
+    receive(stream, bytemuck::bytes_of_mut(&mut location))?;
+    if location == Location::default() {
+        return Ok(());
+    }
+    let memory = SharedMemory::open(location).ok();
+    send(stream, &[u8::from(memory.is_some())])?;
+    if let Some(memory) = memory {
+        stream.switch_to(memory)?;
+    }
+    Ok(())
 }
 
 /// The first message on a connection: the key of the receiver, the rank and the key of the sender, and the hash of the member list.

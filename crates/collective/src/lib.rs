@@ -8,6 +8,7 @@ mod exchange;
 mod group;
 mod handshake;
 mod identity;
+mod shared_memory;
 mod stream;
 mod sum_plan;
 mod tree;

@@ -1,11 +1,14 @@
-//! A connection to another member, with or without encryption. It blocks until [`Stream::set_nonblocking`] is called.
+//! A connection to another member, with or without encryption, or through shared memory. It blocks until [`Stream::set_nonblocking`] is called.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
+use nix::poll::PollFlags;
 use rustls::Connection;
+
+use crate::shared_memory::SharedMemory;
 
 /// Maximum size of data that is encrypted but not sent yet.
 const TLS_BUFFER_BYTES: usize = 1 << 20;
@@ -13,6 +16,8 @@ const TLS_BUFFER_BYTES: usize = 1 << 20;
 pub(crate) struct Stream {
     tcp: TcpStream,
     tls: Option<Box<Connection>>,
+    /// If it is set, all data goes through it, and `tcp` only carries single bytes that wake the other side.
+    memory: Option<SharedMemory>,
 }
 
 impl Stream {
@@ -36,7 +41,64 @@ impl Stream {
             tls.set_buffer_limit(Some(TLS_BUFFER_BYTES));
         }
         let tls = tls.map(Box::new);
-        Ok(Stream { tcp, tls })
+        let memory = None;
+        Ok(Stream { tcp, tls, memory })
+    }
+
+    /// Whether both ends have the same IP address.
+    pub fn is_local(&self) -> bool {
+        let ends = self.tcp.local_addr().ok().zip(self.tcp.peer_addr().ok());
+        ends.is_some_and(|(own, other)| own.ip() == other.ip())
+    }
+
+    /// Sends all further data through shared memory. The stream does not block any more.
+    ///
+    /// # Errors
+    /// The connection is lost.
+    pub fn switch_to(&mut self, memory: SharedMemory) -> io::Result<()> {
+        (self.tls, self.memory) = (None, Some(memory));
+        self.set_nonblocking()
+    }
+
+    pub fn uses_shared_memory(&self) -> bool {
+        self.memory.is_some()
+    }
+
+    /// The events of the socket to wait for, before more can be sent or received. `None` if there is no need to wait.
+    pub fn events(&self, sends: bool, receives: bool) -> Option<PollFlags> {
+        let mut flags = PollFlags::empty();
+        let Some(memory) = self.memory.as_ref().filter(|_| sends || receives) else {
+            flags.set(PollFlags::POLLOUT, sends);
+            flags.set(PollFlags::POLLIN, receives);
+            return Some(flags);
+        };
+        memory.ask_to_be_woken();
+        let is_ready = (sends && memory.can_write()) || (receives && memory.can_read());
+        (!is_ready).then_some(PollFlags::POLLIN)
+    }
+
+    /// Copies data to or from the shared memory. `copy` returns the number of bytes.
+    fn through_memory(
+        tcp: &mut TcpStream,
+        memory: &mut SharedMemory,
+        mut copy: impl FnMut(&mut SharedMemory) -> usize,
+    ) -> io::Result<usize> {
+        let mut count = copy(memory);
+        if count == 0 {
+            // Discards the bytes that have woken this side. The other side may have sent its last data just before it ended.
+            let woken = tcp.read(&mut [0; 64]);
+            count = copy(memory);
+            match woken {
+                _ if count > 0 => {}
+                Ok(0) => return Err(closed()),
+                Ok(_) => return Err(io::ErrorKind::WouldBlock.into()),
+                Err(error) => return Err(error),
+            }
+        }
+        if memory.must_wake_other() {
+            let _ = tcp.write(&[0]); // if the connection is lost, the next wait shows it
+        }
+        Ok(count)
     }
 
     /// The certificate of the other side.
@@ -58,6 +120,9 @@ impl Stream {
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if nothing can be sent now; errors of the connection.
     pub fn send(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        if let Some(memory) = &mut self.memory {
+            return Stream::through_memory(&mut self.tcp, memory, |memory| memory.write(parts));
+        }
         let Some(tls) = &mut self.tls else {
             return self.tcp.write_vectored(parts);
         };
@@ -87,7 +152,9 @@ impl Stream {
     /// # Errors
     /// As [`Stream::send`]; [`io::ErrorKind::UnexpectedEof`] if the other side has closed the connection.
     pub fn receive(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let closed = || io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection");
+        if let Some(memory) = &mut self.memory {
+            return Stream::through_memory(&mut self.tcp, memory, |memory| memory.read(buffer));
+        }
         let Some(tls) = &mut self.tls else {
             return match self.tcp.read(buffer)? {
                 0 if !buffer.is_empty() => Err(closed()),
@@ -110,6 +177,13 @@ impl Stream {
 
     /// Whether the other side has closed the connection and everything was read.
     pub fn is_closed(&self) -> bool {
+        if let Some(memory) = &self.memory {
+            // Bytes that were to wake this side would hide the end.
+            while (&self.tcp).read(&mut [0; 64]).is_ok_and(|count| count > 0) {}
+            if memory.can_read() {
+                return false;
+            }
+        }
         match self.tcp.peek(&mut [0]) {
             Ok(count) => count == 0,
             Err(error) => error.kind() != io::ErrorKind::WouldBlock,
@@ -120,6 +194,10 @@ impl Stream {
     pub fn wants_write(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.wants_write())
     }
+}
+
+fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection")
 }
 
 impl AsFd for Stream {

@@ -8,29 +8,43 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bonfire_collective::{Group, GroupError, Identity, Member, Sums, Tree, reduce_tree};
+use bonfire_collective::{Group, GroupError, Identity, Member, Phase, Sums, Tree, reduce_tree};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How the members of a group exchange data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Transport {
+    Tcp,
+    Tls,
+    /// After a handshake with encryption.
+    Memory,
+}
 
 /// Connects a group of `size` members, and runs `member` with each rank on its own thread. Returns the results by rank.
 fn run_group<T: Send + 'static>(
     size: usize,
-    encrypts: bool,
+    transport: Transport,
     member: impl Fn(usize, Group) -> T + Send + Sync + 'static,
 ) -> Vec<T> {
-    run_group_with_addresses(size, encrypts, member).0
+    run_group_with_addresses(size, transport, member).0
 }
 
 /// Like [`run_group`], and also returns the addresses of the members by rank.
 fn run_group_with_addresses<T: Send + 'static>(
     size: usize,
-    encrypts: bool,
+    transport: Transport,
     member: impl Fn(usize, Group) -> T + Send + Sync + 'static,
 ) -> (Vec<T>, Vec<String>) {
     let endpoints: Vec<(TcpListener, Identity)> = (0..size)
         .map(|_| {
-            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-            (listener, Identity::new(encrypts).unwrap())
+            // Connections come from 127.0.0.1, so another address looks like another machine.
+            let address = match transport {
+                Transport::Memory => "127.0.0.1:0",
+                Transport::Tcp | Transport::Tls => "127.0.0.2:0",
+            };
+            let identity = Identity::new(transport != Transport::Tcp).unwrap();
+            (TcpListener::bind(address).unwrap(), identity)
         })
         .collect();
     let members = endpoints.iter().map(|(listener, identity)| Member {
@@ -47,7 +61,10 @@ fn run_group_with_addresses<T: Send + 'static>(
             let (listener, identity) = endpoint;
             let never = Box::new(|| false);
             let group = Group::connect(rank, &members, &identity, &listener, IDLE_TIMEOUT, never);
-            member(rank, group.unwrap())
+            let group = group.unwrap();
+            let local = usize::from(transport == Transport::Memory) * (size - 1);
+            assert_eq!(group.local_members(), local);
+            member(rank, group)
         })
     });
     let threads: Vec<_> = threads.collect();
@@ -77,10 +94,10 @@ fn subtree_sums(own: Range<u32>, shards: u32, length: usize) -> Vec<(Range<u32>,
 }
 
 #[track_caller]
-fn check(size: usize, encrypts: bool, shards: u32, length: usize) {
+fn check(size: usize, transport: Transport, shards: u32, length: usize) {
     let gradients = (0..shards).map(|shard| (shard, gradient(shard, length)));
     let expected = reduce_tree(gradients.collect(), shards).unwrap();
-    let sums = run_group(size, encrypts, move |_, mut group| {
+    let sums = run_group(size, transport, move |_, mut group| {
         let own = subtree_sums(group.shard_range(shards), shards, length);
         let sum = group.all_reduce_shards(7, shards, length, own);
         // Keeps the member connected until all have the sum. A slow exchange fails if any member disconnects.
@@ -95,22 +112,62 @@ fn check(size: usize, encrypts: bool, shards: u32, length: usize) {
 #[test]
 fn the_number_of_members_does_not_change_bits() {
     for size in [1, 2, 3, 5, 8] {
-        check(size, false, 8, 1_000);
-        check(size, false, 7, 100_003);
+        check(size, Transport::Tcp, 8, 1_000);
+        check(size, Transport::Tcp, 7, 100_003);
     }
     // More members than shards.
-    check(5, false, 3, 50_000);
+    check(5, Transport::Tcp, 3, 50_000);
 }
 
 #[test]
 fn encrypted_groups_give_the_same_bits() {
-    check(3, true, 8, 1_000);
-    check(3, true, 8, 1_000_003);
+    check(3, Transport::Tls, 8, 1_000);
+    check(3, Transport::Tls, 8, 1_000_003);
+}
+
+#[test]
+fn shared_memory_gives_the_same_bits() {
+    check(2, Transport::Memory, 8, 1_000);
+    check(5, Transport::Memory, 7, 3_000_003);
+}
+
+/// Member 0 reads its second chunk only after member 1 has got the first one. Member 1 has its values in main memory.
+#[test]
+fn chunks_are_exchanged_while_later_ones_are_read() {
+    const LENGTH: usize = 2_500_000;
+    let gradients = (0..3).map(|shard| (shard, gradient(shard, LENGTH)));
+    let expected = reduce_tree(gradients.collect(), 3).unwrap();
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let receiver = std::sync::Mutex::new(receiver);
+    let sums = run_group(2, Transport::Memory, move |rank, mut group| {
+        if rank == 1 {
+            let sender = sender.clone();
+            group.set_test_probe(move |phase, _| sender.send(phase).unwrap());
+            let sum = group.all_reduce_shards(7, 3, LENGTH, subtree_sums(2..3, 3, LENGTH));
+            return (sum.unwrap().unwrap(), group);
+        }
+        let own = subtree_sums(0..2, 3, LENGTH);
+        let scalars = own
+            .iter()
+            .map(|(node, s)| (node.clone(), s.scalars.clone()));
+        let read = |range: Range<usize>| {
+            let phases = receiver.lock().unwrap();
+            while range.start > 0 && phases.recv_timeout(IDLE_TIMEOUT)? != Phase::Done {}
+            let chunks = own.iter().map(|(_, s)| s.values[range.clone()].to_vec());
+            Ok::<_, std::sync::mpsc::RecvTimeoutError>(chunks.collect())
+        };
+        let sum = group.all_reduce_while_reading(7, 3, LENGTH, scalars.collect(), read);
+        (sum.unwrap().unwrap().unwrap(), group)
+    });
+    for (sum, _) in sums {
+        assert!(sum.values == expected);
+        assert_eq!(sum.scalars[0], 3.0);
+    }
 }
 
 #[test]
 fn members_without_sums_do_not_change_the_result() {
-    let sums = run_group(3, false, |rank, mut group| {
+    let sums = run_group(3, Transport::Tcp, |rank, mut group| {
         let none = group.all_reduce_shards(1, 4, 10, vec![]).unwrap();
         let own = match rank {
             2 => subtree_sums(3..4, 4, 10),
@@ -126,95 +183,104 @@ fn members_without_sums_do_not_change_the_result() {
 
 #[test]
 fn all_collective_operations_give_the_expected_results() {
-    let results = run_group(3, false, |rank, mut group| {
-        let mut sum = vec![rank as f32 + 1.0; 40_000];
-        group.all_reduce(1, &mut sum).unwrap();
-        let mut copied = vec![rank as f32; 5];
-        group.broadcast(2, 1, &mut copied).unwrap();
-        group.barrier(3).unwrap();
-        let all = group.all_gather(4, &vec![0.5; rank]).unwrap();
-        let own = subtree_sums(group.shard_range(5), 5, 9);
-        let mut sums = group.all_gather_sums(5, 9, own).unwrap();
-        sums.sort_by_key(|(node, _)| node.start);
-        let own = vec![rank as f32; rank + 1];
-        let gathered = group.gather(6, &own, &[1, 2, 3]).unwrap();
-        // Keeps the member connected, because another one may still be at an earlier operation.
-        (sum, copied, all, sums, gathered, group)
-    });
-    for (rank, (sum, copied, all, sums, gathered, _)) in results.into_iter().enumerate() {
-        assert_eq!(sum, vec![6.0; 40_000]);
-        assert_eq!(copied, vec![1.0; 5]);
-        assert_eq!(all, [vec![], vec![0.5], vec![0.5; 2]]);
-        let expected = [0..1, 1..3, 3..5].into_iter();
-        let expected = expected.flat_map(|shards| subtree_sums(shards, 5, 9));
-        assert_eq!(sums, expected.collect::<Vec<_>>());
-        let on_first = [1.0, 1.0, 2.0, 2.0, 2.0];
-        assert_eq!(gathered, if rank == 0 { &on_first[..] } else { &[] });
+    for transport in [Transport::Tcp, Transport::Memory] {
+        let results = run_group(3, transport, |rank, mut group| {
+            let mut sum = vec![rank as f32 + 1.0; 40_000];
+            group.all_reduce(1, &mut sum).unwrap();
+            let mut copied = vec![rank as f32; 5];
+            group.broadcast(2, 1, &mut copied).unwrap();
+            group.barrier(3).unwrap();
+            let all = group.all_gather(4, &vec![0.5; rank]).unwrap();
+            let own = subtree_sums(group.shard_range(5), 5, 9);
+            let mut sums = group.all_gather_sums(5, 9, own).unwrap();
+            sums.sort_by_key(|(node, _)| node.start);
+            let own = vec![rank as f32; rank + 1];
+            let gathered = group.gather(6, &own, &[1, 2, 3]).unwrap();
+            // Keeps the member connected, because another one may still be at an earlier operation.
+            (sum, copied, all, sums, gathered, group)
+        });
+        for (rank, (sum, copied, all, sums, gathered, _)) in results.into_iter().enumerate() {
+            assert_eq!(sum, vec![6.0; 40_000]);
+            assert_eq!(copied, vec![1.0; 5]);
+            assert_eq!(all, [vec![], vec![0.5], vec![0.5; 2]]);
+            let expected = [0..1, 1..3, 3..5].into_iter();
+            let expected = expected.flat_map(|shards| subtree_sums(shards, 5, 9));
+            assert_eq!(sums, expected.collect::<Vec<_>>());
+            let on_first = [1.0, 1.0, 2.0, 2.0, 2.0];
+            assert_eq!(gathered, if rank == 0 { &on_first[..] } else { &[] });
+        }
     }
 }
 
 #[test]
 fn errors_name_the_member() {
-    let (errors, addresses) = run_group_with_addresses(3, false, |rank, mut group| {
-        match rank {
-            // This member uses another tag.
-            1 => drop(group.barrier(9)),
-            _ => return group.barrier(8).unwrap_err().to_string(),
-        }
-        String::new()
-    });
-    let expected = format!(
-        "the worker at {} sent a message with tag 9, 8 was expected",
-        addresses[1]
-    );
-    assert!(errors[0].contains(&expected), "{errors:?}");
-    let (errors, addresses) = run_group_with_addresses(2, false, |rank, mut group| match rank {
-        0 => group.barrier(1).unwrap_err().to_string(),
-        _ => String::new(), // disconnects
-    });
-    let expected = format!("the connection to the worker at {}", addresses[1]);
-    assert!(errors[0].contains(&expected), "{errors:?}");
+    for transport in [Transport::Tcp, Transport::Memory] {
+        let (errors, addresses) = run_group_with_addresses(3, transport, |rank, mut group| {
+            match rank {
+                // This member uses another tag.
+                1 => drop(group.barrier(9)),
+                _ => return group.barrier(8).unwrap_err().to_string(),
+            }
+            String::new()
+        });
+        let expected = format!(
+            "the worker at {} sent a message with tag 9, 8 was expected",
+            addresses[1]
+        );
+        assert!(errors[0].contains(&expected), "{errors:?}");
+        let (errors, addresses) =
+            run_group_with_addresses(2, transport, |rank, mut group| match rank {
+                0 => group.barrier(1).unwrap_err().to_string(),
+                _ => String::new(), // disconnects
+            });
+        let expected = format!("the connection to the worker at {}", addresses[1]);
+        assert!(errors[0].contains(&expected), "{errors:?}");
+    }
 }
 
 /// Member 1 sends everything that member 0 needs, and disconnects. Member 0 then waits only for member 2, which may be waiting for member
 /// 1.
 #[test]
 fn an_exchange_fails_if_any_member_disconnects() {
-    let (sender, receiver) = std::sync::mpsc::channel::<()>();
-    let receiver = std::sync::Mutex::new(Some(receiver));
-    let sender = std::sync::Mutex::new(Some(sender));
-    let (errors, addresses) =
-        run_group_with_addresses(3, false, move |rank, mut group| match rank {
-            0 => {
-                let error = group.barrier(1).unwrap_err().to_string();
-                drop(sender.lock().unwrap().take());
-                error
-            }
-            1 => {
-                let _ = group.gather(1, &[], &[]);
-                String::new()
-            }
-            _ => {
-                let receiver = receiver.lock().unwrap().take().unwrap();
-                let _ = receiver.recv(); // stays connected until member 0 has its error
-                String::new()
-            }
-        });
-    let expected = format!("the connection to the worker at {}", addresses[1]);
-    assert!(errors[0].contains(&expected), "{errors:?}");
+    for transport in [Transport::Tcp, Transport::Memory] {
+        let (sender, receiver) = std::sync::mpsc::channel::<()>();
+        let receiver = std::sync::Mutex::new(Some(receiver));
+        let sender = std::sync::Mutex::new(Some(sender));
+        let (errors, addresses) =
+            run_group_with_addresses(3, transport, move |rank, mut group| match rank {
+                0 => {
+                    let error = group.barrier(1).unwrap_err().to_string();
+                    drop(sender.lock().unwrap().take());
+                    error
+                }
+                1 => {
+                    let _ = group.gather(1, &[], &[]);
+                    String::new()
+                }
+                _ => {
+                    let receiver = receiver.lock().unwrap().take().unwrap();
+                    let _ = receiver.recv(); // stays connected until member 0 has its error
+                    String::new()
+                }
+            });
+        let expected = format!("the connection to the worker at {}", addresses[1]);
+        assert!(errors[0].contains(&expected), "{errors:?}");
+    }
 }
 
 /// After the last evaluation of a trial, a fast member leaves long before a slow one has sent its values.
 #[test]
 fn a_member_may_leave_once_it_has_sent_its_values() {
-    let gathered = run_group(3, false, |rank, mut group| {
-        if rank == 2 {
-            // Longer than the 2 s after which a disconnected member ends other exchanges.
-            thread::sleep(Duration::from_millis(2_200));
-        }
-        group.gather(1, &[rank as f32], &[1; 3]).unwrap()
-    });
-    assert_eq!(gathered, [vec![1.0, 2.0], vec![], vec![]]);
+    for transport in [Transport::Tcp, Transport::Memory] {
+        let gathered = run_group(3, transport, |rank, mut group| {
+            if rank == 2 {
+                // Longer than the 2 s after which a disconnected member ends other exchanges.
+                thread::sleep(Duration::from_millis(2_200));
+            }
+            group.gather(1, &[rank as f32], &[1; 3]).unwrap()
+        });
+        assert_eq!(gathered, [vec![1.0, 2.0], vec![], vec![]]);
+    }
 }
 
 /// Member 0 still has an old list of members when member 1 connects.
