@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
-# Runs Python with the packages of tests/python/requirements.txt, which it installs first if they are not there.
+# Runs Python with the packages of tests/python/requirements.txt, which it installs first if they are not there. BONFIRE_PYTHON_TESTS names
+# another folder in tests.
 set -euo pipefail
 here="$(dirname "$0")/.."
-requirements="$here/tests/python/requirements.txt"
-home="${CARGO_TARGET_DIR:-$here/target}/python"
+tests="${BONFIRE_PYTHON_TESTS:-python}"
+requirements="$here/tests/$tests/requirements.txt"
+home="${CARGO_TARGET_DIR:-$here/target}/python${BONFIRE_PYTHON_TESTS:+-$tests}"
 if ! cmp -s "$requirements" "$home/requirements.txt"; then
   rm -rf "$home"
   python3 -m venv "$home"

@@ -9,8 +9,9 @@
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
-#   gpu    built-in models on a GPU, or on the software driver of mesa-vulkan-drivers
-#   gpu-steps  a few steps of them; CI runs this after the tests
+#   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
+#   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for three generations of GPUs
+#   gpu-steps  the lints of that build, and a part of both; CI runs this after the tests
 #   torch  built-in models with LibTorch, from $LIBTORCH (see docs/gpu.md)
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -19,22 +20,17 @@ export BONFIRE_BIN="$CARGO_TARGET_DIR/debug/bonfire"
 name="${1:-kills}"
 shift || true
 
-if [ "$name" = gpu-steps ]; then
-  # Nothing computes for long here, so the many crates of this build are not optimised.
-  profile=(--config profile.dev.opt-level=0 --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false)
-  export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/gpu"
-  exec cargo test --locked --features gpu --package bonfire-engine --test gpu "${profile[@]}" "$@"
-fi
-
-if [ "$name" = gpu ]; then
-  # Another build of the tensor crates, which must not replace the first one.
-  export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/gpu"
-  cargo test --locked --features gpu --package bonfire-engine --test gpu
-  cargo build --locked --features gpu --package bonfire
-  # Without a GPU, workers then offer the software driver.
-  export CUBECL_WGPU_DEFAULT_DEVICE=Cpu
-  exec scripts/gpu-check.sh "$CARGO_TARGET_DIR/debug/bonfire"
-fi
+case "$name" in
+gpu | cuda | gpu-steps)
+  . scripts/gpu-build.sh
+  pytest=(scripts/python.sh -m pytest --quiet)
+  [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_cuda.py "$@"
+  cargo test "${gpu_build[@]}" --test gpu
+  [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py "$@"
+  cargo clippy "${gpu_build[@]}" --all-targets -- -D warnings
+  exec "${pytest[@]}" tests/gpu/test_cuda.py -k '80-mlp or not (compile_and or resumed or computes_nothing)' "$@"
+  ;;
+esac
 
 if [ "$name" = torch ]; then
   export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/torch"

@@ -26,7 +26,7 @@ pub use import::{ImportCommand, ImportMlflow};
 pub use model::{
     Deploy, Evaluate, ModelCommand, MonitorModel, Package, Predict, Register, RolloutCommand, Serve,
 };
-pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker};
+pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
 pub use sim::Sim;
 pub use sweep::{
     Cancel, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep, SortSweeps, Submit,

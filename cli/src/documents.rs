@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::output::errors::Failure;
+use crate::output::errors::{Exit, Failure};
 use crate::web::escape;
 
 /// An entry of `trial metrics ID -o json`.
@@ -292,9 +292,23 @@ pub async fn logs(fleet: &Fleet, trial: &str, from: usize) -> Result<Vec<LogEntr
     get(fleet, &format!("{path}/logs{query}")).await
 }
 
+/// # Errors
+/// Exit 3 if there is no such trial. If its sweep has no trials yet, the error says what the sweep waits for.
 pub async fn why(fleet: &Fleet, trial: &str) -> Result<WhyDocument, Failure> {
-    let path = trial_path(&resolve_trial(fleet, trial).await?)?;
-    get(fleet, &format!("{path}/why")).await
+    let found = async {
+        let path = trial_path(&resolve_trial(fleet, trial).await?)?;
+        get(fleet, &format!("{path}/why")).await
+    };
+    let found = found.await;
+    if found.as_ref().is_err_and(|e| e.exit == Exit::NotFound)
+        && let Ok(sweep) = sweep(fleet, trial.split('/').next().unwrap_or(trial)).await
+        && sweep.trials.is_empty()
+        && let Some(reason) = sweep.reason
+    {
+        let text = format!("{} has no trials yet ({reason})", sweep.sweep);
+        return Err(Failure::not_found(text));
+    }
+    found
 }
 
 /// Finds a checkpoint: `SWEEP/NUMBER@STEP`, or the latest or best one of a trial. With `best`, a sweep stands for its best trial.

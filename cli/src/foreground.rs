@@ -24,6 +24,8 @@ use crate::signals::{Signals, stop_now};
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Time for local workers to join.
 const JOIN_MAX: Duration = Duration::from_secs(10);
+/// The same for a spec that needs a GPU. A worker tests its GPUs before it joins.
+const JOIN_WITH_GPUS_MAX: Duration = Duration::from_secs(300);
 /// Time between two checks of a sweep that does not change.
 const POLL_EVERY: Duration = Duration::from_secs(5);
 /// How long to wait for the last log lines.
@@ -216,6 +218,11 @@ impl Foreground {
             return Ok(());
         }
         let began = Instant::now();
+        let join_max = if resources.gpu > 0.0 {
+            JOIN_WITH_GPUS_MAX
+        } else {
+            JOIN_MAX
+        };
         let local_workers = match self.workers {
             Some(_) => usize::from(self.local.workers.unwrap_or(1)),
             None => 0,
@@ -230,7 +237,7 @@ impl Foreground {
             if possible >= wanted || (possible > 0 && self.workers.is_none()) {
                 return Ok(());
             }
-            if fits.len() < local_workers && began.elapsed() < JOIN_MAX {
+            if fits.len() < local_workers && began.elapsed() < join_max {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
@@ -246,6 +253,7 @@ impl Foreground {
                     Skip::NoWorkerWithModel { .. } => {
                         "run the program that contains this model instead of bonfire"
                     }
+                    Skip::UnusableGpu { .. } => "bonfire worker check tests the GPUs of a machine",
                     Skip::NoWorkerWithTorch => "build bonfire with --features torch",
                     _ => {
                         "change resources or train.device, or use a fleet that has them (--coordinator ADDR)"

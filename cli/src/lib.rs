@@ -52,6 +52,7 @@ mod up;
 mod validate;
 mod web;
 mod weights;
+mod worker_check;
 
 /// For custom models, see `docs/your-own-model.md`.
 pub use bonfire_worker::{About, InputShape, Model, NetInput, OwnMetric, Target, burn, register};
@@ -62,7 +63,7 @@ use std::time::Duration;
 use clap::{CommandFactory, Parser};
 use tracing_subscriber::EnvFilter;
 
-use args::{Cli, Command, CoordinatorCommand, ImportCommand};
+use args::{Cli, Command, CoordinatorCommand, ImportCommand, WorkerCommand};
 use output::errors::{Exit, Failure, Outcome};
 
 /// Time for background tasks to end after a command is done.
@@ -150,7 +151,10 @@ async fn dispatch(cli: &Cli) -> Outcome {
             Some(CoordinatorCommand::Backup { file }) => backup::backup(global, file),
             Some(CoordinatorCommand::Restore { file }) => backup::restore(global, file),
         },
-        Command::Worker(args) => up::worker(global, args).await,
+        Command::Worker(args) => match &args.command {
+            None => up::worker(global, args).await,
+            Some(WorkerCommand::Check { gpus }) => worker_check::check(gpus).await,
+        },
         Command::Validate(args) => validate::validate(global, args).await,
         Command::Sweep(command) => sweep::run(global, command).await,
         Command::Trial(command) => trial::run(global, command).await,

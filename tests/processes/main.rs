@@ -7,6 +7,7 @@ mod damage;
 mod disk;
 mod ends;
 mod exact;
+mod gpus;
 mod groups;
 mod kills;
 mod models;

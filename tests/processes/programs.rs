@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use cluster_tests::Fleet;
@@ -379,90 +378,4 @@ fn files_that_cannot_be_sent_are_refused() {
         .unwrap();
     let refused = fleet.run(["run", &spec]).exits(2);
     assert!(refused.stderr.contains("data/train"), "{}", refused.stderr);
-}
-
-/// A worker that connects to a coordinator, with its own flags.
-fn worker(fleet: &Fleet, flags: &[&str], library: &Path) -> Child {
-    let address = fleet.address();
-    let mut arguments = vec!["worker", "--coordinator", &address];
-    arguments.extend(flags);
-    let mut command = fleet.command(arguments);
-    command
-        .env("LD_LIBRARY_PATH", library)
-        .stderr(Stdio::null());
-    command.spawn().unwrap()
-}
-
-/// The output of a program that asks for these resources.
-fn printed(fleet: &Fleet, resources: &str) -> String {
-    let rest = format!(
-        "command: [sh, -c, 'echo \"gpus $CUDA_VISIBLE_DEVICES.\"']\nresources: {{ {resources} }}\n"
-    );
-    let spec = folder(fleet, &rest, &[]);
-    let name = fleet.run(["sweep", "submit", &spec]).exits(0).stdout;
-    fleet.finished(name.trim(), Duration::from_secs(30));
-    let mut log = log_of(fleet, &format!("{}/0", name.trim()));
-    log.retain(|line| line.starts_with("gpus"));
-    log.concat()
-}
-
-#[test]
-fn programs_get_the_gpus_that_they_ask_for() {
-    let fleet = Fleet::start(0, 1);
-    let mut worker = worker(&fleet, &["--slots", "2", "--gpus", "4,5"], Path::new(""));
-    assert_eq!(printed(&fleet, "gpu: 1"), "gpus 4.");
-    assert_eq!(printed(&fleet, "gpu: 2"), "gpus 4,5.");
-    assert_eq!(printed(&fleet, "gpu: 0.5"), "gpus 4.");
-    assert_eq!(printed(&fleet, "slots: 2"), "gpus .");
-    let listed = fleet.run(["fleet", "list"]).exits(0).stdout;
-    // Each GPU has four slots.
-    assert!(listed.contains("0/10"), "{listed}");
-    let spec = folder(&fleet, "command: ['true']\nresources: { gpu: 3 }\n", &[]);
-    let refused = fleet.run(["sweep", "submit", &spec]).exits(2);
-    assert!(
-        refused.stderr.contains("no worker has 3 GPUs"),
-        "{}",
-        refused.stderr
-    );
-    worker.kill().unwrap();
-    worker.wait().unwrap();
-    fleet.stop();
-}
-
-/// A replacement for NVIDIA's library with the functions that a worker calls. It reports two GPUs.
-const NVML: &str = r#"
-#include <stdio.h>
-#include <string.h>
-typedef struct { unsigned version; unsigned long long total, reserved, free, used; } Memory;
-int nvmlInit_v2(void) { return 0; }
-int nvmlShutdown(void) { return 0; }
-int nvmlSystemGetDriverVersion(char *text, unsigned length) { snprintf(text, length, "570.1"); return 0; }
-int nvmlDeviceGetCount_v2(unsigned *count) { *count = 2; return 0; }
-int nvmlDeviceGetHandleByIndex_v2(unsigned index, void **device) { *device = (void *)(long)(index + 1); return 0; }
-int nvmlDeviceGetName(void *device, char *text, unsigned length) { snprintf(text, length, "Test GPU"); return 0; }
-int nvmlDeviceGetUUID(void *device, char *text, unsigned length) { snprintf(text, length, "GPU-%ld", (long)device); return 0; }
-int nvmlDeviceGetMemoryInfo_v2(void *device, Memory *memory) { memory->total = 80ULL << 30; return 0; }
-"#;
-
-#[test]
-fn nvidia_gpus_are_found() {
-    let fleet = Fleet::start(0, 1);
-    let source = fleet.dir.path().join("nvml.c");
-    fs::write(&source, NVML).unwrap();
-    let library = fleet.dir.path().join("libnvidia-ml.so.1");
-    let mut compiler = Command::new("cc");
-    compiler
-        .args(["-shared", "-fPIC", "-o"])
-        .args([&library, &source]);
-    assert!(compiler.status().unwrap().success());
-    let mut worker = worker(&fleet, &["--slots", "1"], fleet.dir.path());
-    assert_eq!(printed(&fleet, "gpu: 1"), "gpus 0.");
-    let listed = fleet.run(["fleet", "list", "-o", "json"]).exits(0).json();
-    let labels = &listed[0]["labels"];
-    let shown =
-        ["gpu", "gpu-memory", "gpu-driver"].map(|label| labels[label].as_str().unwrap().to_owned());
-    assert_eq!(shown, ["Test GPU", "80 GiB", "570.1"]);
-    worker.kill().unwrap();
-    worker.wait().unwrap();
-    fleet.stop();
 }

@@ -1,17 +1,29 @@
-//! Finds the GPUs of this worker, or uses the configured ones.
+//! Finds the GPUs of this worker, and selects them for programs. A GPU has a number in the fleet, but processes get its UUID, because
+//! each library numbers GPUs in its own way.
+
+mod amd;
+pub mod check;
+mod job;
+mod nvidia;
+mod probe;
+mod toolkit;
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::process::{Command, Stdio};
+use std::path::Path;
 
-use nvml_wrapper::{Device, Nvml};
+use bonfire_domain::placement::{GpuSupport, is_mig_slice};
+use bonfire_engine::HAS_GPU;
 
-use crate::executor::COUNT_GPUS;
+use crate::executor::frame::LocalGpu;
+use probe::Probe;
+
+pub use job::{JOB_ARGUMENT, job_main};
 
 /// A GPU is offered as several slots, so that programs can share it.
 const SLOTS_PER_GPU: usize = 4;
-/// The environment variable that selects the GPUs of a process.
-const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
+const CUDA_VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
+const ROCR_VISIBLE: &str = "ROCR_VISIBLE_DEVICES";
+const HIP_VISIBLE: &str = "HIP_VISIBLE_DEVICES";
 
 /// Which GPUs to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,163 +38,149 @@ pub enum Gpus {
 /// A GPU or a MIG slice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gpu {
-    /// Name in the fleet, such as `cuda:0` or `rocm:0`. After the colon follows the number or name that programs use.
+    /// Name in the fleet: `cuda:0`, `cuda:MIG-UUID`, `rocm:0`, or `gpu:0` if only Vulkan knows it.
     pub device: String,
+    /// What selects it for a process: its UUID, or its number if it has none.
+    pub id: String,
+    /// Number and UUID of the whole GPU.
+    pub card: Option<(usize, String)>,
+    /// Such as `0000:3b:00.0`. Finds the GPU among those of Vulkan.
+    pub pci_address: Option<String>,
     pub name: Option<String>,
     /// In bytes.
     pub memory: Option<u64>,
     pub driver: Option<String>,
-    /// Whether it gets a single slot, like a MIG slice.
-    pub has_one_slot: bool,
+    /// The result of its test.
+    pub support: GpuSupport,
+    /// How built-in models use it, if they can.
+    pub for_models: Option<LocalGpu>,
 }
 
 impl Gpu {
     /// Number of consecutive slots for this GPU.
     pub fn slots(&self) -> usize {
-        if self.has_one_slot { 1 } else { SLOTS_PER_GPU }
+        match is_mig_slice(&self.device) || self.device.starts_with("gpu:") {
+            true => 1,
+            false => SLOTS_PER_GPU,
+        }
     }
-}
 
-/// The GPUs of this worker.
-pub fn find(wanted: &Gpus) -> Vec<Gpu> {
-    match wanted {
-        Gpus::These(names) => names.iter().map(|name| from_config(name)).collect(),
-        Gpus::Auto => {
-            let visible = std::env::var(VISIBLE_DEVICES).ok();
-            let mut found = nvidia(visible.as_deref());
-            if found.is_empty() {
-                found = amd();
-            }
-            if found.is_empty() {
-                found = (0..count_for_models()).map(for_models).collect();
-            }
-            found
+    /// Logs the result of its test.
+    pub fn log(&self) {
+        let (device, problem) = (&self.device, self.support.problem.as_deref());
+        match (&self.support.numerics, problem.unwrap_or_default()) {
+            (Some(gpu), "") => tracing::info!("built-in models use {device} as {gpu}"),
+            (Some(gpu), why) => tracing::warn!("built-in models use {device} as {gpu}: {why}"),
+            // Whoever runs a build for CPUs on this machine needs no warning.
+            (None, why) if !HAS_GPU => tracing::info!("built-in models cannot use {device}: {why}"),
+            (None, why) => tracing::warn!("built-in models cannot use {device}: {why}"),
+        }
+    }
+
+    /// A GPU that no driver has described.
+    fn unlisted(name: &str) -> Gpu {
+        let (kind, id) = name.split_once(':').unwrap_or(("cuda", name));
+        Gpu {
+            device: format!("{kind}:{id}"),
+            id: id.to_owned(),
+            ..Gpu::default()
+        }
+    }
+
+    /// Whether an entry of a list such as `CUDA_VISIBLE_DEVICES` means this GPU: by its number, or by the start of its UUID.
+    fn has_name(&self, name: &str) -> bool {
+        let (number, uuid) = self.card.clone().unzip();
+        let is_start = |uuid: &String| name.contains('-') && uuid.starts_with(name);
+        match name.parse() {
+            Ok(wanted) => number == Some(wanted),
+            Err(_) => name == self.device || uuid.iter().chain([&self.id]).any(is_start),
         }
     }
 }
 
-/// Number of GPUs that built-in models can use. Another process counts them, because graphics drivers write to the log and use memory.
-fn count_for_models() -> usize {
-    if !cfg!(feature = "gpu") {
-        return 0;
+/// Finds the GPUs of this worker, and tests them for built-in models. `folder`: for compiled kernels.
+///
+/// # Errors
+/// The configuration names a GPU that the driver does not have.
+pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Vec<Gpu>, String> {
+    if *wanted == Gpus::These(Vec::new()) {
+        return Ok(Vec::new());
     }
-    let program = std::env::current_exe().ok();
-    let output = program.and_then(|program| {
-        let mut command = Command::new(program);
-        command.args(["executor", COUNT_GPUS]).stdin(Stdio::null());
-        command.stderr(Stdio::null()).output().ok()
-    });
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-    text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
-}
-
-/// A GPU that only built-in models can use.
-fn for_models(index: usize) -> Gpu {
-    Gpu {
-        device: format!("gpu:{index}"),
-        has_one_slot: true,
-        ..Gpu::default()
+    let probe = Probe::new(folder);
+    let mut all = nvidia::all();
+    if all.is_empty() {
+        all = amd::all(Path::new("/"));
     }
-}
-
-/// A GPU that the worker's configuration names.
-fn from_config(name: &str) -> Gpu {
-    let device = match name.contains(':') {
-        true => name.to_owned(),
-        false => format!("cuda:{name}"),
-    };
-    Gpu {
-        has_one_slot: name.contains("MIG-"),
-        device,
-        ..Gpu::default()
-    }
-}
-
-/// Finds GPUs with NVIDIA's management library, which is part of the driver. It reports all GPUs of the machine, including those that this
-/// process may not use.
-fn nvidia(visible: Option<&str>) -> Vec<Gpu> {
-    let Ok(nvml) = Nvml::init() else {
-        return Vec::new(); // no such driver
-    };
-    let driver = nvml.sys_driver_version().ok();
-    let mut found = Vec::new();
-    for index in 0..nvml.device_count().unwrap_or(0) {
-        let Ok(device) = nvml.device_by_index(index) else {
-            continue;
+    if all.is_empty() {
+        let listed = |number| Gpu {
+            card: Some((number, String::new())),
+            ..Gpu::unlisted(&format!("gpu:{number}"))
         };
-        let device_file = device
-            .minor_number()
-            .map(|number| format!("/dev/nvidia{number}"));
-        if device_file.is_ok_and(|path| File::open(path).is_err()) {
-            continue;
-        }
-        let describe = |device: &Device<'_>, name: String, has_one_slot: bool| Gpu {
-            device: format!("cuda:{name}"),
-            name: device.name().ok(),
-            memory: device.memory_info().ok().map(|memory| memory.total),
-            driver: driver.clone(),
-            has_one_slot,
-        };
-        // This count is the maximum; some slices may not exist.
-        let slices = (0..device.mig_device_count().unwrap_or(0))
-            .filter_map(|slice| device.mig_device_by_index(slice).ok());
-        let slices: Vec<_> = slices
-            .filter_map(|slice| Some((slice.uuid().ok()?, slice)))
-            .collect();
-        let uuid = device.uuid().unwrap_or_default();
-        match slices.as_slice() {
-            [] if is_visible(visible, index, &uuid) => {
-                found.push(describe(&device, index.to_string(), false))
-            }
-            slices => {
-                // Slices have no number, so only their names are compared.
-                let visible_slices = slices.iter().filter(|(name, _)| {
-                    is_visible(visible, index, &uuid) || is_visible(visible, u32::MAX, name)
-                });
-                found.extend(
-                    visible_slices.map(|(name, slice)| describe(slice, name.clone(), true)),
-                );
-            }
-        }
+        all = (0..probe.vulkan().await.len()).map(listed).collect();
     }
-    found
+    let gpus = match wanted {
+        Gpus::Auto => visible(all, |name| std::env::var(name).ok()),
+        Gpus::These(names) => configured(&all, names)?,
+    };
+    Ok(probe.test_all(gpus).await)
 }
 
-/// Whether `CUDA_VISIBLE_DEVICES` includes a GPU, by number or by the start of its name.
-fn is_visible(visible: Option<&str>, index: u32, uuid: &str) -> bool {
-    let Some(visible) = visible else {
-        return true;
-    };
-    let mut names = visible.split(',').map(str::trim);
-    names.any(|name| match name.parse::<u32>() {
-        Ok(number) => number == index,
-        Err(_) => !name.is_empty() && uuid.starts_with(name),
-    })
+/// The GPUs that the environment variables of the worker leave to it.
+fn visible(all: Vec<Gpu>, variable: impl Fn(&str) -> Option<String>) -> Vec<Gpu> {
+    match all.first().and_then(|gpu| gpu.device.split(':').next()) {
+        Some("cuda") => select(all, variable(CUDA_VISIBLE)),
+        Some("rocm") => {
+            // HIP selects among the GPUs that ROCr has left, and numbers them anew.
+            let mut left = select(all, variable(ROCR_VISIBLE));
+            for (number, gpu) in left.iter_mut().enumerate() {
+                gpu.card = Some((number, gpu.id.clone()));
+            }
+            select(left, variable(HIP_VISIBLE).or(variable(CUDA_VISIBLE)))
+        }
+        _ => all,
+    }
 }
 
-/// Finds AMD GPUs through the kernel.
-fn amd() -> Vec<Gpu> {
-    let nodes = fs::read_dir("/sys/class/kfd/kfd/topology/nodes")
-        .into_iter()
-        .flatten();
-    let is_gpu = |node: &fs::DirEntry| {
-        let id = fs::read_to_string(node.path().join("gpu_id")).unwrap_or_default();
-        id.trim().parse::<u64>().is_ok_and(|id| id != 0)
+/// The GPUs that a list names, in its order. As in CUDA, the list ends at the first name without a GPU.
+fn select(mut all: Vec<Gpu>, list: Option<String>) -> Vec<Gpu> {
+    let Some(list) = list else {
+        return all;
     };
-    let count = nodes.filter_map(Result::ok).filter(is_gpu).count();
-    let gpu = |index| Gpu {
-        device: format!("rocm:{index}"),
-        ..Gpu::default()
-    };
-    match File::open("/dev/kfd") {
-        Ok(_) => (0..count).map(gpu).collect(),
-        Err(_) => Vec::new(),
+    let mut selected = Vec::new();
+    for name in list.split(',').map(str::trim) {
+        let before = selected.len();
+        selected.extend(all.extract_if(.., |gpu| gpu.has_name(name)));
+        if selected.len() == before {
+            break;
+        }
     }
+    selected
+}
+
+/// The GPUs that the configuration names. If no driver can confirm a name, it is taken as it is.
+fn configured(all: &[Gpu], names: &[String]) -> Result<Vec<Gpu>, String> {
+    let has_driver = all.iter().any(|gpu| !gpu.device.starts_with("gpu:"));
+    let mut gpus = Vec::new();
+    for name in names {
+        let mut named: Vec<Gpu> = all.iter().filter(|g| g.has_name(name)).cloned().collect();
+        if named.is_empty() && has_driver && !name.starts_with("gpu:") {
+            let devices: Vec<&str> = all.iter().map(|gpu| gpu.device.as_str()).collect();
+            let devices = devices.join(", ");
+            return Err(format!(
+                "gpus: this machine has no GPU {name}; it has {devices}"
+            ));
+        }
+        named.extend(named.is_empty().then(|| Gpu::unlisted(name)));
+        named.retain(|gpu| !gpus.contains(gpu));
+        gpus.append(&mut named);
+    }
+    Ok(gpus)
 }
 
 /// Labels of the worker that describe its GPUs.
 pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
-    let mut labels = BTreeMap::new();
+    let supports = gpus.iter().flat_map(|gpu| gpu.support.labels(&gpu.device));
+    let mut labels: BTreeMap<String, String> = supports.collect();
     let mut add = |key: &str, value: &dyn Fn(&Gpu) -> Option<String>| {
         let mut values: Vec<String> = gpus.iter().filter_map(value).collect();
         values.sort(); // with MIG, the names of the slices alternate
@@ -199,48 +197,107 @@ pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
     labels
 }
 
-/// Environment variables that select GPUs for a program.
+/// Environment variables that select GPUs for a process.
 ///
-/// - `devices`: those of the program; `all`: those of the worker.
-pub fn variables(devices: &[String], all: &[String]) -> Vec<(String, String)> {
-    let names_of = |prefix: &str| {
-        let names = devices
-            .iter()
-            .filter_map(|device| device.strip_prefix(prefix));
-        names.collect::<Vec<_>>().join(",")
-    };
-    if all.iter().any(|device| device.starts_with("rocm:")) {
+/// - `devices`: the names in the fleet of its GPUs; `all`: the GPUs of the worker.
+pub fn variables(devices: &[&str], all: &[Gpu]) -> Vec<(String, String)> {
+    let gpu = |device: &&str| all.iter().find(|gpu| gpu.device == *device);
+    let ids: Vec<&str> = devices.iter().filter_map(gpu).map(|g| &*g.id).collect();
+    let numbers: Vec<String> = (0..ids.len()).map(|number| number.to_string()).collect();
+    let variables = match all.iter().any(|gpu| gpu.device.starts_with("rocm:")) {
         // HIP does not accept an empty list. -1 hides all devices.
-        let names = names_of("rocm:");
-        return match names.is_empty() {
-            true => vec![("HIP_VISIBLE_DEVICES".to_owned(), "-1".to_owned())],
-            false => vec![("ROCR_VISIBLE_DEVICES".to_owned(), names)],
-        };
-    }
-    // By default, CUDA gives number 0 to the fastest GPU.
-    vec![
-        (VISIBLE_DEVICES.to_owned(), names_of("cuda:")),
-        ("CUDA_DEVICE_ORDER".to_owned(), "PCI_BUS_ID".to_owned()),
-    ]
+        true if ids.is_empty() => vec![(HIP_VISIBLE, "-1".to_owned())],
+        // HIP reads the other two as well, so the worker's values must not reach it.
+        true => vec![
+            (ROCR_VISIBLE, ids.join(",")),
+            (HIP_VISIBLE, numbers.join(",")),
+            (CUDA_VISIBLE, numbers.join(",")),
+        ],
+        // The order matters for GPUs without a UUID. By default, CUDA gives number 0 to the fastest one.
+        false => vec![
+            (CUDA_VISIBLE, ids.join(",")),
+            ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".to_owned()),
+        ],
+    };
+    let owned = |(name, value): (&str, String)| (name.to_owned(), value);
+    variables.into_iter().map(owned).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
+
+    /// Three GPUs with the UUIDs `GPU-0a` and so on.
+    fn three(kind: &str) -> Vec<Gpu> {
+        let gpu = |number| Gpu {
+            id: format!("GPU-{number}a"),
+            card: Some((number, format!("GPU-{number}a"))),
+            ..Gpu::unlisted(&format!("{kind}:{number}"))
+        };
+        (0..3).map(gpu).collect()
+    }
+
+    /// GPU 2 has two slices.
+    fn with_slices() -> Vec<Gpu> {
+        let mut gpus = three("cuda");
+        let card = gpus.pop().unwrap().card;
+        gpus.extend(["MIG-x", "MIG-y"].map(|name| Gpu {
+            card: card.clone(),
+            ..Gpu::unlisted(name)
+        }));
+        gpus
+    }
+
+    fn ids(gpus: &[Gpu]) -> String {
+        let ids: Vec<&str> = gpus.iter().map(|gpu| gpu.id.as_str()).collect();
+        ids.join(" ")
+    }
+
+    #[track_caller]
+    fn check(all: Vec<Gpu>, variables: &[(&str, &str)], expected: &str) {
+        let variables = BTreeMap::from_iter(variables.iter().copied());
+        let found = visible(all, |name| variables.get(name).map(|v| (*v).to_owned()));
+        assert_eq!(ids(&found), expected, "{variables:?}");
+    }
 
     #[test]
     fn gpus_hidden_from_the_worker_are_not_offered() {
-        let uuid = "GPU-8932f937-d72c";
-        for (visible, expected) in [
-            (None, true),
-            (Some("0,2"), true),
-            (Some("0"), false),
-            (Some(""), false),
-            (Some("GPU-8932"), true),
-            (Some("GPU-1111"), false),
+        check(with_slices(), &[], "GPU-0a GPU-1a MIG-x MIG-y");
+        for (list, expected) in [
+            ("1,2", "GPU-1a MIG-x MIG-y"),
+            ("", ""),
+            ("-1", ""),
+            ("1,-1,0", "GPU-1a"),
+            ("GPU-1, 0", "GPU-1a GPU-0a"),
+            ("GPU-2a", "MIG-x MIG-y"),
+            ("MIG-y", "MIG-y"),
+            ("GPU-7", ""),
         ] {
-            assert_eq!(is_visible(visible, 2, uuid), expected, "{visible:?}");
+            check(with_slices(), &[(CUDA_VISIBLE, list)], expected);
         }
+    }
+
+    #[test]
+    fn hip_selects_among_the_gpus_of_rocr() {
+        let rocr = (ROCR_VISIBLE, "2,1");
+        check(three("rocm"), &[rocr], "GPU-2a GPU-1a");
+        check(three("rocm"), &[(HIP_VISIBLE, "1")], "GPU-1a");
+        check(three("rocm"), &[rocr, (HIP_VISIBLE, "0")], "GPU-2a");
+        check(three("rocm"), &[rocr, (CUDA_VISIBLE, "1")], "GPU-1a");
+    }
+
+    #[test]
+    fn configured_gpus_must_exist_if_a_driver_can_tell() {
+        let found = |all: &[Gpu], names: &str| {
+            let names: Vec<String> = names.split(',').map(str::to_owned).collect();
+            configured(all, &names).map_or_else(|problem| problem, |gpus| ids(&gpus))
+        };
+        assert_eq!(found(&with_slices(), "2,cuda:0,0"), "MIG-x MIG-y GPU-0a");
+        assert_eq!(found(&three("rocm"), "1"), "GPU-1a");
+        assert_eq!(found(&[], "4,rocm:5"), "4 5");
+        let refusal = "gpus: this machine has no GPU 7; it has cuda:0, cuda:1, cuda:2";
+        assert_eq!(found(&three("cuda"), "7"), refusal);
     }
 
     #[test]
@@ -256,22 +313,16 @@ mod tests {
 
     #[test]
     fn programs_see_only_their_gpus() {
-        let owned = |names: &[&str]| {
-            names
-                .iter()
-                .map(|name| (*name).to_owned())
-                .collect::<Vec<_>>()
+        let shown = |devices: &[&str], kind: &str| {
+            let variables = variables(devices, &three(kind)).into_iter();
+            let visible = variables.filter(|(name, _)| name.ends_with("_VISIBLE_DEVICES"));
+            let visible =
+                visible.map(|(name, value)| format!("{}={value}", &name[..name.len() - 16]));
+            visible.collect::<Vec<_>>().join(" ")
         };
-        let all = owned(&["cuda:0", "cuda:1", "cuda:MIG-ab"]);
-        let shown = |devices: &[&str], all: &[String]| {
-            let (name, value) = variables(&owned(devices), all).swap_remove(0);
-            format!("{name}={value}")
-        };
-        let both = shown(&["cuda:1", "cuda:MIG-ab"], &all);
-        assert_eq!(both, "CUDA_VISIBLE_DEVICES=1,MIG-ab");
-        assert_eq!(shown(&["cpu"], &all), "CUDA_VISIBLE_DEVICES=");
-        let amd = owned(&["cpu", "rocm:0", "rocm:1"]);
-        assert_eq!(shown(&["rocm:1"], &amd), "ROCR_VISIBLE_DEVICES=1");
-        assert_eq!(shown(&["cpu"], &amd), "HIP_VISIBLE_DEVICES=-1");
+        assert_eq!(shown(&["cuda:1", "cuda:2"], "cuda"), "CUDA=GPU-1a,GPU-2a");
+        assert_eq!(shown(&["cpu"], "cuda"), "CUDA=");
+        assert_eq!(shown(&["rocm:1"], "rocm"), "ROCR=GPU-1a HIP=0 CUDA=0");
+        assert_eq!(shown(&["cpu"], "rocm"), "HIP=-1");
     }
 }

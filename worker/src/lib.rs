@@ -26,6 +26,7 @@ pub use agent::{WorkerEnd, WorkerError, run};
 pub use config::{ConfigError, ExecutorConfig, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::Gpus;
+pub use gpus::check::{CheckReport, GpuReport, ModelReport, check_gpus};
 pub use machine::host_name;
 
 /// Custom models, see `docs/your-own-model.md`.

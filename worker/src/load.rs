@@ -24,6 +24,7 @@ use crate::executor::frame::{
 };
 use crate::executor::metrics_file;
 use crate::fetcher::{BlobFetcher, FetchError};
+use crate::gpus::Gpu;
 use crate::mlflow::MlflowProxy;
 use crate::specs::with_parameters;
 
@@ -55,6 +56,7 @@ pub struct Host {
     /// The folder for temporary files of attempts.
     pub spool: PathBuf,
     pub slots: Arc<[SlotInfo]>,
+    pub gpus: Arc<[Gpu]>,
     pub cores: usize,
     /// Whether users' programs may run here.
     pub runs_programs: bool,
@@ -152,7 +154,7 @@ impl Loader {
         let member = self.member_info(&order).await;
         Ok(Loaded {
             begin: Box::new(Begin {
-                gpu: self.gpu_of(&order),
+                gpu: self.gpu_of(&order, spec)?,
                 member,
                 order: *order,
                 data,

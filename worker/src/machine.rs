@@ -6,7 +6,7 @@ use bonfire_domain::placement::{PROGRAMS, TORCH, model_label};
 
 use crate::cgroup;
 use crate::config::WorkerConfig;
-use crate::gpus;
+use crate::gpus::{self, Gpu};
 
 /// The device of a slot without a GPU.
 const CPU: &str = "cpu";
@@ -45,22 +45,21 @@ pub fn threads(cores: usize, all: &[SlotInfo], used: &[SlotInfo]) -> usize {
     (cores * used.len() / same_kind.max(1)).max(1)
 }
 
-/// The description with which the worker registers. Searches for GPUs and reads the running binary, so call it only once.
-pub fn worker_info(config: &WorkerConfig, worker: WorkerId) -> WorkerInfo {
+/// The description with which the worker registers. Reads the running binary, so call it only once.
+pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> WorkerInfo {
     let name = config.name.clone();
     let name = name.unwrap_or_else(|| {
         let host = host_name().unwrap_or_else(|| "worker".to_owned());
         format!("{host}-{:04}", worker.0 % 10_000)
     });
-    let gpus = gpus::find(&config.gpus);
     let slot = |device: &str| SlotInfo {
         device: device.to_owned(),
     };
     let mut slots = vec![slot(CPU); usize::from(cpu_slots(config))];
-    for gpu in &gpus {
+    for gpu in gpus {
         slots.extend(vec![slot(&gpu.device); gpu.slots()]);
     }
-    let mut labels = gpus::labels(&gpus);
+    let mut labels = gpus::labels(gpus);
     labels.extend(config.labels.clone());
     let runs_programs = if config.programs { "yes" } else { "no" };
     let models = bonfire_engine::registered().into_iter();

@@ -70,8 +70,24 @@ fn parse_address(text: &str) -> Result<String, String> {
     }
 }
 
+#[derive(Clone, Debug, Subcommand)]
+pub enum WorkerCommand {
+    /// Test this machine's GPUs with built-in models: compare with the CPU, resume from a checkpoint, and measure the speed
+    #[command(
+        after_help = "Examples:\n  bonfire worker check\n  bonfire worker check --gpus 0 -o json"
+    )]
+    Check {
+        /// GPUs to test: auto, or numbers such as 0,1
+        #[arg(long, value_name = "LIST", value_parser = parse_gpus, default_value = "auto")]
+        gpus: Gpus,
+    },
+}
+
 #[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Worker {
+    #[command(subcommand)]
+    pub command: Option<WorkerCommand>,
     /// Configuration file (TOML); flags override it
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,

@@ -1,6 +1,6 @@
 //! Tables for users, at most 100 characters wide.
 
-use bonfire_domain::placement::PROGRAMS;
+use bonfire_domain::placement::{GpuSupport, PROGRAMS, is_gpu_label};
 use bonfire_domain::view::{
     CheckpointDocument, DatasetDocument, SweepDocument, SweepRow, TrialRow, WorkerDocument,
 };
@@ -281,33 +281,49 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             _ => format!("{} {}", w.worker, w.id),
         }
     };
-    // `devices` has an entry for each slot, and a GPU may have several slots.
-    let gpus = |w: &WorkerDocument| {
-        let mut gpus: Vec<&String> = w.devices.iter().filter(|device| *device != "cpu").collect();
-        gpus.dedup();
-        gpus.len().to_string()
-    };
     let slots = |w: &WorkerDocument| format!("{}/{}", w.used, w.slots);
     let labels = |w: &WorkerDocument| {
         let labels = w
             .labels
             .iter()
-            .filter(|(key, value)| (key.as_str(), value.as_str()) != (PROGRAMS, "yes"));
+            .filter(|(key, value)| (key.as_str(), value.as_str()) != (PROGRAMS, "yes"))
+            .filter(|(key, _)| !is_gpu_label(key));
         let labels: Vec<String> = labels.map(|(k, v)| format!("{k}={v}")).collect();
         labels.join(" ")
     };
-    of(
+    let mut lines = of(
         rows,
         &[
             ("worker", Left, &name),
             ("state", Left, &|w| w.state.clone()),
             ("slots", Right, &slots),
-            ("gpus", Right, &gpus),
+            ("gpus", Right, &|w| gpus(w).len().to_string()),
             ("running", Left, &|w| first_trials(&w.running)),
             ("memory", Right, &|w| text::bytes(w.memory)),
             ("labels", Left, &labels),
         ],
-    )
+    );
+    for worker in rows {
+        let support = |device: &str| GpuSupport::from_labels(&worker.labels, device);
+        for alike in gpus(worker).chunk_by(|a, b| support(a).problem == support(b).problem) {
+            let GpuSupport {
+                numerics, problem, ..
+            } = support(alike[0]);
+            let can = numerics.map_or("cannot use", |_| "use Vulkan instead of CUDA on");
+            let (name, devices) = (name(worker), alike.join(", "));
+            let line = problem.map(|p| format!("{name}: built-in models {can} {devices}: {p}"));
+            lines.extend(line.map(|line| text::visible(&line) + "\n"));
+        }
+    }
+    lines
+}
+
+/// The GPUs of a worker. `devices` has an entry for each slot, and a GPU may have several slots.
+fn gpus(worker: &WorkerDocument) -> Vec<&str> {
+    let devices = worker.devices.iter().map(String::as_str);
+    let mut gpus: Vec<&str> = devices.filter(|device| *device != "cpu").collect();
+    gpus.dedup();
+    gpus
 }
 
 /// A time without fractions and time zone: `2026-01-31 10:20:30`.

@@ -53,6 +53,9 @@ function failures(sweeps) {
   return h("ul", {}, failed.map(entry));
 }
 
+/** Of the labels that describe single GPUs, only the problems are shown. */
+const isShown = ([key]) => !/^device\..*:.*\.(numerics|bf16)$/.test(key);
+
 function workersTable(workers) {
   return table(
     [
@@ -60,7 +63,7 @@ function workersTable(workers) {
       { name: "State", get: (worker) => worker.state, show: (worker) => state(worker.state) },
       { name: "Slots in use", get: (worker) => worker.used, show: (worker) => `${worker.used} of ${worker.slots}` },
       { name: "Devices", get: (worker) => [...new Set(worker.devices)].join(", ") },
-      { name: "Labels", get: (worker) => Object.entries(worker.labels).map((pair) => pair.join("=")).join(", ") },
+      { name: "Labels", get: (worker) => Object.entries(worker.labels).filter(isShown).map((pair) => pair.join("=")).join(", ") },
     ],
     workers,
     { filter: false, empty: "No workers. Start one with: bonfire worker --coordinator HOST:PORT" },

@@ -68,6 +68,9 @@ pub enum Failure {
     /// The user's program ended with an error.
     #[error("the command failed")]
     Command,
+    /// A built-in model does not fit into the free memory of its GPU.
+    #[error("out of GPU memory")]
+    OutOfGpuMemory,
 }
 
 impl Failure {
@@ -83,6 +86,7 @@ impl Failure {
             | Failure::Exited { .. }
             | Failure::Command
             | Failure::OutOfMemory
+            | Failure::OutOfGpuMemory
             | Failure::NoProgress
             | Failure::TimeLimit => Fault {
                 blame: Blame::User,

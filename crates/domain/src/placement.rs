@@ -1,6 +1,9 @@
 //! Decides where trials can run, and explains why not.
 
+mod gpu;
 mod skip;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +14,7 @@ use crate::numerics;
 use crate::select::DEPLOYMENT;
 use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Spec};
 
+pub use gpu::{GpuSupport, is_gpu_label, is_mig_slice, numerics_class, trains_on_gpu};
 pub use skip::Skip;
 
 /// Label of workers that run users' programs. Old workers lack it, and cannot run programs.
@@ -52,7 +56,7 @@ pub fn decide_starts(
     let mut free = 0;
     let mut starts: Vec<Vec<SlotId>> = Vec::new();
     while let Some(first) = slots.first().copied() {
-        let is_alike = |slot: &SlotId| can_train_together(cluster, spec, first.worker, slot.worker);
+        let is_alike = |slot: &SlotId| can_train_together(cluster, spec, first, *slot);
         let (mut alike, others): (Vec<SlotId>, Vec<SlotId>) = slots.into_iter().partition(is_alike);
         free = free.max(alike.len());
         // Fewer members are possible if the spec allows it.
@@ -74,27 +78,33 @@ pub fn decide_starts(
     }
 }
 
-/// The slots that can take one more member of an attempt, which already runs on the worker `beside`. Those with the fewest attempts come
+/// The slots that can take one more member of an attempt, which already runs on the slot `beside`. Those with the fewest attempts come
 /// first.
 pub fn decide_joins(
     cluster: &Cluster,
     spec: &Spec,
     load: &Load,
-    beside: WorkerId,
+    beside: SlotId,
     reachable: impl Fn(&WorkerState) -> bool,
 ) -> Vec<SlotId> {
     let slots = free_slots(cluster, spec, load, false, reachable);
     let mut slots = slots.unwrap_or_default();
-    slots.retain(|slot| can_train_together(cluster, spec, beside, slot.worker));
+    slots.retain(|slot| can_train_together(cluster, spec, beside, *slot));
     slots
 }
 
-/// Whether two workers may train a trial together. Built-in models need the same numerics class, for bit-identical results.
-fn can_train_together(cluster: &Cluster, spec: &Spec, one: WorkerId, other: WorkerId) -> bool {
-    let class = |worker| cluster.worker(worker).map(|w| w.info.numerics.as_str());
+/// Whether two slots may train a trial together. Built-in models need the same numerics class, for bit-identical results.
+fn can_train_together(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId) -> bool {
+    let class = |id: SlotId| {
+        Some(numerics_class(
+            &cluster.worker(id.worker)?.info,
+            spec,
+            id.slot,
+        ))
+    };
     match (class(one), class(other)) {
         _ if spec.program.is_some() => true,
-        (Some(one), Some(other)) => numerics::is_same(one, other),
+        (Some(one), Some(other)) => numerics::is_same(&one, &other),
         _ => false,
     }
 }
@@ -161,21 +171,20 @@ fn free_slots(
                 slot: Slot(slot as u16),
             };
             let attempts = |slot: usize| load.get(&id(slot)).copied().unwrap_or(0);
-            match slots_needed(spec, slots, first) {
-                None => {
-                    let device = wanted_device(spec);
-                    skip = skip.max(Skip::NoSlotWithDevice { device });
+            match check_slot(spec, &worker.info.labels, slots, first) {
+                Err(why) => {
+                    skip = skip.max(why);
                     first += 1;
                 }
-                Some(1) if attempts(first) < attempts_max => {
+                Ok(1) if attempts(first) < attempts_max => {
                     found.push((attempts(first), id(first)));
                     first += 1;
                 }
-                Some(count) if count > 1 && (first..first + count).all(|s| attempts(s) == 0) => {
+                Ok(count) if count > 1 && (first..first + count).all(|s| attempts(s) == 0) => {
                     found.push((0, id(first)));
                     first += count;
                 }
-                Some(_) => {
+                Ok(_) => {
                     busy += 1;
                     first += 1;
                 }
@@ -193,15 +202,28 @@ fn free_slots(
     })
 }
 
+/// Like [`slots_needed`], but also checks that a built-in model can use the GPU.
+fn check_slot(
+    spec: &Spec,
+    labels: &BTreeMap<String, String>,
+    devices: &[impl AsRef<str>],
+    first: usize,
+) -> Result<usize, Skip> {
+    let count = slots_needed(spec, devices, first).ok_or_else(|| Skip::NoSlotWithDevice {
+        device: wanted_device(spec),
+    })?;
+    gpu::check(spec, labels, devices[first].as_ref())?;
+    Ok(count)
+}
+
 /// Number of consecutive slots that an attempt needs on a worker if it starts at the slot `first`. `None` if it cannot start there.
 ///
 /// `devices`: those of the worker's slots. A GPU has several consecutive slots, so that attempts can use a part of it.
 pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> Option<usize> {
     let device = devices.get(first)?.as_ref();
     let gpu = spec.resources.gpu;
-    // Programs cannot use GPUs that only the tensor library has found. Models use them only if the spec asks for a GPU.
-    let is_asked_for = matches!(spec.train.device, DeviceSpec::Gpu(_));
-    if device.starts_with("gpu:") && !is_asked_for {
+    // Programs cannot use GPUs that only the tensor library has found.
+    if device.starts_with("gpu:") && spec.program.is_some() {
         return None;
     }
     let is_requested = match spec.train.device {
@@ -235,10 +257,10 @@ pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> O
     }
     let mut end = first;
     for _ in 0..gpu as usize {
-        let is_gpu = devices
-            .get(end)
-            .is_some_and(|device| device.as_ref() != CPU);
-        end = is_gpu.then(|| end_of_gpu(end))?;
+        let device = devices.get(end)?.as_ref();
+        // A process that has a MIG slice sees no other GPU.
+        let fits = device != CPU && (gpu == 1.0 || !is_mig_slice(device));
+        end = fits.then(|| end_of_gpu(end))?;
     }
     (first == start).then_some(end - first)
 }
@@ -248,7 +270,8 @@ pub fn can_use(cluster: &Cluster, spec: &Spec, slot: SlotId) -> bool {
     let worker = cluster.worker(slot.worker);
     let slot = usize::from(slot.slot.0);
     worker.is_some_and(|worker| {
-        let needed = |first| slots_needed(spec, &worker.info.slots, first).unwrap_or(0);
+        let info = &worker.info;
+        let needed = |first| check_slot(spec, &info.labels, &info.slots, first).unwrap_or(0);
         check_worker(worker, spec).is_ok() && (0..=slot).any(|first| first + needed(first) > slot)
     })
 }
@@ -297,7 +320,7 @@ pub fn used_slots(cluster: &Cluster, worker: &WorkerState) -> usize {
 /// them until all are free. Chooses those with the fewest attempts. If the fleet can never run such an attempt, reserves none and returns
 /// false.
 pub fn reserve(cluster: &Cluster, spec: &Spec, load: &mut Load) -> bool {
-    let mut ranges: Vec<(usize, WorkerId, Vec<SlotId>)> = Vec::new();
+    let mut ranges: Vec<(usize, Vec<SlotId>)> = Vec::new();
     for worker in cluster.workers().filter(|w| check_worker(w, spec).is_ok()) {
         let slot_id = |slot| SlotId {
             worker: worker.id(),
@@ -313,24 +336,25 @@ pub fn reserve(cluster: &Cluster, spec: &Spec, load: &mut Load) -> bool {
             }
         }
         for first in 0..worker.info.slots.len() {
-            let count = slots_needed(spec, &worker.info.slots, first).unwrap_or(0);
+            let info = &worker.info;
+            let count = check_slot(spec, &info.labels, &info.slots, first).unwrap_or(0);
             let slots = (first..first + count).map(|slot| slot_id(Slot(slot as u16)));
             let slots: Vec<SlotId> = slots.collect();
             let attempts = slots.iter().filter_map(|slot| load.get(slot)).sum();
             let is_possible = count > 0 && !slots.iter().any(|slot| servers.contains_key(slot));
-            ranges.extend(is_possible.then_some((attempts, worker.id(), slots)));
+            ranges.extend(is_possible.then_some((attempts, slots)));
         }
     }
     ranges.sort_by_key(|(attempts, ..)| *attempts);
     let members_min = usize::from(spec.resources.min_workers());
     let members_max = usize::from(spec.resources.workers);
-    while let Some(beside) = ranges.first().map(|(_, worker, _)| *worker) {
+    while let Some(beside) = ranges.first().map(|(_, slots)| slots[0]) {
         let (alike, others): (Vec<_>, Vec<_>) = ranges
             .into_iter()
-            .partition(|(_, worker, _)| can_train_together(cluster, spec, beside, *worker));
+            .partition(|(_, slots)| can_train_together(cluster, spec, beside, slots[0]));
         let mut reserved: BTreeSet<SlotId> = BTreeSet::new();
         let mut members = 0;
-        for (_, _, slots) in alike {
+        for (_, slots) in alike {
             if members < members_max && slots.iter().all(|slot| !reserved.contains(slot)) {
                 members += 1;
                 reserved.extend(slots);
@@ -357,16 +381,15 @@ pub fn check_fit(
 ) -> Result<usize, Skip> {
     check_worker_fit(spec, labels, memory)?;
     let (mut members, mut first) = (0, 0);
-    while first < devices.len() {
-        let needed = slots_needed(spec, devices, first);
-        members += usize::from(needed.is_some());
-        first += needed.unwrap_or(1);
-    }
-    if members > 0 {
-        return Ok(members);
-    }
     let device = wanted_device(spec);
-    Err(Skip::NoSlotWithDevice { device })
+    let mut skip = Skip::NoSlotWithDevice { device };
+    while first < devices.len() {
+        match check_slot(spec, labels, devices, first) {
+            Ok(count) => (members, first) = (members + 1, first + count),
+            Err(why) => (skip, first) = (skip.max(why), first + 1),
+        }
+    }
+    if members > 0 { Ok(members) } else { Err(skip) }
 }
 
 fn check_worker_fit(
@@ -419,78 +442,5 @@ fn wanted_device(spec: &Spec) -> String {
         _ if gpu > 0.0 => format!("{gpu} GPUs"),
         _ if slots > 1 => format!("{slots} slots"),
         _ => "a slot for the CPU".to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    /// `expected`: for each slot, how many an attempt needs that starts there, or `-` if it cannot.
-    #[track_caller]
-    fn check(resources: &str, devices: &str, expected: &str) {
-        let text = format!(
-            "kind: sweep\nversion: 1\nname: a\ncommand: [a]\nresources: {{ {resources} }}\n"
-        );
-        let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
-        let devices: Vec<String> = devices
-            .split(' ')
-            .map(|name| {
-                if name == "c" {
-                    "cpu".to_owned()
-                } else {
-                    format!("cuda:{name}")
-                }
-            })
-            .collect();
-        let found = (0..devices.len()).map(|first| match slots_needed(&spec, &devices, first) {
-            Some(count) => count.to_string(),
-            None => "-".to_owned(),
-        });
-        assert_eq!(found.collect::<Vec<_>>().join(" "), expected, "{resources}");
-    }
-
-    /// `free`: number of free slots of each worker. `expected`: the slots of the group as `worker.slot`, in the order of its members.
-    #[track_caller]
-    fn check_group(free: &[u16], wanted: usize, expected: &str) {
-        let slots = (0..).zip(free).flat_map(|(worker, count)| {
-            let id = move |slot| SlotId {
-                worker: WorkerId(worker),
-                slot: Slot(slot),
-            };
-            (0..*count).map(id)
-        });
-        let mut slots: Vec<SlotId> = slots.collect();
-        let group = take_group(&mut slots, wanted).unwrap_or_default();
-        let shown = group.iter().map(|p| format!("{}.{}", p.worker.0, p.slot.0));
-        assert_eq!(shown.collect::<Vec<_>>().join(" "), expected, "{free:?}");
-        assert_eq!(
-            slots.len() + group.len(),
-            usize::from(free.iter().sum::<u16>())
-        );
-    }
-
-    #[test]
-    fn a_group_takes_equal_numbers_of_slots_on_few_machines() {
-        check_group(&[1, 4, 2], 2, "2.0 2.1");
-        check_group(&[1, 2, 3], 4, "1.0 1.1 2.0 2.1");
-        check_group(&[1, 1, 1], 3, "0.0 1.0 2.0");
-        check_group(&[1, 2], 3, "1.0 1.1 0.0");
-        check_group(&[1, 1], 3, "");
-    }
-
-    #[test]
-    fn an_attempt_takes_consecutive_slots() {
-        let devices = "c c c 0 0 0 0 1 1 1 1";
-        check("slots: 1", devices, "1 1 1 - - - - - - - -");
-        check("slots: 2", devices, "2 2 - - - - - - - - -");
-        check("slots: 4", devices, "- - - - - - - - - - -");
-        check("gpu: 1", devices, "- - - 4 - - - 4 - - -");
-        check("gpu: 2", devices, "- - - 8 - - - - - - -");
-        check("gpu: 3", devices, "- - - - - - - - - - -");
-        check("gpu: 0.5", devices, "- - - 2 2 2 - 2 2 2 -");
-        check("gpu: 0.3", devices, "- - - 2 2 2 - 2 2 2 -");
-        check("gpu: 0.1", devices, "- - - 1 1 1 1 1 1 1 1");
     }
 }

@@ -6,6 +6,7 @@ use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use burn::optim::GradientsParams;
 use burn::tensor::{Device, FloatDType, Tensor};
 
+use crate::device;
 use crate::error::TrainError;
 use crate::flat::Layout;
 use crate::half;
@@ -185,8 +186,11 @@ impl<N: Net> Base<N> {
             .loss_function
             .check(&batch_target, rows)
             .map_err(&batch_error)?;
-        let input = N::Input::on(&self.device, input, rows, &self.input).map_err(&batch_error)?;
-        let target = Target::on(&self.device, &batch_target);
+        let (input, target) = device::upload(&self.device, || {
+            let input = N::Input::on(&self.device, input, rows, &self.input);
+            (input, Target::on(&self.device, &batch_target))
+        });
+        let input = input.map_err(&batch_error)?;
 
         let seed = self.step_seed(step, shard);
         let batch = DeviceBatch {
@@ -227,29 +231,38 @@ impl<N: Net> Base<N> {
         } = batch;
         let mut pass = Pass::default();
         let output = self.forward(net, input, &mut pass)?;
-        // Without autodiff.
-        let inner_output = counts.is_some().then(|| output.clone().inner());
-        let loss = match net.custom_loss(&output, &target) {
-            Some(loss) => loss,
-            None => self.info.loss_function.loss(output, target, batch_target),
-        };
-        if let (Some(counts), Some(output)) = (counts, inner_output) {
+        let function = &self.info.loss_function;
+        let (inner_output, inner_target) = (output.clone().inner(), target.clone().inner());
+        let loss = net.custom_loss(&output, &target).or_else(|| {
+            let loss = || function.loss(output.clone(), target, batch_target);
+            device::is_cpu(&self.device).then(loss)
+        });
+        if let Some(counts) = counts {
+            let (output, target) = (inner_output.clone(), inner_target.clone());
+            let value = match &loss {
+                Some(loss) => loss.clone().inner(),
+                None => function.loss(output.clone(), target.clone(), batch_target),
+            };
             let tally = &mut counts.tally;
             if tally.is_empty() {
                 *tally = self.info.empty_tally();
             }
-            let target = Target::on(&self.device.clone().inner(), batch_target);
-            let predictions = self.info.loss_function.read_predictions(output, target)?;
+            let predictions = function.read_predictions(output, target)?;
             self.info.count(tally, None, &predictions, batch_target);
-            let value = module::read(loss.clone().inner())?;
+            let value = module::read(value)?;
             counts.loss += value.iter::<f32>().next().map_or(0.0, f64::from);
         }
-        let loss = match factor == 1.0 {
-            true => loss,
-            false => loss.mul_scalar(factor),
+        let gradients = match loss {
+            Some(loss) if factor == 1.0 => loss.backward(),
+            Some(loss) => loss.mul_scalar(factor).backward(),
+            None => {
+                let gradient = function.gradient(inner_output, inner_target, batch_target);
+                // `backward` differentiates the sum of these products, which has the same gradient as the loss.
+                (output * Tensor::from_inner(gradient.mul_scalar(factor))).backward()
+            }
         };
         Ok(Backward {
-            gradients: GradientsParams::from_grads(loss.backward(), self.net()?),
+            gradients: GradientsParams::from_grads(gradients, self.net()?),
             statistics: pass.statistics,
         })
     }

@@ -32,6 +32,7 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError>
     if config.spec.train.engine == EngineSpec::Torch && !crate::HAS_TORCH {
         return Err(refuse("this worker was built without LibTorch".to_owned()));
     }
+    device::check_precision(&config.device, config.spec.train.precision).map_err(refuse)?;
     let loss_function =
         LossFunction::new(&config.spec.loss, config.input, config.output).map_err(refuse)?;
     let outputs = loss_function.outputs();

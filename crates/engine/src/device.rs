@@ -1,180 +1,130 @@
-//! Checks which devices this build supports, and opens burn's device for a trial.
+//! Describes GPUs, and opens burn's device for a trial. Builds without a feature refuse the devices that need it.
 
-use bonfire_spec::spec::DeviceSpec;
-use burn::tensor::Device;
+#[cfg(feature = "cuda")]
+mod cuda;
+mod memory;
+#[cfg(feature = "gpu")]
+mod vulkan;
 
-use crate::error::DeviceError;
+use std::sync::LazyLock;
 
-/// Checks whether this build supports a device, without calling a driver.
+use bonfire_spec::spec::{DeviceSpec, Precision};
+use burn::tensor::{Device, StreamId, Tensor};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{DeviceError, TrainError};
+use crate::{half, module};
+
+pub(crate) use memory::lack_of_memory;
+
+/// What NVIDIA's driver says about a GPU.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CudaGpu {
+    pub name: String,
+    /// The compute capability, such as 80 for sm_80.
+    pub capability: u32,
+    /// The newest version of CUDA that the driver supports: major and minor.
+    pub driver: (u32, u32),
+}
+
+impl CudaGpu {
+    /// Whether the hardware computes in bf16. Older GPUs emulate it, which is slower than f32.
+    pub fn has_bf16(&self) -> bool {
+        self.capability >= 80
+    }
+}
+
+/// A GPU with a driver for Vulkan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VulkanGpu {
+    pub name: String,
+    /// Name and version of the driver, which also compiles the kernels.
+    pub driver: String,
+    /// Such as `0000:3b:00.0`; empty if the driver does not report it.
+    pub pci_address: String,
+}
+
+/// Describes GPU number `index` of those that CUDA shows to this process.
 ///
 /// # Errors
-/// [`DeviceError`]: what is missing.
-pub fn check_device(device: &DeviceSpec) -> Result<(), DeviceError> {
-    match device {
-        DeviceSpec::Auto | DeviceSpec::Cpu => Ok(()),
-        DeviceSpec::Gpu(_) if cfg!(feature = "gpu") => Ok(()),
-        DeviceSpec::Gpu(_) => Err(DeviceError::NoGpu),
-        DeviceSpec::Cuda(_) if cfg!(feature = "cuda") => Ok(()),
-        DeviceSpec::Cuda(index) => Err(DeviceError::NoCuda { index: *index }),
+/// The build has no CUDA, or the driver or the GPU is missing.
+pub fn cuda_gpu(index: u16) -> Result<CudaGpu, DeviceError> {
+    #[cfg(feature = "cuda")]
+    return cuda::describe(index);
+    #[cfg(not(feature = "cuda"))]
+    {
+        let _ = index;
+        Err(DeviceError::NoCuda)
     }
+}
+
+/// The GPUs that this build can use with Vulkan, in the order of the numbers in [`DeviceSpec::Gpu`].
+pub fn vulkan_gpus() -> Vec<VulkanGpu> {
+    #[cfg(feature = "gpu")]
+    return vulkan::all().into_iter().map(|(_, gpu)| gpu).collect();
+    #[cfg(not(feature = "gpu"))]
+    Vec::new()
+}
+
+/// Compiles and runs some kernels on a device. Returns whether it computes in bf16.
+///
+/// # Errors
+/// The device cannot be opened, or a kernel fails.
+pub fn test_device(spec: &DeviceSpec) -> Result<bool, TrainError> {
+    let device = open(spec)?.inner();
+    let zeros = Tensor::<2>::zeros([32, 32], &device);
+    module::read(zeros.clone().matmul(zeros).exp())?;
+    let bf16 = Precision::Bf16;
+    Ok(check_precision(spec, bf16).is_ok() && half::format(bf16, &device).is_ok())
 }
 
 /// Opens burn's device for training.
 ///
 /// # Errors
-/// See [`check_device`].
+/// The build does not support the device, or the driver cannot open it.
 pub(crate) fn open(device: &DeviceSpec) -> Result<Device, DeviceError> {
-    check_device(device)?;
-    #[cfg(feature = "gpu")]
-    if let DeviceSpec::Gpu(index) = device {
-        return Ok(gpu::open(*index)?.device.autodiff());
-    }
-    #[cfg(feature = "cuda")]
-    if let DeviceSpec::Cuda(index) = device {
-        // If the GPU did not exist, the first tensor on it would end the process.
-        return match has_cuda(*index) {
-            true => Ok(Device::cuda(usize::from(*index)).autodiff()),
-            false => Err(DeviceError::Closed {
-                problem: format!("CUDA has no GPU {index} on this machine"),
-            }),
-        };
-    }
-    Ok(Device::flex().autodiff())
+    let device = match device {
+        DeviceSpec::Auto | DeviceSpec::Cpu => Device::flex(),
+        #[cfg(feature = "gpu")]
+        DeviceSpec::Gpu(index) => vulkan::open(*index)?,
+        #[cfg(not(feature = "gpu"))]
+        DeviceSpec::Gpu(_) => return Err(DeviceError::NoGpu),
+        #[cfg(feature = "cuda")]
+        DeviceSpec::Cuda(index) => cuda::open(*index)?,
+        #[cfg(not(feature = "cuda"))]
+        DeviceSpec::Cuda(_) => return Err(DeviceError::NoCuda),
+    };
+    Ok(device.autodiff())
 }
 
-/// The device for GPU number `index`: with CUDA if this build and the machine have it.
-pub fn gpu_device(index: u16) -> DeviceSpec {
-    match has_cuda(index) {
-        true => DeviceSpec::Cuda(index),
-        false => DeviceSpec::Gpu(Some(index)),
-    }
-}
-
-fn has_cuda(index: u16) -> bool {
-    #[cfg(feature = "cuda")]
-    return Device::enumerate(burn::tensor::DeviceType::Cuda).len() > usize::from(index);
-    #[cfg(not(feature = "cuda"))]
-    {
-        let _ = index;
-        false
-    }
-}
-
-/// The number of GPUs that built-in models can use.
-pub fn gpus() -> usize {
-    #[cfg(feature = "gpu")]
-    return gpu::all().len();
-    #[cfg(not(feature = "gpu"))]
-    0
-}
-
-/// The numerics class of training on `device`. `cpu` is the class of the CPU.
+/// Refuses bf16 on a GPU that would only emulate it.
 ///
 /// # Errors
-/// See [`check_device`].
-pub fn numerics_on(device: &DeviceSpec, cpu: &str) -> Result<String, DeviceError> {
-    check_device(device)?;
-    #[cfg(feature = "gpu")]
-    if let DeviceSpec::Gpu(index) = device {
-        let opened = gpu::open(*index)?;
-        return Ok(format!("{cpu} on {}", opened.name));
-    }
-    if let DeviceSpec::Cuda(_) = device {
-        return Ok(format!("{cpu} on CUDA"));
-    }
-    Ok(cpu.to_owned())
-}
-
-#[cfg(feature = "gpu")]
-mod gpu {
-    use std::collections::BTreeMap;
-    use std::sync::{Mutex, PoisonError};
-
-    use burn::tensor::wgpu::wgpu::{Backends, DeviceType, Instance, InstanceDescriptor};
-    use burn::tensor::{Device, DeviceKind, read_sync};
-
-    use crate::error::DeviceError;
-
-    #[derive(Clone)]
-    pub(super) struct Gpu {
-        pub device: Device,
-        /// The names of the GPU and of its driver.
-        pub name: String,
-    }
-
-    /// The GPUs of this machine, discrete ones first. If there is none, a software driver takes its place, but only if the variable of the
-    /// tensor library selects it.
-    pub(super) fn all() -> Vec<DeviceKind> {
-        let instance = Instance::new(InstanceDescriptor {
-            backends: Backends::PRIMARY,
-            ..InstanceDescriptor::new_without_display_handle()
-        });
-        let found = read_sync(instance.enumerate_adapters(Backends::PRIMARY));
-        let types: Vec<DeviceType> = found.iter().map(|gpu| gpu.get_info().device_type).collect();
-        let count = |wanted: DeviceType| types.iter().filter(|found| **found == wanted).count();
-        let discrete = (0..count(DeviceType::DiscreteGpu)).map(DeviceKind::DiscreteGpu);
-        let integrated = (0..count(DeviceType::IntegratedGpu)).map(DeviceKind::IntegratedGpu);
-        let virtual_gpus = (0..count(DeviceType::VirtualGpu)).map(DeviceKind::VirtualGpu);
-        let mut gpus: Vec<DeviceKind> = discrete.chain(integrated).chain(virtual_gpus).collect();
-        let selected = std::env::var("CUBECL_WGPU_DEFAULT_DEVICE");
-        if gpus.is_empty() && selected.is_ok_and(|kind| kind == "Cpu") {
-            gpus.push(DeviceKind::Cpu);
-        }
-        gpus
-    }
-
-    /// Opens GPU number `index` of the machine. `None` means the first one or, if there is no GPU, a software driver. Each is opened only
-    /// once per process.
-    pub(super) fn open(index: Option<u16>) -> Result<Gpu, DeviceError> {
-        static OPEN: Mutex<BTreeMap<u16, Gpu>> = Mutex::new(BTreeMap::new());
-        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
-        let number = index.unwrap_or(0);
-        if let Some(gpu) = open.get(&number) {
-            return Ok(gpu.clone());
-        }
-        let kind = match (all().into_iter().nth(number.into()), index) {
-            (Some(kind), _) => kind,
-            (None, None) => DeviceKind::Cpu,
-            (None, Some(_)) => {
-                let problem = format!("this machine has no GPU {number}");
-                return Err(DeviceError::Closed { problem });
-            }
-        };
-        let options = Device::wgpu_options().device_kind(kind);
-        // With other APIs, the library would look for a display and log that there is none.
-        #[cfg(target_os = "linux")]
-        let options = options.graphics_api(burn::tensor::wgpu::WgpuBackend::Vulkan);
-        let (device, setup) = options
-            .init_with_setup()
-            .map_err(|error| DeviceError::Closed {
-                problem: error.to_string(),
-            })?;
-        let info = setup.adapter.get_info();
-        let name = format!("{} {}", info.name, info.driver_info);
-        let name = name.trim().to_owned();
-        let gpu = Gpu { device, name };
-        open.insert(number, gpu.clone());
-        Ok(gpu)
+/// The problem, and what to use instead.
+pub(crate) fn check_precision(device: &DeviceSpec, precision: Precision) -> Result<(), String> {
+    let (DeviceSpec::Cuda(index), Precision::Bf16) = (device, precision) else {
+        return Ok(());
+    };
+    let gpu = cuda_gpu(*index).map_err(|error| error.to_string())?;
+    match gpu.has_bf16() {
+        true => Ok(()),
+        false => Err(format!(
+            "train.precision: {} (sm_{}) only emulates bf16; use f16 or f32",
+            gpu.name, gpu.capability
+        )),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+pub(crate) fn is_cpu(device: &Device) -> bool {
+    !crate::HAS_GPU || device.clone().inner() == Device::flex()
+}
 
-    #[track_caller]
-    fn check(device: DeviceSpec, expected: Option<&str>) {
-        let refusal = check_device(&device).err().map(|e| e.to_string());
-        assert_eq!(refusal.as_deref(), expected, "{device:?}");
-    }
-
-    #[test]
-    fn unsupported_devices_are_refused_with_the_reason() {
-        check(DeviceSpec::Auto, None);
-        check(DeviceSpec::Cpu, None);
-        check(
-            DeviceSpec::Cuda(1),
-            Some("device cuda:1: this build has no CUDA"),
-        );
+/// Calls `copy`, which copies a batch to the device. A GPU gets the batch on a stream of its own, so that the copy does not wait until the
+/// previous step is computed.
+pub(crate) fn upload<T>(device: &Device, copy: impl FnOnce() -> T) -> T {
+    static STREAM: LazyLock<StreamId> = LazyLock::new(StreamId::allocate);
+    match is_cpu(device) {
+        true => copy(),
+        false => STREAM.executes(copy),
     }
 }

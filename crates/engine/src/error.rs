@@ -52,12 +52,26 @@ pub enum SavedError {
 /// Why a device cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeviceError {
-    #[error("device cuda:{index}: this build has no CUDA")]
-    NoCuda { index: u16 },
+    #[error("this build of bonfire has no CUDA; build it with `--features cuda`")]
+    NoCuda,
     #[error(
-        "this build trains built-in models on CPUs only; for GPUs build it with `cargo build --release --features gpu`"
+        "this build of bonfire trains built-in models on CPUs only; build it with `--features cuda`"
     )]
     NoGpu,
-    #[error("no GPU can be opened: {problem}; it needs a driver for Vulkan, Metal or DX12")]
+    /// The driver is missing, or it reports an error.
+    #[error("{problem}")]
     Closed { problem: String },
+    /// `sizes`: what was needed, and what the GPU has.
+    #[error("{sizes}")]
+    OutOfMemory { sizes: String },
+}
+
+impl TrainError {
+    /// The error for a message or a panic of the tensor library, which reports a full GPU only as text.
+    pub fn from_backend(text: &str) -> TrainError {
+        match crate::device::lack_of_memory(text) {
+            Some(error) => error.into(),
+            None => TrainError::Backend(text.to_owned()),
+        }
+    }
 }

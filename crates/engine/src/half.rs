@@ -83,8 +83,8 @@ pub(crate) fn divide<M: Module>(
     if divide.means.is_empty() {
         return Ok(Some(divide.to));
     }
-    let sum = read(Tensor::cat(divide.means, 0).sum())?;
-    let is_finite = sum.iter::<f32>().all(f32::is_finite);
+    let means = read(Tensor::cat(divide.means, 0))?;
+    let is_finite = means.iter::<f32>().all(f32::is_finite);
     Ok(is_finite.then_some(divide.to))
 }
 

@@ -103,7 +103,9 @@ mod tests {
         round(&mut part.sum);
         let sums = part.clone().into_int8_sums();
         assert_eq!(sums.values.len(), ShardGradient::int8_length(1_500) + 2);
-        assert_eq!(ShardGradient::from_int8_sums(sums, 1_500), part);
+        let unpacked = ShardGradient::from_int8_sums(sums, 1_500);
+        assert_eq!(unpacked.sum, part.sum);
+        assert_eq!(unpacked.into_sums(), part.into_sums());
     }
 
     #[track_caller]

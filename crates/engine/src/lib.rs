@@ -17,6 +17,7 @@ mod codec;
 mod custom;
 mod dense;
 mod device;
+mod device_sums;
 mod error;
 mod flat;
 mod half;
@@ -30,6 +31,7 @@ mod numerics;
 #[cfg(feature = "gpu")]
 mod on_device;
 mod optimizer;
+mod ordered;
 mod predictor;
 mod ranking;
 mod schedule;
@@ -40,6 +42,8 @@ mod tally;
 mod torch;
 mod trainer;
 
+/// Whether this build can train built-in models on GPUs.
+pub const HAS_GPU: bool = cfg!(feature = "gpu");
 /// Whether this build can train built-in models with LibTorch.
 pub const HAS_TORCH: bool = cfg!(feature = "torch");
 
@@ -48,7 +52,8 @@ pub use bonfire_spec::{Batch, BatchInput, BatchTarget};
 pub use builtin::build;
 pub use burn;
 pub use custom::{About, Model, register, registered};
-pub use device::{check_device, gpu_device, gpus, numerics_on};
+pub use device::{CudaGpu, VulkanGpu, cuda_gpu, test_device, vulkan_gpus};
+pub use device_sums::DeviceSums;
 pub use error::{DeviceError, SavedError, TrainError};
 pub use loss_function::Target;
 pub use module::values_read;
@@ -58,6 +63,5 @@ pub use predictor::{FastPredictor, Predictor};
 pub use schedule::learning_rate;
 pub use speed::operations_per_second;
 pub use trainer::{
-    MetricName, OnDevice, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,
-    TrainerConfig,
+    MetricName, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer, TrainerConfig,
 };

@@ -3,10 +3,11 @@
 use bonfire_spec::BatchTarget;
 use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
-use burn::tensor::activation::log_softmax;
+use burn::tensor::activation::{log_softmax, softmax};
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
 use crate::net::{check_ids, check_length};
+use crate::ordered::sum;
 
 /// The loss to minimise.
 #[derive(Clone, Debug, PartialEq)]
@@ -120,7 +121,7 @@ impl LossFunction {
     pub fn loss(&self, output: Tensor<2>, target: Target, batch_target: &BatchTarget) -> Tensor<1> {
         let device = output.device();
         let ids = match target {
-            Target::Values(values) => return (output - values).square().sum(),
+            Target::Values(values) => return sum((output - values).square()),
             Target::Ids(ids) => ids,
         };
         let log_p = log_softmax(output, 1);
@@ -130,13 +131,13 @@ impl LossFunction {
             weights,
         } = self
         else {
-            return log_p.gather(1, ids).sum().neg();
+            return sum(log_p.gather(1, ids)).neg();
         };
         let mut target_log_p = log_p.clone().gather(1, ids);
         if let (Some(weights), BatchTarget::Classes(ids)) = (weights, batch_target) {
             target_log_p = target_log_p * column(weights_of(weights, ids).collect(), &device);
         }
-        let loss = target_log_p.sum().neg();
+        let loss = sum(target_log_p).neg();
         if *smoothing == 0.0 {
             return loss;
         }
@@ -144,11 +145,59 @@ impl LossFunction {
             Some(weights) => log_p * column(weights.clone(), &device).transpose(),
             None => log_p,
         };
-        loss * (1.0 - smoothing) - all_log_p.sum() * (smoothing / *classes as f64)
+        loss * (1.0 - smoothing) - sum(all_log_p) * (smoothing / *classes as f64)
+    }
+
+    /// The gradient of [`LossFunction::loss`] with respect to `output`. On a GPU, autodiff would need several times as many kernels for it,
+    /// and atomic additions.
+    ///
+    /// A cross-entropy is `sum over c of q[c] * -ln p[c]`, so its gradient is `p * sum(q) - q`.
+    pub fn gradient(
+        &self,
+        output: Tensor<2>,
+        target: Target,
+        batch_target: &BatchTarget,
+    ) -> Tensor<2> {
+        let (device, [_, classes]) = (output.device(), output.dims());
+        let ids = match target {
+            Target::Values(values) => return (output - values).mul_scalar(2.0),
+            Target::Ids(ids) => ids,
+        };
+        let all = TensorData::new((0..classes as i32).collect(), [1, classes]);
+        let all = Tensor::<2, Int>::from_data(all, &device);
+        let (smoothing, weights) = match self {
+            LossFunction::Classes {
+                smoothing, weights, ..
+            } => (*smoothing, weights.as_ref()),
+            _ => (0.0, None),
+        };
+        let (own, share) = (1.0 - smoothing, smoothing / classes as f64);
+        let weighted = match (weights, batch_target) {
+            (Some(weights), BatchTarget::Classes(ids)) => {
+                let shared = share as f32 * weights.iter().sum::<f32>();
+                let totals = weights_of(weights, ids).map(|weight| own as f32 * weight + shared);
+                Some([totals.collect(), weights.clone()].map(|values| column(values, &device)))
+            }
+            _ => None,
+        };
+        let p = softmax(output, 1);
+        let q = p.full_like(share).mask_fill(ids.equal(all), own + share);
+        match weighted {
+            Some([totals, weights]) => p * totals - q * weights.transpose(),
+            None => p - q,
+        }
     }
 }
 
 impl Target {
+    /// The same targets without autodiff.
+    pub(crate) fn inner(self) -> Target {
+        match self {
+            Target::Ids(ids) => Target::Ids(ids.inner()),
+            Target::Values(values) => Target::Values(values.inner()),
+        }
+    }
+
     /// Copies the targets of a batch to the device.
     pub(crate) fn on(device: &Device, batch_target: &BatchTarget) -> Target {
         let targets = target_count(batch_target);
@@ -265,6 +314,38 @@ mod tests {
         check(&classes(0.1, ClassWeights::None), 2.0, smooth);
         let both = 0.9 * (a + 3.0 * half) + 0.05 * (a + 3.0 * b + half + 3.0 * half);
         check(&classes(0.1, ClassWeights::Given(given)), 4.0, both);
+    }
+
+    #[test]
+    fn gradients_are_those_of_autodiff() {
+        let device = Device::flex().autodiff();
+        let labels = || BatchTarget::Classes(vec![0, 1, 1]);
+        for (loss_function, batch_target) in [
+            (classes(0.0, ClassWeights::None), labels()),
+            (classes(0.2, ClassWeights::None), labels()),
+            (classes(0.0, ClassWeights::Balanced), labels()),
+            (classes(0.2, ClassWeights::Balanced), labels()),
+            (
+                LossFunction::NextByte { context: 3 },
+                BatchTarget::Tokens(vec![7, 0, 255]),
+            ),
+            (
+                LossFunction::Value { std: 1.0 },
+                BatchTarget::Values(vec![0.5, -1.0, 2.0]),
+            ),
+        ] {
+            let shape = [3, loss_function.outputs()];
+            let values = (0..3 * shape[1]).map(|i| (i as f32).sin()).collect();
+            let output = Tensor::<2>::from_data(TensorData::new(values, shape), &device);
+            let output = output.require_grad();
+            let target = Target::on(&device, &batch_target);
+            let loss = loss_function.loss(output.clone(), target, &batch_target);
+            let expected = output.grad(&loss.backward()).unwrap();
+            let target = Target::on(&Device::flex(), &batch_target);
+            let found = loss_function.gradient(output.inner(), target, &batch_target);
+            let difference = (found - expected).abs().max().into_scalar::<f32>();
+            assert!(difference < 1e-6, "{loss_function:?}: {difference}");
+        }
     }
 
     #[test]

@@ -129,7 +129,7 @@ impl ModuleVisitor for AddGradients<'_> {
                     let sums = self.sum.iter_mut().skip(start);
                     sums.zip(values).for_each(|(sum, value)| *sum += value);
                 }
-                Err(error) => self.error = Some(TrainError::Backend(format!("{error:?}"))),
+                Err(error) => self.error = Some(backend_error(error)),
             },
             (Ok(None), true) => self.sum.resize(self.offset, 0.0),
             (Ok(None), false) => {}
@@ -145,24 +145,28 @@ pub fn values_read() -> u64 {
     VALUES_READ.load(Ordering::Relaxed)
 }
 
-/// Copies the values of a tensor to main memory. No other code reads from a GPU.
+/// Copies the values of an f32 tensor to main memory. No other code reads from a GPU.
 ///
 /// # Errors
 /// [`TrainError::Backend`] if the device cannot be read.
 pub(crate) fn read<const D: usize>(tensor: Tensor<D>) -> Result<TensorData, TrainError> {
     VALUES_READ.fetch_add(tensor.shape().num_elements() as u64, Ordering::Relaxed);
-    tensor
-        .try_into_data()
-        .map_err(|error| TrainError::Backend(format!("{error:?}")))
+    let data = tensor.try_into_data().map_err(backend_error)?;
+    // A GPU copies the values when they are first used, and only then reports that computing them has failed.
+    data.as_slice::<f32>().map_err(backend_error)?;
+    Ok(data)
+}
+
+fn backend_error(error: impl std::fmt::Debug) -> TrainError {
+    TrainError::from_backend(&format!("{error:?}"))
 }
 
 /// Like [`read`], as a vector of f32. On the CPU, values that no other tensor shares are not copied.
 ///
 /// # Errors
-/// See [`read`]; also if the values have another type.
+/// See [`read`].
 pub(crate) fn read_floats<const D: usize>(tensor: Tensor<D>) -> Result<Vec<f32>, TrainError> {
-    let values = read(tensor)?.try_into_vec::<f32>();
-    values.map_err(|error| TrainError::Backend(format!("{error:?}")))
+    read(tensor)?.try_into_vec().map_err(backend_error)
 }
 
 /// Moves the values of the parameters out of their tensors into blocks. The tensors then read the memory of these blocks.

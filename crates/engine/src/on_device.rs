@@ -1,17 +1,18 @@
-//! Trains a burn model on a GPU. Weights and optimiser state stay there, the latter as flat vectors. Only losses, metrics and checkpoints
-//! are copied to main memory.
+//! Trains a burn model on a GPU. Weights, gradients and optimiser state stay there as flat vectors. Only losses, metrics, checkpoints and
+//! gradients for other workers are copied to main memory.
+
+mod flat;
+mod rule;
 
 use std::sync::Arc;
 
 use bonfire_spec::Batch;
-use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
-use burn::optim::GradientsParams;
-use burn::tensor::{Device, Tensor, TensorData};
+use burn::tensor::{Device, Tensor};
 
 use crate::base::{Base, ModelInfo};
 use crate::blocks::{Block, SharedValues};
 use crate::burn_trainer::{CLIP_EPSILON, STATISTICS_MOMENTUM};
-use crate::codec;
+use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
 use crate::flat::Entry;
 use crate::loss_function::LossFunction;
@@ -19,20 +20,24 @@ use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::{Rule, SharedState, state_names};
 use crate::trainer::{
-    MetricName, OnDevice, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
+    MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
 };
+use crate::{codec, ordered};
+use flat::Kind;
 
 pub(crate) struct DeviceTrainer<N> {
     base: Base<N>,
-    /// The first and second state of the optimiser, if it has them, as flat vectors.
+    /// The device without autodiff.
+    device: Device,
+    /// All parameters. The tensors of the model are parts of this vector.
+    weights: Tensor<1>,
+    /// The running statistics, if the model has any. The model gets them only for predictions, since training does not read them.
+    buffers: Option<Tensor<1>>,
+    /// The first and second state of the optimiser, if it has them.
     states: [Option<Tensor<1>>; 2],
     steps_taken: u64,
-    /// Sum of the accumulated gradients.
-    gradient: Option<Tensor<1>>,
-    /// Sums of the accumulated batch statistics, each multiplied by its number of rows.
-    statistics: Vec<Tensor<1>>,
-    /// The other sums over the accumulated batches.
-    counts: ShardGradient,
+    /// What was accumulated since the last [`Trainer::take_shard`].
+    accumulated: ShardGradient,
 }
 
 impl<N: Net> DeviceTrainer<N> {
@@ -47,77 +52,48 @@ impl<N: Net> DeviceTrainer<N> {
         init: impl FnOnce(&Device) -> N,
     ) -> Result<DeviceTrainer<N>, TrainError> {
         let (net, layout) = Base::init_net(config, &Device::flex().autodiff(), init);
-        let zeros = |_| Tensor::zeros([layout.parameter_count()], &device.clone().inner());
+        let buffers = module::read_buffers(&net)?.into_iter().flatten();
+        let buffers: Vec<f32> = buffers.flat_map(|values| values.to_vec()).collect();
+        let (net, weights) = module::take_parameters(net)?;
+        let inner = device.clone().inner();
+        let weights = flat::upload_padded(concat(&weights), &inner);
+        let zeros = |_| weights.zeros_like();
+        let net = flat::replace(net.fork(&device), Kind::Parameters, &weights);
         Ok(DeviceTrainer {
+            base: Base::new(config, loss_function, device, net, layout)?,
+            buffers: (!buffers.is_empty()).then(|| flat::upload(buffers, &inner)),
             states: state_names(&config.spec.optimizer).map(|name| name.map(zeros)),
+            device: inner,
+            weights,
             steps_taken: 0,
-            gradient: None,
-            statistics: Vec::new(),
-            counts: ShardGradient::default(),
-            base: Base::new(
-                config,
-                loss_function,
-                device.clone(),
-                net.fork(&device),
-                layout,
-            )?,
+            accumulated: ShardGradient::default(),
         })
     }
 
-    /// The device without autodiff.
-    fn inner_device(&self) -> Device {
-        self.base.device.clone().inner()
+    fn set_weights(&mut self, weights: Tensor<1>) -> Result<(), TrainError> {
+        let net = flat::replace(self.base.take_net()?, Kind::Parameters, &weights);
+        self.base.put_net(net);
+        self.weights = weights;
+        Ok(())
     }
 
-    /// All parameters as one vector.
-    fn weights(&self) -> Result<Tensor<1>, TrainError> {
-        Ok(flatten(self.base.net()?, None, &self.inner_device()))
+    /// The model with its current running statistics.
+    fn for_predictions(&mut self) -> Result<&Base<N>, TrainError> {
+        if let Some(buffers) = &self.buffers {
+            let net = flat::replace(self.base.take_net()?, Kind::Buffers, buffers);
+            self.base.put_net(net);
+        }
+        Ok(&self.base)
     }
 
-    /// Divides the sums of a step by their weight, and takes the step.
-    fn update(
-        &mut self,
-        step: u64,
-        gradient: Tensor<1>,
-        statistics: Vec<Tensor<1>>,
-        counts: ShardGradient,
-        report: bool,
-    ) -> Result<StepReport, TrainError> {
-        if counts.weight <= 0.0 || counts.samples == 0 {
-            return Err(TrainError::EmptyStep { step });
-        }
-        let not_finite = |what| TrainError::NonFinite { step, what };
-        if report && !counts.loss.is_finite() {
-            return Err(not_finite("loss"));
-        }
-        let mut gradient = gradient.mul_scalar((1.0 / counts.weight) as f32);
-        let norm = gradient.clone().square().sum().sqrt();
-        let mut grad_norm = 0f64;
-        if report {
-            grad_norm = read_floats(norm.clone())?
-                .first()
-                .map_or(0.0, |norm| (*norm).into());
-            if !grad_norm.is_finite() {
-                return Err(not_finite("gradient"));
-            }
-        }
-        let spec = &self.base.spec.optimizer;
-        if let Some(max) = spec.clip_norm {
-            let scale = (norm + CLIP_EPSILON as f32).recip().mul_scalar(max as f32);
-            gradient = gradient * scale.clamp_max(1.0);
-        }
-        let lr = self.base.learning_rate(step);
-        let rule = Rule::new(spec, lr, self.steps_taken + 1);
-        let weights = rule.step(self.weights()?, gradient, &mut self.states);
-        self.steps_taken += 1;
-        let net = self
-            .base
-            .take_net()?
-            .map(&mut ReplaceParameters { weights, offset: 0 });
-        let samples = counts.samples as f32;
-        let means = statistics.into_iter().map(|sum| sum.div_scalar(samples));
-        self.base.put_net(net.map(&mut UpdateBuffers { means }));
-        Ok(counts.report(&self.base.info, report, grad_norm, lr))
+    /// The sums of a step on the device. If other workers took part, they come from main memory.
+    fn on_device(&self, reduced: &ShardGradient) -> DeviceSums {
+        reduced.on_device.clone().unwrap_or_else(|| DeviceSums {
+            gradient: flat::upload_padded(reduced.sum.clone(), &self.device),
+            parameters: reduced.sum.len(),
+            statistics: (!reduced.statistics.is_empty())
+                .then(|| flat::upload(reduced.statistics.clone(), &self.device)),
+        })
     }
 }
 
@@ -127,23 +103,8 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
     }
 
     fn checksum(&self) -> u64 {
-        let weights = self.weights().and_then(read_floats).unwrap_or_default();
+        let weights = read_floats(self.weights.clone()).unwrap_or_default();
         module::hash(bytemuck::cast_slice(&weights))
-    }
-
-    fn step_on_device(
-        &mut self,
-        step: u64,
-        batch: Batch,
-        report: bool,
-    ) -> Result<OnDevice, TrainError> {
-        self.accumulate(step, 0, batch, report)?;
-        let counts = std::mem::take(&mut self.counts);
-        let statistics = std::mem::take(&mut self.statistics);
-        let gradient = self.gradient.take();
-        let gradient = gradient.ok_or(TrainError::EmptyStep { step })?;
-        let report = self.update(step, gradient, statistics, counts, report)?;
-        Ok(OnDevice::Done(report))
     }
 
     fn accumulate(
@@ -154,34 +115,24 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
         want_loss: bool,
     ) -> Result<(), TrainError> {
         let rows = batch.rows as f32;
-        let pass = self
-            .base
-            .backward(step, shard, batch, want_loss, &mut self.counts)?;
-        let new = flatten(self.base.net()?, Some(pass.gradients), &self.inner_device());
-        self.gradient = Some(match self.gradient.take() {
-            Some(sum) => sum + new,
-            None => new,
-        });
-        let new = pass.statistics.into_iter().map(|new| new.mul_scalar(rows));
-        self.statistics = match self.statistics.is_empty() {
-            true => new.collect(),
-            false => {
-                let sums = std::mem::take(&mut self.statistics).into_iter();
-                sums.zip(new).map(|(sum, new)| sum + new).collect()
-            }
+        let counts = &mut self.accumulated;
+        let pass = self.base.backward(step, shard, batch, want_loss, counts)?;
+        let new = DeviceSums {
+            gradient: flat::gradient(self.base.net()?, pass.gradients, &self.device),
+            parameters: self.parameters(),
+            statistics: (!pass.statistics.is_empty())
+                .then(|| Tensor::cat(pass.statistics, 0).mul_scalar(rows)),
         };
+        end_fusion(&self.device);
+        match &mut self.accumulated.on_device {
+            Some(sums) => sums.add(new),
+            none => *none = Some(new),
+        }
         Ok(())
     }
 
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError> {
-        *into = std::mem::take(&mut self.counts);
-        if let Some(gradient) = self.gradient.take() {
-            into.sum = read_floats(gradient)?;
-        }
-        let statistics = std::mem::take(&mut self.statistics);
-        if !statistics.is_empty() {
-            into.statistics = read_floats(Tensor::cat(statistics, 0))?;
-        }
+        *into = std::mem::take(&mut self.accumulated);
         Ok(())
     }
 
@@ -192,48 +143,68 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
         report: bool,
     ) -> Result<StepReport, TrainError> {
         reduced.check(step, &self.base.info)?;
-        let device = self.inner_device();
-        let upload = |values: &[f32]| {
-            let data = TensorData::new(values.to_vec(), [values.len()]);
-            Tensor::<1>::from_data(data, &device)
-        };
-        let buffers = self.base.info.layout.buffers.iter();
-        let statistics = buffers.map(|entry| upload(&reduced.statistics[entry.range.clone()]));
-        let statistics = statistics.collect();
-        let counts = ShardGradient {
-            sum: Vec::new(),
-            statistics: Vec::new(),
-            ..reduced.clone()
-        };
-        self.update(step, upload(&reduced.sum), statistics, counts, report)
+        let not_finite = |what| TrainError::NonFinite { step, what };
+        if report && !reduced.loss.is_finite() {
+            return Err(not_finite("loss"));
+        }
+        let sums = self.on_device(reduced);
+        end_fusion(&self.device);
+        let (spec, mean) = (&self.base.spec.optimizer, (1.0 / reduced.weight) as f32);
+        let norm = (report || spec.clip_norm.is_some()).then(|| {
+            let rows = sums.gradient.clone().reshape([-1, flat::ROW as i32]);
+            let rows = rows.mul_scalar(mean);
+            ordered::sum(rows.clone() * rows).sqrt()
+        });
+        end_fusion(&self.device);
+        let mut grad_norm = 0f64;
+        if let Some(norm) = norm.clone().filter(|_| report) {
+            grad_norm = read_floats(norm)?.first().map_or(0.0, |x| f64::from(*x));
+            if !grad_norm.is_finite() {
+                return Err(not_finite("gradient"));
+            }
+        }
+        let mut gradient = sums.gradient.clone().mul_scalar(mean);
+        if let Some((norm, max)) = norm.zip(spec.clip_norm) {
+            let scale = (norm + CLIP_EPSILON as f32).recip().mul_scalar(max as f32);
+            gradient = gradient * scale.clamp(0.0, 1.0);
+        }
+        let lr = self.base.learning_rate(step);
+        let rule = Rule::new(spec, lr, self.steps_taken + 1);
+        let weights = rule.step(self.weights.clone(), gradient, &mut self.states);
+        self.steps_taken += 1;
+        if let Some((old, sums)) = self.buffers.take().zip(sums.statistics.clone()) {
+            let share = STATISTICS_MOMENTUM / reduced.samples as f32;
+            self.buffers = Some(old.mul_scalar(1.0 - STATISTICS_MOMENTUM) + sums.mul_scalar(share));
+        }
+        self.set_weights(weights)?;
+        end_fusion(&self.device);
+        Ok(reduced.report(&self.base.info, report, grad_norm, lr))
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
-        self.base.predict(batch)
+        self.for_predictions()?.predict(batch)
     }
 
     fn evaluate(
         &mut self,
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
-        self.base.evaluate(self.steps_taken, next)
+        let step = self.steps_taken;
+        self.for_predictions()?.evaluate(step, next)
     }
 
     fn snapshot(&mut self) -> Result<Snapshot, TrainError> {
         let layout = self.base.info.layout.clone();
-        let by_parameter = |values: Vec<f32>| -> Vec<Vec<SharedValues>> {
-            let part = |entry: &Entry| vec![Arc::new(values[entry.range.clone()].to_vec())];
-            layout.parameters.iter().map(part).collect()
+        let weights = read_entries(&self.weights, &layout.parameters)?;
+        let buffers = match &self.buffers {
+            Some(buffers) => read_entries(buffers, &layout.buffers)?,
+            None => Vec::new(),
         };
-        let weights = by_parameter(read_floats(self.weights()?)?);
-        let buffers = module::read_buffers(self.base.net()?)?;
         let mut states = Vec::new();
-        for (name, state) in state_names(&self.base.spec.optimizer)
-            .into_iter()
-            .zip(&self.states)
-        {
+        let names = state_names(&self.base.spec.optimizer);
+        for (name, state) in names.into_iter().zip(&self.states) {
             if let (Some(name), Some(state)) = (name, state) {
-                states.push((name, by_parameter(read_floats(state.clone())?)));
+                states.push((name, read_entries(state, &layout.parameters)?));
             }
         }
         let state = SharedState {
@@ -245,184 +216,45 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
 
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
         let (layout, optimizer) = (&self.base.info.layout, self.base.new_optimizer());
-        let weights = codec::decode_weights(&saved.weights, layout)?;
+        let tensors = codec::decode_weights(&saved.weights, layout)?;
         let optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
-        let device = self.inner_device();
-        let upload = |state: &Vec<Vec<Block>>| {
-            let values: Vec<f32> = state
-                .iter()
-                .flatten()
-                .flat_map(|block| block.share().to_vec())
-                .collect();
-            let shape = [values.len()];
-            (!values.is_empty()).then(|| Tensor::from_data(TensorData::new(values, shape), &device))
+        let values_of = |entries: &[Entry]| -> Vec<f32> {
+            let tensors = entries.iter().filter_map(|entry| tensors.get(&entry.path));
+            let words = tensors.flat_map(|bytes| bytes.as_chunks().0);
+            words.map(|word| f32::from_le_bytes(*word)).collect()
         };
-        self.states = [upload(&optimizer.first), upload(&optimizer.second)];
-        self.steps_taken = optimizer.steps_taken;
-        let net = self.base.take_net()?;
-        self.base.put_net(module::replace_floats(net, weights));
-        self.gradient = None;
-        self.statistics = Vec::new();
-        self.counts = ShardGradient::default();
-        Ok(())
-    }
-}
-
-impl Rule {
-    /// Returns the new parameters, computed with the same formula as on the CPU. The bits may differ.
-    ///
-    /// - `p`, `g`: parameters and gradient.
-    /// - `states`: first and second state of the optimiser, which are updated.
-    fn step(self, p: Tensor<1>, g: Tensor<1>, states: &mut [Option<Tensor<1>>; 2]) -> Tensor<1> {
-        let decayed = |g: Tensor<1>, decay: f32| match decay == 0.0 {
-            true => g,
-            false => p.clone().mul_scalar(decay) + g,
-        };
-        let mut moments = |g: &Tensor<1>, betas: [f32; 2]| {
-            let new = [g.clone(), g.clone().square()];
-            let mut new = new.into_iter().zip(betas).zip(states.iter_mut());
-            let mut next = || {
-                let ((new, beta), state) = new.next()?;
-                let old = state.take()?.mul_scalar(beta);
-                let sum = old + new.mul_scalar(1.0 - beta);
-                *state = Some(sum.clone());
-                Some(sum)
-            };
-            (next(), next())
-        };
-        match self {
-            Rule::Sgd {
-                lr,
-                decay,
-                momentum,
-                nesterov,
-                is_first,
-            } => {
-                let mut g = decayed(g, decay);
-                if let Some(momentum) = momentum {
-                    let velocity = states[0].take().filter(|_| !is_first);
-                    let v = match velocity {
-                        Some(v) => v.mul_scalar(momentum) + g.clone(),
-                        None => g.clone(),
-                    };
-                    g = match nesterov {
-                        true => v.clone().mul_scalar(momentum) + g,
-                        false => v.clone(),
-                    };
-                    states[0] = Some(v);
-                }
-                p - g.mul_scalar(lr)
-            }
-            Rule::Adam {
-                lr,
-                decay,
-                betas,
-                factor,
-                eps,
-            } => {
-                let g = decayed(g, decay);
-                let (Some(m), Some(v)) = moments(&g, betas) else {
-                    return p;
-                };
-                p - m.mul_scalar(factor * lr) / (v.sqrt() + eps)
-            }
-            Rule::Adamw {
-                lr,
-                decay_factor,
-                betas,
-                corrections: [c1, c2],
-                eps,
-            } => {
-                let (Some(m), Some(v)) = moments(&g, betas) else {
-                    return p;
-                };
-                let change = m.div_scalar(c1) / (v.div_scalar(c2).sqrt() + eps);
-                p.mul_scalar(decay_factor) - change.mul_scalar(lr)
-            }
-        }
-    }
-}
-
-/// All parameters as one vector, or their gradients if these are given.
-fn flatten<M: Module>(
-    module: &M,
-    gradients: Option<GradientsParams>,
-    device: &Device,
-) -> Tensor<1> {
-    let mut flatten = Flatten {
-        gradients,
-        device,
-        parts: Vec::new(),
-    };
-    module.visit(&mut flatten);
-    Tensor::cat(flatten.parts, 0)
-}
-
-struct Flatten<'a> {
-    gradients: Option<GradientsParams>,
-    device: &'a Device,
-    parts: Vec<Tensor<1>>,
-}
-
-impl ModuleVisitor for Flatten<'_> {
-    fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
-        if !param.is_require_grad() {
-            return;
-        }
-        let length = param.lazy_shape().num_elements();
-        let values = match &mut self.gradients {
-            Some(gradients) => gradients.remove::<D>(param.id),
-            None => Some(param.val().inner()),
-        };
-        // A parameter that does not affect the loss has no gradient.
-        self.parts.push(match values {
-            Some(values) => values.reshape([length]),
-            None => Tensor::zeros([length], self.device),
+        let (weights, buffers) = (values_of(&layout.parameters), values_of(&layout.buffers));
+        self.buffers = (!buffers.is_empty()).then(|| flat::upload(buffers, &self.device));
+        self.states = [&optimizer.first, &optimizer.second].map(|state| {
+            let values = concat(state.iter().flatten());
+            (!values.is_empty()).then(|| flat::upload_padded(values, &self.device))
         });
+        self.steps_taken = optimizer.steps_taken;
+        self.accumulated = ShardGradient::default();
+        self.set_weights(flat::upload_padded(weights, &self.device))
     }
 }
 
-/// Replaces all parameters by the values in one vector.
-struct ReplaceParameters {
-    weights: Tensor<1>,
-    /// Position of the next parameter in the vector.
-    offset: usize,
+/// Launches the operations that burn has queued, without waiting for the GPU. They are then not fused with later ones.
+///
+/// Fusion changes the rounding. So the pass over a shard and the update must be fused in the same way whatever comes before and after them:
+/// other shards, an exchange with other workers, an evaluation or a checkpoint.
+fn end_fusion(device: &Device) {
+    // Each pass sets its own seed. Unlike `flush`, this does not wait for earlier work.
+    device.seed(0);
 }
 
-impl ModuleMapper for ReplaceParameters {
-    fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-        if !param.is_require_grad() {
-            return param;
-        }
-        let (id, old, mapper) = param.consume();
-        let shape = old.shape();
-        let length = shape.num_elements();
-        let new = self.weights.clone().narrow(0, self.offset, length);
-        self.offset += length;
-        let new = Tensor::<D>::from_inner(new.reshape(shape));
-        Param::from_mapped_value(id, new.set_require_grad(true), mapper)
-    }
+fn concat<'a>(blocks: impl IntoIterator<Item = &'a Block>) -> Vec<f32> {
+    let values = blocks.into_iter().flat_map(|block| block.share().to_vec());
+    values.collect()
 }
 
-/// Moves the running statistics towards those of the last batch.
-struct UpdateBuffers<I> {
-    means: I,
-}
-
-impl<I: Iterator<Item = Tensor<1>>> ModuleMapper for UpdateBuffers<I> {
-    fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-        if param.is_require_grad() {
-            return param;
-        }
-        let Some(mean) = self.means.next() else {
-            return param;
-        };
-        let (id, old, mapper) = param.consume();
-        let old = old.inner();
-        let shape = old.shape();
-        let new = old.mul_scalar(1.0 - STATISTICS_MOMENTUM)
-            + mean.reshape(shape).mul_scalar(STATISTICS_MOMENTUM);
-        let new = Tensor::<D>::from_inner(new).set_require_grad(false);
-        Param::from_mapped_value(id, new, mapper)
-    }
+/// Copies a flat vector to main memory, and splits it into the tensors of the model.
+fn read_entries(
+    vector: &Tensor<1>,
+    entries: &[Entry],
+) -> Result<Vec<Vec<SharedValues>>, TrainError> {
+    let values = read_floats(vector.clone())?;
+    let part = |entry: &Entry| vec![Arc::new(values[entry.range.clone()].to_vec())];
+    Ok(entries.iter().map(part).collect())
 }

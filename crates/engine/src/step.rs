@@ -6,7 +6,7 @@ use bonfire_collective::Tree;
 use bonfire_spec::Batch;
 
 use crate::error::TrainError;
-use crate::trainer::{OnDevice, ShardGradient, StepReport, Trainer};
+use crate::trainer::{ShardGradient, StepReport, Trainer};
 
 /// Computes step `step`: the gradient of each shard, their sum along the fixed tree over `virtual_shards`, and the update.
 ///
@@ -23,16 +23,6 @@ pub fn train_step(
     virtual_shards: u32,
     report: bool,
 ) -> Result<StepReport, TrainError> {
-    let mut shards = shards.peekable();
-    let mut first =
-        shards.next_if(|(shard, batch)| virtual_shards == 1 && *shard == 0 && batch.rows > 0);
-    if let Some((_, batch)) = first.take_if(|_| shards.peek().is_none()) {
-        match trainer.step_on_device(step, batch, report)? {
-            OnDevice::Done(report) => return Ok(report),
-            OnDevice::Unable(batch) => first = Some((0, batch)),
-        }
-    }
-    let shards = first.into_iter().chain(shards);
     let tree = build_tree(trainer, step, shards, virtual_shards, report)?;
     let reduced = tree.finish()?.ok_or(TrainError::EmptyStep { step })?;
     trainer.apply(step, &reduced, report)
@@ -109,7 +99,6 @@ mod tests {
     /// Records its calls. The gradient of a batch is its number of rows.
     #[derive(Default)]
     struct RecordingTrainer {
-        steps_on_device: bool,
         calls: Vec<String>,
         rows: usize,
     }
@@ -117,18 +106,6 @@ mod tests {
     impl Trainer for RecordingTrainer {
         fn info(&self) -> &ModelInfo {
             unreachable!("a step does not call this")
-        }
-        fn step_on_device(
-            &mut self,
-            step: u64,
-            batch: Batch,
-            _report: bool,
-        ) -> Result<OnDevice, TrainError> {
-            if !self.steps_on_device {
-                return Ok(OnDevice::Unable(batch));
-            }
-            self.calls.push(format!("step {step} on device"));
-            Ok(OnDevice::Done(StepReport::default()))
         }
         fn accumulate(
             &mut self,
@@ -170,11 +147,8 @@ mod tests {
 
     /// Checks the calls of step 5, whose shards have these numbers of rows.
     #[track_caller]
-    fn check(steps_on_device: bool, rows: &[usize], expected: &[&str]) {
-        let mut trainer = RecordingTrainer {
-            steps_on_device,
-            ..RecordingTrainer::default()
-        };
+    fn check(rows: &[usize], expected: &[&str]) {
+        let mut trainer = RecordingTrainer::default();
         let batch = |rows: &usize| Batch {
             rows: *rows,
             ..Batch::default()
@@ -186,9 +160,9 @@ mod tests {
 
     #[test]
     fn a_step_computes_all_shards_and_then_updates() {
-        check(false, &[3], &["shard 0", "apply 5 [3.0]"]);
-        check(false, &[3, 0, 4], &["shard 0", "shard 2", "apply 5 [7.0]"]);
-        check(false, &[0, 0], &[]);
+        check(&[3], &["shard 0", "apply 5 [3.0]"]);
+        check(&[3, 0, 4], &["shard 0", "shard 2", "apply 5 [7.0]"]);
+        check(&[0, 0], &[]);
     }
 
     #[test]
@@ -205,11 +179,5 @@ mod tests {
             .map(|(node, part)| (node, part.sum))
             .collect();
         assert_eq!(sums, [(0..64, vec![22.0]), (64..96, vec![10.0])]);
-    }
-
-    #[test]
-    fn a_step_with_one_shard_can_run_on_the_device() {
-        check(true, &[3], &["step 5 on device"]);
-        check(true, &[3, 4], &["shard 0", "shard 1", "apply 5 [7.0]"]);
     }
 }

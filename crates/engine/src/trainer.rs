@@ -8,6 +8,7 @@ use bonfire_spec::spec::{DeviceSpec, Spec};
 use bonfire_spec::{Batch, BatchInput};
 
 use crate::base::ModelInfo;
+use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
 
 /// The name of a metric without `train.` or `valid.`: `loss`, `accuracy`, `macro_f1`, `roc_auc`, `average_precision`, `rmse`, `mae`, `r2`,
@@ -47,21 +48,6 @@ pub trait Trainer: Send {
     /// A checksum of the parameters.
     fn checksum(&self) -> u64 {
         0
-    }
-
-    /// Runs a complete step with one virtual shard on the device, so that the gradient is not copied to main memory.
-    ///
-    /// By default this is not supported: it returns the batch, and the caller uses the other methods.
-    ///
-    /// # Errors
-    /// See [`Trainer::accumulate`] and [`Trainer::apply`].
-    fn step_on_device(
-        &mut self,
-        _step: u64,
-        batch: Batch,
-        _report: bool,
-    ) -> Result<OnDevice, TrainError> {
-        Ok(OnDevice::Unable(batch))
     }
 
     /// Adds a micro-batch of one virtual shard: the gradient of the sum of its weighted losses, and the sum of weights.
@@ -170,16 +156,8 @@ pub trait Trainer: Send {
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError>;
 }
 
-/// The result of [`Trainer::step_on_device`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum OnDevice {
-    Done(StepReport),
-    /// The trainer does not support it. The batch is returned.
-    Unable(Batch),
-}
-
 /// The sums of a virtual shard, of a subtree or of a whole step.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct ShardGradient {
     /// Shape `[parameters]`: gradient of the sum of weighted losses.
     pub sum: Vec<f32>,
@@ -195,6 +173,8 @@ pub struct ShardGradient {
     pub statistics: Vec<f32>,
     /// The counts from which metrics are computed. Empty if the loss was not requested.
     pub tally: Vec<f64>,
+    /// On a GPU, this takes the place of `sum` and `statistics`, which are then empty.
+    pub on_device: Option<DeviceSums>,
 }
 
 impl ShardGradient {
@@ -207,7 +187,8 @@ impl ShardGradient {
             return Err(TrainError::EmptyStep { step });
         }
         let (left, right) = (model.layout.parameter_count(), self.sum.len());
-        if left != right || self.statistics.len() != model.layout.buffer_count() {
+        let fits = left == right && self.statistics.len() == model.layout.buffer_count();
+        if !fits && self.on_device.is_none() {
             return Err(ReduceError::Length { left, right }.into());
         }
         Ok(())
@@ -238,7 +219,8 @@ impl ShardGradient {
         }
     }
 
-    /// Converts this gradient for a sum over a group of workers. [`ShardGradient::from_sums`] converts the result back.
+    /// Converts this gradient for a sum over a group of workers. [`ShardGradient::from_sums`] converts the result back. Values that are on
+    /// a GPU are left out: [`DeviceSums::read`] reads them.
     pub fn into_sums(mut self) -> Sums {
         self.sum.append(&mut self.statistics);
         let counts = [self.samples as f64, self.marks as f64];
@@ -267,6 +249,7 @@ impl ShardGradient {
             samples: scalar(2) as u64,
             marks: scalar(3) as u64,
             tally: scalars.get(4..).unwrap_or_default().to_vec(),
+            on_device: None,
         }
     }
 }
@@ -275,6 +258,9 @@ impl Part for ShardGradient {
     fn absorb(&mut self, right: ShardGradient) -> Result<(), ReduceError> {
         self.sum.absorb(right.sum)?;
         self.statistics.absorb(right.statistics)?;
+        if let (Some(left), Some(right)) = (&mut self.on_device, right.on_device) {
+            left.add(right);
+        }
         self.weight += right.weight;
         self.loss += right.loss;
         self.samples += right.samples;

@@ -1,15 +1,25 @@
 //! Models on a GPU, or on a software driver.
 #![cfg(feature = "gpu")]
+#![allow(clippy::unwrap_used)]
 
 mod support;
 
-use bonfire_engine::step::train_step;
+use bonfire_collective::Tree;
+use bonfire_engine::step::{add_shards, train_step};
 use bonfire_engine::{Trainer, values_read};
-use bonfire_spec::spec::{DeviceSpec, OptimizerKind};
+use bonfire_spec::spec::{DeviceSpec, ModelSpec, OptimizerKind};
 use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
 fn on_gpu(toy: &Toy) -> Box<dyn Trainer> {
     toy.build_on(DeviceSpec::Gpu(None))
+}
+
+/// So low that every gradient is clipped, and its norm affects the weights.
+const CLIP_NORM: f64 = 0.01;
+
+fn with_clipping(mut toy: Toy) -> Toy {
+    toy.spec.optimizer.clip_norm = Some(CLIP_NORM);
+    toy
 }
 
 #[track_caller]
@@ -38,18 +48,65 @@ fn training_results_are_similar_to_those_on_the_cpu() {
 #[test]
 fn checkpoints_resume_exactly_and_load_on_the_cpu() {
     let _lock = lock_training();
-    let toy = mlp();
-    let mut uninterrupted = on_gpu(&toy);
-    toy.train(&mut *uninterrupted, 0..2, 1);
-    let checkpoint = saved(&mut *uninterrupted);
-    let expected = toy.train(&mut *uninterrupted, 2..4, 1);
-    let mut resumed = on_gpu(&toy);
-    resumed.load(&checkpoint).unwrap();
-    assert_eq!(toy.train(&mut *resumed, 2..4, 1), expected);
-    assert_eq!(saved(&mut *resumed), saved(&mut *uninterrupted));
-    let mut on_cpu = toy.build();
-    on_cpu.load(&checkpoint).unwrap();
-    assert_eq!(saved(&mut *on_cpu), checkpoint);
+    for toy in every_model().into_iter().map(with_clipping) {
+        let mut uninterrupted = on_gpu(&toy);
+        toy.train(&mut *uninterrupted, 0..2, 1);
+        let checkpoint = saved(&mut *uninterrupted);
+        toy.evaluate(&mut *uninterrupted);
+        let expected = toy.train(&mut *uninterrupted, 2..4, 1);
+        assert!(expected.iter().all(|step| step.grad_norm > CLIP_NORM));
+        let mut resumed = on_gpu(&toy);
+        resumed.load(&checkpoint).unwrap();
+        assert_eq!(toy.train(&mut *resumed, 2..4, 1), expected, "{toy:?}");
+        assert!(
+            saved(&mut *resumed) == saved(&mut *uninterrupted),
+            "{toy:?}"
+        );
+        let mut on_cpu = toy.build();
+        on_cpu.load(&checkpoint).unwrap();
+        assert!(saved(&mut *on_cpu) == checkpoint, "{toy:?}");
+    }
+}
+
+/// The model is so large that several groups of threads share the norm of its gradient.
+#[test]
+fn two_workers_keep_the_weights_that_one_would_have() {
+    const SHARDS: u32 = 4;
+    let _lock = lock_training();
+    let mut toy = with_clipping(mlp());
+    if let ModelSpec::Mlp { hidden, .. } = &mut toy.spec.model {
+        *hidden = vec![256, 128];
+    }
+    let (mut alone, mut workers) = (on_gpu(&toy), [on_gpu(&toy), on_gpu(&toy)]);
+    let (parameters, statistics) = (alone.parameters(), alone.statistics());
+    for step in 0..6 {
+        let batch = |shard| (shard, toy.batch(step, shard as usize, SHARDS as usize));
+        train_step(&mut *alone, step, (0..SHARDS).map(batch), SHARDS, false).unwrap();
+        let mut tree = Tree::new(SHARDS).unwrap();
+        for (worker, own) in workers.iter_mut().zip([0..2, 2..4]) {
+            let before = values_read();
+            let sums = add_shards(&mut **worker, step, own.map(batch), SHARDS, false).unwrap();
+            for (node, mut sum) in sums {
+                let values = sum
+                    .on_device
+                    .take()
+                    .unwrap()
+                    .read(0..parameters + statistics);
+                sum.sum = values.unwrap();
+                sum.statistics = sum.sum.split_off(parameters);
+                tree.add_node(node, sum).unwrap();
+            }
+            // Two shards, but one copy.
+            assert_eq!(values_read() - before, (parameters + statistics) as u64);
+        }
+        let sum = tree.finish().unwrap().unwrap();
+        for (worker, report) in workers.iter_mut().zip([true, false]) {
+            let report = worker.apply(step, &sum, report).unwrap();
+            assert!(report.loss.is_none() || report.grad_norm > CLIP_NORM);
+        }
+    }
+    let expected = saved(&mut *alone);
+    assert!(workers.iter_mut().all(|w| saved(&mut **w) == expected));
 }
 
 #[test]
@@ -57,16 +114,17 @@ fn between_checkpoints_only_losses_and_metrics_are_read_from_the_gpu() {
     let _lock = lock_training();
     let toy = mlp();
     let mut trainer = on_gpu(&toy);
-    let mut values_read_in_step = |step, report| {
+    let mut values_read_in_step = |step, shards: u32, report| {
         let before = values_read();
-        let batch = [(0, toy.batch(step, 0, 1))];
-        train_step(&mut *trainer, step, batch.into_iter(), 1, report).unwrap();
+        let batch = |shard| (shard, toy.batch(step, shard as usize, shards as usize));
+        train_step(&mut *trainer, step, (0..shards).map(batch), shards, report).unwrap();
         values_read() - before
     };
-    let without_report = [0, 1, 2].map(|step| values_read_in_step(step, false));
+    let without_report =
+        [(0, 1), (1, 1), (2, 2)].map(|(step, shards)| values_read_in_step(step, shards, false));
     assert_eq!(without_report, [0; 3]);
     // For each row the loss and an output per class; then the loss and the norm of the gradient.
-    assert_eq!(values_read_in_step(3, true), 16 * (1 + 3) + 2);
+    assert_eq!(values_read_in_step(3, 1, true), 16 * (1 + 3) + 2);
     let before = values_read();
     saved(&mut *trainer);
     assert!(values_read() - before >= 3 * trainer.parameters() as u64);

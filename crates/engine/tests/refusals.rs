@@ -210,10 +210,7 @@ fn models_that_do_not_fit_the_data_are_refused() {
         ..toy.config()
     };
     let refused = build(&config).err();
-    assert_eq!(
-        refused,
-        Some(TrainError::Device(DeviceError::NoCuda { index: 0 }))
-    );
+    assert_eq!(refused, Some(TrainError::Device(DeviceError::NoCuda)));
 }
 
 /// A multilayer perceptron for images.

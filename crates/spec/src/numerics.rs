@@ -1,5 +1,7 @@
 //! Compares numerics classes. The engine creates their names.
 
+use crate::spec::{ModelSpec, Spec};
+
 /// In the name of a class, the layout of the first-level data cache follows these characters. It affects the order in which matrix
 /// operations add numbers.
 pub const CACHE: &str = " l1d ";
@@ -13,6 +15,16 @@ pub fn is_same(a: &str, b: &str) -> bool {
         (None, Some((rest, _))) => rest == a,
         _ => a == b,
     }
+}
+
+/// The class of training on a GPU. `cpu`: the class of the worker; `gpu`: the GPU's model and the compiler of its kernels.
+pub fn on_gpu(cpu: &str, gpu: &str) -> String {
+    format!("{cpu} on {gpu}")
+}
+
+/// Whether repeating a step within one class gives the same bits. On a GPU, a custom model may use operations that add in any order.
+pub fn is_repeatable(spec: &Spec) -> bool {
+    spec.resources.gpu == 0.0 || !matches!(spec.model, ModelSpec::Custom { .. })
 }
 
 #[cfg(test)]

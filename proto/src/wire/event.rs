@@ -162,6 +162,7 @@ impl From<Failure> for failed::Failure {
             Failure::ReportedByClient => failed::Failure::Told(Plain {}),
             Failure::DamagedData => failed::Failure::DamagedData(Plain {}),
             Failure::Command => failed::Failure::Command(Plain {}),
+            Failure::OutOfGpuMemory => failed::Failure::OutOfGpuMemory(Plain {}),
         }
     }
 }
@@ -182,6 +183,7 @@ impl From<failed::Failure> for Failure {
             failed::Failure::Told(_) => Failure::ReportedByClient,
             failed::Failure::DamagedData(_) => Failure::DamagedData,
             failed::Failure::Command(_) => Failure::Command,
+            failed::Failure::OutOfGpuMemory(_) => Failure::OutOfGpuMemory,
         }
     }
 }
@@ -256,6 +258,7 @@ mod tests {
             Failure::ReportedByClient,
             Failure::DamagedData,
             Failure::Command,
+            Failure::OutOfGpuMemory,
         ];
         let failed = failures.map(|failure| AttemptEnd::Failed {
             failure,

@@ -34,14 +34,16 @@ pub const DOCUMENT_BYTES_MAX: usize = 256 << 20;
 pub const SPEC_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a manifest. A dataset with 65,536 columns needs about 20 MiB.
 pub const MANIFEST_BYTES_MAX: usize = 32 << 20;
-/// Maximum length of names, labels and other short texts.
+/// Maximum length of names and other short texts.
 pub const NAME_BYTES_MAX: usize = 256;
 /// Maximum length of a description, such as a reason or the last log lines of a failed attempt.
 pub const DETAIL_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of slots of a worker.
 pub const SLOTS_MAX: usize = 1_024;
-/// Maximum number of labels of a worker.
-pub const LABELS_MAX: usize = 64;
+/// Maximum number of labels of a worker, including those that describe each of its GPUs.
+pub const LABELS_MAX: usize = 512;
+/// Maximum length of the value of a label.
+pub const LABEL_BYTES_MAX: usize = 1_024;
 /// Maximum number of attempts that a worker reports as running.
 pub const RUNNING_MAX: usize = 4 * SLOTS_MAX;
 /// Maximum number of workers that run an attempt together.

@@ -6,9 +6,9 @@ use bonfire_domain::order::{
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
 use super::{
-    CHUNKS_MAX, DETAIL_BYTES_MAX, LABELS_MAX, MEMBERS_MAX, NAME_BYTES_MAX, RUNNING_MAX, SLOTS_MAX,
-    SPEC_BYTES_MAX, WireError, assignment, assignment_map, attempt_id, check_max, digest,
-    digest_bytes, digest_or_none, text,
+    CHUNKS_MAX, DETAIL_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, MEMBERS_MAX, NAME_BYTES_MAX,
+    RUNNING_MAX, SLOTS_MAX, SPEC_BYTES_MAX, WireError, assignment, assignment_map, attempt_id,
+    check_max, digest, digest_bytes, digest_or_none, text,
 };
 use crate::pb;
 use pb::to_worker::Message;
@@ -173,7 +173,7 @@ impl TryFrom<pb::WorkerInfo> for WorkerInfo {
         check_max("worker.labels", m.labels.len(), LABELS_MAX)?;
         for (name, value) in &m.labels {
             check_max("worker.labels.name", name.len(), NAME_BYTES_MAX)?;
-            check_max("worker.labels.value", value.len(), NAME_BYTES_MAX)?;
+            check_max("worker.labels.value", value.len(), LABEL_BYTES_MAX)?;
         }
         let slots = m.slots.into_iter().map(|s| {
             Ok(SlotInfo {

@@ -29,6 +29,7 @@ use crate::executor::{
     Launch, SlotConfig, SlotEvents, Spawner, install_module, kill_leftovers, run_slot,
 };
 use crate::fetcher::BlobFetcher;
+use crate::gpus::{self, Gpu};
 use crate::link::{Link, LinkEvent, SharedReports};
 use crate::load::{Host, Loader, LoaderRequest};
 use crate::machine;
@@ -94,7 +95,16 @@ pub async fn run(
     let dir = config.data_dir.join("cache");
     let cache = Cache::open(&dir, config.cache_bytes_max);
     let cache = cache.map_err(|source| WorkerError::Disk { path: dir, source })?;
-    let (mut agent, mut inputs) = Agent::start(&config, worker, replaces, cache, spool)?;
+    let kernels = config.data_dir.join("kernels");
+    let Some(gpus) = shutdown
+        .run_until_cancelled(gpus::find(&config.gpus, &kernels))
+        .await
+    else {
+        return Ok(WorkerEnd::Drained);
+    };
+    let gpus = gpus.map_err(WorkerError::Refused)?;
+    gpus.iter().for_each(Gpu::log);
+    let (mut agent, mut inputs) = Agent::start(&config, worker, replaces, cache, spool, gpus)?;
     let end = agent.run(&mut inputs, &shutdown, config.drain_max).await;
     agent.shut_down().await;
     end
@@ -180,9 +190,10 @@ impl Agent {
         replaces: Option<WorkerId>,
         cache: Cache,
         spool: PathBuf,
+        gpus: Vec<Gpu>,
     ) -> Result<(Agent, Inputs), WorkerError> {
         let seed = worker.0;
-        let info = machine::worker_info(config, worker);
+        let info = machine::worker_info(config, worker, &gpus);
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
         let count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
         tracing::info!(worker = %worker, name = info.name, slots = count, numerics = info.numerics, "worker starts");
@@ -214,6 +225,7 @@ impl Agent {
         let host = Host {
             spool,
             slots: Arc::clone(&slots),
+            gpus: gpus.into(),
             cores,
             runs_programs: config.programs,
             worker,

@@ -10,6 +10,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::Point;
 use bonfire_domain::order::{Peer, StartOrder};
+use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{AttemptId, Digest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -57,8 +58,19 @@ pub struct Begin {
     pub program: Option<LocalProgram>,
     /// Set if several workers run the attempt.
     pub member: Option<MemberInfo>,
-    /// Index of the GPU for the attempt on this machine.
-    pub gpu: Option<u16>,
+    /// Set if a built-in model trains on a GPU.
+    pub gpu: Option<LocalGpu>,
+}
+
+/// How a built-in model uses a GPU. Such an attempt gets a process of its own, whose end frees the GPU's memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalGpu {
+    /// The GPU as a process with `variables` sees it.
+    pub device: DeviceSpec,
+    /// The model of the GPU and the compiler of its kernels.
+    pub numerics: String,
+    /// Environment variables that select the GPU, the compiler and the folder for compiled kernels.
+    pub variables: Vec<(String, String)>,
 }
 
 /// Files and settings of a program.

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fs::File;
-use std::io::Write;
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -12,7 +11,7 @@ use bonfire_data::Progress;
 use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::ModelSpec;
-use bonfire_engine::numerics_class;
+use bonfire_engine::{TrainError, numerics_class};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{dup2_stdout, getpgrp};
 
@@ -26,22 +25,19 @@ use super::outbox::Outbox;
 use super::program;
 use super::train;
 use super::trial::Trial;
+use crate::gpus;
 use crate::specs::{SpecCache, with_parameters};
 
 /// Time between two reports of progress while data is prepared.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// With this argument, an executor only prints the number of GPUs for built-in models.
-pub const COUNT_GPUS: &str = "count-gpus";
-
 /// Runs an executor until its agent ends it or is gone.
 pub fn executor_main() -> ExitCode {
-    if std::env::args()
-        .nth(2)
-        .is_some_and(|word| word == COUNT_GPUS)
+    let arguments: Vec<String> = std::env::args().skip(2).collect();
+    if let [word, job] = &arguments[..]
+        && word == gpus::JOB_ARGUMENT
     {
-        let written = writeln!(std::io::stdout(), "{}", bonfire_engine::gpus());
-        return written.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        return gpus::job_main(job);
     }
     // Otherwise `top` and others would show "exe", the name of the file by which it was started.
     let _ = nix::sys::prctl::set_name(c"bonfire");
@@ -170,7 +166,10 @@ fn catch_panic(attempt: impl FnOnce() -> AttemptEnd) -> AttemptEnd {
 }
 
 fn from_panic(panic: &(dyn std::any::Any + Send)) -> AttemptEnd {
-    failed(Failure::Panicked, panic_text(panic))
+    match TrainError::from_backend(panic_text(panic)) {
+        TrainError::Backend(text) => failed(Failure::Panicked, text),
+        full_gpu => train::from_train_error(full_gpu),
+    }
 }
 
 /// Prepares a dataset version, and returns the prepared manifest as JSON.
@@ -205,7 +204,7 @@ fn prepare(job: &PrepareJob, outbox: &Outbox) -> Result<String, AttemptEnd> {
     serde_json::to_string(&prepared).map_err(json_error)
 }
 
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("no message")

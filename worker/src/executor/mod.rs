@@ -24,7 +24,8 @@ mod train;
 mod training_group;
 mod trial;
 
-pub use main::{COUNT_GPUS, executor_main};
+pub use main::executor_main;
+pub(crate) use main::panic_text;
 pub use program::{install as install_module, kill_leftovers, metrics_file};
 pub use slot::{Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, run_slot};
 pub use spawn::{Launch, Spawner};

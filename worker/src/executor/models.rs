@@ -194,7 +194,8 @@ impl Models {
         } else {
             let gradients = add_shards(trainer, own_step, batches, shards, report);
             let gradients = gradients.map_err(from_train_error)?;
-            training_group.reduce(step, shards, sizes, gradients)
+            let sum = training_group.reduce(step, shards, sizes, gradients);
+            sum.map_err(from_train_error)?
         };
         let sum = match sum {
             Ok(sum) => sum.ok_or(TrainError::EmptyStep { step }),

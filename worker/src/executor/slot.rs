@@ -1,6 +1,10 @@
-//! Manages the executor process of a slot. The process is reused after an attempt that ended normally, and replaced otherwise.
+//! Manages the executor process of a slot. The process is reused after an attempt that ended normally, and replaced otherwise. A model
+//! on a GPU gets a process of its own.
 //!
 //! Each slot has its own task, which also checks the limits of the running attempt, and finds out why a process ended.
+
+#[cfg(test)]
+mod tests;
 
 use std::path::PathBuf;
 use std::process::ExitStatus;
@@ -24,6 +28,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause before a process is started again. It doubles each time a process cannot be started, up to the maximum.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Maximum time for a killed process to release its GPU.
+const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
 
 /// Settings for the executors of a slot.
 #[derive(Clone, Debug)]
@@ -81,6 +87,8 @@ struct CurrentAttempt {
     requested_end: Option<bool>,
     /// Folder of the attempt, if it runs a program.
     program_dir: Option<PathBuf>,
+    /// Environment variables of its process, if it trains on a GPU.
+    gpu_variables: Option<Vec<(String, String)>>,
 }
 
 struct SlotState {
@@ -99,6 +107,8 @@ struct SlotState {
     /// Events that the agent has not taken yet. Nothing more is read from the process while there are any.
     unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
     must_replace: bool,
+    /// Whether the process was started for a model on a GPU.
+    has_gpu: bool,
 }
 
 /// Runs a slot until the channel for its orders is closed. Then ends its process.
@@ -137,7 +147,7 @@ pub async fn run_slot(
             },
             output = next_output(process), if has_process && !is_agent_busy => Some(output),
             () = tokio::time::sleep_until(start_at), if !has_process => {
-                let started = Process::start(&spawner, &state.config.launch, state.config.nice).await;
+                let started = Process::start(&spawner, &state.launch(), state.config.nice).await;
                 match started {
                     Ok(process) => {
                         state.set_process(process);
@@ -160,8 +170,13 @@ pub async fn run_slot(
         }
         if state.must_replace {
             state.must_replace = false;
-            let process = state.process.take();
-            process.into_iter().for_each(Process::kill_in_background);
+            match state.process.take() {
+                // The GPU's memory must be free before the agent learns that the slot is.
+                Some(process) if state.has_gpu => {
+                    let _ = tokio::time::timeout(GPU_RELEASE_MAX, process.kill_and_wait()).await;
+                }
+                process => process.into_iter().for_each(Process::kill_in_background),
+            }
             start_at = tokio::time::Instant::now();
         }
     }
@@ -190,7 +205,18 @@ impl SlotState {
             memory: 0,
             unsent_events: Vec::new(),
             must_replace: false,
+            has_gpu: false,
         }
+    }
+
+    /// The variables of the attempt that waits for a process, if it trains on a GPU.
+    fn gpu_variables(&self) -> Option<&[(String, String)]> {
+        self.current.as_ref()?.gpu_variables.as_deref()
+    }
+
+    fn launch(&self) -> Launch {
+        let variables = self.gpu_variables().unwrap_or_default();
+        self.config.launch.with_variables(variables)
     }
 
     /// Sends the events to the agent, if its queue is not full.
@@ -206,6 +232,7 @@ impl SlotState {
         }
         self.kill_reason = None;
         self.memory = 0;
+        self.has_gpu = self.gpu_variables().is_some();
         self.process = Some(process);
     }
 
@@ -220,14 +247,18 @@ impl SlotState {
 
     fn send_order(&mut self, order: ExecutorOrder) {
         match &mut self.process {
-            Some(process) => process.send_order(&order),
-            None => self.waiting_orders.push(order),
+            Some(process) if !self.must_replace => process.send_order(&order),
+            _ => self.waiting_orders.push(order),
         }
     }
 
     fn handle_order(&mut self, order: SlotOrder) {
         let order = match order {
             SlotOrder::Begin { begin, limits } => {
+                if begin.gpu.is_some() {
+                    self.must_replace = true;
+                    self.end_attempt(AttemptEnd::Stopped); // ends a preparation for an earlier attempt
+                }
                 let now = Instant::now();
                 self.current = Some(CurrentAttempt {
                     id: begin.order.id,
@@ -236,6 +267,7 @@ impl SlotState {
                     last_progress: now,
                     requested_end: None,
                     program_dir: begin.program.is_some().then(|| begin.spool.clone()),
+                    gpu_variables: begin.gpu.as_ref().map(|gpu| gpu.variables.clone()),
                 });
                 if let Some(process) = &mut self.process {
                     process.lines.clear();
@@ -368,7 +400,7 @@ impl SlotState {
                     let is_worn = process.attempts >= self.config.attempts_max
                         || (self.memory > self.config.idle_memory_max && !is_program);
                     // The failure of a program does not affect its executor.
-                    self.must_replace |= (!is_normal && !is_program) || is_worn;
+                    self.must_replace |= (!is_normal && !is_program) || is_worn || self.has_gpu;
                 }
             }
             // If an attempt ends before its data is prepared, the next one may already wait for other data.
@@ -411,57 +443,5 @@ impl SlotState {
             self.unsent_events
                 .push((Some(current.id), SlotEvent::Died(end)));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bonfire_domain::{Attempt, SweepId, TrialId};
-
-    use super::*;
-
-    fn state() -> SlotState {
-        let config = SlotConfig {
-            launch: Launch::of_this_binary(1),
-            nice: 0,
-            attempts_max: 1,
-            idle_memory_max: u64::MAX,
-        };
-        SlotState::new(Slot(0), config)
-    }
-
-    #[test]
-    fn process_that_ends_fails_the_preparation_that_follows_another_one() {
-        let mut state = state();
-        let [first, second] = [b"first", b"other"].map(|key| Digest::of(key));
-        state.preparing = Some(second);
-        let manifest = Ok(String::new());
-        let key = first;
-        state.handle_message(ExecutorMessage::Prepared { key, manifest });
-        state.unsent_events.clear();
-        state.end_attempt(AttemptEnd::Stopped);
-        let event = state.unsent_events.pop().unwrap().1;
-        assert!(matches!(
-            event,
-            SlotEvent::Executor(ExecutorMessage::Prepared { key, manifest: Err(_) }) if key == second
-        ));
-    }
-
-    #[test]
-    fn process_that_was_killed_gets_no_further_attempt() {
-        let mut state = state();
-        let (sweep, number, attempt) = (SweepId(1), 1, Attempt(1));
-        let trial = TrialId { sweep, number };
-        state.current = Some(CurrentAttempt {
-            id: AttemptId { trial, attempt },
-            limits: Limits::default(),
-            started: Instant::now(),
-            last_progress: Instant::now(),
-            requested_end: None,
-            program_dir: None,
-        });
-        state.kill_reason = Some(KillReason::TimeLimit);
-        state.handle_message(ExecutorMessage::Ended(AttemptEnd::Reached));
-        assert!(state.must_replace && state.kill_reason.is_none());
     }
 }

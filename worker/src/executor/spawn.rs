@@ -39,7 +39,15 @@ impl Launch {
         }
     }
 
-    fn command(&self) -> Command {
+    /// The same with further environment variables.
+    pub fn with_variables(&self, variables: &[(String, String)]) -> Launch {
+        let mut launch = self.clone();
+        let variables = variables.iter().map(|(name, v)| (name.into(), v.into()));
+        launch.envs.extend(variables);
+        launch
+    }
+
+    pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
         command
             .arg0("bonfire")
@@ -56,7 +64,7 @@ impl Launch {
             .stderr(Stdio::piped())
             .process_group(0)
             .kill_on_drop(true);
-        if cfg!(feature = "gpu") && std::env::var_os("XDG_RUNTIME_DIR").is_none() {
+        if bonfire_engine::HAS_GPU && std::env::var_os("XDG_RUNTIME_DIR").is_none() {
             // If it is not set, graphics drivers print a warning for each trial.
             command.env("XDG_RUNTIME_DIR", std::env::temp_dir());
         }

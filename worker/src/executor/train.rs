@@ -1,6 +1,6 @@
 //! An attempt that trains a built-in model.
 
-mod device;
+mod failure;
 mod objective;
 mod together;
 
@@ -11,9 +11,9 @@ use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
-use bonfire_domain::numerics::is_same;
-use bonfire_domain::spec::MODEL_PARAMETERS;
-use bonfire_engine::{DeviceError, StepReport, TrainError};
+use bonfire_domain::numerics::{self, is_repeatable, is_same};
+use bonfire_domain::spec::{DeviceSpec, MODEL_PARAMETERS};
+use bonfire_engine::{StepReport, TrainError};
 
 use super::checkpoint_files::{self, LoadError};
 use super::epoch_totals::EpochTotals;
@@ -24,6 +24,7 @@ use super::models::Models;
 use super::training_group::TrainingGroup;
 use super::trial::{Position, Trial};
 use crate::clock;
+pub(super) use failure::from_train_error;
 use objective::explain_missing;
 
 /// At the end of an epoch, the weighted mean over the steps whose results were read.
@@ -72,8 +73,6 @@ struct Training<'a> {
     best: Option<f64>,
     /// Whether the state is bit-identical to that of a trial that was never interrupted.
     exact: bool,
-    /// Whether repeating a step gives bit-identical results.
-    is_deterministic: bool,
     numerics: String,
     spec: Digest,
     totals: EpochTotals,
@@ -93,9 +92,13 @@ struct Evaluation {
 
 impl<'a> Training<'a> {
     fn start(trial: Trial<'a>, numerics: String) -> Result<Training<'a>, AttemptEnd> {
-        let (device, is_deterministic) = device::choose(&trial);
-        let numerics = bonfire_engine::numerics_on(&device, &numerics);
-        let numerics = numerics.map_err(|error| from_train_error(error.into()))?;
+        let (device, numerics) = match &trial.begin.gpu {
+            Some(gpu) => (
+                gpu.device.clone(),
+                numerics::on_gpu(&numerics, &gpu.numerics),
+            ),
+            None => (DeviceSpec::Cpu, numerics),
+        };
         let models = Models::open(&trial.spec, &device, &trial.begin.data)?;
         let mut training = Training {
             steps_per_epoch: models.steps_per_epoch(),
@@ -110,7 +113,6 @@ impl<'a> Training<'a> {
             saved_step: 0,
             best: None,
             exact: true,
-            is_deterministic,
             totals: EpochTotals::default(),
             writer: None,
             last_report: Instant::now(),
@@ -127,8 +129,10 @@ impl<'a> Training<'a> {
             0 => String::new(),
             step => format!("; from step {step}"),
         };
+        let gpu = self.trial.begin.gpu.as_ref();
+        let on = gpu.map_or(String::new(), |gpu| format!(" on {}", gpu.numerics));
         eprintln!(
-            "{} with {} weights; {} rows of train and {} of valid, {} steps an epoch{from}",
+            "{} with {} weights{on}; {} rows of train and {} of valid, {} steps an epoch{from}",
             self.trial.spec.model.kind(),
             self.models.parameters(),
             manifest.train.rows,
@@ -176,8 +180,9 @@ impl<'a> Training<'a> {
         self.totals = EpochTotals::from_manifest(&manifest.metrics);
         // The best value of its parent does not count for a fork.
         self.best = manifest.best.filter(|_| is_same_spec);
-        self.exact =
-            manifest.exact && self.is_deterministic && is_same(&manifest.numerics, &self.numerics);
+        self.exact = manifest.exact
+            && is_repeatable(&self.trial.spec)
+            && is_same(&manifest.numerics, &self.numerics);
         Ok(())
     }
 
@@ -469,28 +474,4 @@ impl<'a> Training<'a> {
             Some(Err(_)) => Err(failed(Failure::Panicked, "while writing a checkpoint")),
         }
     }
-}
-
-/// How an attempt ends after an error of the trainer.
-pub(super) fn from_train_error(error: TrainError) -> AttemptEnd {
-    let failure = match &error {
-        // The GPU may be back later, or another worker may have one.
-        TrainError::Device(DeviceError::Closed { .. }) => Failure::Io,
-        TrainError::Unsupported { .. } | TrainError::Device(_) => Failure::Unusable,
-        TrainError::NonFinite { step, .. } => Failure::NonFinite { step: *step },
-        // Bugs in bonfire end an attempt like a panic.
-        TrainError::Batch { .. }
-        | TrainError::EmptyStep { .. }
-        | TrainError::Reduce(_)
-        | TrainError::Saved(_)
-        | TrainError::Backend(_) => Failure::Panicked,
-    };
-    let detail = match &error {
-        // The text of `failure` says the rest.
-        TrainError::NonFinite { what, .. } => {
-            format!("the {what}; a lower learning rate or optimizer.clip_norm may help")
-        }
-        _ => error.to_string(),
-    };
-    failed(failure, detail)
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bonfire_collective::{Group, GroupError, Identity, Member, Sums, Tree};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
-use bonfire_engine::ShardGradient;
+use bonfire_engine::{DeviceSums, ShardGradient, TrainError};
 
 use super::frame::MemberInfo;
 use super::peers;
@@ -115,6 +115,9 @@ impl TrainingGroup {
                 1 => eprintln!("one worker trains it"),
                 several => eprintln!("{several} workers train it"),
             }
+            if let local @ 1.. = group.local_members() {
+                eprintln!("{} of them exchange through shared memory", local + 1);
+            }
             self.group = Some(group);
             if error.is_none() {
                 self.failing_since = None; // the first step may take long
@@ -139,25 +142,39 @@ impl TrainingGroup {
     /// - `gradients`: those of this member, each with its node in the reduction tree.
     ///
     /// # Errors
-    /// The connection to another member has failed.
+    /// The GPU cannot be read. The inner error: the connection to another member has failed.
     pub fn reduce(
         &mut self,
         step: u64,
         virtual_shards: u32,
         (parameters, length): (usize, usize),
-        gradients: Vec<(Range<u32>, ShardGradient)>,
-    ) -> Result<Option<ShardGradient>, GroupError> {
+        mut gradients: Vec<(Range<u32>, ShardGradient)>,
+    ) -> Result<Result<Option<ShardGradient>, GroupError>, TrainError> {
+        let on_gpu = gradients.iter_mut().filter_map(|(_, g)| g.on_device.take());
+        let on_gpu: Vec<DeviceSums> = on_gpu.collect();
         let sums = gradients.into_iter();
         let sums = sums.map(|(tree_node, gradient)| (tree_node, gradient.into_sums()));
-        let group = self.group()?;
-        let sum = group.all_reduce_shards(step, virtual_shards, length, sums.collect())?;
-        Ok(sum.map(|sum| ShardGradient::from_sums(sum, parameters)))
+        let sum = match self.group() {
+            Err(error) => Err(error),
+            Ok(group) if on_gpu.is_empty() => {
+                group.all_reduce_shards(step, virtual_shards, length, sums.collect())
+            }
+            Ok(group) => {
+                let scalars = sums.map(|(node, sums)| (node, sums.scalars)).collect();
+                let read = |chunk: Range<usize>| {
+                    let chunks = on_gpu.iter().map(|sums| sums.read(chunk.clone()));
+                    chunks.collect::<Result<_, _>>()
+                };
+                group.all_reduce_while_reading(step, virtual_shards, length, scalars, read)?
+            }
+        };
+        Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))
     }
 
     /// Like [`TrainingGroup::reduce`], with gradients quantised to int8. These cannot be added before they are sent.
     ///
     /// # Errors
-    /// As [`TrainingGroup::reduce`].
+    /// The connection to another member has failed.
     pub fn reduce_quantised(
         &mut self,
         step: u64,

@@ -1,19 +1,62 @@
 //! Assigns cores and GPUs of this machine to attempts, and finds the rank of each member of an attempt.
 
-use bonfire_domain::order::{SlotInfo, StartOrder};
-use bonfire_domain::placement::slots_needed;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::{Member, SlotInfo, StartOrder};
+use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu};
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Slot, WorkerId};
 
 use super::Loader;
-use crate::executor::frame::{LocalProgram, MemberInfo};
+use crate::executor::frame::{LocalGpu, LocalProgram, MemberInfo};
 use crate::{gpus, machine};
 
 impl Loader {
-    /// Index of the GPU to which the attempt's slot belongs.
-    pub(super) fn gpu_of(&self, order: &StartOrder) -> Option<u16> {
-        let slot = self.host.slots.get(usize::from(order.slot.0))?;
-        slot.device.split_once(':')?.1.parse().ok()
+    /// The GPU on which a built-in model trains. `None` for a program, and for a model that has not asked for a GPU.
+    ///
+    /// # Errors
+    /// The model cannot use the GPU of its slot. It must not train on the CPU instead.
+    pub(super) fn gpu_of(
+        &self,
+        order: &StartOrder,
+        spec: &Spec,
+    ) -> Result<Option<LocalGpu>, AttemptEnd> {
+        if !trains_on_gpu(spec) {
+            return Ok(None);
+        }
+        let device = self.device_of(order.slot);
+        let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
+        match gpu.and_then(|gpu| gpu.for_models.clone()) {
+            Some(local) => Ok(Some(local)),
+            None => {
+                let problem = gpu.and_then(|gpu| gpu.support.problem.clone());
+                let (device, problem) = (device.to_owned(), problem.unwrap_or_default());
+                Err(failed(
+                    Failure::Unusable,
+                    Skip::UnusableGpu { device, problem },
+                ))
+            }
+        }
+    }
+
+    fn device_of(&self, slot: Slot) -> &str {
+        let slot = self.host.slots.get(usize::from(slot.0));
+        slot.map_or("", |slot| &slot.device)
+    }
+
+    /// The members of an attempt on this machine that see each other's GPUs, including this one. A process with a MIG slice sees no other
+    /// GPU, so if one of them has a slice, each is alone.
+    fn local_members<'a>(&self, order: &'a StartOrder) -> Vec<&'a Member> {
+        let members = order.members.iter();
+        let mut local: Vec<&Member> = members
+            .filter(|m| m.slot.worker == self.host.worker)
+            .collect();
+        if local
+            .iter()
+            .any(|m| is_mig_slice(self.device_of(m.slot.slot)))
+        {
+            local.retain(|member| member.slot.slot == order.slot);
+        }
+        local
     }
 
     /// Assigns cores and GPUs to a program.
@@ -32,21 +75,14 @@ impl Loader {
         };
         local.threads = machine::threads(host.cores, &host.slots, slots_from(order.slot));
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
-        let on_this_machine = order
-            .members
-            .iter()
-            .filter(|m| m.slot.worker == host.worker);
-        let mut slots: Vec<&SlotInfo> = on_this_machine
-            .flat_map(|m| slots_from(m.slot.slot))
-            .collect();
+        let members = self.local_members(order).into_iter();
+        let mut slots: Vec<&SlotInfo> = members.flat_map(|m| slots_from(m.slot.slot)).collect();
         if slots.is_empty() {
             slots.extend(slots_from(order.slot));
         }
-        let mut devices: Vec<String> = slots.into_iter().map(|slot| slot.device.clone()).collect();
+        let mut devices: Vec<&str> = slots.into_iter().map(|slot| &*slot.device).collect();
         devices.dedup();
-        let mut all: Vec<String> = host.slots.iter().map(|slot| slot.device.clone()).collect();
-        all.dedup();
-        local.gpu_variables = gpus::variables(&devices, &all);
+        local.gpu_variables = gpus::variables(&devices, &host.gpus);
     }
 
     /// The rank of this member in an attempt on several workers. `None` if the attempt runs on one.
@@ -55,7 +91,7 @@ impl Loader {
         let to_u16 = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
         let mut machines: Vec<WorkerId> = order.members.iter().map(|m| m.slot.worker).collect();
         machines.dedup(); // members on the same machine follow each other
-        let local = order.members.iter().filter(|m| m.slot.worker == worker);
+        let local = self.local_members(order).into_iter();
         let local: Vec<u16> = local.map(|member| member.number).collect();
         let id = order.id.attempt.member();
         Some(MemberInfo {

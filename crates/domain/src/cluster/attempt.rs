@@ -12,6 +12,7 @@ use crate::effect::{Effect, Refusal};
 use crate::fault::{AttemptEnd, Blame, Failure, LESS_MEMORY, Retry};
 use crate::id::{AttemptId, SlotId, TrialId, WallMs, WorkerId};
 use crate::numerics;
+use crate::placement::numerics_class;
 
 impl Cluster {
     /// Starts an attempt with one member on each of these slots. If one of them is taken, no member starts.
@@ -27,7 +28,10 @@ impl Cluster {
         }
         let worker = self.fleet.workers.get(&first.worker);
         let worker = worker.ok_or(Refusal::NoSuchWorker)?;
-        let numerics = worker.info.numerics.clone();
+        let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);
+        let numerics = spec.map(|spec| numerics_class(&worker.info, spec, first.slot));
+        let numerics = numerics.unwrap_or_default();
+        let is_repeatable = spec.is_some_and(|spec| numerics::is_repeatable(spec));
         let name = self.fleet.worker_names(slots.iter().copied());
         let sweep = self.sweep_mut(id.sweep)?;
         let running = sweep.state == SweepState::Running;
@@ -50,7 +54,7 @@ impl Cluster {
                 .iter()
                 .find(|r| r.attempt.without_member() == w)
         }) {
-            trial.exact &= numerics::is_same(&record.numerics, &numerics);
+            trial.exact &= is_repeatable && numerics::is_same(&record.numerics, &numerics);
         }
         trial.slot = Some(first);
         trial.stop_request = None;

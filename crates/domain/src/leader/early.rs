@@ -89,7 +89,7 @@ impl Leader {
         let next = sweep.early_candidates().into_iter().next()?;
         let trial = sweep.live_trial(next.number)?;
         let mut free = self.free_slots(cluster, sweep, load).ok()?.into_iter();
-        let slots = take_slots(cluster, load, &mut free, 0, &trial.history)?;
+        let slots = take_slots(cluster, &sweep.spec, load, &mut free, 0, &trial.history)?;
         let (attempt, at) = (trial.attempt.next(), time.wall);
         let trial = sweep.id_of(next.number);
         let commands = vec![

@@ -110,7 +110,7 @@ impl Leader {
                     continue;
                 }
                 let reachable = |worker: &WorkerState| self.is_reachable(worker.id());
-                let free = decide_joins(cluster, &sweep.spec, load, first.worker, reachable);
+                let free = decide_joins(cluster, &sweep.spec, load, *first, reachable);
                 if let Some(slot) = free.into_iter().find(|slot| !is_needed(slot)) {
                     let at = time.wall;
                     let command = Command::JoinAttempt { id, slot, at };

@@ -195,7 +195,9 @@ impl Leader {
             let Some(trial) = sweep.live_trial(*number) else {
                 continue;
             };
-            let Some(slots) = take_slots(cluster, load, &mut free, kept, &trial.history) else {
+            let Some(slots) =
+                take_slots(cluster, &sweep.spec, load, &mut free, kept, &trial.history)
+            else {
                 break;
             };
             if start.is_some() {
@@ -225,7 +227,14 @@ impl Leader {
         if !is_promoting
             && !awaits_results
             && let Some(next) = sweep.next_move()
-            && let Some(slots) = take_slots(cluster, load, &mut free, kept, history(sweep, &next))
+            && let Some(slots) = take_slots(
+                cluster,
+                &sweep.spec,
+                load,
+                &mut free,
+                kept,
+                history(sweep, &next),
+            )
         {
             let (command, trial, start) = move_command(time, sweep, next);
             pending.promotes.push(trial);

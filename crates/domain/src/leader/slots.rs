@@ -5,7 +5,8 @@ use std::vec::IntoIter;
 use crate::cluster::{AttemptRecord, Cluster};
 use crate::id::SlotId;
 use crate::numerics;
-use crate::placement::Load;
+use crate::placement::{Load, numerics_class};
+use crate::spec::Spec;
 
 pub(super) fn is_empty(load: &Load, slots: &[SlotId]) -> bool {
     let attempts = |slot| load.get(slot).copied().unwrap_or(0);
@@ -24,6 +25,7 @@ pub(super) fn is_empty(load: &Load, slots: &[SlotId]) -> bool {
 /// - `history`: the earlier attempts of the trial.
 pub(super) fn take_slots(
     cluster: &Cluster,
+    spec: &Spec,
     load: &Load,
     free: &mut IntoIter<Vec<SlotId>>,
     kept: usize,
@@ -39,9 +41,11 @@ pub(super) fn take_slots(
     let failed_on: Vec<&str> = failed.map(|a| a.worker.as_str()).collect();
     let mut rest: Vec<Vec<SlotId>> = free.collect();
     let rank = |slots: &Vec<SlotId>| {
-        let worker = &cluster.worker(slots.first()?.worker)?.info;
+        let first = slots.first()?;
+        let worker = &cluster.worker(first.worker)?.info;
         let failures = failed_on.iter().filter(|on| **on == worker.name).count();
-        let is_other_class = !numerics::is_same(&worker.numerics, &last.numerics);
+        let class = numerics_class(worker, spec, first.slot);
+        let is_other_class = !numerics::is_same(&class, &last.numerics);
         let repeated = failures.saturating_sub(1);
         Some((!is_empty(load, slots), repeated, is_other_class, failures))
     };

@@ -17,6 +17,9 @@ pub enum Skip {
     TooFew { free: usize, wanted: usize },
     #[error("no worker has {device}")]
     NoSlotWithDevice { device: String },
+    /// The problem says what to install or to change.
+    #[error("built-in models cannot use {device}: {problem}")]
+    UnusableGpu { device: String, problem: String },
     #[error("no worker has label {label}: {value}")]
     NoSlotWithLabel { label: String, value: String },
     #[error("no worker has {bytes} bytes of memory")]

@@ -289,9 +289,10 @@ fn a_built_in_model_continues_with_the_remaining_members() {
 fn trials_that_need_other_slots_take_no_workers_away() {
     let mut story = Story::new();
     let join = |story: &mut Story, number| {
-        let mut info = worker_info(number, 2);
-        info.slots[1].device = "cuda:0".to_owned();
-        story.join_as(info, None);
+        story.join_as(
+            super::gpus::worker(number, &[super::gpus::usable("A")]),
+            None,
+        );
     };
     join(&mut story, 1);
     story.submit(

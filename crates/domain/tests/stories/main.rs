@@ -7,6 +7,7 @@
 mod early;
 mod extend;
 mod external;
+mod gpus;
 mod groups;
 mod population;
 mod story;

@@ -9,7 +9,7 @@ use burn::nn::{
     Dropout, DropoutConfig, Embedding, EmbeddingConfig, LayerNorm, LayerNormConfig, Linear,
     LinearConfig,
 };
-use burn::tensor::{Bool, Device, FloatDType, Int, Tensor};
+use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
 use crate::net::{Net, Pass};
 
@@ -84,17 +84,19 @@ impl Net for Transformer {
     fn forward(&self, tokens: Tensor<2, Int>, _pass: &mut Pass) -> Tensor<2> {
         let device = tokens.device();
         let [rows, context] = tokens.dims();
-        let positions = Tensor::<1, Int>::arange(0..context as i64, &device).reshape([1, context]);
-        let is_pad = tokens.clone().equal_elem(i64::from(PAD));
-        let x = self.tokens.forward(tokens) + self.positions.forward(positions);
+        // On a GPU, `arange` and `tril_mask` would take several kernels each.
+        let positions = TensorData::new((0..context as i32).collect(), [1, context]);
+        let positions = Tensor::<2, Int>::from_data(positions, &device);
+        let x = self.tokens.forward(tokens.clone()) + self.positions.forward(positions.clone());
         let input = TransformerEncoderInput::new(self.dropout.forward(x));
         if self.is_causal {
-            let later_positions = Tensor::<2, Bool>::tril_mask([context, context], 0, &device);
+            let later_positions = positions.clone().greater(positions.transpose());
             let input = input.mask_attn(later_positions.reshape([1, context, context]));
             let x = self.norm.forward(self.encoder.forward(input));
             let [_, _, width] = x.dims();
             return self.output.forward(x.reshape([rows * context, width]));
         }
+        let is_pad = tokens.equal_elem(i64::from(PAD));
         let x = self.encoder.forward(input.mask_pad(is_pad.clone()));
         let format: FloatDType = x.dtype().into();
         let x = self.norm.forward(x).cast(FloatDType::F32);

@@ -2,7 +2,7 @@
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::order::{SlotInfo, WorkerInfo};
-use bonfire_domain::placement::{PROGRAMS, TORCH, model_label};
+use bonfire_domain::placement::{GpuSupport, PROGRAMS, TORCH, model_label};
 use bonfire_domain::session::{Session, SessionConfig};
 use bonfire_domain::spec::{DeviceSpec, ModelSpec, Spec};
 use rand_chacha::ChaCha8Rng;
@@ -52,6 +52,12 @@ impl Worker {
         }
         let mut labels = spec.resources.labels.clone();
         labels.extend(abilities.into_iter().map(|label| (label, "yes".to_owned())));
+        let support = GpuSupport {
+            numerics: Some("a simulated GPU".to_owned()),
+            has_bf16: true,
+            problem: None,
+        };
+        labels.extend(support.labels(&device));
         WorkerInfo {
             worker: id,
             name: format!("worker-{}", self.number + 1),

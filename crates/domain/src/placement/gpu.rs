@@ -1,0 +1,96 @@
+//! Which GPUs built-in models can use. A worker tests each of its GPUs, and reports the results in its labels.
+
+use std::collections::BTreeMap;
+
+use super::Skip;
+use crate::id::Slot;
+use crate::numerics;
+use crate::order::WorkerInfo;
+use crate::spec::{DeviceSpec, ModelSpec, Precision, Spec};
+
+/// The labels of a GPU begin with this, followed by its name in the fleet.
+const PREFIX: &str = "device.";
+
+/// What built-in models can do with a GPU.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GpuSupport {
+    /// The model of the GPU and the compiler of its kernels. `None` if built-in models cannot use it.
+    pub numerics: Option<String>,
+    pub has_bf16: bool,
+    /// What is missing and how to install it. Together with `numerics`: why the GPU is used through Vulkan instead of CUDA.
+    pub problem: Option<String>,
+}
+
+impl GpuSupport {
+    /// The labels for the GPU that is called `device` in the fleet.
+    pub fn labels(&self, device: &str) -> impl Iterator<Item = (String, String)> {
+        let bf16 = self.has_bf16.then(|| "yes".to_owned());
+        let values = [self.numerics.clone(), bf16, self.problem.clone()];
+        let labels = keys(device).into_iter().zip(values);
+        labels.filter_map(|(key, value)| Some((key, value?)))
+    }
+
+    /// Reads what [`GpuSupport::labels`] has written.
+    pub fn from_labels(labels: &BTreeMap<String, String>, device: &str) -> GpuSupport {
+        let [numerics, bf16, problem] = keys(device).map(|key| labels.get(&key).cloned());
+        GpuSupport {
+            numerics,
+            has_bf16: bf16.is_some(),
+            problem,
+        }
+    }
+}
+
+fn keys(device: &str) -> [String; 3] {
+    ["numerics", "bf16", "problem"].map(|key| format!("{PREFIX}{device}.{key}"))
+}
+
+/// Whether a label belongs to a [`GpuSupport`].
+pub fn is_gpu_label(key: &str) -> bool {
+    key.starts_with(PREFIX) && key.contains(':')
+}
+
+/// Whether a name in the fleet, such as `cuda:MIG-7f3a`, is that of a part of a GPU.
+pub fn is_mig_slice(device: &str) -> bool {
+    device.contains("MIG-")
+}
+
+/// The numerics class of an attempt that begins at a slot of a worker.
+pub fn numerics_class(worker: &WorkerInfo, spec: &Spec, slot: Slot) -> String {
+    let slot = worker.slots.get(usize::from(slot.0));
+    let slot = slot.filter(|_| trains_on_gpu(spec));
+    match slot.and_then(|slot| GpuSupport::from_labels(&worker.labels, &slot.device).numerics) {
+        Some(gpu) => numerics::on_gpu(&worker.numerics, &gpu),
+        None => worker.numerics.clone(),
+    }
+}
+
+/// Checks that the model of a spec can train on a device. Programs bring their own libraries, and can use any GPU.
+pub(super) fn check(
+    spec: &Spec,
+    labels: &BTreeMap<String, String>,
+    device: &str,
+) -> Result<(), Skip> {
+    if !trains_on_gpu(spec) {
+        return Ok(());
+    }
+    let support = GpuSupport::from_labels(labels, device);
+    let needs_cuda = matches!(spec.train.device, DeviceSpec::Cuda(_));
+    let problem = match (support.numerics, support.problem) {
+        (None, None) => "its worker is an older version of bonfire; upgrade it".to_owned(),
+        (None, Some(problem)) => problem,
+        (Some(_), Some(problem)) if needs_cuda => problem,
+        (Some(gpu), _) if spec.train.precision == Precision::Bf16 && !support.has_bf16 => {
+            format!("{gpu} has no bf16 in hardware; set train.precision to f16 or f32")
+        }
+        (Some(_), _) => return Ok(()),
+    };
+    let device = device.to_owned();
+    Err(Skip::UnusableGpu { device, problem })
+}
+
+/// Whether the trials of a spec train a built-in or custom model on a GPU.
+pub fn trains_on_gpu(spec: &Spec) -> bool {
+    let has_model = spec.program.is_none() && !matches!(spec.model, ModelSpec::Noop { .. });
+    has_model && spec.resources.gpu > 0.0
+}

@@ -1,0 +1,8 @@
+# Sourced by the scripts that test and count built-in models on GPUs. Builds the one binary that they use, with CPU, Vulkan and CUDA.
+
+# Always the same packages and features. With others, Cargo would build the tensor crates again.
+gpu_build=(--locked --profile gpu --features bonfire/cuda --package bonfire --package bonfire-engine)
+cargo build "${gpu_build[@]}" --bin bonfire >&2
+export BONFIRE_BIN="$CARGO_TARGET_DIR/gpu/bonfire"
+# scripts/python.sh then uses an environment with NVIDIA's compiler.
+export BONFIRE_PYTHON_TESTS=gpu

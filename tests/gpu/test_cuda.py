@@ -1,0 +1,234 @@
+"""The build with CUDA, against stand-ins for NVIDIA's driver. They compute nothing, so test_vulkan.py checks the numbers."""
+
+import json
+import re
+import subprocess
+import time
+import tomllib
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from machine import HERE, MODELS, WHEELS, Machine, build_stand_ins, write_spec
+
+INSTALL = "run this, and restart the worker: pip install nvidia-cuda-nvrtc"
+# Without the Python environment that has NVIDIA's wheels.
+NO_PYTHON = "/nonexistent"
+has_no_toolkit = pytest.mark.skipif(
+    any(Path("/usr/local").glob("cuda*")) or Path("/opt/cuda").exists() or Path("/usr/include/cuda.h").exists(),
+    reason="this machine has a CUDA toolkit",
+)
+
+
+@pytest.fixture(scope="session")
+def stand_ins(tmp_path_factory):
+    return build_stand_ins(tmp_path_factory.mktemp("stand-ins"))
+
+
+@pytest.fixture(scope="session")
+def kernels(tmp_path_factory):
+    return tmp_path_factory.mktemp("kernels")
+
+
+@pytest.fixture
+def machine(stand_ins, kernels, tmp_path):
+    """Makes a machine. Its worker gets the kernels that earlier tests have compiled."""
+    worker = tmp_path / "bonfire-data/workers/0"
+    worker.mkdir(parents=True)
+    (worker / "kernels").symlink_to(kernels)
+    return lambda gpus, **variables: Machine(stand_ins, tmp_path, gpus, **variables)
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + 600
+    while not (result := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.2)
+    return result
+
+
+@contextmanager
+def fleet(machine):
+    """A coordinator and a worker that outlive their trials. Their log is the file `log`."""
+    with (machine.folder / "log").open("w") as log:
+        command = [machine.binary, "up", "--port", "0"]
+        process = subprocess.Popen(command, cwd=machine.folder, env=machine.variables, stdout=log, stderr=log)
+    try:
+        wait_until((machine.folder / "bonfire-data/address").exists)
+        wait_until(lambda: json.loads(machine.output("fleet", "list", "-o", "json")))
+        yield
+    finally:
+        process.terminate()
+        process.wait(60)
+
+
+def last_trial(machine):
+    return json.loads(machine.output("trial", "show", "last", "-o", "json"))
+
+
+def launches(process):
+    """The kernels and their grids, for each pass but the first and the last, which include setting up and evaluating."""
+    return [one.values("launch") for one in process.passes()[1:-1]]
+
+
+@pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
+@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("capability", ["75", "80", "90"])
+def test_kernels_compile_and_have_no_atomics(machine, capability, kind, precision):
+    machine = machine(capability)
+    if (capability, precision) == ("75", "bf16"):
+        refused = machine.run("run", write_spec(machine.folder, kind), "--set=train.precision=bf16")
+        assert refused.returncode == 2
+        assert "has no bf16 in hardware; set train.precision to f16 or f32" in refused.stderr
+        return
+    (process,) = machine.train(kind, f"train.precision={precision}")
+    assert len(process.passes()) == 12
+    architecture = "sm_90a" if capability == "90" else f"sm_{capability}"
+    for kernel in process.values("load"):
+        ptx = machine.records / f"{kernel}.ptx"
+        assert not re.search(r"\b(atom|red)\.", ptx.read_text()), ptx
+        subprocess.run([WHEELS / "cuda_nvcc/bin/ptxas", f"-arch={architecture}", ptx, "-o", f"{ptx}.bin"], check=True)
+
+
+@pytest.mark.parametrize("kind", MODELS)
+def test_a_resumed_trial_launches_the_same_kernels(machine, kind):
+    """Fusion changes the rounding, so it must not depend on what the process has computed before."""
+    machine = machine("80")
+    (whole,) = machine.train(kind, "train.epochs=2")
+    machine.train(kind)
+    machine.output("run", write_spec(machine.folder, kind), "--resume", "--set=train.epochs=2", "--quiet")
+    (resumed,) = [process for process in machine.take_calls() if process.passes()]
+    assert [one.values("launch") for one in resumed.passes()] == [one.values("launch") for one in whole.passes()[12:]]
+    assert last_trial(machine)["exact"]
+
+
+def test_steps_do_not_wait_and_a_second_trial_compiles_nothing(stand_ins, tmp_path):
+    machine = Machine(stand_ins, tmp_path, "80")
+    (first,) = machine.train("linear", "train.virtual_shards=2", "train.log_every=100")
+    (second,) = machine.train("linear", "train.virtual_shards=2", "train.log_every=100", "optimizer.lr=0.1")
+    origins = [{call[2] for call in process.calls if call[0] == "load"} for process in (first, second)]
+    assert "compiled" in origins[0] and origins[1] == {"cached"}
+    unlogged = second.passes()[:-2]
+    assert len(unlogged) == 22
+    assert not any(one.values("download") or "0" in one.values("wait") for one in unlogged)
+
+
+def test_members_copy_their_gradient_once_a_step_and_share_memory(machine):
+    machine = machine("80,80")
+    members = machine.train("linear", "resources.workers=2", "train.virtual_shards=4", "train.log_every=100")
+    assert sorted(member.values("open")[0] for member in members) == ["GPU-0a", "GPU-1a"]
+    for member in members:
+        downloads = [one.values("download") for one in member.passes()[:-2]]
+        assert downloads == [[], [str(4 * (64 * 10 + 10))]] * 11
+    assert launches(members[0]) == launches(members[1])
+    assert "2 of them exchange through shared memory" in machine.output("trial", "logs", "last")
+
+
+@pytest.mark.parametrize(
+    ("gpus", "visible", "device", "expected"),
+    [
+        ("80,80,80", "1,2", "auto", "GPU-1a"),
+        ("80,80,80", "1,2", "cuda:2", "GPU-2a"),
+        ("75,90", None, "cuda:0", "GPU-0a"),  # CUDA itself gives number 0 to the faster one
+        ("80/0,80/2", None, "auto", "MIG-1a0"),
+        ("80/2", "MIG-0a1", "gpu", "MIG-0a1"),
+    ],
+)
+def test_a_trial_opens_only_its_gpu(machine, gpus, visible, device, expected):
+    machine = machine(gpus, **({"CUDA_VISIBLE_DEVICES": visible} if visible else {}))
+    (process,) = machine.train("linear", f"train.device={device}")
+    assert set(process.values("open")) == {expected}
+
+
+def test_the_numerics_class_names_gpu_and_compiler(machine):
+    machine = machine("75,90")
+    machine.train("linear", "train.precision=bf16")
+    (attempt,) = last_trial(machine)["attempts"]
+    assert attempt["numerics"].endswith(" on Stand-in 90 (sm_90, CUDA with NVRTC 12.8)")
+
+
+def test_a_finished_trial_gives_its_memory_back(machine):
+    machine = machine("80")
+    with fleet(machine):
+        (process,) = machine.train("linear")
+        # The driver frees memory, and the context, when a process ends.
+        assert process.values("allocate") and not Path(f"/proc/{process.pid}").exists()
+
+
+@pytest.mark.parametrize(
+    ("used", "hidden", "expected"),
+    [
+        ("900", "[4096, 4096]", r"another \d+ MiB did not fit; the GPU has 1.0 GiB, of which 124 MiB were free"),
+        ("0", "[8400, 8400]", r"a tensor of 27\d MiB is larger than the limit for one tensor; the GPU has 1.0 GiB"),
+        ("1024", "[8]", "other processes have filled the GPU"),
+    ],
+)
+def test_a_full_gpu_fails_the_trial_but_not_the_worker(machine, used, hidden, expected):
+    machine = machine("80", STAND_IN_MIB="1024", STAND_IN_USED_MIB=used)
+    with fleet(machine):
+        for _ in range(3 if used == "1024" else 1):  # three crashes would quarantine the worker
+            assert machine.run("run", write_spec(machine.folder, "mlp"), f"--set=model.hidden={hidden}").returncode == 1
+        reason = last_trial(machine)["reason"]
+        assert re.search(f"out of GPU memory: {expected}.*; lower data.batch", reason), reason
+        assert json.loads(machine.output("fleet", "list", "-o", "json"))[0]["state"] == "ready"
+
+
+@has_no_toolkit
+def test_a_missing_compiler_is_named_with_its_command(machine):
+    machine = machine("80", PATH=NO_PYTHON)
+    problem = f"built-in models cannot use cuda:0: CUDA's compiler NVRTC or its headers are missing; {INSTALL}"
+    spec = write_spec(machine.folder, "linear")
+    refused = machine.run("run", spec)
+    assert refused.returncode == 2 and problem in refused.stderr
+    with fleet(machine):
+        assert problem in machine.output("fleet", "list")
+        assert problem in (machine.folder / "log").read_text()
+        sweep = machine.output("sweep", "submit", spec).strip()
+        wait_until(lambda: problem in machine.run("trial", "why", f"{sweep}/0").stderr)
+    checked = machine.run("worker", "check")
+    assert checked.returncode == 1 and INSTALL in checked.stdout
+
+
+@has_no_toolkit
+def test_a_compiler_that_is_newer_than_the_driver_is_not_used(machine):
+    checked = machine("80", STAND_IN_DRIVER="12040").run("worker", "check")
+    assert checked.returncode == 1
+    assert (
+        f"NVRTC 12.8 does not fit the driver, which supports CUDA 12.0 to 12.4; {INSTALL}-cu12~=12.4.0"
+        in checked.stdout
+    )
+
+
+def test_a_missing_driver_library_is_named(machine, stand_ins, tmp_path):
+    (tmp_path / "libnvidia-ml.so.1").symlink_to(stand_ins / "libnvidia-ml.so.1")
+    checked = machine("80", LD_LIBRARY_PATH=str(tmp_path)).run("worker", "check")
+    assert checked.returncode == 1 and "NVIDIA's driver library libcuda.so.1 is missing" in checked.stdout
+
+
+def test_a_toolkit_is_found_through_cuda_path(machine, tmp_path):
+    toolkit = tmp_path / "toolkit"
+    (toolkit / "include").mkdir(parents=True)
+    (toolkit / "lib64").symlink_to(WHEELS / "cuda_nvrtc/lib")
+    for name, header in {path.name: path for path in WHEELS.glob("*/include/*")}.items():
+        (toolkit / "include" / name).symlink_to(header)
+    assert machine("80", PATH=NO_PYTHON, CUDA_PATH=str(toolkit)).train("linear")
+
+
+def test_the_check_fails_on_a_gpu_that_computes_nothing(machine):
+    checked = machine("80").run("worker", "check", "-o", "json")
+    (gpu,) = json.loads(checked.stdout)["gpus"]
+    assert checked.returncode == 1
+    assert [model["problem"] for model in gpu["models"]] == ["the losses differ from those of the CPU by 100.0 %"] * 3
+
+
+def test_the_binary_trains_on_a_machine_without_any_driver(machine):
+    machine = machine("", LD_LIBRARY_PATH="")
+    spec = write_spec(machine.folder, "linear")
+    assert "no worker has a GPU" in machine.run("run", spec).stderr
+    machine.output("run", spec, "--set=resources.gpu=0")
+
+
+def test_these_wheels_are_the_extra_of_the_python_package():
+    project = tomllib.loads((HERE.parents[1] / "python/pyproject.toml").read_text())["project"]
+    tested = [line for line in (HERE / "requirements.txt").read_text().splitlines() if line.startswith("nvidia")]
+    assert project["optional-dependencies"]["cuda"] == tested

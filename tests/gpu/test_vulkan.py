@@ -1,0 +1,90 @@
+"""The numbers that the real binary computes with Vulkan: on this machine's GPU, or on a software driver."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+
+import pytest
+from machine import write_spec
+
+BONFIRE = os.environ["BONFIRE_BIN"]
+# Without a GPU, workers then offer the software driver.
+VARIABLES = os.environ | {"CUBECL_WGPU_DEFAULT_DEVICE": "Cpu"}
+# Every gradient is clipped, so its norm affects the weights.
+CLIPPED = ["--set=optimizer.clip_norm=0.01", "--set=train.epochs=2", "--quiet"]
+SMALL = {
+    "mlp": [],
+    "cnn": ["--set=model.channels=[8]"],
+    "transformer": ["--set=model.layers=1", "--set=model.width=32"],
+}
+
+
+def bonfire(folder, *arguments):
+    done = subprocess.run([BONFIRE, *arguments], cwd=folder, env=VARIABLES, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def weights(folder):
+    """The values in the last checkpoint of the last trial."""
+    bonfire(folder, "checkpoint", "export", "last", "weights.safetensors")
+    file = folder / "weights.safetensors"
+    content = file.read_bytes()
+    file.unlink()
+    return content[8 + int.from_bytes(content[:8], "little") :]
+
+
+def test_the_check_passes(tmp_path):
+    report = json.loads(bonfire(tmp_path, "worker", "check", "-o", "json"))
+    models = report["gpus"][0]["models"]
+    assert [model["model"] for model in models] == ["mlp", "cnn", "transformer"]
+    for model in models:
+        assert model["exact_resume"] and model["loss_difference"] < 0.01 and model["samples_per_second"] > 0
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("kind", SMALL)
+def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind):
+    run = ["run", write_spec(tmp_path, kind), *CLIPPED, *SMALL[kind], "--set=checkpoint.every=5 steps"]
+    killed = subprocess.Popen([BONFIRE, *run], cwd=tmp_path, env=VARIABLES, stdout=subprocess.DEVNULL)
+    while not (tmp_path / "bonfire-data/address").exists() or not has_checkpoint(tmp_path):
+        assert killed.poll() is None
+        time.sleep(0.05)
+    killed.kill()
+    assert killed.wait() == -signal.SIGKILL
+    bonfire(tmp_path, *run, "--resume")
+    trial = json.loads(bonfire(tmp_path, "trial", "show", "last", "-o", "json"))
+    assert trial["exact"] and 0 < trial["attempts"][-1]["from_step"] < 24
+    resumed = weights(tmp_path)
+    bonfire(tmp_path, *run)
+    assert weights(tmp_path) == resumed
+
+
+def has_checkpoint(folder):
+    listed = subprocess.run([BONFIRE, "checkpoint", "list", "last", "-o", "json"], cwd=folder, capture_output=True)
+    return listed.returncode == 0 and json.loads(listed.stdout)
+
+
+def test_two_workers_end_with_the_weights_of_one(tmp_path):
+    """Both workers offer the same GPU."""
+    run = ["run", write_spec(tmp_path, "mlp"), *CLIPPED, "--set=train.virtual_shards=4", "--set=model.norm=batch"]
+    start = {"cwd": tmp_path, "env": VARIABLES, "stdout": subprocess.DEVNULL}
+    processes = [subprocess.Popen([BONFIRE, "up", "--port", "0"], **start)]
+    try:
+        address = tmp_path / "bonfire-data/address"
+        while not address.exists():
+            assert processes[0].poll() is None
+            time.sleep(0.05)
+        bonfire(tmp_path, *run)
+        alone = weights(tmp_path)
+        joining = ["--coordinator", address.read_text().strip(), "--address", "127.0.0.1"]
+        processes.append(subprocess.Popen([BONFIRE, "worker", *joining], **start))
+        bonfire(tmp_path, *run, "--set=resources.workers=2")
+        assert "2 workers train it" in bonfire(tmp_path, "trial", "logs", "last")
+        assert weights(tmp_path) == alone
+    finally:
+        for process in reversed(processes):
+            process.terminate()
+            process.wait(60)

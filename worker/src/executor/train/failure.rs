@@ -1,0 +1,32 @@
+//! Decides who is to blame for an error of the trainer.
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_engine::{DeviceError, TrainError};
+
+/// How an attempt ends after an error of the trainer.
+pub(in crate::executor) fn from_train_error(error: TrainError) -> AttemptEnd {
+    let failure = match &error {
+        // The GPU may be back later, or another worker may have one.
+        TrainError::Device(DeviceError::Closed { .. }) => Failure::Io,
+        TrainError::Device(DeviceError::OutOfMemory { .. }) => Failure::OutOfGpuMemory,
+        TrainError::Unsupported { .. } | TrainError::Device(_) => Failure::Unusable,
+        TrainError::NonFinite { step, .. } => Failure::NonFinite { step: *step },
+        // Bugs in bonfire end an attempt like a panic.
+        TrainError::Batch { .. }
+        | TrainError::EmptyStep { .. }
+        | TrainError::Reduce(_)
+        | TrainError::Saved(_)
+        | TrainError::Backend(_) => Failure::Panicked,
+    };
+    let detail = match &error {
+        // The text of `failure` says the rest.
+        TrainError::NonFinite { what, .. } => {
+            format!("the {what}; a lower learning rate or optimizer.clip_norm may help")
+        }
+        TrainError::Device(DeviceError::OutOfMemory { sizes }) => format!(
+            "{sizes}; lower data.batch or the size of the model, or raise train.virtual_shards to compute each batch in parts"
+        ),
+        _ => error.to_string(),
+    };
+    failed(failure, detail)
+}

@@ -1,0 +1,111 @@
+//! Runs everything that loads a GPU's driver in a short-lived process. Drivers write to the log, keep memory, and may crash or hang.
+
+use std::io::Write;
+use std::panic::catch_unwind;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bonfire_domain::spec::DeviceSpec;
+use bonfire_engine::{DeviceError, TrainError};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::check::training::Training;
+use crate::executor::{Launch, panic_text};
+
+/// With this argument and a [`Job`] as JSON, an executor runs the job and prints its result.
+pub const JOB_ARGUMENT: &str = "gpu";
+/// Maximum length of an error. That of a compiler quotes the whole kernel.
+const ERROR_CHARS_MAX: usize = 200;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Job {
+    /// Returns a [`bonfire_engine::CudaGpu`].
+    DescribeCuda,
+    /// Returns a list of [`bonfire_engine::VulkanGpu`].
+    ListVulkan,
+    /// Returns whether the device computes in bf16.
+    Test(DeviceSpec),
+    /// Returns a [`super::check::training::Trained`].
+    Train(Training),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JobError {
+    pub text: String,
+    pub is_out_of_memory: bool,
+}
+
+impl JobError {
+    pub fn new(text: &str) -> JobError {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        JobError {
+            text: words.join(" ").chars().take(ERROR_CHARS_MAX).collect(),
+            is_out_of_memory: false,
+        }
+    }
+}
+
+impl Job {
+    /// Runs the job in a new process with additional environment variables.
+    ///
+    /// # Errors
+    /// The job has failed, or its process has crashed or did not end in time.
+    pub async fn run<T: DeserializeOwned>(
+        &self,
+        variables: &[(String, String)],
+    ) -> Result<T, JobError> {
+        let mut launch = Launch::of_this_binary(1).with_variables(variables);
+        let job = json!(self).to_string();
+        launch.args.extend([JOB_ARGUMENT.into(), job.into()]);
+        let seconds = if matches!(self, Job::Train(_)) {
+            1_800
+        } else {
+            120
+        };
+        let output = tokio::time::timeout(Duration::from_secs(seconds), launch.command().output());
+        let output = match output.await {
+            Ok(Ok(output)) => output,
+            Ok(Err(error)) => {
+                return Err(JobError::new(&format!("cannot start a process: {error}")));
+            }
+            Err(_) => return Err(JobError::new(&format!("no answer within {seconds} s"))),
+        };
+        // A driver may have printed lines of its own.
+        let mut lines = output.stdout.split(|byte| *byte == b'\n');
+        let result = lines.find_map(|line| serde_json::from_slice(line).ok());
+        result.unwrap_or_else(|| {
+            let log = String::from_utf8_lossy(&output.stderr);
+            let last = log.lines().last().unwrap_or_default();
+            Err(JobError::new(&format!(
+                "the process ended with {}: {last}",
+                output.status
+            )))
+        })
+    }
+
+    fn execute(self) -> Result<Value, TrainError> {
+        Ok(match self {
+            Job::DescribeCuda => json!(bonfire_engine::cuda_gpu(0)?),
+            Job::ListVulkan => json!(bonfire_engine::vulkan_gpus()),
+            Job::Test(device) => json!(bonfire_engine::test_device(&device)?),
+            Job::Train(training) => json!(training.run()?),
+        })
+    }
+}
+
+/// The main function of the process that [`Job::run`] starts.
+pub fn job_main(job: &str) -> ExitCode {
+    let Ok(job) = serde_json::from_str::<Job>(job) else {
+        return ExitCode::FAILURE;
+    };
+    let result = catch_unwind(|| job.execute());
+    let result = result.unwrap_or_else(|panic| Err(TrainError::from_backend(panic_text(&*panic))));
+    let result = result.map_err(|error| JobError {
+        is_out_of_memory: matches!(error, TrainError::Device(DeviceError::OutOfMemory { .. })),
+        ..JobError::new(&error.to_string())
+    });
+    let written = writeln!(std::io::stdout(), "\n{}", json!(result));
+    written.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}

@@ -1,0 +1,152 @@
+//! Tests GPUs before a worker offers them for built-in models: NVIDIA's with CUDA, and with Vulkan if that fails; others with Vulkan.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bonfire_domain::placement::GpuSupport;
+use bonfire_domain::spec::DeviceSpec;
+use bonfire_engine::{CudaGpu, DeviceError, HAS_GPU, VulkanGpu};
+use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
+
+use super::job::Job;
+use super::toolkit::{self, Toolkit};
+use super::{Gpu, variables};
+use crate::executor::frame::LocalGpu;
+
+/// How built-in models use a GPU, and whether it computes in bf16; or why they cannot.
+type Tested = Result<(LocalGpu, bool), String>;
+
+pub(super) struct Probe {
+    /// For compiled kernels, and for links to toolkits.
+    folder: PathBuf,
+    vulkan: OnceCell<Vec<VulkanGpu>>,
+    toolkits: OnceCell<Vec<Toolkit>>,
+}
+
+impl Probe {
+    pub fn new(folder: &Path) -> Probe {
+        Probe {
+            folder: std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned()),
+            vulkan: OnceCell::new(),
+            toolkits: OnceCell::new(),
+        }
+    }
+
+    /// The GPUs that Vulkan has.
+    pub async fn vulkan(&self) -> &[VulkanGpu] {
+        let list = || async {
+            match HAS_GPU {
+                true => Job::ListVulkan.run(&[]).await.unwrap_or_default(),
+                false => Vec::new(),
+            }
+        };
+        self.vulkan.get_or_init(list).await
+    }
+
+    /// Tests the GPUs at the same time, and returns them with the results.
+    pub async fn test_all(self, gpus: Vec<Gpu>) -> Vec<Gpu> {
+        let probe = Arc::new(self);
+        let mut tests = JoinSet::new();
+        for (position, gpu) in gpus.into_iter().enumerate() {
+            let probe = Arc::clone(&probe);
+            tests.spawn(async move { (position, probe.test(position, gpu).await) });
+        }
+        let mut tested = tests.join_all().await;
+        tested.sort_by_key(|(position, _)| *position);
+        tested.into_iter().map(|(_, gpu)| gpu).collect()
+    }
+
+    async fn test(&self, position: usize, mut gpu: Gpu) -> Gpu {
+        let (tested, cuda_problem) = if !HAS_GPU {
+            (Err(DeviceError::NoGpu.to_string()), None)
+        } else if gpu.device.starts_with("cuda:") {
+            match self.with_cuda(position, &gpu).await {
+                Ok(tested) => (Ok(tested), None),
+                Err(problem) => (self.with_vulkan(&gpu).await, Some(problem)),
+            }
+        } else {
+            (self.with_vulkan(&gpu).await, None)
+        };
+        gpu.support = GpuSupport {
+            numerics: tested.as_ref().ok().map(|(gpu, _)| gpu.numerics.clone()),
+            has_bf16: matches!(tested, Ok((_, true))),
+            problem: cuda_problem.or_else(|| tested.as_ref().err().cloned()),
+        };
+        gpu.for_models = tested.ok().map(|(gpu, _)| gpu);
+        gpu
+    }
+
+    /// Tries the toolkits that fit the driver, until one works. The next one may know an older or newer GPU.
+    async fn with_cuda(&self, position: usize, gpu: &Gpu) -> Tested {
+        let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
+        let described = Job::DescribeCuda.run::<CudaGpu>(&selection).await;
+        let cuda = described.map_err(|error| error.text)?;
+        let find = || async {
+            let found = tokio::task::spawn_blocking(toolkit::find_all);
+            found.await.unwrap_or_default()
+        };
+        let toolkits = self.toolkits.get_or_init(find).await;
+        let mut problem = None;
+        for toolkit in toolkits.iter().filter(|toolkit| toolkit.fits(&cuda)) {
+            let links = self.folder.join(format!("toolkit-{position}"));
+            let linked = toolkit.link_into(&links);
+            linked.map_err(|error| format!("{}: {error}", links.display()))?;
+            let (major, minor) = toolkit.version;
+            let (name, capability) = (&cuda.name, cuda.capability);
+            let mut libraries = links.join("lib").display().to_string();
+            let others = std::env::var("LD_LIBRARY_PATH").ok();
+            libraries.extend(others.filter(|o| !o.is_empty()).map(|o| format!(":{o}")));
+            let mut variables = self.cache_variables(&format!("nvrtc-{major}.{minor}"));
+            variables.extend(selection.iter().cloned());
+            variables.push(("CUDA_PATH".to_owned(), links.display().to_string()));
+            variables.push(("LD_LIBRARY_PATH".to_owned(), libraries));
+            let local = LocalGpu {
+                device: DeviceSpec::Cuda(0),
+                numerics: format!("{name} (sm_{capability}, CUDA with NVRTC {major}.{minor})"),
+                variables,
+            };
+            match run_test(local, cuda.has_bf16()).await {
+                Ok(tested) => return Ok(tested),
+                Err(failed) => problem = problem.or(Some(failed)),
+            }
+        }
+        Err(problem.unwrap_or_else(|| toolkit::explain_missing(&cuda, toolkits)))
+    }
+
+    async fn with_vulkan(&self, gpu: &Gpu) -> Tested {
+        let mut all = (0u16..).zip(self.vulkan().await);
+        let found = all.find(|(number, vulkan)| match &gpu.pci_address {
+            Some(address) => vulkan.pci_address == *address,
+            None => gpu.device == format!("gpu:{number}"),
+        });
+        let missing = "it has no driver for Vulkan; on Debian or Ubuntu, run this, and restart the worker: apt install mesa-vulkan-drivers";
+        let (number, vulkan) = found.ok_or(missing)?;
+        let local = LocalGpu {
+            device: DeviceSpec::Gpu(Some(number)),
+            numerics: format!("{} (Vulkan with {})", vulkan.name, vulkan.driver.trim()),
+            variables: self.cache_variables("vulkan"),
+        };
+        run_test(local, false).await
+    }
+
+    /// Makes the tensor library and the drivers keep compiled kernels in a folder of the worker. Each compiler needs its own.
+    fn cache_variables(&self, compiler: &str) -> Vec<(String, String)> {
+        let folder = self.folder.join(compiler);
+        let _ = std::fs::create_dir_all(&folder); // without it, each trial compiles its kernels
+        let variable = |name: &str| (name.to_owned(), folder.display().to_string());
+        ["XDG_CACHE_HOME", "CUDA_CACHE_PATH"].map(variable).into()
+    }
+}
+
+/// `has_bf16`: the answer if the GPU is too full for the test. It is offered then, since its memory may be free later.
+async fn run_test(gpu: LocalGpu, has_bf16: bool) -> Tested {
+    match Job::Test(gpu.device.clone()).run(&gpu.variables).await {
+        Ok(has_bf16) => Ok((gpu, has_bf16)),
+        Err(error) if error.is_out_of_memory => Ok((gpu, has_bf16)),
+        Err(error) => Err(format!(
+            "the test of {} failed: {}",
+            gpu.numerics, error.text
+        )),
+    }
+}
