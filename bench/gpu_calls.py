@@ -1,4 +1,4 @@
-"""Counts what a training step asks of a GPU, with the stand-in for NVIDIA's driver. Start it with `scripts/bench.sh gpu`."""
+"""`scripts/bench.sh gpu`: counts what a training step asks of a GPU, with the stand-in for NVIDIA's driver."""
 
 import json
 import sys

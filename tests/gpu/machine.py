@@ -57,7 +57,7 @@ class Calls:
         return [call[1] for call in self.calls if call[0] == name]
 
     def passes(self) -> list["Calls"]:
-        """Splits the calls at each copy of a training batch, which is the only work outside the stream of the kernels."""
+        """Splits the calls at each copy of a training batch. Only these copies have a stream without kernels."""
         streams = {call[2] for call in self.calls if call[0] == "launch"}
         passes: list[Calls] = []
         for call in self.calls:

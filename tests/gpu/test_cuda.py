@@ -1,4 +1,4 @@
-"""The build with CUDA, against stand-ins for NVIDIA's driver. They compute nothing, so test_vulkan.py checks the numbers."""
+"""The build with CUDA, against stand-ins for NVIDIA's driver. They compute nothing; test_vulkan.py checks numbers."""
 
 import json
 import re
@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
 from machine import HERE, MODELS, WHEELS, Machine, build_stand_ins, write_spec
 
 INSTALL = "run this, and restart the worker: pip install nvidia-cuda-nvrtc"
@@ -66,9 +67,9 @@ def last_trial(machine):
     return json.loads(machine.output("trial", "show", "last", "-o", "json"))
 
 
-def launches(process):
-    """The kernels and their grids, for each pass but the first and the last, which include setting up and evaluating."""
-    return [one.values("launch") for one in process.passes()[1:-1]]
+def launches(passes):
+    """The kernels and their grids in each pass."""
+    return [one.values("launch") for one in passes]
 
 
 @pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
@@ -96,9 +97,11 @@ def test_a_resumed_trial_launches_the_same_kernels(machine, kind):
     machine = machine("80")
     (whole,) = machine.train(kind, "train.epochs=2")
     machine.train(kind)
-    machine.output("run", write_spec(machine.folder, kind), "--resume", "--set=train.epochs=2", "--quiet")
+    with fleet(machine):
+        machine.output("trial", "resume", "last", "--epochs", "2")
+        wait_until(lambda: last_trial(machine)["state"] == "completed")
     (resumed,) = [process for process in machine.take_calls() if process.passes()]
-    assert [one.values("launch") for one in resumed.passes()] == [one.values("launch") for one in whole.passes()[12:]]
+    assert launches(resumed.passes()) == launches(whole.passes()[12:])
     assert last_trial(machine)["exact"]
 
 
@@ -120,7 +123,7 @@ def test_members_copy_their_gradient_once_a_step_and_share_memory(machine):
     for member in members:
         downloads = [one.values("download") for one in member.passes()[:-2]]
         assert downloads == [[], [str(4 * (64 * 10 + 10))]] * 11
-    assert launches(members[0]) == launches(members[1])
+    assert launches(members[0].passes()[:-2]) == launches(members[1].passes()[:-2])
     assert "2 of them exchange through shared memory" in machine.output("trial", "logs", "last")
 
 
@@ -143,7 +146,7 @@ def test_a_trial_opens_only_its_gpu(machine, gpus, visible, device, expected):
 def test_the_numerics_class_names_gpu_and_compiler(machine):
     machine = machine("75,90")
     machine.train("linear", "train.precision=bf16")
-    (attempt,) = last_trial(machine)["attempts"]
+    (attempt,) = last_trial(machine)["attempt_history"]
     assert attempt["numerics"].endswith(" on Stand-in 90 (sm_90, CUDA with NVRTC 12.8)")
 
 

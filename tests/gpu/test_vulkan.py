@@ -7,6 +7,7 @@ import subprocess
 import time
 
 import pytest
+
 from machine import write_spec
 
 BONFIRE = os.environ["BONFIRE_BIN"]
@@ -56,7 +57,7 @@ def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind):
     assert killed.wait() == -signal.SIGKILL
     bonfire(tmp_path, *run, "--resume")
     trial = json.loads(bonfire(tmp_path, "trial", "show", "last", "-o", "json"))
-    assert trial["exact"] and 0 < trial["attempts"][-1]["from_step"] < 24
+    assert trial["exact"] and 0 < trial["attempt_history"][-1]["from_step"] < 24
     resumed = weights(tmp_path)
     bonfire(tmp_path, *run)
     assert weights(tmp_path) == resumed

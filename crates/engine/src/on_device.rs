@@ -74,6 +74,7 @@ impl<N: Net> DeviceTrainer<N> {
         let net = flat::replace(self.base.take_net()?, Kind::Parameters, &weights);
         self.base.put_net(net);
         self.weights = weights;
+        end_fusion(&self.device);
         Ok(())
     }
 
@@ -177,7 +178,6 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
             self.buffers = Some(old.mul_scalar(1.0 - STATISTICS_MOMENTUM) + sums.mul_scalar(share));
         }
         self.set_weights(weights)?;
-        end_fusion(&self.device);
         Ok(reduced.report(&self.base.info, report, grad_norm, lr))
     }
 

@@ -197,7 +197,8 @@ CUresult cuMemcpy2DAsync(const CUDA_MEMCPY2D *copy, CUstream stream) {
 
 CUresult cuModuleLoadData(CUmodule *module, const void *ptx) {
   size_t hash = 5381;
-  for (const char *c = ptx; *c; c++) hash = 33 * hash + (size_t)*c;
+  const char *paths = strstr(ptx, "\t.file"); /* those of the headers, at the end */
+  for (const char *c = ptx; *c && c != paths; c++) hash = 33 * hash + (size_t)*c;
   *module = (CUmodule)hash;
   char path[4096];
   snprintf(path, sizeof path, "%s/%zx.ptx", getenv("STAND_IN_FOLDER"), hash);
