@@ -101,7 +101,9 @@ def test_a_resumed_trial_launches_the_same_kernels(machine, kind):
         machine.output("trial", "resume", "last", "--epochs", "2")
         wait_until(lambda: last_trial(machine)["state"] == "completed")
     (resumed,) = [process for process in machine.take_calls() if process.passes()]
-    assert launches(resumed.passes()) == launches(whole.passes()[12:])
+    found, expected = launches(resumed.passes()), launches(whole.passes()[12:])
+    del found[-1][len(expected[-1]) :]  # only the resumed trial evaluates the test rows again
+    assert found == expected
     assert last_trial(machine)["exact"]
 
 
