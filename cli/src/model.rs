@@ -198,6 +198,7 @@ impl TrainedModel {
             self.data()?.as_ref(),
         );
         columns.default_decimal = self.description["decimal"].as_str().map(str::to_owned);
+        columns.accept(weights::accepted(&self.description));
         Ok(columns)
     }
 

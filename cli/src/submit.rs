@@ -6,7 +6,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::origin::Origin;
 use bonfire_domain::spec::{Problem, Spec};
-use bonfire_domain::validate::Rows;
+use bonfire_domain::validate::{Rows, valid_notices};
 use bonfire_domain::view::DatasetDocument;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
@@ -156,7 +156,7 @@ async fn prepare_valid(
     let training = (&dataset.1.columns[..], dataset.1.rows);
     let check =
         |m: &DatasetManifest| file.check_valid_columns(training, &m.columns, Rows::All(m.rows));
-    let (name, version) = match &file.valid {
+    let (name, valid) = match &file.valid {
         Source::None => return Ok(None),
         Source::Files(source) => {
             let mut options = file.check_valid_data(training)?;
@@ -169,16 +169,17 @@ async fn prepare_valid(
                 name: &name,
             };
             let manifest = import.run(link, signals, check).await?;
-            (name, manifest.version)
+            (name, manifest)
         }
         Source::Registered { name, version } => {
             let manifest =
                 dataset_manifest(&link.fleet, file, VALID, name, version.as_deref()).await?;
             check(&manifest)?;
-            (name.clone(), manifest.version)
+            (name.clone(), manifest)
         }
     };
-    Ok(Some(format!("{name}@{}", version.hex())))
+    notices(&valid_notices(&file.spec, dataset.1, &valid));
+    Ok(Some(format!("{name}@{}", valid.version.hex())))
 }
 
 /// Creates the sweep and returns its name.

@@ -26,6 +26,7 @@ use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
 use crate::output::{print_result, text};
 
+pub use self::describe::accepted;
 use self::describe::describe;
 
 /// Name of the part of a checkpoint with the weights, in safetensors format.

@@ -168,6 +168,8 @@ def test_what_changes_is_seen_and_told(server, hook):
         time.sleep(0.2)
     message = hook.messages[0]
     assert (message["event"], message["model"], message["column"]) == ("drift", "digits", "p10")
+    changed = message["columns"][0]
+    assert (changed["column"], changed["example"]) == ("p10", "40") and changed["unknown"] > 0.9
     found = json.loads(server.run("model", "monitor", "digits", "-o", "json"))
     worst = max(found["columns"], key=lambda column: column["psi"])
     assert worst["name"] == "p10" and worst["psi"] > 0.2 and worst["unknown"] > 0.1

@@ -76,9 +76,9 @@ fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Value> {
         }
         let baseline = BaselineColumn::of(old, before.rows);
         if let Some(baseline) = &baseline
-            && let Some(shares) = baseline.shares_of(&new, after.rows)
             && let Some(drift) = baseline.drift_of(&new, after.rows)
         {
+            let shares = baseline.shares_of(&new, after.rows).unwrap_or_default();
             column["psi"] = drift.psi.into();
             column["distance"] = drift.distance.into();
             // If not all categories are stored, the last bin also has known ones.

@@ -12,7 +12,7 @@ use super::predict::best_class;
 use super::{TrainedModel, check_output, report};
 use crate::args::{Evaluate, Global};
 use crate::output::errors::{Failure, Outcome};
-use crate::output::{print_result, save_report, table, text};
+use crate::output::{notices, print_result, save_report, table, text};
 
 /// Number of bins for the calibration: probabilities from 0 to 0.1, and so on.
 const BINS: usize = 10;
@@ -26,6 +26,8 @@ pub struct Evaluation {
     pub model: String,
     pub version: Option<String>,
     pub rows: u64,
+    /// About columns whose values are unknown, far out or missing.
+    pub notes: Vec<String>,
     /// The same metrics as for trials.
     pub metrics: BTreeMap<&'static str, f64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -73,6 +75,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
         let page = report::page(&evaluation, &args.file.display().to_string(), &label);
         save_report(path, &page)?;
     }
+    notices(&evaluation.notes);
     print_result(&evaluation, || describe(&evaluation))
 }
 
@@ -155,6 +158,7 @@ fn measure(
             }
         }
     }
+    evaluation.notes = rows.notes();
     for bin in &mut evaluation.calibration {
         let rows = bin.rows.max(1) as f64;
         (bin.probability, bin.accuracy) = (bin.probability / rows, bin.accuracy / rows);

@@ -9,7 +9,7 @@ use super::{TrainedModel, check_output};
 use crate::args::{Global, Predict};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::progress::Transfer;
-use crate::output::{print_result, text};
+use crate::output::{notices, print_result, text};
 
 pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     check_output(&args.file, &args.to)?;
@@ -44,9 +44,10 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     }
     writer.finish()?;
     drop(transfer);
+    let notes = rows.notes();
+    notices(&notes);
     let file = args.to.display().to_string();
-    let document =
-        json!({ "model": trained.name, "version": trained.version, "file": file, "rows": count });
+    let document = json!({ "model": trained.name, "version": trained.version, "file": file, "rows": count, "notes": notes });
     print_result(&document, || {
         format!("{} written to {file}", text::count(count, "prediction"))
     })

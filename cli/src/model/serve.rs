@@ -1,19 +1,22 @@
 //! `serve`: serves a model over HTTP, with the Open Inference Protocol and with plain JSON rows.
 
+mod access;
 mod batches;
 mod counts;
 mod features;
 mod follow;
 mod grpc;
+mod limits;
 mod listen;
 mod monitor;
 mod program;
 mod recent;
+mod rows;
 mod tensors;
 mod traces;
 mod versions;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
@@ -26,20 +29,20 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use subtle::ConstantTimeEq;
 use tokio::sync::{oneshot, watch};
 
+use self::access::Access;
 use self::batches::{BatchLimits, PredictError, ServedModel};
 use self::counts::Counts;
 use self::follow::Follower;
 use self::recent::Recent;
 use self::traces::Traces;
-use self::versions::{Prediction, Versions};
+use self::versions::Versions;
 use super::{TrainedModel, registered};
 use crate::args::{Global, Serve};
 use crate::connect::{Link, Need};
 use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{note, print, say};
+use crate::output::{note, print, say, text};
 use crate::signals::Signals;
 use crate::web::Api;
 
@@ -47,6 +50,8 @@ pub use self::program::command as program_command;
 
 /// Maximum size of a request.
 const BODY_BYTES_MAX: usize = 64 << 20;
+/// Maximum length of an error. That of a program may quote a whole request.
+const PROBLEM_CHARS_MAX: usize = 2_000;
 /// Header with the length of the JSON part before binary tensors.
 const JSON_LENGTH: &str = "inference-header-content-length";
 
@@ -62,7 +67,7 @@ struct Server {
     requests: Arc<AtomicU64>,
     /// Name of the model for clients.
     name: Arc<str>,
-    token: Option<Arc<str>>,
+    access: Access,
     /// The fleet of the model, for features that requests lack. `None`: the model is not registered.
     fleet: Option<watch::Receiver<Api>>,
 }
@@ -99,9 +104,9 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     let (listener, address) = listen::open(args.listen, host.as_deref()).await?;
     let own_token = std::env::var("BONFIRE_SERVE_TOKEN").unwrap_or_default();
     let token: Option<Arc<str>> = match address.ip().is_loopback() && host.is_none() {
+        _ if !own_token.is_empty() => Some(own_token.as_str().into()),
         true => None,
-        false if own_token.is_empty() => Some(random_hex(32)?.into()),
-        false => Some(own_token.as_str().into()),
+        false => Some(random_hex(32)?.into()),
     };
     let deployment = args.deployment.clone().zip(host).map(|(name, host)| {
         let address = listen::host_and_port(&host, address.port());
@@ -118,7 +123,10 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         id_prefix: random_hex(4)?.into(),
         requests: Arc::default(),
         name: name.into(),
-        token: token.clone(),
+        access: Access {
+            token: token.clone(),
+            port: address.port(),
+        },
         fleet: current_api,
     };
     print(&format!(
@@ -237,8 +245,8 @@ fn router(server: Server) -> Router {
         .route("/v2/models/{name}/versions/{version}/ready", get(ready))
         .route("/v2/models/{name}/infer", post(infer))
         .route("/v2/models/{name}/versions/{version}/infer", post(infer))
-        .route("/v1/predict", post(predict))
-        .route("/v1/labels", post(label))
+        .route("/v1/predict", post(rows::predict))
+        .route("/v1/labels", post(rows::label))
         .route_service(grpc::PATH, grpc::service(server.clone()))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn_with_state(
@@ -249,19 +257,10 @@ fn router(server: Server) -> Router {
         .with_state(server)
 }
 
-/// Checks the token and counts the request.
+/// Checks whether a request is allowed, and counts it.
 async fn check_and_count(State(server): State<Server>, request: Request, next: Next) -> Response {
     let start = Instant::now();
-    let authorization = request
-        .headers()
-        .get(header::AUTHORIZATION)
-        .and_then(|v| v.to_str().ok());
-    let sent_token = authorization.and_then(|text| text.strip_prefix("Bearer "));
-    let sent_token = sent_token.unwrap_or_default().as_bytes();
-    let is_health = request.uri().path().starts_with("/v2/health/");
-    let token = server.token.as_deref();
-    let is_allowed =
-        is_health || token.is_none_or(|token| token.as_bytes().ct_eq(sent_token).into());
+    let checked = server.access.check(request.uri().path(), request.headers());
     let (headers, name) = match server.traces.is_off() {
         true => (HeaderMap::new(), String::new()),
         false => {
@@ -269,13 +268,9 @@ async fn check_and_count(State(server): State<Server>, request: Request, next: N
             (request.headers().clone(), name)
         }
     };
-    let response = match is_allowed {
-        true => next.run(request).await,
-        false => Problem::new(
-            StatusCode::UNAUTHORIZED,
-            "missing or wrong token: send the header Authorization: Bearer TOKEN, with the token in BONFIRE_SERVE_TOKEN or the one that the server has printed",
-        )
-        .into_response(),
+    let response = match checked {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
     };
     let (status, time) = (response.status(), start.elapsed());
     server.counts.count(status, time);
@@ -298,7 +293,7 @@ struct Problem {
 
 impl Problem {
     fn new(status: StatusCode, text: impl Into<String>) -> Problem {
-        let text = text.into();
+        let text = text::cut(&text.into(), PROBLEM_CHARS_MAX);
         Problem { status, text }
     }
 
@@ -392,16 +387,16 @@ async fn infer(
     let length = headers
         .get(JSON_LENGTH)
         .and_then(|v| v.to_str().ok()?.parse().ok());
-    let request = tensors::read(&body, length).map_err(Problem::bad_request)?;
-    let rows = request
-        .rows(&versions.current.model.columns)
-        .map_err(Problem::bad_request)?;
-    let Prediction { model, values } = versions.predict(rows).await?;
+    let current = &versions.current.model;
+    let request = tensors::read::read(&body, length, &current.columns);
+    let request = request.map_err(Problem::bad_request)?;
+    let rows = request.rows(current).map_err(Problem::bad_request)?;
+    let prediction = versions.predict(rows).await?;
     if let Some(id) = request.id.as_ref().filter(|id| !id.is_empty()) {
-        server.recent.put(id, &model, &values);
+        server.recent.put(id, &prediction.model, &prediction.values);
     }
     let (body, length) = request
-        .write(&server.name, &model, &values)
+        .write(&server.name, &prediction)
         .map_err(Problem::bad_request)?;
     let mut response = body.into_response();
     let kind = match length {
@@ -415,77 +410,4 @@ async fn infer(
         .headers_mut()
         .insert(header::CONTENT_TYPE, http::HeaderValue::from_static(kind));
     Ok(response)
-}
-
-async fn predict(State(server): State<Server>, body: Bytes) -> Result<Json<Value>, Problem> {
-    let body: Value = serde_json::from_slice(&body)
-        .map_err(|e| Problem::bad_request(format!("the body is not JSON: {e}")))?;
-    let (id, rows) = match body {
-        Value::Object(mut body) => match (body.remove("id"), body.remove("rows")) {
-            (id, Some(Value::Array(rows))) => (id, rows),
-            _ => {
-                return Err(Problem::bad_request(
-                    "the body needs \"rows\", a list of objects",
-                ));
-            }
-        },
-        _ => {
-            return Err(Problem::bad_request(
-                "the body must be an object with \"rows\"",
-            ));
-        }
-    };
-    let object = |row: Value| match row {
-        Value::Object(row) => Ok(row),
-        other => Err(Problem::bad_request(format!(
-            "a row must be an object, not {other}"
-        ))),
-    };
-    let mut rows = rows.into_iter().map(object).collect::<Result<_, _>>()?;
-    let versions = server.versions();
-    let fleet = server.fleet.as_ref();
-    features::fill(fleet, &versions.current.model, &mut rows).await?;
-    if let Some(candidate) = &versions.candidate {
-        // It may need other features. Without them, its predictions fail, which is counted.
-        let _ = features::fill(fleet, &candidate.served.model, &mut rows).await;
-    }
-    let Prediction { model, values } = versions.predict(rows).await?;
-    let id = match id {
-        Some(Value::String(id)) if !id.is_empty() => id,
-        _ => {
-            let number = server.requests.fetch_add(1, Ordering::Relaxed);
-            format!("{}-{number}", server.id_prefix)
-        }
-    };
-    server.recent.put(&id, &model, &values);
-    Ok(Json(json!({
-        "id": id,
-        "model": &*server.name,
-        "version": model.version,
-        "predictions": model.predictions(&values),
-    })))
-}
-
-/// Receives the labels for an earlier request: `{"id": "...", "labels": [...]}`.
-async fn label(State(server): State<Server>, body: Bytes) -> Result<Json<Value>, Problem> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Labels {
-        id: String,
-        labels: Vec<Value>,
-    }
-    let Labels { id, labels } = serde_json::from_slice(&body).map_err(|e| {
-        Problem::bad_request(format!("the body must have \"id\" and \"labels\": {e}"))
-    })?;
-    let rows = server.recent.compare(&id, &labels);
-    match rows.map_err(Problem::bad_request)? {
-        Some(rows) => Ok(Json(json!({ "rows": rows }))),
-        None => Err(Problem::new(
-            StatusCode::NOT_FOUND,
-            format!(
-                "the request {id:?} is unknown; only the last {} rows are remembered",
-                recent::ROWS_MAX
-            ),
-        )),
-    }
 }

@@ -7,6 +7,8 @@ use serde_json::Value;
 use super::{table, text};
 
 const HEADER: [&str; 6] = ["column", "psi", "distance", "missing", "unknown", ""];
+/// An unknown value is shown if at least this share of the values is unknown.
+const EXAMPLE_SHARE_MIN: f64 = 0.1;
 
 /// A table of the columns. Those that have changed most come first.
 pub fn columns(found: &[&Value]) -> String {
@@ -39,6 +41,11 @@ fn verdict(column: &Value) -> String {
         Some(_) => "changed",
     };
     let mut out = column["note"].as_str().unwrap_or(verdict).to_owned();
+    if let Some(example) = column["example"].as_str()
+        && column["unknown"].as_f64() >= Some(EXAMPLE_SHARE_MIN)
+    {
+        let _ = write!(out, ", such as {example:?}");
+    }
     for (key, what) in [("new", "new"), ("gone", "gone")] {
         let names = column[key].as_array().into_iter().flatten();
         let names: Vec<&str> = names.filter_map(Value::as_str).collect();

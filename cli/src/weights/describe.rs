@@ -1,9 +1,12 @@
 //! Creates the description of exported weights.
 
+use std::collections::HashSet;
+
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::CheckpointManifest;
-use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
+use bonfire_domain::dataset::{DatasetManifest, Encoding, Preparation, PreparedManifest};
 use bonfire_domain::drift::BaselineColumn;
+use bonfire_domain::meaning::Accepted;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use serde_json::{Map, Value, json};
 
@@ -42,12 +45,41 @@ pub async fn describe(
         "input": prepared.as_ref().map(|p| &p.input),
         "output": prepared.as_ref().map(|p| &p.output),
         "statistics": dataset.as_ref().map_or_else(Vec::new, statistics),
+        "accepts": dataset.as_ref().zip(prepared.as_ref()).map(|(dataset, prepared)| accepts(dataset, prepared)),
         "day_first": dataset.as_ref().is_some_and(|dataset| dataset.day_first),
         "decimal": dataset.and_then(|dataset| dataset.decimal),
         "preprocessing": prepared.as_ref().map_or(&[][..], |p| &p.encodings),
         "numerics": manifest.numerics,
         "exact": manifest.exact,
     }))
+}
+
+/// What the columns of a described model accept. For models of earlier versions, it follows from their statistics.
+pub fn accepted(description: &Value) -> Vec<Accepted> {
+    serde_json::from_value(description["accepts"].clone()).unwrap_or_else(|_| {
+        let statistics = serde_json::from_value(description["statistics"].clone());
+        let statistics: Vec<BaselineColumn> = statistics.unwrap_or_default();
+        let of =
+            |column: &BaselineColumn| Accepted::new(&column.name, column.missing, column.range);
+        statistics.iter().map(of).collect()
+    })
+}
+
+/// What the numeric and categorical features accept.
+fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
+    let features = prepared
+        .encodings
+        .iter()
+        .filter_map(|encoding| match encoding {
+            Encoding::Standardise { column, .. } | Encoding::OneHot { column, .. } => Some(column),
+            Encoding::Image { .. } | Encoding::Bytes { .. } => None,
+        });
+    let features: HashSet<&String> = features.collect();
+    let columns = dataset
+        .columns
+        .iter()
+        .filter(|c| features.contains(&c.name));
+    columns.map(|c| Accepted::of(c, dataset.rows)).collect()
 }
 
 /// How the columns of the trial were converted into features.

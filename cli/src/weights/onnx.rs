@@ -2,8 +2,11 @@
 
 mod format;
 mod graph;
+mod values;
 
+use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::{Encoding, InputShape, OutputShape, PAD, VOCABULARY};
+use bonfire_domain::meaning::Accepted;
 use bonfire_domain::spec::{self, Activation, ModelSpec};
 use prost::Message;
 use safetensors::SafeTensors;
@@ -34,7 +37,10 @@ pub fn convert(weights: &[u8], description: &Value) -> Result<Vec<u8>, String> {
     let output: OutputShape = part(description, "output")?;
     let encodings: Vec<Encoding> = part(description, "preprocessing")?;
     let mut builder = Builder::new(weights);
-    let x = prepare(&mut builder, &encodings, &input);
+    let reading = spec.data.as_ref().map(|data| &data.reading);
+    let null_texts = reading.map(ModelColumns::null_texts).unwrap_or_default();
+    let accepted = super::accepted(description);
+    let x = prepare(&mut builder, &encodings, &input, &accepted, &null_texts);
     let predictions = match &spec.model {
         ModelSpec::Linear => mlp(&mut builder, x, Activation::Relu)?,
         ModelSpec::Mlp { activation, .. } => mlp(&mut builder, x, *activation)?,
@@ -76,7 +82,13 @@ fn cast(builder: &mut Builder<'_>, x: &str, to: i32) -> Name {
 }
 
 /// Converts raw columns into the model's input, as in training.
-fn prepare(builder: &mut Builder<'_>, encodings: &[Encoding], input: &InputShape) -> Name {
+fn prepare(
+    builder: &mut Builder<'_>,
+    encodings: &[Encoding],
+    input: &InputShape,
+    accepted: &[Accepted],
+    null_texts: &[String],
+) -> Name {
     let mut parts = Vec::new();
     for encoding in encodings {
         let (column, kind, shape) = match encoding {
@@ -105,26 +117,22 @@ fn prepare(builder: &mut Builder<'_>, encodings: &[Encoding], input: &InputShape
             Encoding::Standardise {
                 mean, std, fill, ..
             } => {
+                let accepted = accepted.iter().find(|accepted| accepted.column == *column);
+                let x =
+                    accepted.map_or_else(|| column.clone(), |one| values::numbers(builder, one));
                 let is_missing = builder.op("IsNaN", &[column], &[]);
                 let (fill, mean, std) = (
                     builder.double(*fill),
                     builder.double(*mean),
                     builder.double(*std),
                 );
-                let filled = builder.op("Where", &[&is_missing, &fill, column], &[]);
+                let filled = builder.op("Where", &[&is_missing, &fill, &x], &[]);
                 let centred = builder.op("Sub", &[&filled, &mean], &[]);
                 let scaled = builder.op("Div", &[&centred, &std], &[]);
                 let scaled = cast(builder, &scaled, FLOAT);
                 builder.reshape(&scaled, &[-1, 1])
             }
-            Encoding::OneHot { values, .. } => {
-                let attributes = [
-                    Attribute::strings("cats_strings", values),
-                    Attribute::int("zeros", 1),
-                ];
-                let one_hot = builder.op_of(ML, "OneHotEncoder", &[column], &attributes);
-                builder.reshape(&one_hot, &[-1, values.len() as i64])
-            }
+            Encoding::OneHot { values, .. } => values::one_hot(builder, column, values, null_texts),
             Encoding::Image { scale, .. } => {
                 let exact = cast(builder, column, DOUBLE);
                 let scale = builder.double(*scale);

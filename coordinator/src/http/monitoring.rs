@@ -18,6 +18,8 @@ const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 /// There are no alerts if there were fewer rows in the last hour.
 const ALERT_ROWS_MIN: u64 = 200;
+/// Maximum number of columns that an alert lists.
+const ALERT_COLUMNS_MAX: usize = 20;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new().route("/v1/monitoring/{model}", get(show).post(report))
@@ -104,7 +106,8 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         && rows >= ALERT_ROWS_MIN
         && let Some((column, psi)) = found.worst().filter(|(_, psi)| *psi > limit)
     {
-        let more = json!({ "column": column, "psi": psi });
+        let more =
+            json!({ "column": column, "psi": psi, "columns": changed_columns(found, limit) });
         messages.push(message("drift", limit, more));
     }
     if let (Some(limit), Some(accuracy)) = (monitor["accuracy"].as_f64(), found.accuracy)
@@ -115,6 +118,26 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         messages.push(message("quality", limit, more));
     }
     messages
+}
+
+/// The input columns whose PSI is above a limit, with what has changed. Those that have changed most come first.
+fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
+    let columns = found.columns.iter();
+    let columns = columns.filter_map(|column| Some((column, column.drift?.psi)));
+    let mut changed: Vec<_> = columns.filter(|(_, psi)| *psi > limit).collect();
+    changed.sort_by(|a, b| b.1.total_cmp(&a.1));
+    let changed = changed.into_iter().take(ALERT_COLUMNS_MAX);
+    let described = changed.map(|(column, psi)| {
+        json!({
+            "column": column.name,
+            "psi": psi,
+            "missing": column.missing,
+            "missing_before": column.missing_before,
+            "unknown": column.unknown,
+            "example": column.example,
+        })
+    });
+    described.collect()
 }
 
 /// Sends an alert for each threshold that was passed in the last hour. Also retrains the model if the deployment asks for that.

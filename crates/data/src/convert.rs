@@ -15,20 +15,18 @@ use crate::arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch};
 use crate::arrow::compute::{concat_batches, filter_record_batch};
 use crate::arrow::datatypes::{DataType, Field, Schema as ArrowSchema, SchemaRef};
 use crate::arrow::error::ArrowError;
+use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::{Map, Value};
 
 pub(crate) use self::infer::SchemaInference;
 use self::values::InvalidRows;
-pub(crate) use self::values::text_as_number;
+pub(crate) use self::values::{json_text, text_as_number};
 use crate::date::DateFormat;
 use crate::error::DataError;
 use crate::nulls::NullValues;
 use crate::number::Decimal;
 use crate::source::{ImportLog, RawChunk, RawColumn, RawRows};
-
-/// Maximum number of columns of a source.
-const COLUMNS_MAX: usize = 65_536;
 
 /// How to convert and store a column.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,6 +39,8 @@ pub(crate) struct ColumnPlan {
     pub forced: bool,
     /// Whether a trained model needs this kind, not the user.
     pub is_for_model: bool,
+    /// For numbers: whether true and false, in any spelling, stand for 1 and 0.
+    pub takes_truth_values: bool,
     /// For images: whether a pixel is stored as one byte instead of an f32.
     pub has_byte_pixels: bool,
     /// How numbers are parsed if a numeric column has text.
@@ -197,7 +197,7 @@ fn row_as_json(columns: &[RawColumn], names: &[String], row: usize) -> String {
 
 /// What the user can do about a value that does not fit.
 fn advice(plan: &ColumnPlan) -> String {
-    let name = &plan.name;
+    let name = excerpt(&plan.name);
     if plan.is_for_model {
         let values = match plan.number_format {
             NumberFormat::Number(_) => "numbers",
@@ -218,7 +218,7 @@ fn advice(plan: &ColumnPlan) -> String {
 pub(crate) fn join_names(names: impl IntoIterator<Item: AsRef<str>>) -> String {
     let mut names = names.into_iter();
     let shown: Vec<_> = names.by_ref().take(12).collect();
-    let shown: Vec<&str> = shown.iter().map(AsRef::as_ref).collect();
+    let shown: Vec<_> = shown.iter().map(|name| excerpt(name.as_ref())).collect();
     let more = names.next().map_or("", |_| ", ...");
     format!("{}{more}", shown.join(", "))
 }

@@ -41,7 +41,7 @@ pub use loader::{BatchRequest, Loader};
 pub use notice::Notice;
 pub use options::ImportOptions;
 pub use order::{Order, shard_positions, window_blocks};
-pub use prepare::{EncodedRows, ModelColumns, prepare};
+pub use prepare::{EncodedRows, ModelColumns, RequestEncoder, prepare};
 pub use prepared::Prepared;
 pub use source::{COMPRESSED, EXTENSIONS};
 pub use table::{Cell, Table, TableFormat, TableWriter, read_table, write_table};

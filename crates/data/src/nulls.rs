@@ -49,6 +49,12 @@ impl NullValues {
         }
     }
 
+    /// The texts that mean a missing value in any column, beside the empty one.
+    pub fn texts(&self) -> Vec<String> {
+        let usual = || ALWAYS_NULL.map(str::to_owned).to_vec();
+        self.0.clone().unwrap_or_else(usual)
+    }
+
     /// Whether a text is one of the user's texts for missing values.
     pub fn has_text(&self, text: &str) -> bool {
         let mut texts = self.0.iter().flatten();

@@ -5,10 +5,12 @@
 
 mod columns;
 mod encode;
+mod file;
 mod fit;
 mod groups;
 mod label;
 mod part;
+mod request;
 mod rows;
 mod split;
 #[cfg(test)]
@@ -19,7 +21,9 @@ mod value_map;
 mod windows;
 mod write;
 
-pub use unseen::{EncodedRows, ModelColumns};
+pub use file::EncodedRows;
+pub use request::RequestEncoder;
+pub use unseen::ModelColumns;
 
 use std::path::Path;
 

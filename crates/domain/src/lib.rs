@@ -20,7 +20,9 @@ pub mod suggest;
 pub mod view;
 
 pub use bonfire_search as search;
-pub use bonfire_spec::{batch, dataset, draft, drift, glob, id, json, numerics, spec, validate};
+pub use bonfire_spec::{
+    batch, dataset, draft, drift, glob, id, json, meaning, numerics, spec, validate,
+};
 pub use cluster::Cluster;
 pub use id::{
     Attempt, AttemptId, Digest, LogIndex, Now, Slot, SlotId, SweepId, TrialId, WallMs, WorkerId,

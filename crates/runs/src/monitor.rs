@@ -85,6 +85,8 @@ pub struct ColumnDrift {
     pub missing: f64,
     /// Share of values that the training data did not have: new categories, and numbers outside its range.
     pub unknown: f64,
+    /// The beginning of such a value.
+    pub example: Option<String>,
     pub bins: Bins,
     pub shares_before: Vec<f64>,
     pub shares: Vec<f64>,
@@ -127,6 +129,7 @@ fn compare(baseline: BaselineColumn, counts: &BinCounts) -> ColumnDrift {
         missing_before: baseline.missing,
         missing: share(counts.missing, counts.rows),
         unknown: share(counts.unknown, with_value),
+        example: counts.example.clone(),
         shares: counts
             .counts
             .iter()

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::dataset::Column;
+use crate::meaning::{Categories, merge_spellings};
 use crate::spec::ColumnKind;
 
 /// Name of the column with a model's predictions.
@@ -14,6 +15,8 @@ const SHARE_MIN: f64 = 0.1;
 const SHARE_FLOOR: f64 = 1e-4;
 /// With fewer values, no drift is computed, because random sampling alone would often cause a large one.
 const VALUES_MIN: u64 = 100;
+/// A lower PSI means that a column is stable.
+const STABLE_PSI_MAX: f64 = 0.1;
 
 /// The bins of a column.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,6 +50,9 @@ pub struct BinCounts {
     pub unknown: u64,
     /// By bin.
     pub counts: Vec<u64>,
+    /// The beginning of a recent unknown value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub example: Option<String>,
 }
 
 /// The difference between two distributions.
@@ -99,19 +105,34 @@ impl BaselineColumn {
         }
     }
 
-    /// The bin of a category.
-    pub fn bin_of_text(&self, value: &str) -> Option<usize> {
+    /// The categories that have a bin of their own.
+    pub fn categories(&self) -> Categories {
         match &self.bins {
-            Bins::Ends(_) => None,
-            Bins::Values(values) => {
-                let bin = values.iter().position(|category| category == value);
-                Some(bin.unwrap_or(values.len()))
-            }
+            Bins::Ends(_) => Categories::default(),
+            Bins::Values(values) => Categories::new(values),
         }
     }
 
-    /// Compares with later values; `None` if there are too few. The PSI that random sampling alone would cause is subtracted.
+    /// Compares with later rows; `None` if there are too few. The PSI that random sampling alone would cause is subtracted.
+    ///
+    /// The share of missing values counts, too. A column of which half of the values are unknown has changed, whatever their bins are.
     pub fn drift(&self, later: &BinCounts) -> Option<Drift> {
+        if later.rows < VALUES_MIN {
+            return None;
+        }
+        let rows = later.rows as f64;
+        let mut missing = share_drift(self.missing, later.missing as f64 / rows, 0.5 / rows);
+        missing.psi = (missing.psi - 1.0 / rows).max(0.0);
+        let mut drift = add_missing(self.drift_of_values(later), missing)?;
+        let values = later.rows.saturating_sub(later.missing);
+        if values >= VALUES_MIN && later.unknown >= values.div_ceil(2) {
+            let unknown = share_drift(0.0, later.unknown as f64 / values as f64, SHARE_FLOOR);
+            drift.psi = drift.psi.max(unknown.psi);
+        }
+        Some(drift)
+    }
+
+    fn drift_of_values(&self, later: &BinCounts) -> Option<Drift> {
         let all: u64 = later.counts.iter().sum();
         if all < VALUES_MIN || later.counts.len() != self.shares.len() {
             return None;
@@ -130,7 +151,10 @@ impl BaselineColumn {
 
     /// Compares with the same column in another dataset version.
     pub fn drift_of(&self, other: &Column, rows: u64) -> Option<Drift> {
-        Some(self.compare(&self.shares_of(other, rows)?, SHARE_FLOOR))
+        let shares = self.shares_of(other, rows);
+        let values = shares.map(|shares| self.compare(&shares, SHARE_FLOOR));
+        let missing = other.nulls as f64 / rows.max(1) as f64;
+        add_missing(values, share_drift(self.missing, missing, SHARE_FLOOR))
     }
 
     /// The shares of the same column in another dataset version; `None` if it has no values or no distribution there.
@@ -156,11 +180,18 @@ impl BaselineColumn {
                 let is_complete = other.distinct == Some(other.top.len() as u64);
                 let rarest = other.top.last().filter(|_| !is_complete);
                 let unlisted_max = rarest.map_or(0.0, share_of);
-                let share = |(value, before): (&String, &f64)| {
-                    let found = other.top.iter().find(|(category, _)| category == value);
-                    found.map_or(f64::min(*before, unlisted_max), share_of)
+                let categories = self.categories();
+                let mut listed = vec![None; values.len()];
+                for entry in &other.top {
+                    if let Some(bin) = categories.find(&entry.0) {
+                        *listed[bin].get_or_insert(0.0) += share_of(entry);
+                    }
+                }
+                let share = |(listed, before): (Option<f64>, &f64)| {
+                    listed.unwrap_or(f64::min(*before, unlisted_max))
                 };
-                let mut shares: Vec<f64> = values.iter().zip(&self.shares).map(share).collect();
+                let mut shares: Vec<f64> =
+                    listed.into_iter().zip(&self.shares).map(share).collect();
                 shares.push((1.0 - shares.iter().sum::<f64>()).max(0.0));
                 shares
             }
@@ -172,11 +203,7 @@ impl BaselineColumn {
     /// - `share_min`: replaces smaller shares in the PSI, unless the share before was small, too.
     fn compare(&self, shares: &[f64], share_min: f64) -> Drift {
         let pairs = || self.shares.iter().copied().zip(shares.iter().copied());
-        let psi = pairs().map(|(before, now)| {
-            let before = before.max(SHARE_FLOOR);
-            let now = now.max(share_min.min(before)).max(SHARE_FLOOR);
-            (now - before) * libm::log(now / before)
-        });
+        let psi = pairs().map(|(before, now)| psi_term(before, now, share_min));
         let distance = match self.bins {
             Bins::Ends(_) => {
                 let mut difference = 0.0;
@@ -213,11 +240,38 @@ impl BinCounts {
         self.rows += other.rows;
         self.missing += other.missing;
         self.unknown += other.unknown;
+        self.example = other.example.clone().or(self.example.take());
         self.counts
             .resize(self.counts.len().max(other.counts.len()), 0);
         for (count, more) in self.counts.iter_mut().zip(&other.counts) {
             *count += more;
         }
+    }
+}
+
+/// What a bin adds to the PSI.
+fn psi_term(before: f64, now: f64, share_min: f64) -> f64 {
+    let before = before.max(SHARE_FLOOR);
+    let now = now.max(share_min.min(before)).max(SHARE_FLOOR);
+    (now - before) * libm::log(now / before)
+}
+
+/// The drift of two bins: one with these shares, and one with the rest.
+fn share_drift(before: f64, now: f64, share_min: f64) -> Drift {
+    Drift {
+        psi: psi_term(before, now, share_min) + psi_term(1.0 - before, 1.0 - now, share_min),
+        distance: (now - before).abs(),
+    }
+}
+
+/// Adds the drift of the share of missing values to that of the values. Without the latter, a column is never called stable.
+fn add_missing(values: Option<Drift>, missing: Drift) -> Option<Drift> {
+    match values {
+        Some(values) => Some(Drift {
+            psi: values.psi + missing.psi,
+            distance: values.distance.max(missing.distance),
+        }),
+        None => Some(missing).filter(|missing| missing.psi >= STABLE_PSI_MAX),
     }
 }
 
@@ -278,146 +332,14 @@ fn quantile_bins(points: &[(f64, f64)]) -> (Bins, Vec<f64>) {
 /// A bin for each frequent category, and their shares.
 fn category_bins(column: &Column, non_null: u64) -> (Bins, Vec<f64>) {
     let share = |(_, count): &(String, u64)| *count as f64 / non_null as f64;
-    let mut shares: Vec<f64> = column.top.iter().map(share).collect();
+    let merged = merge_spellings(column.top.iter().map(|(value, count)| (value, count)));
+    let mut top = Vec::from_iter(merged);
+    top.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let mut shares: Vec<f64> = top.iter().map(share).collect();
     shares.push((1.0 - shares.iter().sum::<f64>()).max(0.0));
-    let values = column.top.iter().map(|(value, _)| value.clone());
+    let values = top.into_iter().map(|(value, _)| value);
     (Bins::Values(values.collect()), shares)
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    fn column(kind: ColumnKind, top: &[(&str, u64)], distribution: Vec<(f64, f64)>) -> Column {
-        let top = top
-            .iter()
-            .map(|(value, count)| ((*value).to_owned(), *count));
-        Column {
-            name: "x".to_owned(),
-            kind,
-            width: 1,
-            nulls: 0,
-            first_null: None,
-            first_infinite: None,
-            min: None,
-            max: None,
-            mean: None,
-            std: None,
-            distinct: Some(top.len() as u64),
-            top: top.collect(),
-            distribution,
-            bytes: None,
-        }
-    }
-
-    /// Numbers that are distributed evenly from 0 to `max`.
-    fn uniform(max: f64) -> Column {
-        let points = (0..=20).map(|at| f64::from(at) / 20.0);
-        column(
-            ColumnKind::Numeric,
-            &[],
-            points.map(|p| (p * max, p)).collect(),
-        )
-    }
-
-    #[test]
-    fn equal_columns_have_no_drift() {
-        let baseline = BaselineColumn::of(&uniform(1.0), 100).unwrap();
-        assert_eq!(baseline.shares.len(), 10);
-        let same = baseline.drift_of(&uniform(1.0), 100).unwrap();
-        assert!(same.psi < 1e-9 && same.distance < 1e-9, "{same:?}");
-        let counts = vec![100; 10];
-        let later = BinCounts {
-            rows: 1_000,
-            counts,
-            ..BinCounts::default()
-        };
-        assert!(baseline.drift(&later).unwrap().psi < 1e-9);
-        assert_eq!(baseline.drift(&BinCounts::default()), None);
-    }
-
-    #[test]
-    fn chance_alone_causes_no_drift() {
-        let categories: Vec<String> = (0..30).map(|name| name.to_string()).collect();
-        let baseline = BaselineColumn::of_classes("x", &categories, &[10; 30]);
-        let drift = |counts: &[u64]| {
-            let later = BinCounts {
-                rows: counts.iter().sum(),
-                counts: [counts, &[0]].concat(),
-                ..BinCounts::default()
-            };
-            baseline.drift(&later)
-        };
-        assert_eq!(drift(&[3; 30]), None);
-        // Typical counts of a random sample of about 100 rows.
-        let sample = [
-            0, 1, 1, 1, 2, 2, 2, 2, 2, 2, 3, 3, 3, 3, 3, 3, 4, 4, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 7,
-            8,
-        ];
-        let found = drift(&sample).unwrap();
-        assert!(found.psi < 0.1, "{found:?}");
-    }
-
-    #[test]
-    fn shifted_numbers_have_drift() {
-        let baseline = BaselineColumn::of(&uniform(1.0), 100).unwrap();
-        let moved = baseline.drift_of(&uniform(2.0), 100).unwrap();
-        // Up to the end of the ninth bin (0.9) there are 45 % of the new values and 90 % of the old ones.
-        assert!((moved.distance - 0.45).abs() < 1e-9, "{moved:?}");
-        assert!(moved.psi > 0.2, "{moved:?}");
-        assert_eq!(baseline.bin_of_number(0.05), Some(0));
-        assert_eq!(baseline.bin_of_number(7.0), Some(9));
-    }
-
-    #[test]
-    fn drift_of_categories_matches_values_computed_by_hand() {
-        let before = column(ColumnKind::Categorical, &[("a", 50), ("b", 50)], vec![]);
-        let baseline = BaselineColumn::of(&before, 100).unwrap();
-        let now = column(ColumnKind::Categorical, &[("c", 100)], vec![]);
-        // Distributions without common values have the largest distance.
-        let drift = baseline.drift_of(&now, 100).unwrap();
-        assert!((drift.distance - 1.0).abs() < 1e-9, "{drift:?}");
-        let now = column(ColumnKind::Categorical, &[("a", 75), ("b", 25)], vec![]);
-        let drift = baseline.drift_of(&now, 100).unwrap();
-        let psi = 0.25 * 1.5f64.ln() - 0.25 * 0.5f64.ln();
-        assert!((drift.psi - psi).abs() < 1e-9, "{drift:?}");
-        assert_eq!(baseline.bin_of_text("z"), Some(2));
-    }
-
-    #[test]
-    fn categories_may_be_too_rare_to_be_listed() {
-        let many = |top: &[(&str, u64)]| Column {
-            distinct: Some(100),
-            ..column(ColumnKind::Categorical, top, vec![])
-        };
-        let baseline = BaselineColumn::of(&many(&[("a", 20), ("b", 20)]), 1_000).unwrap();
-        let same = baseline.drift_of(&many(&[("b", 20), ("c", 20)]), 1_000);
-        assert!(same.unwrap().psi < 1e-9, "{same:?}");
-        let frequent = BaselineColumn::of(&many(&[("a", 500), ("b", 20)]), 1_000).unwrap();
-        let rare = frequent.drift_of(&many(&[("b", 20), ("c", 20)]), 1_000);
-        assert!(rare.unwrap().psi > 0.1, "{rare:?}");
-        let complete = column(ColumnKind::Categorical, &[("b", 20), ("c", 980)], vec![]);
-        assert!(baseline.drift_of(&complete, 1_000).unwrap().psi > 0.1);
-    }
-
-    #[test]
-    fn each_of_a_few_values_has_its_own_bin() {
-        let counted = column(
-            ColumnKind::Numeric,
-            &[("0", 60), ("1", 30), ("2", 10)],
-            vec![],
-        );
-        let baseline = BaselineColumn::of(&counted, 100).unwrap();
-        assert_eq!(baseline.bins, Bins::Ends(vec![0.0, 1.0]));
-        let shares = [0.6, 0.3, 0.1];
-        let is_near = |(a, b): (&f64, f64)| (a - b).abs() < 1e-9;
-        assert!(
-            baseline.shares.iter().zip(shares).all(is_near),
-            "{baseline:?}"
-        );
-        let without_one = column(ColumnKind::Numeric, &[("0", 50), ("2", 50)], vec![]);
-        let found = baseline.shares_of(&without_one, 100);
-        assert_eq!(found, Some(vec![0.5, 0.0, 0.5]));
-    }
-}
+mod tests;

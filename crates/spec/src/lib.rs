@@ -8,13 +8,16 @@ pub mod dataset;
 pub mod dates;
 pub mod draft;
 pub mod drift;
+mod excerpt;
 pub mod glob;
 pub mod id;
 pub mod json;
+pub mod meaning;
 pub mod numerics;
 pub mod spec;
 pub mod validate;
 
 pub use batch::{Batch, Input as BatchInput, Target as BatchTarget};
 pub use bonfire_search as search;
+pub use excerpt::excerpt;
 pub use id::Digest;

@@ -12,6 +12,7 @@ mod prepared;
 mod preview;
 mod search;
 mod split;
+mod valid_notices;
 
 #[cfg(test)]
 mod tests;
@@ -19,9 +20,10 @@ mod tests;
 pub(crate) use columns::square_shape;
 pub use columns::{Rows, complete, feature_columns, validate};
 pub use cost::{Cost, Size, cost, training_operations};
-pub(crate) use features::ID_ROWS_MIN;
+pub(crate) use features::{ID_ROWS_MIN, identifies_rows};
 pub use layers::layer_problem;
 pub use notices::notices;
 pub use prepared::{ModelPlan, validate_prepared};
 pub use preview::{Preview, preview};
 pub use split::validate_validation_rows;
+pub use valid_notices::valid_notices;

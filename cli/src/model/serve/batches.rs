@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bonfire_data::ModelColumns;
+use bonfire_data::{ModelColumns, RequestEncoder};
 use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::meaning::Categories;
 use bonfire_engine::{Batch, BatchInput, BatchTarget, FastPredictor, Predictor};
 use serde_json::{Map, Value, json};
 use tokio::sync::{mpsc, oneshot};
@@ -19,6 +20,8 @@ use crate::output::errors::Failure;
 
 /// Maximum number of waiting requests.
 const QUEUE_MAX: usize = 1_024;
+/// Maximum number of notes in a response.
+const NOTES_MAX: usize = 20;
 const PREDICT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Rows = Vec<Map<String, Value>>;
@@ -31,7 +34,10 @@ pub struct Model {
     pub monitor: Monitor,
     /// The feature views that its training rows were joined with.
     pub joined: Option<JoinedViews>,
-    is_program: bool,
+    /// Empty if the model predicts numbers.
+    pub classes: Categories,
+    /// `None` for a program, which gets the rows as they are.
+    pub encoder: Option<RequestEncoder>,
 }
 
 impl Model {
@@ -115,9 +121,13 @@ impl ServedModel {
         let model = Arc::new(Model {
             joined: data.as_ref().and_then(JoinedViews::of),
             monitor: Monitor::new(&trained.description["statistics"], &columns),
+            classes: match &columns.output {
+                OutputShape::Classes { names, .. } => Categories::new(names),
+                _ => Categories::default(),
+            },
+            encoder: (!trained.is_program()).then(|| RequestEncoder::new(columns.clone())),
             columns,
             version,
-            is_program: trained.is_program(),
         });
         let quick = match &engine {
             Engine::Weights(predictor) => predictor.fast(),
@@ -132,16 +142,21 @@ impl ServedModel {
         Ok(ServedModel { jobs, quick, model })
     }
 
-    /// Predicts some rows, and counts them for monitoring.
-    pub async fn predict(&self, mut rows: Rows) -> Result<Vec<f32>, Problem> {
+    /// Predicts some rows, and counts them for monitoring. Also returns notes about their values.
+    pub async fn predict(&self, mut rows: Rows) -> Result<(Vec<f32>, Vec<String>), Problem> {
         let (model, count) = (&self.model, rows.len());
-        if !model.is_program {
-            let read = model.columns.read_texts(&mut rows);
-            read.map_err(|e| Problem::bad_request(e.to_string()))?;
+        let notes = match &model.encoder {
+            Some(encoder) => encoder.read(&mut rows),
+            None => Ok(Vec::new()),
+        };
+        let mut notes = notes.map_err(|e| Problem::bad_request(e.to_string()))?;
+        if notes.len() > NOTES_MAX {
+            let more = notes.split_off(NOTES_MAX).len();
+            notes.push(format!("and {more} more notes like these"));
         }
         let bins = model.monitor.find_bins(&rows);
-        let input = match model.is_program {
-            true => {
+        let input = match &model.encoder {
+            None => {
                 let columns = model.columns.columns();
                 for (row, given) in rows.iter().enumerate() {
                     let lacks = |name: &str| !given.contains_key(name);
@@ -154,16 +169,16 @@ impl ServedModel {
                 }
                 Input::Raw(rows)
             }
-            false => {
-                let batch = model.columns.encode(rows);
+            Some(encoder) => {
+                let batch = encoder.encode(rows);
                 Input::Encoded(batch.map_err(|e| Problem::bad_request(e.to_string()))?)
             }
         };
         let predictions = self.compute(count, input).await?;
         model
             .monitor
-            .count(count, &bins, &model.columns.output, &predictions);
-        Ok(predictions)
+            .count(count, bins, &model.columns.output, &predictions);
+        Ok((predictions, notes))
     }
 
     async fn compute(&self, rows: usize, input: Input) -> Result<Vec<f32>, PredictError> {

@@ -1,20 +1,26 @@
 //! The Open Inference Protocol over gRPC, on the same port.
 
+use std::collections::BTreeMap;
+
+use bonfire_data::ModelColumns;
 use bonfire_proto::inference::grpc_inference_service_server::{
     GrpcInferenceService, GrpcInferenceServiceServer,
 };
+use bonfire_proto::inference::infer_parameter::ParameterChoice;
 use bonfire_proto::inference::model_infer_response::InferOutputTensor;
 use bonfire_proto::inference::model_metadata_response::TensorMetadata;
 use bonfire_proto::inference::{
-    InferTensorContents, ModelInferRequest, ModelInferResponse, ModelMetadataRequest,
-    ModelMetadataResponse, ModelReadyRequest, ModelReadyResponse, ServerLiveRequest,
-    ServerLiveResponse, ServerMetadataRequest, ServerMetadataResponse, ServerReadyRequest,
-    ServerReadyResponse,
+    InferParameter, InferTensorContents, ModelInferRequest, ModelInferResponse,
+    ModelMetadataRequest, ModelMetadataResponse, ModelReadyRequest, ModelReadyResponse,
+    ServerLiveRequest, ServerLiveResponse, ServerMetadataRequest, ServerMetadataResponse,
+    ServerReadyRequest, ServerReadyResponse,
 };
 use http::StatusCode;
 use serde_json::Value;
 use tonic::{Code, Request, Response, Status};
 
+use super::limits::check_id;
+use super::tensors::read::{ExpectedInputs, TOO_MANY_VALUES, decode};
 use super::tensors::{self, InferRequest, Tensor};
 use super::versions::Prediction;
 use super::{BODY_BYTES_MAX, ModelPath, Problem, Server, requested_versions};
@@ -40,42 +46,44 @@ impl From<Problem> for Status {
     }
 }
 
-/// The values of a tensor from the field for its data type.
-fn values_of(contents: Option<InferTensorContents>) -> Vec<Value> {
-    let Some(contents) = contents else {
-        return Vec::new();
-    };
+/// At most `values_max` values of a tensor, from the field for its data type.
+fn values_of(contents: InferTensorContents, values_max: usize) -> Result<Vec<Value>, String> {
     let texts = contents.bytes_contents.iter();
-    let mut values: Vec<Value> = texts
-        .map(|text| String::from_utf8_lossy(text).into())
+    let values: Vec<Value> = texts
+        .map(|text| Value::from(String::from_utf8_lossy(text)))
+        .chain(contents.bool_contents.into_iter().map(Value::from))
+        .chain(contents.int_contents.into_iter().map(Value::from))
+        .chain(contents.int64_contents.into_iter().map(Value::from))
+        .chain(contents.uint_contents.into_iter().map(Value::from))
+        .chain(contents.uint64_contents.into_iter().map(Value::from))
+        .chain(contents.fp32_contents.into_iter().map(Value::from))
+        .chain(contents.fp64_contents.into_iter().map(Value::from))
+        .take(values_max + 1)
         .collect();
-    values.extend(contents.bool_contents.into_iter().map(Value::from));
-    values.extend(contents.int_contents.into_iter().map(Value::from));
-    values.extend(contents.int64_contents.into_iter().map(Value::from));
-    values.extend(contents.uint_contents.into_iter().map(Value::from));
-    values.extend(contents.uint64_contents.into_iter().map(Value::from));
-    values.extend(contents.fp32_contents.into_iter().map(Value::from));
-    values.extend(contents.fp64_contents.into_iter().map(Value::from));
-    values
+    match values.len() > values_max {
+        true => Err(TOO_MANY_VALUES.to_owned()),
+        false => Ok(values),
+    }
 }
 
-fn read(request: ModelInferRequest) -> Result<InferRequest, Problem> {
+fn read(request: ModelInferRequest, model: &ModelColumns) -> Result<InferRequest, String> {
+    check_id(&request.id)?;
     let mut raw = request.raw_input_contents.into_iter();
-    let mut inputs = Vec::with_capacity(request.inputs.len());
+    let mut expected = ExpectedInputs::of(model);
+    let mut inputs = Vec::new();
     for input in request.inputs {
-        let invalid =
-            |problem: &str| Problem::bad_request(format!("the input {:?} {problem}", input.name));
         let shape: Option<Vec<usize>> = input
             .shape
             .iter()
             .map(|side| usize::try_from(*side).ok())
             .collect();
-        let shape = shape.filter(|shape| !shape.is_empty());
-        let shape = shape.ok_or_else(|| invalid("needs a shape"))?;
+        let shape = shape.unwrap_or_default();
+        let values_max = expected.check(&input.name, &shape)?;
         let data = match raw.next() {
-            Some(bytes) => tensors::decode(&input.datatype, &bytes).map_err(|e| invalid(&e))?,
-            None => values_of(input.contents),
+            Some(bytes) => decode(&input.datatype, &bytes, values_max),
+            None => values_of(input.contents.unwrap_or_default(), values_max),
         };
+        let data = data.map_err(|e| format!("the input {}: {e}", input.name))?;
         inputs.push(Tensor {
             name: input.name,
             datatype: input.datatype,
@@ -177,11 +185,14 @@ impl GrpcInferenceService for Server {
             std::mem::take(&mut request.model_version),
         );
         let versions = requested_versions(self, &ModelPath { name, version })?;
-        let infer = read(request)?;
-        let rows = infer
-            .rows(&versions.current.model.columns)
-            .map_err(Problem::bad_request)?;
-        let Prediction { model, values } = versions.predict(rows).await?;
+        let current = &versions.current.model;
+        let infer = read(request, &current.columns).map_err(Problem::bad_request)?;
+        let rows = infer.rows(current).map_err(Problem::bad_request)?;
+        let Prediction {
+            model,
+            values,
+            notes,
+        } = versions.predict(rows).await?;
         if let Some(id) = infer.id.as_ref().filter(|id| !id.is_empty()) {
             self.recent.put(id, &model, &values);
         }
@@ -203,13 +214,18 @@ impl GrpcInferenceService for Server {
                 .collect(),
             ..InferOutputTensor::default()
         };
+        let mut parameters = BTreeMap::new();
+        if !notes.is_empty() {
+            let parameter_choice = Some(ParameterChoice::StringParam(notes.join("\n")));
+            parameters.insert("notes".to_owned(), InferParameter { parameter_choice });
+        }
         Ok(Response::new(ModelInferResponse {
             model_name: self.name.to_string(),
             model_version: model.version.clone(),
             id: infer.id.unwrap_or_default(),
             outputs: tensors.into_iter().map(output).collect(),
             raw_output_contents,
-            ..ModelInferResponse::default()
+            parameters,
         }))
     }
 }

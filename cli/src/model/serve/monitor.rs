@@ -1,12 +1,12 @@
 //! Counts inputs and predictions for `model monitor`, in the bins of the training data.
 
-use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bonfire_coordinator::{Quality, Report};
 use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::drift::{BaselineColumn, BinCounts, Bins, PREDICTIONS};
+use bonfire_domain::meaning::{Categories, beginning, canonical, truth};
 use serde_json::{Map, Value};
 
 use crate::model::predict::best_class;
@@ -32,11 +32,28 @@ fn empty_report(columns: &[BaselineColumn]) -> Report {
     }
 }
 
+/// The bins of the values of some rows.
+#[derive(Default)]
+pub struct RowBins {
+    /// Row by row.
+    bins: Vec<u8>,
+    /// For each input column: the beginning of its first unknown value.
+    examples: Vec<Option<String>>,
+}
+
+/// The categories of an input column. Empty for numbers.
+struct InputCategories {
+    /// Those with a bin of their own.
+    binned: Categories,
+    /// All that the model knows. `None` for a program, which does not list them.
+    known: Option<Categories>,
+}
+
 pub struct Monitor {
     /// The monitored input columns, and then the predictions, if the training data has their distribution.
     columns: Vec<BaselineColumn>,
-    /// For each input column: its values in training, if it is categorical.
-    known_values: Vec<BTreeSet<String>>,
+    /// For each input column.
+    categories: Vec<InputCategories>,
     /// Values that stand for a missing one, such as -999.
     null_values: Vec<String>,
     report: Mutex<Report>,
@@ -53,18 +70,21 @@ impl Monitor {
                 .find(|baseline| baseline.name == name)
                 .cloned()
         };
-        let (mut columns, mut known_values) = (Vec::new(), Vec::new());
+        let (mut columns, mut categories) = (Vec::new(), Vec::new());
         for encoding in &model.encodings {
             let (column, values) = match encoding {
-                Encoding::Standardise { column, .. } => (column, BTreeSet::new()),
-                Encoding::OneHot { column, values } => (column, values.iter().cloned().collect()),
+                Encoding::Standardise { column, .. } => (column, &[][..]),
+                Encoding::OneHot { column, values } => (column, &values[..]),
                 _ => continue,
             };
             if columns.len() < COLUMNS_MAX
                 && let Some(baseline) = find(column)
             {
+                categories.push(InputCategories {
+                    binned: baseline.categories(),
+                    known: (!values.is_empty()).then(|| Categories::new(values)),
+                });
                 columns.push(baseline);
-                known_values.push(values);
             }
         }
         let predictions = match &model.output {
@@ -85,7 +105,7 @@ impl Monitor {
             null_values: model.reading.null_values.clone().unwrap_or_default(),
             report: Mutex::new(empty_report(&columns)),
             columns,
-            known_values,
+            categories,
         }
     }
 
@@ -93,28 +113,39 @@ impl Monitor {
         self.report.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The bins of all values, row by row. They are counted once the rows are predicted.
-    pub fn find_bins(&self, rows: &[Map<String, Value>]) -> Vec<u8> {
+    /// The bins of all values. They are counted once the rows are predicted.
+    pub fn find_bins(&self, rows: &[Map<String, Value>]) -> RowBins {
         let nulls = &self.null_values;
-        let is_null = |value: &Value| !nulls.is_empty() && nulls.contains(&category(value, []));
-        let mut bins = Vec::with_capacity(rows.len() * self.known_values.len());
+        let is_null = |value: &Value| nulls.iter().any(|null| null == canonical(&exact(value)));
+        let mut found = RowBins {
+            bins: Vec::with_capacity(rows.len() * self.categories.len()),
+            examples: vec![None; self.categories.len()],
+        };
         for row in rows {
-            let columns = self.columns.iter().zip(&self.known_values);
-            bins.extend(columns.map(|(baseline, known_values)| {
+            let columns = self.columns.iter().zip(&self.categories);
+            for ((baseline, categories), example) in columns.zip(&mut found.examples) {
                 let value = row.get(&baseline.name).filter(|value| !is_null(value));
-                value_bin(baseline, known_values, value.unwrap_or(&Value::Null))
-            }));
+                let value = value.unwrap_or(&Value::Null);
+                let bin = value_bin(baseline, categories, value);
+                if bin != MISSING && bin & UNKNOWN != 0 {
+                    example.get_or_insert_with(|| beginning(canonical(&exact(value))));
+                }
+                found.bins.push(bin);
+            }
         }
-        bins
+        found
     }
 
     /// Counts rows and their predictions.
     ///
     /// - `bins`: the result of [`Monitor::find_bins`].
-    pub fn count(&self, rows: usize, bins: &[u8], output: &OutputShape, predictions: &[f32]) {
-        let inputs = self.known_values.len();
+    pub fn count(&self, rows: usize, bins: RowBins, output: &OutputShape, predictions: &[f32]) {
+        let inputs = self.categories.len();
         let mut report = self.lock();
-        for row in bins.chunks(inputs.max(1)) {
+        for (seen, example) in report.counts.iter_mut().zip(bins.examples) {
+            seen.example = example.or(seen.example.take());
+        }
+        for row in bins.bins.chunks(inputs.max(1)) {
             for (seen, bin) in report.counts.iter_mut().zip(row) {
                 count_bin(seen, *bin);
             }
@@ -155,20 +186,6 @@ impl Monitor {
     }
 }
 
-/// The text of a category or class, as in the training data: `3` for 3.0, and `True` for true if that is known.
-pub fn category<'a>(value: &Value, known: impl IntoIterator<Item = &'a String>) -> String {
-    let text = exact(value);
-    match value {
-        Value::Number(_) => text.trim_end_matches(".0").to_owned(),
-        Value::Bool(_) => {
-            let mut known = known.into_iter();
-            let same = known.find(|known| known.eq_ignore_ascii_case(&text));
-            same.cloned().unwrap_or(text)
-        }
-        _ => text,
-    }
-}
-
 fn count_bin(seen: &mut BinCounts, bin: u8) {
     seen.rows += 1;
     if bin == MISSING {
@@ -189,25 +206,26 @@ fn number_bin(baseline: &BaselineColumn, value: f64) -> u8 {
     bin | if is_outside { UNKNOWN } else { 0 }
 }
 
-fn value_bin(baseline: &BaselineColumn, known_values: &BTreeSet<String>, value: &Value) -> u8 {
+fn value_bin(baseline: &BaselineColumn, categories: &InputCategories, value: &Value) -> u8 {
     match (&baseline.bins, value) {
         (_, Value::Null) => MISSING,
         (Bins::Ends(_), value) => {
             let found = match value {
-                Value::String(text) => text.trim().parse().ok(),
+                Value::String(text) => text.trim().parse().ok().or(truth(text).map(f64::from)),
                 Value::Bool(value) => Some(f64::from(u8::from(*value))),
                 value => value.as_f64(),
             };
             found.map_or(MISSING, |found| number_bin(baseline, found))
         }
-        (Bins::Values(_), value) => {
-            let text = category(value, known_values);
-            let bin = baseline.bin_of_text(&text).unwrap_or(0) as u8;
-            bin | if known_values.contains(&text) {
-                0
-            } else {
-                UNKNOWN
-            }
+        (Bins::Values(_), Value::String(text)) if text.trim().is_empty() => MISSING,
+        (Bins::Values(values), value) => {
+            let text = exact(value);
+            let bin = categories.binned.find(&text).unwrap_or(values.len());
+            let is_known = match &categories.known {
+                Some(known) => known.find(&text).is_some(),
+                None => baseline.shares.get(bin).is_some_and(|share| *share > 1e-9),
+            };
+            bin as u8 | if is_known { 0 } else { UNKNOWN }
         }
     }
 }
@@ -239,10 +257,10 @@ mod tests {
         columns.reading.null_values = Some(vec!["-999".to_owned()]);
         let monitor = Monitor::new(&statistics, &columns);
         assert!(monitor.take().is_none());
-        let rows = json!([{ "x": 5, "town": "b" }, { "x": -999, "town": "z" }]);
+        let rows = json!([{ "x": 5.0, "town": " b" }, { "x": -999, "town": "z" }]);
         let rows: Vec<Map<String, Value>> = serde_json::from_value(rows).unwrap();
         let bins = monitor.find_bins(&rows);
-        monitor.count(2, &bins, &columns.output, &[0.1, 0.9, 0.8, 0.2]);
+        monitor.count(2, bins, &columns.output, &[0.1, 0.9, 0.8, 0.2]);
         let report = monitor.take().unwrap();
         let find = |at: usize| {
             let seen = &report.counts[at];
@@ -251,15 +269,10 @@ mod tests {
         assert_eq!(find(0), (1, 1, vec![0, 1]));
         assert_eq!(find(1), (0, 1, vec![0, 2]));
         assert_eq!(find(2), (0, 0, vec![1, 1, 0]));
+        let examples = [0, 1].map(|at| report.counts[at].example.as_deref());
+        assert_eq!(examples, [Some("5"), Some("z")]);
         monitor.put_back(&report);
         assert_eq!(monitor.take().unwrap().counts, report.counts);
-    }
-
-    #[test]
-    fn whole_numbers_are_categories_without_decimals() {
-        let values = [json!(3.0), json!(3), json!("3"), json!(0.5)];
-        let found = values.map(|value| category(&value, []));
-        assert_eq!(found, ["3", "3", "3", "0.5"]);
     }
 
     #[test]
@@ -273,7 +286,7 @@ mod tests {
         for class in [130, 299] {
             let mut probabilities = vec![0.0; 300];
             probabilities[class] = 1.0;
-            monitor.count(1, &[], &columns.output, &probabilities);
+            monitor.count(1, RowBins::default(), &columns.output, &probabilities);
         }
         let report = monitor.take().unwrap();
         let seen = &report.counts[0];

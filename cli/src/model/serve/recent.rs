@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bonfire_coordinator::Quality;
 use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::meaning::beginning;
 use serde_json::Value;
 
 use super::batches::Model;
-use super::monitor::category;
 use crate::model::predict::best_class;
+use crate::output::text::exact;
 
 /// Maximum number of rows that are remembered.
 pub const ROWS_MAX: usize = 1_000_000;
@@ -23,8 +24,8 @@ struct Entry {
 
 #[derive(Default)]
 struct Entries {
-    by_request: HashMap<String, Entry>,
-    order: VecDeque<String>,
+    by_request: HashMap<Arc<str>, Entry>,
+    order: VecDeque<Arc<str>>,
     rows: usize,
 }
 
@@ -46,9 +47,10 @@ impl Recent {
             model: Some(Arc::clone(model)),
             rows,
         };
-        match entries.by_request.insert(request.to_owned(), entry) {
+        let request: Arc<str> = request.into();
+        match entries.by_request.insert(Arc::clone(&request), entry) {
             Some(old) => entries.rows -= old.rows.len(),
-            None => entries.order.push_back(request.to_owned()),
+            None => entries.order.push_back(request),
         }
         while entries.rows > ROWS_MAX
             && let Some(oldest) = entries.order.pop_front()
@@ -80,18 +82,16 @@ impl Recent {
         let mut quality = Quality::default();
         for (row, label) in entry.rows.iter().zip(labels) {
             quality.rows += 1;
+            let text = exact(label);
+            let is_not = |what: &str| format!("{:?} is not {what}", beginning(&text));
             match &model.columns.output {
-                OutputShape::Classes { names, .. } => {
-                    let text = category(label, names);
-                    let expected = names.iter().position(|name| *name == text);
-                    let expected =
-                        expected.ok_or_else(|| format!("{text:?} is not a class of the model"))?;
+                OutputShape::Classes { .. } => {
+                    let expected = model.classes.find(&text);
+                    let expected = expected.ok_or_else(|| is_not("a class of the model"))?;
                     quality.correct += u64::from(expected == *row as usize);
                 }
                 _ => {
-                    let expected = label
-                        .as_f64()
-                        .ok_or_else(|| format!("{label} is not a number"))?;
+                    let expected = label.as_f64().ok_or_else(|| is_not("a number"))?;
                     let error = (expected - f64::from(*row)).abs();
                     quality.absolute_error_sum += error;
                     quality.squared_error_sum += error * error;

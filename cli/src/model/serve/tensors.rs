@@ -3,13 +3,21 @@
 //! Sources: <https://github.com/kserve/open-inference-protocol> and its extension for binary tensors. A table has one input for each
 //! column, with shape `[rows]`.
 
+pub mod read;
+
 use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::{InputShape, OutputShape};
+use bonfire_domain::meaning::beginning;
 use bonfire_domain::spec::ColumnKind;
 use serde_json::{Map, Value, json};
 
+use self::read::size;
 use super::batches::Model;
+use super::versions::Prediction;
 use crate::model::predict::{best_class, width};
+
+/// Maximum number of requested outputs. A model has at most two, and each repetition is a copy.
+const OUTPUTS_MAX: usize = 8;
 
 /// A request for predictions.
 #[derive(Default)]
@@ -31,162 +39,33 @@ pub struct Tensor {
     pub data: Vec<Value>,
 }
 
-/// Size of a number in bytes; `None` for texts and unknown types.
-fn size(datatype: &str) -> Option<usize> {
-    Some(match datatype {
-        "BOOL" | "INT8" | "UINT8" => 1,
-        "INT16" | "UINT16" => 2,
-        "INT32" | "UINT32" | "FP32" => 4,
-        "INT64" | "UINT64" | "FP64" => 8,
-        _ => return None,
-    })
-}
-
-/// Decodes little-endian values.
-pub fn decode(datatype: &str, bytes: &[u8]) -> Result<Vec<Value>, String> {
-    if datatype == "BYTES" {
-        let mut rest = bytes;
-        let mut texts = Vec::new();
-        while !rest.is_empty() {
-            let truncated = || "a text is cut off".to_owned();
-            let (length, after) = rest.split_first_chunk::<4>().ok_or_else(truncated)?;
-            let length = u32::from_le_bytes(*length) as usize;
-            let (text, after) = after.split_at_checked(length).ok_or_else(truncated)?;
-            texts.push(String::from_utf8_lossy(text).into_owned().into());
-            rest = after;
-        }
-        return Ok(texts);
-    }
-    let size = size(datatype).ok_or_else(|| format!("datatype {datatype:?} is not supported"))?;
-    if !bytes.len().is_multiple_of(size) {
-        return Err(format!(
-            "{} bytes do not form a {datatype} tensor",
-            bytes.len()
-        ));
-    }
-    let value = |bytes: &[u8]| {
-        let mut wide = [0; 8];
-        wide[..size].copy_from_slice(bytes);
-        let bits = u64::from_le_bytes(wide);
-        let shift = 64 - 8 * size as u32;
-        match datatype {
-            "BOOL" => json!(bits != 0),
-            "FP32" => json!(f32::from_bits(bits as u32)),
-            "FP64" => json!(f64::from_bits(bits)),
-            _ if datatype.starts_with('U') => json!(bits),
-            // Extends the sign to all bits.
-            _ => json!((bits << shift).cast_signed() >> shift),
-        }
-    };
-    Ok(bytes.chunks_exact(size).map(value).collect())
-}
-
-/// The values of nested lists in order.
-fn flatten(value: Value, into: &mut Vec<Value>) {
-    match value {
-        Value::Array(items) => items.into_iter().for_each(|item| flatten(item, into)),
-        value => into.push(value),
-    }
-}
-
-/// Reads the body of a request.
-///
-/// - `length`: size of the JSON part, if binary tensors follow.
-///
-/// # Errors
-/// Describes the part that is invalid.
-pub fn read(body: &[u8], length: Option<usize>) -> Result<InferRequest, String> {
-    let (text, mut tail) = body
-        .split_at_checked(length.unwrap_or(body.len()))
-        .ok_or("the body is shorter than its header says")?;
-    let body: Value =
-        serde_json::from_slice(text).map_err(|e| format!("the request is not JSON: {e}"))?;
-    let Some(inputs) = body["inputs"].as_array() else {
-        return Err("the request needs \"inputs\", a list".to_owned());
-    };
-    let flag = |parameters: &Value, name: &str| parameters[name].as_bool();
-    let mut request = InferRequest {
-        id: body["id"].as_str().map(str::to_owned),
-        is_binary: flag(&body["parameters"], "binary_data_output").unwrap_or(false),
-        ..InferRequest::default()
-    };
-    for input in inputs {
-        let name = input["name"].as_str().unwrap_or_default().to_owned();
-        let datatype = input["datatype"].as_str().unwrap_or_default().to_owned();
-        let shape = input["shape"].as_array().into_iter().flatten();
-        let shape: Option<Vec<usize>> = shape
-            .map(|side| usize::try_from(side.as_u64()?).ok())
-            .collect();
-        let shape = shape.filter(|shape| !shape.is_empty());
-        let shape = shape.ok_or_else(|| format!("the input {name:?} needs a shape"))?;
-        let mut data = Vec::new();
-        match input["parameters"]["binary_data_size"].as_u64() {
-            Some(size) => {
-                let size = usize::try_from(size).unwrap_or(usize::MAX);
-                let truncated = || format!("the binary data of {name} is cut off");
-                let (content, rest) = tail.split_at_checked(size).ok_or_else(truncated)?;
-                tail = rest;
-                data = decode(&datatype, content).map_err(|e| format!("{name}: {e}"))?;
-            }
-            None => match &input["data"] {
-                Value::Array(_) => flatten(input["data"].clone(), &mut data),
-                _ => return Err(format!("the input {name:?} needs data, a list")),
-            },
-        }
-        request.inputs.push(Tensor {
-            name,
-            datatype,
-            shape,
-            data,
-        });
-    }
-    for output in body["outputs"].as_array().into_iter().flatten() {
-        let name = output["name"].as_str().unwrap_or_default().to_owned();
-        let binary = flag(&output["parameters"], "binary_data").unwrap_or(request.is_binary);
-        request.outputs.push((name, binary));
-    }
-    Ok(request)
-}
-
 impl InferRequest {
-    /// Converts the tensors into rows.
+    /// Converts the tensors into rows. Their names and shapes were checked when they were read.
     ///
     /// # Errors
-    /// A tensor is missing or unknown, or has a wrong shape or data type.
-    pub fn rows(&self, model: &ModelColumns) -> Result<Vec<Map<String, Value>>, String> {
-        let columns = model.columns();
-        if let Some(unknown) = self
-            .inputs
-            .iter()
-            .find(|input| !columns.iter().any(|(name, _)| *name == input.name))
-        {
-            return Err(format!("the model has no input {:?}", unknown.name));
-        }
+    /// A tensor is missing, or has a wrong number of values or a wrong data type.
+    pub fn rows(&self, model: &Model) -> Result<Vec<Map<String, Value>>, String> {
         let mut rows: Option<Vec<Map<String, Value>>> = None;
-        for (name, kind) in columns {
+        for (name, kind) in model.columns.columns() {
             let input = self.inputs.iter().find(|input| input.name == name);
             let input = input.ok_or_else(|| format!("the input {name} is missing"))?;
-            let (datatype, shape) = describe(model, kind);
+            let (datatype, _) = describe(&model.columns, kind);
             let is_text = input.datatype == "BYTES";
-            if is_text != (datatype == "BYTES") || (!is_text && size(&input.datatype).is_none()) {
+            // Built-in models also read categories from numbers, and numbers and dates from texts.
+            let takes_both = model.encoder.is_some()
+                && matches!(kind, ColumnKind::Numeric | ColumnKind::Categorical);
+            let fits = takes_both || is_text == (datatype == "BYTES");
+            if !fits || (!is_text && size(&input.datatype).is_none()) {
                 return Err(format!(
                     "the input {name} is {:?}, the model needs {datatype}",
-                    input.datatype
+                    beginning(&input.datatype)
                 ));
             }
             let count = input.shape[0];
-            let width: usize = shape[1..]
-                .iter()
-                .map(|side| usize::try_from(*side).unwrap_or(1))
-                .product();
-            let sides = input.shape[1..].iter().zip(&shape[1..]);
-            let fits = input.shape.len() == shape.len()
-                && sides
-                    .clone()
-                    .all(|(side, expected)| i64::try_from(*side) == Ok(*expected));
-            if !fits || count.checked_mul(width) != Some(input.data.len()) {
+            let width: usize = input.shape[1..].iter().product();
+            if count * width != input.data.len() {
                 return Err(format!(
-                    "the input {name} has the shape {:?} and {} values; the model needs {shape:?}",
+                    "the input {name} has the shape {:?}, but {} values",
                     input.shape,
                     input.data.len()
                 ));
@@ -225,9 +104,13 @@ impl InferRequest {
         }
         let find = |(name, binary): &(String, bool)| {
             let tensor = all.iter().find(|tensor| tensor.name == *name).cloned();
-            let tensor = tensor.ok_or_else(|| format!("the model has no output {name:?}"))?;
+            let tensor =
+                tensor.ok_or_else(|| format!("the model has no output {:?}", beginning(name)))?;
             Ok((tensor, *binary))
         };
+        if self.outputs.len() > OUTPUTS_MAX {
+            return Err(format!("a request can name at most {OUTPUTS_MAX} outputs"));
+        }
         self.outputs.iter().map(find).collect()
     }
 
@@ -238,10 +121,10 @@ impl InferRequest {
     pub fn write(
         &self,
         name: &str,
-        model: &Model,
-        predictions: &[f32],
+        prediction: &Prediction,
     ) -> Result<(Vec<u8>, Option<usize>), String> {
-        let selected = self.outputs(model, predictions)?;
+        let model = &prediction.model;
+        let selected = self.outputs(model, &prediction.values)?;
         let (mut tail, mut outputs) = (Vec::new(), Vec::new());
         let any_binary = selected.iter().any(|(_, binary)| *binary);
         for (tensor, binary) in selected {
@@ -261,6 +144,10 @@ impl InferRequest {
             json!({ "model_name": name, "model_version": model.version, "outputs": outputs });
         if let Some(id) = &self.id {
             body["id"] = json!(id);
+        }
+        if !prediction.notes.is_empty() {
+            // A parameter cannot be a list.
+            body["parameters"] = json!({ "notes": prediction.notes.join("\n") });
         }
         let mut body = body.to_string().into_bytes();
         let length = any_binary.then_some(body.len());
@@ -339,40 +226,4 @@ pub fn metadata(name: &str, model: &Model) -> Value {
         "inputs": model.columns.columns().into_iter().map(input).collect::<Vec<_>>(),
         "outputs": outputs.collect::<Vec<_>>(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn binary_values_are_decoded() {
-        assert_eq!(
-            decode("INT16", &[0xff, 0xff, 2, 0]).unwrap(),
-            [json!(-1), json!(2)]
-        );
-        assert_eq!(decode("UINT8", &[255]).unwrap(), [json!(255)]);
-        assert_eq!(decode("FP32", &0.5f32.to_le_bytes()).unwrap(), [json!(0.5)]);
-        assert_eq!(
-            decode("BYTES", &[2, 0, 0, 0, b'h', b'i']).unwrap(),
-            [json!("hi")]
-        );
-        assert!(decode("BYTES", &[9, 0, 0, 0, b'h']).is_err());
-        assert!(decode("FP32", &[1, 2, 3]).is_err());
-        assert!(decode("COMPLEX", &[]).is_err());
-    }
-
-    #[test]
-    fn nested_lists_and_binary_data_are_read() {
-        let text =
-            br#"{"id":"a","inputs":[{"name":"x","datatype":"FP32","shape":[2,1],"data":[[1],[2]]},
-            {"name":"y","datatype":"INT8","shape":[2],"parameters":{"binary_data_size":2}}]}"#;
-        let body = [&text[..], &[3, 4]].concat();
-        let request = read(&body, Some(text.len())).unwrap();
-        assert_eq!(request.inputs[0].data, [json!(1), json!(2)]);
-        assert_eq!(request.inputs[1].data, [json!(3), json!(4)]);
-        assert!(read(&body[..text.len() + 1], Some(text.len())).is_err());
-        assert!(read(b"[]", None).is_err());
-    }
 }

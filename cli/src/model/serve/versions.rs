@@ -10,10 +10,9 @@ use serde_json::{Map, Value};
 
 use super::Problem;
 use super::batches::{Model, ServedModel};
+use super::limits::check_rows;
 use crate::model::predict::best_class;
 
-/// Maximum number of rows in a request.
-const ROWS_MAX: usize = 100_000;
 /// A version only counts as slower if the difference is larger than this.
 const DELAY_MIN: Duration = Duration::from_millis(2);
 /// Values are equal if they differ by less than this share of the target's standard deviation.
@@ -30,6 +29,8 @@ pub struct Versions {
 pub struct Prediction {
     pub model: Arc<Model>,
     pub values: Vec<f32>,
+    /// About columns whose values are unknown, far out or missing.
+    pub notes: Vec<String>,
 }
 
 /// A new version that gets a share of the requests.
@@ -79,9 +80,13 @@ async fn predict_with(
     served: &ServedModel,
     rows: Vec<Map<String, Value>>,
 ) -> Result<Prediction, Problem> {
-    let values = served.predict(rows).await?;
+    let (values, notes) = served.predict(rows).await?;
     let model = Arc::clone(&served.model);
-    Ok(Prediction { model, values })
+    Ok(Prediction {
+        model,
+        values,
+        notes,
+    })
 }
 
 async fn predict_timed(
@@ -134,11 +139,7 @@ impl Versions {
 
     pub async fn predict(&self, rows: Vec<Map<String, Value>>) -> Result<Prediction, Problem> {
         let count = rows.len();
-        if count == 0 || count > ROWS_MAX {
-            return Err(Problem::bad_request(format!(
-                "{count} rows; a request has 1 to {ROWS_MAX}"
-            )));
-        }
+        check_rows(count).map_err(Problem::bad_request)?;
         let Some(candidate) = &self.candidate else {
             return predict_with(&self.current, rows).await;
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::arrow::array::{Array, ArrayRef, AsArray, FixedSizeBinaryBuilder, UInt8Array};
 use crate::arrow::buffer::{OffsetBuffer, ScalarBuffer};
 use crate::arrow::datatypes::{DataType, Field, Float32Type, UInt8Type};
+use bonfire_spec::meaning::beginning;
 use serde_json::Value;
 
 use super::ColumnPlan;
@@ -128,9 +129,10 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
                 }
                 image.clear();
                 for pixel in list {
-                    let pixel = pixel
-                        .as_f64()
-                        .ok_or_else(|| (row, format!("{pixel} in an image is not a number")))?;
+                    let pixel = pixel.as_f64().ok_or_else(|| {
+                        let pixel = beginning(&pixel.to_string());
+                        (row, format!("{pixel} in an image is not a number"))
+                    })?;
                     image.extend_from_slice(&(pixel as f32).to_le_bytes());
                 }
                 out.append_value(&image).map_err(|e| (row, e.to_string()))?;

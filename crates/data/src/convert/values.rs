@@ -9,6 +9,8 @@ use crate::arrow::array::{
 };
 use crate::arrow::compute::{ArrayFormatter, FormatOptions, cast};
 use crate::arrow::datatypes::{DataType, Float64Type, Int64Type, TimeUnit, UInt64Type};
+use bonfire_spec::excerpt;
+use bonfire_spec::meaning::truth;
 use bonfire_spec::spec::ColumnKind;
 use foldhash::fast::RandomState;
 use serde_json::{Number, Value};
@@ -155,10 +157,18 @@ pub(crate) fn text_as_number(cell: &str, plan: &ColumnPlan) -> Result<Option<f64
     if plan.nulls.classify(cell) != Missing::No {
         return Ok(None);
     }
+    if plan.takes_truth_values
+        && let Some(value) = truth(cell)
+    {
+        return Ok(Some(value.into()));
+    }
     let found = match plan.number_format {
         NumberFormat::Date(format) => format.parse(cell).map(|x| (x, false)),
         NumberFormat::Number(decimal) => {
-            number::parse(cell, decimal).map(|number| (number.value, number.rounded))
+            let is_number =
+                |number: &number::Number| !number.is_code || plan.forced || plan.is_for_model;
+            let number = number::parse(cell, decimal).filter(is_number);
+            number.map(|number| (number.value, number.rounded))
         }
     };
     match found {
@@ -177,7 +187,7 @@ pub(crate) fn text_as_number(cell: &str, plan: &ColumnPlan) -> Result<Option<f64
 }
 
 fn inexact(value: &str, plan: &ColumnPlan) -> String {
-    let name = &plan.name;
+    let (value, name) = (excerpt(value), excerpt(&plan.name));
     format!(
         "{value} cannot be stored exactly as a 64-bit float: set data.types: {{ {name}: categorical }} to keep it as text, or numeric to round it"
     )
@@ -210,7 +220,8 @@ pub(super) fn json_number(n: &Number) -> (f64, bool) {
     (n.as_f64().unwrap_or(f64::NAN), exact)
 }
 
-fn json_text(n: &Number) -> String {
+/// A JSON number as the name of a category.
+pub(crate) fn json_text(n: &Number) -> String {
     if n.is_f64() {
         number::text(n.as_f64().unwrap_or(f64::NAN))
     } else {

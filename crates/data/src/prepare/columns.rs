@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bonfire_spec::dataset::{Column, DatasetManifest, Preparation};
+use bonfire_spec::meaning::has_truth_values;
 use bonfire_spec::spec::{ColumnKind, Task};
 
 use crate::convert::join_names;
@@ -197,7 +198,7 @@ fn table_columns(
 /// The indices of the same columns in the validation dataset.
 ///
 /// # Errors
-/// A column is missing or has another kind.
+/// A column is missing or has another kind. Truth values may be numbers in one dataset and texts in the other.
 pub(super) fn same_columns(
     dataset: &DatasetManifest,
     valid: &DatasetManifest,
@@ -215,6 +216,7 @@ pub(super) fn same_columns(
         let is_same_kind = |index: &usize| {
             let other = &valid.columns[*index];
             (other.kind, other.width) == (column.kind, column.width)
+                || (has_truth_values(column) && has_truth_values(other))
         };
         index.filter(is_same_kind).ok_or_else(|| {
             let name = &column.name;

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 
 use bonfire_spec::dataset::{Encoding, MISSING_CATEGORY, PAD};
+use bonfire_spec::meaning::{Accepted, Categories, Tally, canonical, truth};
 
+use super::unseen::name;
 use crate::block::Values;
 use crate::nulls::{Missing, NullValues};
 
@@ -19,6 +21,8 @@ pub(super) struct Encoder {
     pub has_prompts: bool,
     /// For new rows: the texts that stand for a missing value, unless they are categories of the model.
     pub nulls: Option<NullValues>,
+    /// For new rows: whether dates may have another unit than in training.
+    pub converts_dates: bool,
     /// Bytes of a row without its target.
     pub bytes: usize,
     /// Number of f32 values or tokens in a row.
@@ -29,8 +33,18 @@ struct ColumnEncoder {
     /// The first byte in a row.
     offset: usize,
     encoding: Encoding,
-    /// For one-hot encoding: the index of each category.
-    categories: HashMap<String, usize>,
+    /// For one-hot encoding: the index of each category. Most values are found here, which is faster than `categories`.
+    by_name: HashMap<String, usize>,
+    categories: Categories,
+    accepted: Accepted,
+}
+
+/// What a value of a categorical column means.
+pub(super) enum Category {
+    /// The index of a category.
+    Known(usize),
+    Missing,
+    Unknown,
 }
 
 impl Encoder {
@@ -43,9 +57,9 @@ impl Encoder {
                 Encoding::Image { .. } => (pixels, 4),
                 Encoding::Bytes { .. } => (context, 2),
             };
-            let categories = match encoding {
-                Encoding::OneHot { values, .. } => category_indices(values),
-                _ => HashMap::new(),
+            let names = match encoding {
+                Encoding::OneHot { values, .. } => &values[..],
+                _ => &[],
             };
             let offset = bytes;
             bytes += numbers * size;
@@ -53,7 +67,9 @@ impl Encoder {
             ColumnEncoder {
                 offset,
                 encoding: encoding.clone(),
-                categories,
+                by_name: names.iter().cloned().zip(0..).collect(),
+                categories: Categories::new(names),
+                accepted: Accepted::new(name(encoding), 0.0, None),
             }
         };
         Encoder {
@@ -62,9 +78,61 @@ impl Encoder {
             context,
             has_prompts: false,
             nulls: None,
+            converts_dates: false,
             bytes,
             width: u32::try_from(width).unwrap_or(u32::MAX),
         }
+    }
+
+    /// Sets what is known about the columns from the training data. Other columns are ignored.
+    pub fn accept(&mut self, accepted: &[Accepted]) {
+        let by_name = accepted.iter().map(|one| (one.column.as_str(), one));
+        let by_name: HashMap<&str, &Accepted> = by_name.collect();
+        for column in &mut self.columns {
+            if let Some(accepted) = by_name.get(name(&column.encoding)) {
+                column.accepted = (*accepted).clone();
+            }
+        }
+    }
+
+    /// - `index`: that of the encoding.
+    pub fn accepted(&self, index: usize) -> &Accepted {
+        &self.columns[index].accepted
+    }
+
+    /// What a value means.
+    ///
+    /// - `index`: that of the encoding.
+    pub fn category(&self, index: usize, text: Option<&str>) -> Category {
+        let column = &self.columns[index];
+        let Some(text) = text.filter(|text| *text != MISSING_CATEGORY) else {
+            return Category::Missing;
+        };
+        if let Some(category) = column.by_name.get(text) {
+            return Category::Known(*category);
+        }
+        if text.trim().is_empty() {
+            return Category::Missing;
+        }
+        let is_null = |nulls: &NullValues| {
+            nulls.classify(text) == Missing::Always || nulls.has_text(canonical(text))
+        };
+        match column.categories.find(text) {
+            Some(category) => Category::Known(category),
+            None if self.nulls.as_ref().is_some_and(is_null) => Category::Missing,
+            None => Category::Unknown,
+        }
+    }
+
+    /// Like [`Encoder::category`], and counts the value.
+    pub fn count_category(&self, index: usize, text: Option<&str>, tally: &mut Tally) -> Category {
+        let category = self.category(index, text);
+        match category {
+            Category::Missing => tally.add_missing(1),
+            Category::Known(_) => tally.add_category("", true, 1),
+            Category::Unknown => tally.add_category(text.unwrap_or_default(), false, 1),
+        }
+        category
     }
 
     /// Writes a column of the selected rows.
@@ -91,41 +159,48 @@ impl Encoder {
             .filter(|(i, _)| is_selected(*i))
         {
             let row = &mut row[column.offset..];
-            self.write(column, values, i, row).map_err(|e| (i, e))?;
+            self.write(index, values, i, row).map_err(|e| (i, e))?;
         }
         Ok(())
     }
 
     fn write(
         &self,
-        column: &ColumnEncoder,
+        index: usize,
         values: &Values<'_>,
         i: usize,
         row: &mut [u8],
     ) -> Result<(), String> {
+        let column = &self.columns[index];
         match (&column.encoding, values) {
             (
                 Encoding::Standardise {
                     mean, std, fill, ..
                 },
-                Values::Numbers(numbers),
+                _,
             ) => {
-                let x = if values.is_null(i) {
-                    *fill
-                } else {
-                    numbers.value(i)
+                let x = match values {
+                    _ if values.is_null(i) => *fill,
+                    Values::Numbers(numbers) if self.converts_dates => {
+                        column.accepted.number(numbers.value(i)).0
+                    }
+                    Values::Numbers(numbers) => numbers.value(i),
+                    // A validation dataset may have truth values for 0 and 1.
+                    _ => truth(&values.text(i)).ok_or("is not a number")?.into(),
                 };
                 row[..4].copy_from_slice(&standardised(x, *mean, *std)?.to_le_bytes());
             }
-            (Encoding::OneHot { .. }, Values::Texts(texts)) => {
-                let value = match values.is_null(i) {
-                    true => MISSING_CATEGORY,
-                    false => texts.value(i),
+            (Encoding::OneHot { .. }, _) => {
+                let category = match values {
+                    _ if values.is_null(i) => Category::Missing,
+                    Values::Texts(texts) => self.category(index, Some(texts.value(i))),
+                    _ => self.category(index, Some(&values.text(i))),
                 };
-                let category = column.categories.get(value).or_else(|| {
-                    let missing = self.nulls.as_ref()?.classify(value) == Missing::Always;
-                    column.categories.get(MISSING_CATEGORY).filter(|_| missing)
-                });
+                let category = match category {
+                    Category::Known(category) => Some(category),
+                    Category::Missing => column.by_name.get(MISSING_CATEGORY).copied(),
+                    Category::Unknown => None,
+                };
                 if let Some(category) = category {
                     row[4 * category..4 * category + 4].copy_from_slice(&1_f32.to_le_bytes());
                 }
@@ -156,22 +231,6 @@ impl Encoder {
         }
         Ok(())
     }
-}
-
-/// The index of each category. Also contains other spellings of true and false, since a CSV file may have `True` where JSON has `true`.
-pub(super) fn category_indices(names: &[String]) -> HashMap<String, usize> {
-    let mut indices: HashMap<String, usize> = names.iter().cloned().zip(0..).collect();
-    for spellings in [["true", "True", "TRUE"], ["false", "False", "FALSE"]] {
-        if let Some(index) = spellings
-            .iter()
-            .find_map(|text| indices.get(*text).copied())
-        {
-            for text in spellings {
-                indices.entry(text.to_owned()).or_insert(index);
-            }
-        }
-    }
-    indices
 }
 
 /// Writes the tokens of a text, then padding.

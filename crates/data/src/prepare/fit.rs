@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bonfire_spec::dataset::{
     Column, Encoding, FEATURES_MAX, MISSING_CATEGORY, ONE_HOT_MAX, order_classes,
 };
+use bonfire_spec::meaning::merge_spellings;
 use bonfire_spec::spec::ColumnKind;
 
 use super::columns::InputColumns;
@@ -133,7 +134,7 @@ impl Fit {
                     }
                 }
                 ColumnState::Categories(counts) => {
-                    let values = order_classes(&counts);
+                    let values = order_classes(&merge_spellings(&counts));
                     Encoding::OneHot { column, values }
                 }
                 ColumnState::Pixels {

@@ -1,8 +1,9 @@
 //! The label: classes, or numbers for a regression.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bonfire_spec::dataset::order_classes;
+use bonfire_spec::meaning::{Categories, merge_spellings};
 
 use super::value_map::{ValueMap, finite};
 use crate::block::Values;
@@ -29,6 +30,8 @@ pub(super) struct Classes {
     rows: Vec<u64>,
     /// The class of each value of the label.
     indices: ValueMap<usize>,
+    /// For validation rows, which may have other spellings.
+    categories: Box<Categories>,
 }
 
 impl Counts {
@@ -79,7 +82,7 @@ impl Counts {
             Counts::Classes(ValueMap { numbers, texts }) => (numbers, texts),
         };
         let name = |bits: &u64| number::text(f64::from_bits(*bits));
-        let mut counts = BTreeMap::from_iter(texts);
+        let mut counts: BTreeMap<String, u64> = merge_spellings(&texts);
         counts.extend(numbers.iter().map(|(bits, count)| (name(bits), *count)));
         let names = order_classes(&counts);
         if let [] | [_] = names.as_slice() {
@@ -103,13 +106,16 @@ impl Counts {
             return Err(DataError::request(problem));
         }
         let rows = names.iter().map(|name| counts[name]).collect();
-        let texts: HashMap<String, usize> = names.iter().cloned().zip(0..).collect();
-        let class = |bits: &u64| Some((*bits, *texts.get(&name(bits))?));
+        let categories = Categories::new(&names);
+        let class = |text: String| categories.find(&text).map(|class| (text, class));
+        let texts = texts.into_keys().filter_map(class).collect();
+        let class = |bits: &u64| Some((*bits, categories.find(&name(bits))?));
         let numbers = numbers.keys().filter_map(class).collect();
         Ok(Label::Classes(Classes {
             names,
             rows,
             indices: ValueMap { numbers, texts },
+            categories: Box::new(categories),
         }))
     }
 }
@@ -130,7 +136,10 @@ impl Label {
     /// The class of a usable row, or 0 if there are no classes. `None` for a value that the dataset does not contain.
     pub fn class(&self, label: &Values<'_>, row: usize) -> Option<usize> {
         match self {
-            Label::Classes(classes) => classes.indices.get(label, row),
+            Label::Classes(classes) => {
+                let class = classes.indices.get(label, row);
+                class.or_else(|| classes.categories.find(&label.text(row)))
+            }
             Label::Value { .. } => Some(0),
         }
     }

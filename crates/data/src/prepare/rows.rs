@@ -2,6 +2,7 @@
 
 use crate::arrow::array::RecordBatch;
 use bonfire_spec::dataset::{DatasetManifest, InputShape, OutputShape, PreparedManifest};
+use bonfire_spec::meaning::{Accepted, beginning};
 use bonfire_spec::spec::{Missing, SplitBy, Task};
 
 use super::columns::{self, InputColumns};
@@ -258,7 +259,9 @@ pub(super) fn prepare(
             *context as usize,
         ),
     };
-    let encoder = Encoder::new(&encodings, pixels, context);
+    let mut encoder = Encoder::new(&encodings, pixels, context);
+    let accepted = |column: &usize| Accepted::of(&dataset.columns[*column], dataset.rows);
+    encoder.accept(&features.iter().map(accepted).collect::<Vec<_>>());
     if encoder.width == 0 {
         return Err(DataError::request(
             "no features: the selected columns have no values in the training rows",
@@ -279,6 +282,7 @@ pub(super) fn prepare(
     let mut writer = Writer::new(encoder, &label, &output)?;
     writer.write(job, &selection, splitter, out, progress)?;
     if let Some((job, selection)) = &valid {
+        writer.start_new_rows();
         let all = Splitter::All(RowPart::Valid);
         let written = writer.write(job, selection, all, out, progress);
         written.map_err(DataError::in_valid)?;
@@ -382,7 +386,7 @@ impl Statistics {
                 }
                 let row_index = first + row as u64;
                 let class = label.class(&values[selection.label], row).ok_or_else(|| {
-                    let class = values[selection.label].text(row);
+                    let class = beginning(&values[selection.label].text(row));
                     let problem = format!(
                         "class {class:?} does not occur in the training data: correct or remove such rows"
                     );

@@ -1,6 +1,7 @@
 //! Tests splits, encodings, windows and errors. Prepared rows are read through `Prepared`.
 #![allow(clippy::unwrap_used)]
 
+mod meaning;
 mod split;
 mod unseen;
 mod windows;

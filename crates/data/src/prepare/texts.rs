@@ -1,6 +1,6 @@
 //! Converts numbers and dates that are given as text in requests.
 
-use bonfire_spec::dataset::Encoding;
+use bonfire_spec::meaning::Accepted;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::{Map, Value};
 
@@ -12,38 +12,39 @@ use crate::nulls::Missing;
 use crate::number::{self, Decimal};
 
 impl ModelColumns {
-    /// Converts the texts in numeric columns to numbers, in the same way as those in files.
+    /// Converts the texts in a numeric column to numbers, in the same way as those in files. Returns the rows that had a text.
     ///
     /// # Errors
     /// A text is not a number; the message names the row.
-    pub fn read_texts(&self, rows: &mut [Map<String, Value>]) -> Result<(), DataError> {
-        let nulls = self.nulls();
-        for encoding in &self.encodings {
-            let Encoding::Standardise { column, .. } = encoding else {
-                continue;
-            };
-            let texts = rows.iter().filter_map(|row| row.get(column)?.as_str());
-            let texts: Vec<&str> = texts
-                .filter(|text| nulls.classify(text) == Missing::No)
-                .collect();
-            if texts.is_empty() {
-                continue;
-            }
-            let plan = self.plan(column, ColumnKind::Numeric, self.number_format(&texts));
-            for (row, object) in rows.iter_mut().enumerate() {
-                if let Some(value) = object.get_mut(column)
-                    && let Some(text) = value.as_str()
-                {
-                    let number = text_as_number(text, &plan)
-                        .map_err(|problem| DataError::value(row as u64, column, problem))?;
-                    // JSON has no infinity. Such a text stays, and is an error later.
-                    if number.is_none_or(f64::is_finite) {
-                        *value = number.into();
-                    }
+    pub(super) fn read_texts(
+        &self,
+        accepted: &Accepted,
+        rows: &mut [Map<String, Value>],
+    ) -> Result<Vec<usize>, DataError> {
+        let (column, nulls) = (&accepted.column, self.nulls());
+        let texts = rows.iter().filter_map(|row| row.get(column)?.as_str());
+        let texts: Vec<&str> = texts
+            .filter(|text| nulls.classify(text) == Missing::No)
+            .collect();
+        let mut plan = self.plan(column, ColumnKind::Numeric, self.number_format(&texts));
+        plan.takes_truth_values = accepted.truth_values;
+        let are_dates = matches!(plan.number_format, NumberFormat::Date(date) if !date.is_time());
+        let mut changed = Vec::new();
+        for (row, object) in rows.iter_mut().enumerate() {
+            if let Some(value) = object.get_mut(column)
+                && let Some(text) = value.as_str()
+            {
+                let number = text_as_number(text, &plan)
+                    .map_err(|problem| DataError::value(row as u64, column, problem))?;
+                // JSON has no infinity. Such a text stays, and is an error later.
+                if number.is_none_or(f64::is_finite) {
+                    let in_unit = |x| if are_dates { accepted.date(x) } else { x };
+                    *value = number.map(in_unit).into();
+                    changed.push(row);
                 }
             }
         }
-        Ok(())
+        Ok(changed)
     }
 
     /// Detects how the numbers of a column are written.

@@ -1,6 +1,7 @@
 //! Third pass: writes each row to its part, as the bytes that training reads.
 
 use bonfire_spec::dataset::{OutputShape, PreparedPart};
+use bonfire_spec::meaning::truth;
 
 use super::Job;
 use super::encode::{Encoder, standardised};
@@ -55,6 +56,11 @@ impl<'a> Writer<'a> {
         self.row_bytes
     }
 
+    /// The following rows are from another dataset, whose dates may have another unit.
+    pub fn start_new_rows(&mut self) {
+        self.encoder.converts_dates = true;
+    }
+
     /// Writes all rows that belong to a part.
     ///
     /// # Errors
@@ -107,6 +113,10 @@ impl<'a> Writer<'a> {
         let target = match (self.label, values) {
             (Label::Value { .. }, Values::Numbers(numbers)) => {
                 standardised(numbers.value(row), self.mean, self.std)?.to_le_bytes()
+            }
+            (Label::Value { .. }, _) => {
+                let value = truth(&values.text(row)).ok_or("is not a number")?;
+                standardised(value.into(), self.mean, self.std)?.to_le_bytes()
             }
             _ => (class as u32).to_le_bytes(),
         };

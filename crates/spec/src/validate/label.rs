@@ -1,7 +1,10 @@
 //! Checks the label: its kind, missing values and classes.
 
+use std::collections::BTreeMap;
+
 use super::columns::{Checker, Rows, rows_without_value};
 use crate::dataset::Column;
+use crate::meaning::merge_spellings;
 use crate::spec::{ClassWeights, ColumnKind, DataSpec, Missing, Spec, SplitBy, Task, nearest};
 
 const PATH: &str = "data.label";
@@ -100,10 +103,10 @@ impl Checker<'_> {
         if classes != column.top.len() as u64 {
             return;
         }
-        let small: Vec<&str> = column
-            .top
+        let merged = merged_classes(column);
+        let small: Vec<&str> = merged
             .iter()
-            .filter(|(_, rows)| *rows == 1)
+            .filter(|(_, rows)| **rows == 1)
             .map(|(class, _)| class.as_str())
             .collect();
         let hint = match column.kind {
@@ -137,10 +140,11 @@ impl Checker<'_> {
         {
             return;
         }
-        let classes: Vec<&str> = column.top.iter().map(|(class, _)| class.as_str()).collect();
+        let merged = merged_classes(column);
+        let classes: Vec<&str> = merged.keys().map(String::as_str).collect();
         for class in weights
             .keys()
-            .filter(|class| !classes.contains(&class.as_str()))
+            .filter(|class| !classes.contains(&class.trim()))
         {
             let near = nearest(class, classes.iter().copied());
             let hint = near.map_or_else(String::new, |near| format!("; did you mean {near:?}?"));
@@ -148,6 +152,11 @@ impl Checker<'_> {
             self.push(&path, format!("{name:?} has no class {class:?}{hint}"));
         }
     }
+}
+
+/// The listed classes with their rows, as training counts them.
+fn merged_classes(column: &Column) -> BTreeMap<String, u64> {
+    merge_spellings(column.top.iter().map(|(class, rows)| (class, rows)))
 }
 
 /// Whether a column has numbers with fractions.

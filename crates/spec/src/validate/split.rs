@@ -3,6 +3,7 @@
 use super::columns::{Checker, Rows, label_column, rows_without_value};
 use crate::dataset::{BLOCK_ROWS, Column};
 use crate::dates::{DateError, date_order};
+use crate::meaning::{Categories, has_truth_values};
 use crate::spec::{ColumnKind, DataSpec, Missing, Problem, Spec, SplitBy, Task};
 
 const COLUMN: &str = "data.split.column";
@@ -113,10 +114,10 @@ impl Checker<'_> {
         if label.distinct != Some(label.top.len() as u64) || rows == BLOCK_ROWS {
             return;
         }
-        let is_known = |class: &String| label.top.iter().any(|(known, _)| known == class);
+        let known = Categories::new(label.top.iter().map(|(class, _)| class));
         let mut classes = valid.top.iter();
         if let Some((class, _)) =
-            classes.find(|(class, rows)| *rows > left_out_max && !is_known(class))
+            classes.find(|(class, rows)| *rows > left_out_max && known.find(class).is_none())
         {
             let message = format!(
                 "column {:?} has classes that do not occur in the dataset, such as {class:?}; correct or remove such rows",
@@ -156,7 +157,8 @@ pub fn validate_validation_rows(
         let Some(other) = find_in_valid(&mut checker, name) else {
             continue;
         };
-        if (other.kind, other.width) != (column.kind, column.width) {
+        let are_truth_values = has_truth_values(column) && has_truth_values(&other);
+        if (other.kind, other.width) != (column.kind, column.width) && !are_truth_values {
             let message = format!(
                 "column {name:?} is {}, but in the dataset it is {}",
                 kind_text(&other),

@@ -133,7 +133,10 @@ fn unsuitable_groups_and_times_are_refused() {
 }
 
 /// Prepares with a separate validation dataset.
-fn prepare_both(train: &str, valid: &str) -> Result<(PreparedManifest, Prepared), DataError> {
+pub(super) fn prepare_both(
+    train: &str,
+    valid: &str,
+) -> Result<(PreparedManifest, Prepared), DataError> {
     let types = [("y", ColumnKind::Categorical)];
     let (data, valid) = (
         TestDataset::csv(train, &types),

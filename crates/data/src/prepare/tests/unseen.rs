@@ -38,6 +38,13 @@ fn encode(name: &str, text: &str, model: ModelColumns) -> (Vec<f32>, Vec<i32>) {
     (values, found)
 }
 
+/// Reads and encodes the rows of a request.
+fn request(model: &ModelColumns, mut rows: Vec<Map<String, Value>>) -> Result<Batch, DataError> {
+    let encoder = RequestEncoder::new(model.clone());
+    encoder.read(&mut rows)?;
+    encoder.encode(rows)
+}
+
 #[test]
 fn all_rows_decide_how_a_file_is_read() {
     let first = "02/01/2024,,1\n".repeat(4_500);
@@ -100,11 +107,14 @@ fn dates_in_requests_may_be_texts() {
         json!(""),
     ]
     .map(row);
-    model(&[]).read_texts(&mut rows).unwrap();
+    RequestEncoder::new(model(&[])).read(&mut rows).unwrap();
     let days = rows.map(|row| row["at"].as_f64().map(|seconds| seconds / 86_400.0));
     assert_eq!(days[..2], [Some(19_778.0), Some(19_754.0)]);
     let mut rows = [json!("5"), json!("x")].map(row);
-    let error = model(&[]).read_texts(&mut rows).unwrap_err().to_string();
+    let error = RequestEncoder::new(model(&[]))
+        .read(&mut rows)
+        .unwrap_err()
+        .to_string();
     let expected = "row 2, column at: \"x\" is not a number";
     assert!(error.starts_with(expected), "{error}");
 }
@@ -118,7 +128,7 @@ fn check_texts(model: &ModelColumns, texts: &[&str], expected: &[f32]) {
     let (found, _) = encode("a.jsonl", &lines.collect::<String>(), model.clone());
     assert_eq!(found, expected, "{texts:?} in a file");
     let row = |text: &&str| Map::from_iter([("at".to_owned(), json!(text))]);
-    let batch = model.encode(texts.iter().map(row).collect()).unwrap();
+    let batch = request(model, texts.iter().map(row).collect()).unwrap();
     assert_eq!(values(&batch), expected, "{texts:?} in a request");
 }
 
@@ -140,7 +150,7 @@ fn numbers_in_requests_are_read_as_in_files() {
     model.reading.decimal = Some(",".to_owned());
     check_texts(&model, &["86.400"], &[1.0]);
     let row = Map::from_iter([("at".to_owned(), json!("86400.5"))]);
-    assert!(model.encode(vec![row]).is_err());
+    assert!(request(&model, vec![row]).is_err());
 }
 
 #[test]
@@ -186,7 +196,7 @@ fn errors_about_images_say_what_the_model_needs() {
 #[test]
 fn errors_say_what_the_model_was_trained_with() {
     let row = Map::from_iter([("at".to_owned(), json!("x"))]);
-    let error = model(&[]).encode(vec![row]).unwrap_err().to_string();
+    let error = request(&model(&[]), vec![row]).unwrap_err().to_string();
     let expected = "the model was trained with numbers in this column";
     assert!(error.contains(expected), "{error}");
 }
@@ -203,7 +213,7 @@ fn booleans_may_be_spelled_differently() {
     };
     let model = ModelColumns::new(vec![encoding], InputShape::Features(2), output, None);
     let row = |x: Value| Map::from_iter([("x".to_owned(), x)]);
-    let batch = model.encode(vec![row(json!(true)), row(json!("False"))]);
+    let batch = request(&model, vec![row(json!(true)), row(json!("False"))]);
     assert_eq!(values(&batch.unwrap()), [0.0, 1.0, 1.0, 0.0]);
 }
 
@@ -225,14 +235,16 @@ fn fast_and_general_encoding_agree() {
     };
     let numbers = vec![row(json!(0.1), "ulm"), row(json!(-7), "bonn")];
     let texts = vec![row(json!("0.1"), "ulm"), row(json!("-7"), "bonn")];
-    assert!(columns.encode_fast(&numbers).is_some());
-    assert!(columns.encode_fast(&texts).is_none());
-    let (encode_fast, table) = (columns.encode(numbers), columns.encode(texts));
+    let encoder = RequestEncoder::new(columns.clone());
+    assert!(encoder.encode_fast(&numbers).is_some());
+    assert!(encoder.encode_fast(&texts).is_none());
+    let (encode_fast, table) = (encoder.encode(numbers), encoder.encode(texts));
     assert_eq!(encode_fast.unwrap(), table.unwrap());
     // A town that does not occur in the training data sets none of the features.
-    assert!(columns.encode_fast(&[row(json!(1), "rome")]).is_none());
-    assert!(columns.encode(vec![row(json!(1), "rome")]).is_ok());
+    let unknown = request(&columns, vec![row(json!(1), "rome")]).unwrap();
+    assert_eq!(values(&unknown)[1..], [0.0; 3]);
     // The user has declared this number to be a missing value.
     columns.reading.null_values = Some(vec!["-999".to_owned()]);
-    assert!(columns.encode_fast(&[row(json!(-999), "ulm")]).is_none());
+    let missing = request(&columns, vec![row(json!(-999), "-999.0")]).unwrap();
+    assert_eq!(values(&missing), [0.0, 1.0, 0.0, 0.0]);
 }

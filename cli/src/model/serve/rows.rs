@@ -1,0 +1,89 @@
+//! `/v1/predict` and `/v1/labels`: predictions for plain JSON rows, and their labels.
+
+use std::sync::atomic::Ordering;
+
+use axum::Json;
+use axum::extract::State;
+use bytes::Bytes;
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::limits::{self, Limited, RequestId};
+use super::versions::Prediction;
+use super::{Problem, Server, features, recent};
+
+pub(super) async fn predict(
+    State(server): State<Server>,
+    body: Bytes,
+) -> Result<Json<Value>, Problem> {
+    #[derive(Deserialize)]
+    struct Body {
+        #[serde(default)]
+        id: RequestId,
+        rows: Limited<Map<String, Value>>,
+    }
+    let Body { id, rows } = limits::parse(&body).map_err(|e| {
+        Problem::bad_request(format!("the body needs \"rows\", a list of objects: {e}"))
+    })?;
+    let mut rows = rows.0;
+    let versions = server.versions();
+    let fleet = server.fleet.as_ref();
+    features::fill(fleet, &versions.current.model, &mut rows).await?;
+    if let Some(candidate) = &versions.candidate {
+        // It may need other features. Without them, its predictions fail, which is counted.
+        let _ = features::fill(fleet, &candidate.served.model, &mut rows).await;
+    }
+    let Prediction {
+        model,
+        values,
+        notes,
+    } = versions.predict(rows).await?;
+    let id = match id.0 {
+        Some(id) if !id.is_empty() => id,
+        _ => {
+            let number = server.requests.fetch_add(1, Ordering::Relaxed);
+            format!("{}-{number}", server.id_prefix)
+        }
+    };
+    server.recent.put(&id, &model, &values);
+    let mut response = json!({
+        "id": id,
+        "model": &*server.name,
+        "version": model.version,
+        "predictions": model.predictions(&values),
+    });
+    if !notes.is_empty() {
+        response["notes"] = notes.into();
+    }
+    Ok(Json(response))
+}
+
+/// Receives the labels for an earlier request: `{"id": "...", "labels": [...]}`.
+pub(super) async fn label(
+    State(server): State<Server>,
+    body: Bytes,
+) -> Result<Json<Value>, Problem> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Labels {
+        id: RequestId,
+        labels: Limited<Value>,
+    }
+    let Labels { id, labels } = limits::parse(&body).map_err(|e| {
+        Problem::bad_request(format!("the body must have \"id\" and \"labels\": {e}"))
+    })?;
+    let id =
+        id.0.ok_or_else(|| Problem::bad_request("the id must be a text"))?;
+    let rows = server.recent.compare(&id, &labels.0);
+    match rows.map_err(Problem::bad_request)? {
+        Some(rows) => Ok(Json(json!({ "rows": rows }))),
+        None => Err(Problem::new(
+            StatusCode::NOT_FOUND,
+            format!(
+                "the request {id:?} is unknown; only the last {} rows are remembered",
+                recent::ROWS_MAX
+            ),
+        )),
+    }
+}

@@ -1,0 +1,294 @@
+//! Encodes the rows of a file for a trained model.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+
+use bonfire_spec::dataset::{BLOCK_ROWS, Encoding, OutputShape};
+use bonfire_spec::meaning::{Categories, Tally, beginning, truth};
+use bonfire_spec::spec::ColumnKind;
+use bonfire_spec::{Batch, BatchTarget};
+
+use super::encode::{Encoder, standardised};
+use super::unseen::ModelColumns;
+use crate::arrow::array::{Float64Array, RecordBatch};
+use crate::block::Values;
+use crate::convert::{ColumnPlan, NumberFormat, Schema, SchemaInference, join_names};
+use crate::error::DataError;
+use crate::import::infer_from_all;
+use crate::nulls::NullValues;
+use crate::number;
+use crate::options::ImportOptions;
+use crate::source::{RawChunk, RawRows, Source};
+
+/// Maximum size in bytes of the rows that are encoded at a time, and of their predictions, unless a single row has more.
+const BATCH_BYTES_MAX: usize = 64 << 20;
+
+/// The kind of the column with the correct answers. Classes are numbers if all their names are, so that the class 1 may be written `1.0`.
+fn label_kind(output: &OutputShape) -> ColumnKind {
+    let is_number = |name: &String| name.parse().is_ok_and(|x: f64| number::text(x) == *name);
+    match output {
+        OutputShape::Classes { names, .. } if !names.iter().all(is_number) => {
+            ColumnKind::Categorical
+        }
+        _ => ColumnKind::Numeric,
+    }
+}
+
+/// Reads a file block by block, and encodes its rows for a model.
+pub struct EncodedRows {
+    model: ModelColumns,
+    rows: Source,
+    schema: Schema,
+    /// The next rows.
+    block: Vec<RawChunk>,
+    encoder: Encoder,
+    /// Maximum number of rows that are encoded at a time.
+    rows_max: usize,
+    /// The columns that are needed, and their kinds.
+    types: BTreeMap<String, ColumnKind>,
+    /// For each column of the file, whether it is needed.
+    is_used: Vec<bool>,
+    /// For each encoding, its column among those that are needed.
+    columns: Vec<usize>,
+    /// The column with the correct answers, and the classes.
+    label: Option<(usize, Categories)>,
+    /// For each encoding, the counts of its values so far.
+    tallies: Vec<Tally>,
+    /// The index of the next row.
+    first: u64,
+}
+
+impl EncodedRows {
+    /// Opens a file in any format that can be imported. Columns that the model does not use are ignored.
+    ///
+    /// - `with_label`: whether the correct answers are needed as well.
+    ///
+    /// # Errors
+    /// A column is missing, or the file cannot be read.
+    pub fn open(
+        source: &Path,
+        model: ModelColumns,
+        with_label: bool,
+    ) -> Result<EncodedRows, DataError> {
+        let label = model.label.clone().filter(|_| with_label);
+        let columns = model.columns().into_iter();
+        let mut types: BTreeMap<String, ColumnKind> = columns
+            .map(|(name, kind)| (name.to_owned(), kind))
+            .collect();
+        if let Some(label) = &label {
+            types.insert(label.clone(), label_kind(&model.output));
+        }
+        let options = ImportOptions {
+            features: types.keys().cloned().collect(),
+            types,
+            reading: model.reading.clone(),
+            default_decimal: model.default_decimal.clone(),
+            label: label.clone(),
+            ..ImportOptions::default()
+        };
+        let encoder = model.encoder();
+        let outputs = match &model.output {
+            OutputShape::Classes { names, .. } => names.len(),
+            _ => 1,
+        };
+        let row_bytes = encoder.bytes.max(4 * outputs).max(1);
+        let rows_max = (BATCH_BYTES_MAX / row_bytes).clamp(1, BLOCK_ROWS as usize);
+        let mut rows = Source::open(source, &options)?;
+        let mut block = rows.read_block(rows_max)?;
+        if block.is_empty() {
+            return Err(DataError::source(
+                rows.first_file(),
+                "empty: there are no rows",
+            ));
+        }
+        let mut inference = SchemaInference::new(&rows);
+        inference.add(&rows, &mut block)?;
+        let mut used = options.types.keys();
+        if let Some(column) = used.clone().find(|name| !inference.has_column(name)) {
+            let columns = join_names(inference.names());
+            let problem =
+                format!("the model needs the column {column}; columns of the file: {columns}");
+            return Err(DataError::source(rows.first_file(), problem));
+        }
+        if used.any(|name| inference.is_unclear(&rows, name)) {
+            inference = infer_from_all(&mut Source::open(source, &options)?, &mut |_| true)?;
+            rows = Source::open(source, &options)?;
+            block = rows.read_block(rows_max)?;
+        }
+        let mut plans = inference.finish(&rows, &options)?.plans;
+        let is_needed = |plan: &ColumnPlan| options.types.contains_key(&plan.name);
+        let is_used = plans.iter().map(is_needed).collect();
+        plans.retain(is_needed);
+        let listed_nulls = model.reading.null_values.clone().unwrap_or_default();
+        let listed_nulls = Arc::new(NullValues::new(Some(listed_nulls)));
+        for plan in &mut plans {
+            plan.is_for_model = true;
+            match plan.kind {
+                // Whether other texts, such as NA, are missing values depends on the categories of the model.
+                ColumnKind::Categorical => plan.nulls = Arc::clone(&listed_nulls),
+                ColumnKind::Image => plan.width = model.pixels(),
+                _ => {}
+            }
+        }
+        let names = plans.iter().map(|plan| plan.name.as_str());
+        let indices: HashMap<&str, usize> = names.zip(0..).collect();
+        let columns = model.columns().into_iter().map(|(name, _)| indices[name]);
+        let columns: Vec<usize> = columns.collect();
+        let classes = match &model.output {
+            OutputShape::Classes { names, .. } => &names[..],
+            _ => &[],
+        };
+        let label = label.map(|label| (indices[label.as_str()], Categories::new(classes)));
+        for (index, column) in columns.iter().enumerate() {
+            plans[*column].takes_truth_values = encoder.accepted(index).truth_values;
+        }
+        if let Some((column, _)) = &label {
+            plans[*column].takes_truth_values =
+                !classes.is_empty() && classes.iter().all(|class| truth(class).is_some());
+        }
+        Ok(EncodedRows {
+            tallies: vec![Tally::default(); columns.len()],
+            rows_max,
+            encoder,
+            model,
+            rows,
+            schema: Schema::of(plans),
+            block,
+            types: options.types,
+            is_used,
+            columns,
+            label,
+            first: 0,
+        })
+    }
+
+    /// Removes the columns that are not needed, so that they may have any values.
+    fn remove_unused(&self, chunk: &mut RawChunk) {
+        match &mut chunk.content {
+            RawRows::Columns(columns) => {
+                let mut is_used = self.is_used.iter();
+                columns.retain(|_| is_used.next() == Some(&true));
+            }
+            RawRows::Objects(objects) => {
+                for object in objects {
+                    object.retain(|name, _| self.types.contains_key(name));
+                }
+            }
+        }
+    }
+
+    /// Bytes read so far, and bytes of all files.
+    pub fn bytes(&self) -> (u64, u64) {
+        (self.rows.log().bytes(), self.rows.bytes_total)
+    }
+
+    /// Notes about columns whose values so far are unknown, far out or missing.
+    pub fn notes(&self) -> Vec<String> {
+        let tallies = self.tallies.iter().enumerate();
+        let notes = tallies.flat_map(|(index, tally)| tally.notes(self.encoder.accepted(index)));
+        notes.collect()
+    }
+
+    /// The next rows, or `None` at the end.
+    ///
+    /// # Errors
+    /// A value that does not fit, with its position.
+    pub fn next_block(&mut self) -> Result<Option<Batch>, DataError> {
+        let mut block = std::mem::take(&mut self.block);
+        if block.is_empty() {
+            return Ok(None);
+        }
+        for chunk in &mut block {
+            self.remove_unused(chunk);
+        }
+        let batch = self.schema.convert(block, None)?;
+        let batch = self.read_values(&batch)?;
+        let in_file = |error: DataError| error.in_file(self.rows.path());
+        let encoded = self
+            .model
+            .encode_block(&self.encoder, &batch, &self.columns, self.first);
+        let mut encoded = encoded.map_err(in_file)?;
+        if let Some((column, classes)) = &self.label {
+            let targets = self.targets(&batch, *column, classes);
+            encoded.target = targets.map_err(in_file)?;
+        }
+        self.first += batch.num_rows() as u64;
+        self.block = self.rows.read_block(self.rows_max)?;
+        Ok(Some(encoded))
+    }
+
+    /// Counts the values of the features, and converts dates into the unit of the training data.
+    fn read_values(&mut self, batch: &RecordBatch) -> Result<RecordBatch, DataError> {
+        let mut arrays = batch.columns().to_vec();
+        for (index, column) in self.columns.iter().enumerate() {
+            let (accepted, tally) = (self.encoder.accepted(index), &mut self.tallies[index]);
+            match (&self.model.encodings[index], Values::of(batch, *column, 1)) {
+                (Encoding::Standardise { std, .. }, Some(Values::Numbers(numbers))) => {
+                    let format = self.schema.plans[*column].number_format;
+                    let are_dates = matches!(format, NumberFormat::Date(date) if !date.is_time());
+                    let read = |x: Option<f64>| {
+                        tally.add_missing(x.is_none().into());
+                        let x = if are_dates { accepted.date(x?) } else { x? };
+                        Some(tally.add_number(x, accepted, *std, 1))
+                    };
+                    arrays[*column] = Arc::new(numbers.iter().map(read).collect::<Float64Array>());
+                }
+                (Encoding::OneHot { .. }, Some(Values::Texts(texts))) => {
+                    for text in texts {
+                        self.encoder.count_category(index, text, tally);
+                    }
+                }
+                _ => {}
+            }
+        }
+        RecordBatch::try_new(batch.schema(), arrays).map_err(|e| DataError::request(e.to_string()))
+    }
+
+    /// Encodes the correct answers.
+    fn targets(
+        &self,
+        batch: &RecordBatch,
+        column: usize,
+        classes: &Categories,
+    ) -> Result<BatchTarget, DataError> {
+        let name = self.model.label.as_deref().unwrap_or_default();
+        let wrong =
+            |row: usize, problem: String| DataError::value(self.first + row as u64, name, problem);
+        let values = Values::of(batch, column, 1).ok_or_else(|| {
+            DataError::request(format!(
+                "column {name} is not of the kind that the model needs"
+            ))
+        })?;
+        if let Some(row) = (0..batch.num_rows()).find(|row| values.is_null(*row)) {
+            return Err(wrong(
+                row,
+                "is empty, but the evaluation needs the correct answer".to_owned(),
+            ));
+        }
+        let rows = 0..batch.num_rows();
+        match (&self.model.output, &values) {
+            (OutputShape::Value { mean, std }, Values::Numbers(numbers)) => {
+                let value =
+                    |row| standardised(numbers.value(row), *mean, *std).map_err(|e| wrong(row, e));
+                Ok(BatchTarget::Values(
+                    rows.map(value).collect::<Result<_, _>>()?,
+                ))
+            }
+            (OutputShape::Classes { .. }, _) => {
+                let class = |row: usize| {
+                    let text = values.text(row);
+                    let class = classes.find(&text).map(|index| index as i32);
+                    class.ok_or_else(|| {
+                        let text = beginning(&text);
+                        wrong(row, format!("{text:?} is not a class of the model"))
+                    })
+                };
+                Ok(BatchTarget::Classes(
+                    rows.map(class).collect::<Result<_, _>>()?,
+                ))
+            }
+            _ => Err(wrong(0, "is not a number".to_owned())),
+        }
+    }
+}

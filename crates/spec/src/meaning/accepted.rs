@@ -1,0 +1,197 @@
+//! What a column of a model accepts, and what its numbers mean: dates may be seconds, days or fractions of seconds since 1970.
+
+use std::ops::RangeInclusive;
+
+use serde::{Deserialize, Serialize};
+
+use crate::dataset::Column;
+use crate::spec::is_default;
+
+const DAY_SECONDS: f64 = 86_400.0;
+/// Starts of years, in seconds since 1970.
+const YEAR_1900: f64 = -2_208_988_800.0;
+const YEAR_1973: f64 = 94_694_400.0;
+const YEAR_1990: f64 = 631_152_000.0;
+const YEAR_2050: f64 = 2_524_608_000.0;
+const YEAR_2100: f64 = 4_102_444_800.0;
+const YEAR_10000: f64 = 253_402_300_800.0;
+
+/// What a model knows about one of its columns from the training data. It is stored with the model.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Accepted {
+    pub column: String,
+    /// Share of the rows without a value.
+    pub missing: f64,
+    /// The lowest and highest number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub range: Option<(f64, f64)>,
+    /// Whether true and false stand for the numbers 1 and 0.
+    #[serde(skip_serializing_if = "is_default")]
+    pub truth_values: bool,
+    /// The unit of the numbers, if they are dates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dates: Option<TimeUnit>,
+}
+
+/// The unit of a time since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TimeUnit {
+    Seconds,
+    Milliseconds,
+    Microseconds,
+    Nanoseconds,
+    Days,
+}
+
+/// The numbers that are dates in a unit, and how they are converted into the unit of a column: `x * multiplier / divisor`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct DateWindow {
+    pub unit: TimeUnit,
+    pub range: RangeInclusive<f64>,
+    /// Numbers closer to 0 are not in the window: they would be on the first day of 1970, and are rather days.
+    pub size_min: f64,
+    pub multiplier: f64,
+    pub divisor: f64,
+}
+
+impl TimeUnit {
+    const ALL: [TimeUnit; 5] = [
+        TimeUnit::Seconds,
+        TimeUnit::Milliseconds,
+        TimeUnit::Microseconds,
+        TimeUnit::Nanoseconds,
+        TimeUnit::Days,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            TimeUnit::Seconds => "seconds",
+            TimeUnit::Milliseconds => "milliseconds",
+            TimeUnit::Microseconds => "microseconds",
+            TimeUnit::Nanoseconds => "nanoseconds",
+            TimeUnit::Days => "days",
+        }
+    }
+
+    fn per_day(self) -> f64 {
+        match self {
+            TimeUnit::Seconds => DAY_SECONDS,
+            TimeUnit::Milliseconds => DAY_SECONDS * 1e3,
+            TimeUnit::Microseconds => DAY_SECONDS * 1e6,
+            TimeUnit::Nanoseconds => DAY_SECONDS * 1e9,
+            TimeUnit::Days => 1.0,
+        }
+    }
+
+    /// A multiplier and a divisor that convert into another unit. Both are whole numbers, so that whole days stay exact.
+    fn factors(self, to: TimeUnit) -> (f64, f64) {
+        let (from, to) = (self.per_day(), to.per_day());
+        ((to / from).max(1.0), (from / to).max(1.0))
+    }
+
+    fn convert(self, x: f64, to: TimeUnit) -> f64 {
+        let (multiplier, divisor) = self.factors(to);
+        x * multiplier / divisor
+    }
+}
+
+impl Accepted {
+    /// - `missing`: the share of the training rows without a value.
+    /// - `range`: their lowest and highest number.
+    pub fn new(column: &str, missing: f64, range: Option<(f64, f64)>) -> Accepted {
+        let is_bit = |x: f64| x == 0.0 || x == 1.0;
+        Accepted {
+            column: column.to_owned(),
+            missing,
+            range,
+            truth_values: range.is_some_and(|(low, high)| is_bit(low) && is_bit(high)),
+            dates: range.and_then(date_unit),
+        }
+    }
+
+    /// For a column of a dataset with this number of rows.
+    pub fn of(column: &Column, rows: u64) -> Accepted {
+        let missing = column.nulls as f64 / rows.max(1) as f64;
+        Accepted::new(&column.name, missing, column.min.zip(column.max))
+    }
+
+    /// The number that `x` stands for, and its unit if it is a date in another unit than the column's.
+    pub fn number(&self, x: f64) -> (f64, Option<TimeUnit>) {
+        let has = |window: &DateWindow| window.range.contains(&x) && x.abs() >= window.size_min;
+        match self.date_windows().find(has) {
+            Some(window) if Some(window.unit) != self.dates => {
+                (x * window.multiplier / window.divisor, Some(window.unit))
+            }
+            _ => (x, None),
+        }
+    }
+
+    /// The number for a date that was written as a text. A column whose numbers could be days since 1970 gets days.
+    ///
+    /// - `seconds`: since 1970.
+    pub fn date(&self, seconds: f64) -> f64 {
+        let may_be_days = |(low, high): (f64, f64)| {
+            low * DAY_SECONDS >= YEAR_1990 && high * DAY_SECONDS <= YEAR_2050
+        };
+        let days = self.range.is_some_and(may_be_days);
+        let unit = self.dates.or(days.then_some(TimeUnit::Days));
+        unit.map_or(seconds, |unit| TimeUnit::Seconds.convert(seconds, unit))
+    }
+
+    /// For a column of dates, a window for each unit, beginning with the column's. The first one that contains a number decides its unit.
+    pub fn date_windows(&self) -> impl Iterator<Item = DateWindow> {
+        let dates = self.dates.zip(self.range).into_iter();
+        dates.flat_map(|(own, (low, high))| {
+            let [low, high] = [low, high].map(|x| own.convert(x, TimeUnit::Seconds));
+            let first = match low < YEAR_1973 {
+                true => low.min(YEAR_1900),
+                false => YEAR_1973,
+            };
+            let others = TimeUnit::ALL.into_iter().filter(move |unit| *unit != own);
+            std::iter::once(own).chain(others).map(move |unit| {
+                let of = |seconds| TimeUnit::Seconds.convert(seconds, unit);
+                let (multiplier, divisor) = unit.factors(own);
+                // A date such as 9999-12-31 in the training data does not make all large numbers days.
+                let last = match unit == TimeUnit::Days {
+                    true => YEAR_2100,
+                    false => high.max(YEAR_2100),
+                };
+                DateWindow {
+                    unit,
+                    range: of(first)..=of(last),
+                    size_min: unit.per_day(),
+                    multiplier,
+                    divisor,
+                }
+            })
+        })
+    }
+}
+
+/// By what the numbers in a column of times are divided to get seconds since 1970. Those that would be after the year 9999 are
+/// milliseconds, microseconds or nanoseconds.
+pub fn units_per_second(columns: &[Column], name: &str) -> f64 {
+    let column = columns.iter().find(|column| column.name == name);
+    let latest = column.and_then(|column| column.max).unwrap_or_default();
+    let mut divisors = [1.0, 1e3, 1e6].into_iter();
+    let divisor = divisors.find(|divisor| latest / divisor <= YEAR_10000);
+    divisor.unwrap_or(1e9)
+}
+
+/// The unit in which the numbers of a range are dates: all are between 1990 and 2050, or the first and the last one are at midnight.
+///
+/// Datasets store dates as numbers, and many files have them as numbers, too. So only their values can show that they are dates. Days are
+/// never assumed, since many quantities have such values.
+fn date_unit((low, high): (f64, f64)) -> Option<TimeUnit> {
+    let fits = |unit: &TimeUnit| {
+        let [low, high] = [low, high].map(|x| unit.convert(x, TimeUnit::Seconds));
+        let is_midnight = |x: f64| x != 0.0 && x % DAY_SECONDS == 0.0 && x.abs() < YEAR_10000;
+        let is_large = low.abs().max(high.abs()) >= YEAR_1973;
+        (low >= YEAR_1990 && high <= YEAR_2050)
+            || (is_large && is_midnight(low) && is_midnight(high))
+    };
+    let units = TimeUnit::ALL.into_iter();
+    units.filter(|unit| *unit != TimeUnit::Days).find(fits)
+}
