@@ -250,7 +250,9 @@ fn class_weights(
             Ok(Some(counts.iter().map(|c| balanced(c) as f32).collect()))
         }
         ClassWeights::Given(given) => {
-            if let Some(unknown) = given.keys().find(|name| !names.contains(name)) {
+            // Blanks around a name do not count. Classes that earlier versions have prepared still have them.
+            let is_class = |key: &String| names.iter().any(|name| name.trim() == key.trim());
+            if let Some(unknown) = given.keys().find(|key| !is_class(key)) {
                 let first: Vec<&str> = names.iter().take(20).map(String::as_str).collect();
                 let more = if names.len() > 20 { ", ..." } else { "" };
                 return Err(format!(
@@ -258,7 +260,11 @@ fn class_weights(
                     first.join(", ")
                 ));
             }
-            let weight = |name: &String| given.get(name).copied().unwrap_or(1.0) as f32;
+            let weight = |name: &String| {
+                let similar = given.iter().find(|(key, _)| key.trim() == name.trim());
+                let weight = given.get(name).or(similar.map(|(_, weight)| weight));
+                weight.copied().unwrap_or(1.0) as f32
+            };
             Ok(Some(names.iter().map(weight).collect()))
         }
     }
@@ -310,6 +316,8 @@ mod tests {
             4.0,
             a + 3.0 * half,
         );
+        let with_blank = ClassWeights::Given(BTreeMap::from([(" b".to_owned(), 3.0)]));
+        check(&classes(0.0, with_blank), 4.0, a + 3.0 * half);
         let smooth = 0.9 * (a + half) + 0.05 * (a + b + 2.0 * half);
         check(&classes(0.1, ClassWeights::None), 2.0, smooth);
         let both = 0.9 * (a + 3.0 * half) + 0.05 * (a + 3.0 * b + half + 3.0 * half);
