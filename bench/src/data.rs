@@ -94,7 +94,7 @@ pub fn features_in_time(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         let start = Instant::now();
         let views: Vec<FeatureView<'_>> = views.iter().map(view).collect();
         let blob = |digest: &Digest| folder.join(digest.hex());
-        let (joined, matched) = join(timed(&labels), &views, &blob, folder)?;
+        let (joined, matched) = join(&labels, "time", &views, &blob, folder)?;
         let columns = 2 + (VIEWS * FEATURES) as usize;
         ensure!(
             joined.columns.len() == columns,
@@ -133,6 +133,7 @@ fn view(dataset: &DatasetManifest) -> FeatureView<'_> {
     FeatureView {
         name: "view",
         features: timed(dataset),
+        entity_column: "entity",
         created: None,
         ttl: None,
     }

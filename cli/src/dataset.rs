@@ -1,9 +1,11 @@
 //! The `dataset` commands.
 
 mod checks;
+mod deletes;
 mod diff;
 mod export;
 mod ingest;
+mod ingestion;
 mod merge;
 
 pub use checks::Check;

@@ -1,6 +1,7 @@
 //! Feature views: features by entity and time. They are computed from datasets by SQL, once for all sweeps that use them.
 
 mod compute;
+mod entity;
 mod join;
 mod newest;
 
@@ -18,7 +19,9 @@ use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left};
 use crate::output::{print_result, text};
 use crate::signals::Signals;
+use crate::web::Api;
 
+pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;
 
@@ -49,6 +52,11 @@ fn one() -> u16 {
 }
 
 impl View {
+    /// Whether a column of the view is a feature: it is not the entity or a time.
+    pub fn is_feature(&self, name: &str) -> bool {
+        name != self.entity && name != self.time && Some(name) != self.created.as_deref()
+    }
+
     /// The maximum age in seconds.
     ///
     /// # Errors
@@ -74,6 +82,9 @@ pub struct StoredView {
     pub from: BTreeMap<String, String>,
     /// The dataset version with the result.
     pub made: String,
+    /// How the result was computed and stored for lookups. A view with an earlier number is computed again when it is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<u16>,
 }
 
 /// Whether the stored source of a dataset is a feature view.
@@ -124,7 +135,20 @@ fn read(name: &str, stored: &Value) -> Result<StoredView, Failure> {
 /// # Errors
 /// There is none.
 pub async fn find(link: &Link, name: &str) -> Result<StoredView, Failure> {
-    let all = all(link).await?;
+    named(&all(&link.api()).await?, name)
+}
+
+/// The definitions of views, in the order of their names.
+///
+/// # Errors
+/// One of them does not exist.
+pub async fn definitions(api: &Api, names: &[String]) -> Result<Vec<View>, Failure> {
+    let all = all(api).await?;
+    let views = names.iter().map(|name| Ok(named(&all, name)?.view));
+    views.collect()
+}
+
+fn named(all: &BTreeMap<String, StoredView>, name: &str) -> Result<StoredView, Failure> {
     all.get(name).cloned().ok_or_else(|| {
         let names: Vec<&str> = all.keys().map(String::as_str).collect();
         let hint = match names.is_empty() {
@@ -135,8 +159,8 @@ pub async fn find(link: &Link, name: &str) -> Result<StoredView, Failure> {
     })
 }
 
-async fn all(link: &Link) -> Result<BTreeMap<String, StoredView>, Failure> {
-    let found = link.api().send(Method::GET, "/v1/features", "").await?;
+async fn all(api: &Api) -> Result<BTreeMap<String, StoredView>, Failure> {
+    let found = api.send(Method::GET, "/v1/features", "").await?;
     let found: BTreeMap<String, Value> = documents::read(&found)?;
     let stored = found
         .iter()
@@ -148,7 +172,7 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
     let link = Link::open(global, Need::Read).await?;
     match command {
         FeatureCommand::List => {
-            let all = all(&link).await?;
+            let all = all(&link.api()).await?;
             let from =
                 |stored: &StoredView| stored.from.keys().cloned().collect::<Vec<_>>().join(", ");
             print_result(&all, || {

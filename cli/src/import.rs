@@ -279,7 +279,7 @@ pub async fn remove_rows(
 }
 
 /// A version with the same columns, but no rows.
-fn without_rows(dataset: &DatasetManifest) -> DatasetManifest {
+pub fn without_rows(dataset: &DatasetManifest) -> DatasetManifest {
     let column = |column: &Column| Column {
         name: column.name.clone(),
         kind: column.kind,

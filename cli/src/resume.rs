@@ -11,6 +11,7 @@ use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
 
 use crate::documents;
+use crate::feature;
 use crate::foreground::{Ending, Foreground};
 use crate::output::errors::Failure;
 use crate::output::note;
@@ -134,10 +135,23 @@ async fn compare(
             let mut wanted = complete(&file.spec, &manifest.columns, manifest.rows);
             if let (Some(old), Some(new), Some(written_data)) =
                 (&spec.data, &mut wanted.data, &file.spec.data)
-                && old.drop == written_data.drop
+                && old.drop.starts_with(&written_data.drop)
+                && old.drop.iter().all(|name| new.drop.contains(name))
             {
-                // Earlier releases did not leave out columns automatically.
+                // Earlier releases left out fewer columns automatically, or none.
                 new.drop.clone_from(&old.drop);
+            }
+            if let (Some(old), Some(new)) = (&spec.data, &mut wanted.data)
+                && !old.join.is_empty()
+            {
+                // The join has added the entities of its views to the columns that are left out.
+                let views = feature::definitions(&front.link.api(), &old.join).await?;
+                let entities = Vec::from_iter(views.iter().map(|v| feature::drop_entry(&v.entity)));
+                let is_other = |name: &&String| !entities.contains(name);
+                let (old_names, new_names) = (old.drop.iter(), new.drop.iter());
+                if old_names.filter(is_other).eq(new_names.filter(is_other)) {
+                    new.drop.clone_from(&old.drop);
+                }
             }
             let version = manifest.version;
             manifests.insert(version, manifest);

@@ -1,10 +1,13 @@
 //! Reads rows from remote sources. They are downloaded as files, which are then read like local ones.
 
 mod address;
+#[cfg(any(feature = "kafka", feature = "nats"))]
+mod changes;
 #[cfg(feature = "clouds")]
 mod cloud;
 mod cursor;
 mod http;
+mod identity;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(any(feature = "kafka", feature = "nats"))]
@@ -31,6 +34,7 @@ use crate::sql;
 
 pub use self::http::credentials;
 pub use cursor::HighWaterMarks;
+pub use identity::Identity;
 pub use pages::Pages;
 
 /// A source of rows, as given in a file or command.
@@ -70,10 +74,13 @@ pub enum Position {
 /// The position in a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamPosition {
-    /// When the stream was created, since a later one may have the same name. Empty if the server does not say.
+    /// When the stream was created, or the id of its cluster, since another one may have the same name. Empty if the server does not say.
     pub made: String,
     /// The number of the next message of each partition.
     pub next: Vec<u64>,
+    /// Whether the key of the last message was the value of the dataset's key column.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_row_keys: bool,
 }
 
 impl StreamPosition {
@@ -88,12 +95,14 @@ impl StreamPosition {
 pub struct FetchOptions {
     /// Only rows after this position; `None` reads all.
     pub since: Option<Position>,
+    /// What `since` belongs to, if that is known.
+    pub identity: Option<Identity>,
     /// The columns of the previous rows.
     pub columns: Vec<String>,
     /// Whether rows that cannot be read may be left out.
     pub skip_unreadable: bool,
-    /// Whether the user has named columns that identify a row.
-    pub has_key: bool,
+    /// The columns that identify a row, if the user has named any.
+    pub key: Vec<String>,
 }
 
 impl FetchOptions {
@@ -121,6 +130,14 @@ pub struct Fetched {
     pub path: PathBuf,
     /// Where the next read continues. `None`: it reads all rows again.
     pub position: Option<Position>,
+    /// What the position belongs to, for databases.
+    pub identity: Option<Identity>,
+    /// The columns that contain texts, according to a database.
+    pub texts: Vec<String>,
+    /// The keys of the rows that a stream has deleted, and not added again.
+    pub deleted: Vec<Vec<String>>,
+    /// Whether a stream has deleted all previous rows.
+    pub is_truncated: bool,
     /// Whether these are all rows, not only new ones.
     pub is_all: bool,
     /// Columns that identify a row, if the source says so.
@@ -148,13 +165,13 @@ pub fn is_url(text: &str) -> bool {
     text.contains("://") || text.starts_with("sqlite:")
 }
 
-/// Makes the path of a file absolute, so that updates find it from any folder. Other addresses stay the same.
+/// Makes the path of a file absolute, so that updates find it from any folder. Other addresses get their password escaped.
 ///
 /// - `folder`: where a relative path begins.
 pub fn absolute(url: &str, folder: &Path) -> String {
     let (scheme, file) = match url.strip_prefix("sqlite:") {
         Some(file) => ("sqlite:", file.strip_prefix("//").unwrap_or(file)),
-        None if is_url(url) => return url.to_owned(),
+        None if is_url(url) => return crate::password::escape(url),
         None => ("", url),
     };
     let path = folder.join(file);

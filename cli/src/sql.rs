@@ -199,7 +199,40 @@ fn to_sql(cell: &Cell) -> ValueRef<'_> {
     }
 }
 
-/// Writes the result of a query to a file, and returns the number of rows.
+/// The types of the values in a column of a result. In SQLite, each value has its own type.
+#[derive(Default)]
+pub struct WrittenColumn {
+    pub name: String,
+    pub has_numbers: bool,
+    /// Whether there are dates or times of day as SQLite writes them, since it has no type for them.
+    pub has_dates: bool,
+    /// Whether there are other texts that are not empty.
+    pub has_texts: bool,
+}
+
+impl WrittenColumn {
+    fn add(&mut self, value: ValueRef<'_>) {
+        let begins_like = |text: &[u8], pattern: &str| {
+            let fits = |(byte, wanted): (&u8, u8)| match wanted {
+                b'0' => byte.is_ascii_digit(),
+                _ => *byte == wanted,
+            };
+            text.len() >= pattern.len() && text.iter().zip(pattern.bytes()).all(fits)
+        };
+        match value {
+            ValueRef::Integer(_) | ValueRef::Real(_) => self.has_numbers = true,
+            ValueRef::Text(text)
+                if begins_like(text, "0000-00-00") || begins_like(text, "00:00") =>
+            {
+                self.has_dates = true;
+            }
+            ValueRef::Text(text) => self.has_texts |= !text.is_empty(),
+            ValueRef::Null | ValueRef::Blob(_) => {}
+        }
+    }
+}
+
+/// Writes the result of a query to a file, and returns the number of rows, and the columns.
 ///
 /// - `source`: the name of the queried data, for errors.
 ///
@@ -209,19 +242,26 @@ pub fn write(
     statement: &mut Statement<'_>,
     source: &str,
     to: &Path,
-) -> std::result::Result<u64, Failure> {
+) -> std::result::Result<(u64, Vec<WrittenColumn>), Failure> {
     let invalid = |e: rusqlite::Error| Failure::invalid(format!("{source}: {e}"));
     let names: Vec<String> = statement.column_names().map(str::to_owned).collect();
     let empty = || -> Table {
         let column = |name: &String| (name.clone(), Vec::new());
         names.iter().map(column).collect()
     };
+    let column = |name: &String| WrittenColumn {
+        name: name.clone(),
+        ..WrittenColumn::default()
+    };
+    let mut columns: Vec<WrittenColumn> = names.iter().map(column).collect();
     let mut writer = TableWriter::create(to)?;
     let (mut block, mut count) = (empty(), 0);
     let mut rows = statement.query([]).map_err(invalid)?;
     while let Some(row) = rows.next().map_err(invalid)? {
         for (at, (_, cells)) in block.iter_mut().enumerate() {
-            cells.push(match row.get_ref(at).map_err(invalid)? {
+            let value = row.get_ref(at).map_err(invalid)?;
+            columns[at].add(value);
+            cells.push(match value {
                 ValueRef::Null => Cell::Null,
                 ValueRef::Integer(number) => Cell::Int(number),
                 ValueRef::Real(number) => Cell::Real(number),
@@ -239,7 +279,7 @@ pub fn write(
     }
     writer.write(&block)?;
     writer.finish()?;
-    Ok(count as u64)
+    Ok((count as u64, columns))
 }
 
 /// Adds functions that SQLite does not have and features often need.

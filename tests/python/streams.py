@@ -76,8 +76,8 @@ class Kafka:
         brokers = self.producer.list_topics(timeout=20).brokers.values()
         self.url = "kafka://" + ",".join(f"{broker.host}:{broker.port}" for broker in brokers)
 
-    def send(self, topic: str, *messages, partition: int = 0) -> None:
+    def send(self, topic: str, *messages, partition: int = 0, key: str | None = None) -> None:
         for message in messages:
             data = message if isinstance(message, bytes | None) else json.dumps(message).encode()
-            self.producer.produce(topic, data, partition=partition)
+            self.producer.produce(topic, data, key, partition=partition)
         assert self.producer.flush(20) == 0

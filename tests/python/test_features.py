@@ -193,3 +193,58 @@ def test_retraining_joins_the_features_again(server):
         found = list(csv.DictReader(rows))
     assert len(found) == 181
     assert (found[-1]["customer"], found[-1]["spent"], found[-1]["code"]) == ("3", "70", "009")
+
+
+def test_views_have_their_own_entities_and_serve_what_training_sees(server):
+    folder, future = server.folder, 4_000_000_000
+    ratings = [[f"00{m}", START, START + 9, m * 100] for m in (1, 2, 3)]
+    # Recorded earlier, not recorded at all, and not valid yet.
+    ratings += [["001", START, START + 5, -1], ["001", START + 1, "", -2], ["001", future, START, -3]]
+    write(folder / "shops.csv", ["merchant", "at", "recorded", "amount"], ratings)
+    server.run("dataset", "add", str(folder / "shops.csv"), "--type", "merchant=categorical")
+    view = (
+        "kind: feature_view\nname: ratings\nentity: merchant\ntime: at\ncreated: recorded\nsql: select * from shops\n"
+    )
+    (folder / "ratings.yaml").write_text(view)
+    server.run("apply", str(folder / "ratings.yaml"))
+    payments = [[1 + n % 2, f"00{1 + n % 3}", START + 20 * DAY, n, ["yes", "no"][n % 3 % 2]] for n in range(60)]
+    write(folder / "payments.csv", ["customer", "merchant", "at", "amount", "churned"], payments)
+    sweep = SWEEP.replace("./churn.csv", "./payments.csv").replace("name: churn", "name: fraud")
+    (folder / "fraud.yaml").write_text(sweep.replace("[activity]", "[activity, ratings]"))
+    server.run("run", str(folder / "fraud.yaml"), "--quiet")
+    server.run("run", str(folder / "fraud.yaml"), "--quiet", "--resume")
+    server.run("dataset", "export", "payments.joined", str(folder / "joined.csv"))
+    with (folder / "joined.csv").open(newline="") as rows:
+        assert {(row["merchant"], row["ratings.amount"]) for row in csv.DictReader(rows)} == {
+            (str(m), str(m * 100)) for m in (1, 2, 3)
+        }
+    for name in ["payments", "joined"]:
+        server.run("predict", "last", str(folder / f"{name}.csv"), str(folder / f"{name}.predicted.csv"))
+    assert (folder / "payments.predicted.csv").read_text() == (folder / "joined.predicted.csv").read_text()
+
+    server.run("model", "register", "last", "fraud")
+    command = [BONFIRE, "serve", "fraud", "--listen", "127.0.0.1:0", "--coordinator"]
+    command += [server.url.removeprefix("http://"), "--token", server.token]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        address = process.stdout.readline().split()[-1]
+
+        def ask(**row):
+            body = json.dumps({"rows": [row | {"spent": 50}]}).encode()
+            with urllib.request.urlopen(f"{address}/v1/predict", body) as answer:
+                return json.load(answer)["predictions"][0]
+
+        try:
+            expected = ask(customer=2, amount=5, **{"ratings.amount": 100})
+            assert ask(customer=2, amount=5, merchant=1) == ask(customer=2, amount=5, merchant="001") == expected
+            assert ask(customer=2, amount=5, merchant=2) != expected
+            # Neither is the customer taken for the merchant, nor the amount of the view for that of the payment.
+            for row in [{"amount": 5}, {"merchant": 1}]:
+                with pytest.raises(urllib.request.HTTPError, match=r"Error 4\d\d"):
+                    ask(customer=2, **row)
+        finally:
+            process.send_signal(signal.SIGTERM)
+            process.wait(30)
+
+    write(folder / "payments.csv", ["customer", "seller", "at", "amount", "churned"], payments)
+    with pytest.raises(AssertionError, match="the entity merchant of ratings"):
+        server.run("run", str(folder / "fraud.yaml"))

@@ -50,6 +50,9 @@ class Unreliable(BaseHTTPRequestHandler):
         body = ROWS.encode()
         start = int((self.headers["Range"] or "bytes=0-").split("=")[1].rstrip("-"))
         self.send_response(206 if start else 200)
+        self.send_header("ETag", '"1"')
+        if start:
+            self.send_header("Content-Range", f"bytes {start}-{len(body) - 1}/{len(body)}")
         self.send_header("Content-Length", str(len(body) - start))
         self.end_headers()
         end = len(body) // 2 if start == 0 else len(body)

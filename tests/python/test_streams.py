@@ -12,6 +12,7 @@ import pytest
 
 from fleet import BONFIRE, fleet
 from streams import Kafka, nats_server
+from test_sources import call
 
 KILLS = int(os.environ.get("BONFIRE_IMPORT_KILLS", "15"))
 
@@ -87,6 +88,64 @@ def test_the_newest_message_of_a_key_counts(server, nats):
     nats.send("stock.a", {"after": {"id": 1, "left": 70}}, {"after": {"id": 1, "left": 71}})
     server.run("dataset", "update", "stock")
     assert sorted(column(server, "stock", "left")) == ["5", "6", "71"]
+
+
+def test_deletes_remove_rows(server, nats):
+    def send(*changes):
+        """As Debezium does."""
+        for op, number in changes:
+            row = {"size": number, "shop": "a", "id": number}
+            event = {"op": op, "before": None if op == "c" else row, "after": None if op == "d" else row}
+            nats.send("people.a", {"payload": event}, *[b""] * (op == "d"))
+
+    def update(*flags):
+        server.run("dataset", "update", "people", *flags)
+        return sorted(column(server, "people"))
+
+    nats.add("people")
+    send(("c", 1), ("c", 2), ("c", 3), ("c", 4), ("d", 4))
+    source = f"source: {{ url: '{nats.url}/people', rows: payload.after }}\n"
+    apply(server, "people", source + "key: [id, shop]\n")
+    assert update() == ["1", "2", "3"]
+    send(("d", 2))
+    assert update() == ["1", "3"]
+    send(("d", 1), ("c", 1), ("u", 3), ("d", 3), ("c", 5), ("d", 9))
+    assert update() == update("--all") == ["1", "5"]
+    send(("d", 1), ("d", 5))
+    assert update() == update() == []
+    send(("c", 6))
+    assert update() == ["6"]
+    send(("c", 7))
+    nats.send("people.a", {"payload": {"op": "t"}})
+    send(("c", 8))
+    assert update() == ["8"]
+    apply(server, "keyless", source)
+    send(("d", 8))
+    place = ["--coordinator", server.url.removeprefix("http://"), "--token", server.token]
+    done = subprocess.run([BONFIRE, "dataset", "update", "keyless", *place], capture_output=True, text=True, check=True)
+    assert "1 delete cannot be applied" in done.stderr
+
+
+def test_tombstones_remove_rows(server, kafka):
+    keys = {"objects": lambda n: json.dumps({"id": n}), "values": str, "others": lambda n: str(3 - n)}
+    for topic, key in keys.items():
+        for number in (1, 2):
+            kafka.send(topic, {"id": number}, key=key(number))
+        apply(server, topic, f"source: {{ url: '{kafka.url}/{topic}' }}\nkey: [id]\n")
+        kafka.send(topic, None, key=key(1))
+        server.run("dataset", "update", topic)
+    # The keys of the last topic are not the ids, so they do not say which row is meant.
+    assert [column(server, topic) for topic in keys] == [["2"], ["2"], ["1", "2"]]
+
+
+def test_a_topic_on_another_cluster_is_read_again(server, kafka):
+    kafka.send("moved", {"id": 1})
+    apply(server, "moved", f"source: {{ url: '{kafka.url}/moved' }}\nkey: [id]\n")
+    other = Kafka()
+    other.send("moved", {"id": 2}, {"id": 3})
+    call(server, "PUT", "/v1/sources/moved", call(server, "GET", "/v1/sources/moved") | {"url": f"{other.url}/moved"})
+    server.run("dataset", "update", "moved")
+    assert column(server, "moved") == ["1", "2", "3"]
 
 
 def test_messages_that_cannot_be_read(server, nats):

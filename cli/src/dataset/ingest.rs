@@ -7,25 +7,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use bonfire_data::{ImportOptions, RowSet};
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
-use bonfire_domain::spec::{ColumnKind, Reading};
+use bonfire_domain::spec::Reading;
 use bonfire_domain::view::DatasetDocument;
 use http::Method;
 use serde::{Deserialize, Serialize};
 
 use super::checks::{Check, CheckResult};
-use super::merge::{Merged, OTHER_ORDER, column_changes, note_quarantined};
-use super::parse_types;
+use super::ingestion::Ingestion;
+use super::merge::{OTHER_ORDER, column_changes, note_quarantined};
 use crate::connect::Link;
 use crate::dataset_name::derived_name;
-use crate::import::{self, Import, Unreadable};
 use crate::output::errors::{Exit, Failure};
-use crate::output::{note, text};
+use crate::output::note;
 use crate::signals::Signals;
-use crate::source::{FetchOptions, Fetched, Position, Remote};
-use crate::{dataset_files, documents, feature, submit, web};
+use crate::source::{FetchOptions, Fetched, Identity, Position, Remote};
+use crate::{documents, feature, import, submit, web};
 
 /// First and longest pause before connecting to a database again.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -69,6 +66,9 @@ pub struct State {
     pub version: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
+    /// The server and table to which the position belongs. Earlier releases did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
     /// Version of the dataset with the rows that failed checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quarantine: Option<String>,
@@ -202,11 +202,12 @@ pub async fn ingest(
         since: previous
             .as_ref()
             .and_then(|(_, state)| state.position.clone()),
+        identity: (previous.as_ref()).and_then(|(_, state)| state.identity.clone()),
         columns: columns.map(|column| column.name.clone()).collect(),
         skip_unreadable: source.unreadable_max.is_some(),
-        has_key: !source.key.is_empty(),
+        key: source.key.clone(),
     };
-    let fetched = tokio::select! {
+    let mut fetched = tokio::select! {
         fetched = fetch_with_retries(&source.remote, folder, &options) => fetched?,
         () = signals.next() => return Err(Failure::failed("interrupted; nothing was added")),
     };
@@ -235,7 +236,7 @@ pub async fn ingest(
                 .await?
         }
     };
-    left_out.extend(fetched.left_out);
+    left_out.append(&mut fetched.left_out);
     let unreadable = ingestion
         .unreadable(&left_out, new_rows.as_ref(), previous.as_ref())
         .await?;
@@ -243,19 +244,24 @@ pub async fn ingest(
         .as_ref()
         .and_then(|(_, state)| state.unreadable.clone());
     // Deleted messages of a stream cannot be read again.
-    if let (Some(new_rows), Some((old, _))) = (&new_rows, &previous)
+    if let Some((old, state)) = &previous
         && !source.remote.is_stream()
-        && let Some(changes) = column_changes(old, new_rows)
+        && let Some(changes) = (new_rows.as_ref())
+            .and_then(|new_rows| column_changes(old, new_rows))
+            .or_else(|| lost_keys(old, state, &source.key, &fetched.texts))
     {
         note(&format!("{name}: {changes}, so all rows are read again"));
         drop(scratch);
         return Box::pin(ingest(link, name, &source, true, signals)).await;
     }
-    // Without new rows or other checks, the earlier results of the checks are still valid.
-    let is_unchanged = new_rows.is_none() && !has_other_checks;
+    // Without other rows or checks, the earlier results of the checks are still valid.
+    let has_deletes = fetched.is_truncated || !fetched.deleted.is_empty();
+    let is_unchanged = new_rows.is_none() && !has_deletes && !has_other_checks;
     let old_state = previous.as_ref().map(|(_, state)| state.clone());
     let old_state = old_state.filter(|state| is_unchanged && state.quarantine.is_none());
-    let merged = ingestion.merge_with_previous(new_rows, previous).await?;
+    let merged = ingestion
+        .merge_with_previous(&fetched, new_rows, previous)
+        .await?;
     let after = merged.rows;
     if source.evolve == Some(false)
         && let Some(changes) = before
@@ -271,6 +277,7 @@ pub async fn ingest(
     let mut state = State {
         version: after.version.hex(),
         position: fetched.position,
+        identity: fetched.identity,
         quarantine: None,
         unreadable: unreadable_before,
         checks: old_state.map_or(merged.checks, |state| state.checks),
@@ -296,6 +303,13 @@ pub async fn ingest(
         }
     }
     source.states.retain(|older| older.version != state.version);
+    // Only the newest version is continued, and an identity may list many partitions.
+    let newest = before.as_ref().map(|before| before.version.hex());
+    for older in &mut source.states {
+        if Some(&older.version) != newest.as_ref() {
+            older.identity = None;
+        }
+    }
     source.states.push(state);
     let outdated = source.states.len().saturating_sub(STATES_MAX);
     source.states.drain(..outdated);
@@ -308,6 +322,20 @@ pub async fn ingest(
         import::register(link, name, &after, folder, signals).await?;
     }
     Ok(Ingested { before, after })
+}
+
+/// Says so if a release that stored no identity may have read keys such as `NA` as missing values. New rows would not replace those rows.
+///
+/// - `texts`: the columns that contain texts.
+fn lost_keys(
+    old: &DatasetManifest,
+    state: &State,
+    key: &[String],
+    texts: &[String],
+) -> Option<String> {
+    let mut columns = old.columns.iter().filter(|_| state.identity.is_none());
+    let column = columns.find(|c| c.nulls > 0 && key.contains(&c.name) && texts.contains(&c.name));
+    column.map(|column| format!("the key {} has missing values", column.name))
 }
 
 /// Fetches rows. Tries again for a while if a database or stream cannot be reached.
@@ -337,151 +365,5 @@ async fn fetch_with_retries(
             }
             found => return found,
         }
-    }
-}
-
-/// The creation of a version.
-pub struct Ingestion<'a> {
-    link: &'a Link,
-    pub name: &'a str,
-    pub source: &'a DatasetSource,
-    /// The previous version, unless the source has been changed since.
-    read_as_in: Option<&'a DatasetManifest>,
-    pub folder: &'a Path,
-    /// Whether the checks differ from those of the previous version.
-    pub has_other_checks: bool,
-}
-
-impl Ingestion<'_> {
-    async fn import_rows(
-        &self,
-        fetched: &Fetched,
-        previous: Option<&(DatasetManifest, State)>,
-        signals: &mut Signals,
-    ) -> Result<(Option<DatasetManifest>, Vec<Unreadable>), Failure> {
-        let given = self.source.types.iter().chain(&self.source.schema);
-        let types: Vec<(String, String)> = given.map(|(a, b)| (a.clone(), b.clone())).collect();
-        let mut types = parse_types(&types)?;
-        // New rows use the column types of the previous ones, since a few values could look like another type.
-        let old_columns = previous.iter().flat_map(|(old, _)| &old.columns);
-        for column in old_columns.filter(|column| column.kind != ColumnKind::Image) {
-            types.entry(column.name.clone()).or_insert(column.kind);
-        }
-        let mut options = ImportOptions {
-            types,
-            reading: self.source.remote.reading(&self.source.reading),
-            // All new rows may be unreadable, if there are few of them among many earlier ones.
-            unreadable_max: self.source.unreadable_max.map(|max| match previous {
-                Some(_) => 1.0,
-                None => max,
-            }),
-            ..ImportOptions::default()
-        };
-        if let Some(version) = self.read_as_in {
-            options.read_as_in(version);
-        }
-        let import = Import {
-            source: &fetched.path,
-            display_name: Some(self.source.remote.display_name()),
-            options,
-            name: self.name,
-        };
-        let imported = match previous {
-            Some(_) => import.read_some(self.folder, signals).await,
-            None => {
-                let imported = import.read(self.folder, signals).await;
-                imported.map(|(imported, left_out)| (Some(imported), left_out))
-            }
-        };
-        let (imported, left_out) = imported.map_err(|failure| match previous.is_some() {
-            true => failure.hint(format!(
-                "if the table's columns have changed: bonfire dataset update {} --all",
-                self.name
-            )),
-            false => failure,
-        })?;
-        if let Some(imported) = &imported {
-            self.check_schema(imported)?;
-            self.source.check_columns(self.name, &imported.columns)?;
-        }
-        Ok((imported, left_out))
-    }
-
-    /// All rows that could not be read so far; `None` if all rows could be read this time.
-    async fn unreadable(
-        &self,
-        left_out: &[Unreadable],
-        new_rows: Option<&DatasetManifest>,
-        previous: Option<&(DatasetManifest, State)>,
-    ) -> Result<Option<DatasetManifest>, Failure> {
-        let readable = new_rows.map_or(0, |new| new.rows) + previous.map_or(0, |(old, _)| old.rows);
-        let share = left_out.len() as f64 / (readable as f64 + left_out.len() as f64);
-        if let Some(first) = left_out.first()
-            && share > self.source.unreadable_max.unwrap_or_default()
-        {
-            let text = format!(
-                "{}: {:.0} % of the rows cannot be read, the first one: {}",
-                self.name,
-                share * 100.0,
-                first.problem
-            );
-            return Err(Failure::invalid(text).hint("nothing was added; raise unreadable_max"));
-        }
-        let new = import::unreadable_dataset(self.name, left_out, self.folder)?;
-        let before = previous.and_then(|(_, state)| Digest::parse(state.unreadable.as_ref()?));
-        let (Some(new), Some(before)) = (&new, before) else {
-            return Ok(new);
-        };
-        let before = documents::manifest(&self.link.fleet, before).await?;
-        dataset_files::fetch(self.link, &before, self.folder).await?;
-        let blob = |digest: &Digest| dataset_files::path(self.folder, digest);
-        let none = RowSet::new();
-        let all = bonfire_data::combine(&[(&before, &none), (new, &none)], &blob, self.folder)?;
-        Ok(Some(all))
-    }
-
-    /// Checks that a version has exactly the columns in the file.
-    fn check_schema(&self, read: &DatasetManifest) -> Result<(), Failure> {
-        let schema = &self.source.schema;
-        let exists = |name: &String| read.columns.iter().any(|column| column.name == *name);
-        let missing = schema.keys().filter(|name| !exists(name)).cloned();
-        let missing: Vec<String> = missing.map(|name| format!("{name} is missing")).collect();
-        let unexpected = read
-            .columns
-            .iter()
-            .filter(|c| !schema.contains_key(&c.name));
-        let unexpected = unexpected.map(|column| format!("{} is not in the schema", column.name));
-        let problems: Vec<String> = missing.into_iter().chain(unexpected).collect();
-        match schema.is_empty() || problems.is_empty() {
-            true => Ok(()),
-            false => {
-                let problems = text::cut(&problems.join(", "), 200);
-                let text = format!(
-                    "{}: the columns do not match the schema: {problems}",
-                    self.name
-                );
-                Err(Failure::invalid(text).hint("nothing was added"))
-            }
-        }
-    }
-
-    /// Replaces rows with the same key by new ones, and removes those that fail checks.
-    async fn merge_with_previous(
-        &self,
-        new_rows: Option<DatasetManifest>,
-        previous: Option<(DatasetManifest, State)>,
-    ) -> Result<Merged, Failure> {
-        let quarantined = previous
-            .as_ref()
-            .and_then(|(_, state)| state.quarantine.as_ref());
-        let quarantined = match quarantined.and_then(|version| Digest::parse(version)) {
-            Some(version) => Some(documents::manifest(&self.link.fleet, version).await?),
-            None => None,
-        };
-        let old = previous.map(|(old, _)| old);
-        for dataset in old.iter().chain(&quarantined) {
-            dataset_files::fetch(self.link, dataset, self.folder).await?;
-        }
-        self.merge(old, quarantined, new_rows)
     }
 }

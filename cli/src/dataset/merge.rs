@@ -5,7 +5,8 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Column, DatasetManifest};
 
 use super::checks::{self, CheckResult, Otherwise, Scope};
-use super::ingest::{DatasetSource, Ingestion, quarantine_name};
+use super::ingest::{DatasetSource, quarantine_name};
+use super::ingestion::Ingestion;
 use crate::dataset_files;
 use crate::output::errors::Failure;
 use crate::output::{note, text};
@@ -112,7 +113,7 @@ impl Ingestion<'_> {
     }
 
     /// Runs the checks of all rows together.
-    fn finish(
+    pub fn finish(
         &self,
         rows: Option<DatasetManifest>,
         quarantine: Option<DatasetManifest>,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_data::ImportOptions;
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::ColumnKind;
 use bonfire_domain::view::DatasetDocument;
 
@@ -17,12 +17,14 @@ use crate::lineage::Job;
 use crate::output::errors::Failure;
 use crate::output::{note, text};
 use crate::signals::Signals;
-use crate::sql::{self, Sql, Uses, quoted};
+use crate::sql::{self, Sql, Uses, WrittenColumn, quoted};
 use crate::{dataset_files, documents, submit};
 
 /// Temporary tables with the result of the query: on all rows, and on the earlier half only.
 const ALL: &str = "bonfire_all";
 const EARLIER: &str = "bonfire_earlier";
+/// See [`StoredView::format`].
+const FORMAT: u16 = 1;
 
 /// Returns the rows of a view. Computes them again if the view or one of its datasets has changed.
 ///
@@ -60,6 +62,7 @@ pub async fn bring_up_to_date(
     if let Some(stored) =
         stored.and_then(|stored| serde_json::from_value::<StoredView>(stored).ok())
         && stored.view == *view
+        && stored.format == Some(FORMAT)
         && stored.from == versions
         && let Some(dataset) = newest_version(link, &view.name).await?
         && dataset.version.hex() == stored.made
@@ -83,22 +86,16 @@ pub async fn bring_up_to_date(
         let reads = reads.collect();
         let computation = ViewComputation { view, folder };
         let (path, texts) = computation.compute(&sql, &sources, &uses)?;
-        let mut import = Import {
+        let import = Import {
             source: &path,
             display_name: Some(format!("the feature view {}", view.name)),
-            options: ImportOptions::default(),
+            options: ImportOptions {
+                texts: texts.into_iter().collect(),
+                ..ImportOptions::default()
+            },
             name: &view.name,
         };
-        let (mut dataset, _) = import.read(folder, signals).await?;
-        // Texts that look like numbers, such as 007, stay texts.
-        let is_text =
-            |column: &&Column| column.kind == ColumnKind::Numeric && texts.contains(&column.name);
-        let misread = dataset.columns.iter().filter(is_text);
-        let types = misread.map(|column| (column.name.clone(), ColumnKind::Categorical));
-        import.options.types = types.collect();
-        if !import.options.types.is_empty() {
-            (dataset, _) = import.read(folder, signals).await?;
-        }
+        let (dataset, _) = import.read(folder, signals).await?;
         let time = dataset
             .columns
             .iter()
@@ -112,6 +109,7 @@ pub async fn bring_up_to_date(
             reads,
             from: versions,
             made: dataset.version.hex(),
+            format: Some(FORMAT),
         };
         newest::publish(link, view, &dataset, folder).await?;
         store_source(link, &view.name, &stored).await?;
@@ -169,21 +167,14 @@ impl ViewComputation<'_> {
         self.check_columns(&names)?;
         self.check_no_leakage(sql, sources)?;
         let path = self.folder.join("view.csv");
-        sql::write(&mut statement, &self.view.name, &path)?;
-        let mut texts = Vec::new();
-        for name in names {
-            let column = quoted(&name);
-            let text =
-                format!("SELECT EXISTS (SELECT 1 FROM {ALL} WHERE typeof({column}) = 'text')");
-            if sql
-                .connection()
-                .query_row(&text, [], |row| row.get(0))
-                .map_err(failed)?
-            {
-                texts.push(name);
-            }
-        }
-        Ok((path, texts))
+        let (_, columns) = sql::write(&mut statement, &self.view.name, &path)?;
+        // Times may be dates as text.
+        let is_text = |column: &WrittenColumn| {
+            let is_time = column.name != self.view.entity && !self.view.is_feature(&column.name);
+            (column.has_texts || column.has_dates) && !is_time
+        };
+        let texts = columns.into_iter().filter(is_text);
+        Ok((path, texts.map(|column| column.name).collect()))
     }
 
     fn query_failure(&self, error: &rusqlite::Error) -> Failure {

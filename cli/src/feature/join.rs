@@ -7,6 +7,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::DataSpec;
 
+use super::entity::{entity_column, name_entities};
 use super::{View, compute, find};
 use crate::connect::Link;
 use crate::dataset::manifest_of;
@@ -23,7 +24,7 @@ pub fn joined_name(name: &str) -> String {
 }
 
 /// Joins the feature views in a spec to the training and validation rows, and stores the results as dataset versions. Returns the name and
-/// the manifest of the training rows, and replaces `data.valid`.
+/// the manifest of the training rows, replaces `data.valid`, and adds the entities of the views to `data.drop`.
 ///
 /// - `name`, `rows`: the training rows.
 ///
@@ -44,6 +45,8 @@ pub async fn join(
         let view_rows = compute::bring_up_to_date(link, &view, signals).await?;
         views.push((view, view_rows));
     }
+    let definitions: Vec<&View> = views.iter().map(|(view, _)| view).collect();
+    name_entities(data, &definitions, &rows.columns)?;
     if let Some(valid) = &data.valid {
         let rows = manifest_of(link, valid).await?;
         let joined = add(link, &rows, data, &views, folder).await?;
@@ -100,11 +103,6 @@ async fn add(
         dataset_files::fetch(link, dataset, folder).await?;
     }
     let blob = |digest: &Digest| dataset_files::path(folder, digest);
-    let base_rows = TimedDataset {
-        dataset: rows,
-        entity: data.entity.as_deref().unwrap_or_default(),
-        time: data.time.as_deref().unwrap_or_default(),
-    };
     let mut joined = Vec::with_capacity(views.len());
     for (view, view_rows) in views {
         joined.push(bonfire_data::FeatureView {
@@ -114,14 +112,19 @@ async fn add(
                 entity: &view.entity,
                 time: &view.time,
             },
+            entity_column: entity_column(data, &view.entity),
             created: view.created.as_deref(),
             ttl: view.ttl()?,
         });
     }
-    let (joined, matched) = bonfire_data::join(base_rows, &joined, &blob, folder)?;
-    for (view, matched) in data.join.iter().zip(matched) {
-        let rows = text::count(joined.rows, "row");
-        note(&format!("{view}: found features for {matched} of {rows}"));
+    let time = data.time.as_deref().unwrap_or_default();
+    let (result, matched) = bonfire_data::join(rows, time, &joined, &blob, folder)?;
+    let rows = text::count(result.rows, "row");
+    for (view, matched) in joined.iter().zip(matched) {
+        let (name, column) = (view.name, view.entity_column);
+        note(&format!(
+            "{name}: found features for {matched} of {rows}, by the column {column}"
+        ));
     }
-    Ok(joined)
+    Ok(result)
 }

@@ -1,11 +1,11 @@
 //! Finds new rows in databases by a column whose values grow: an update reads the rows from the highest value of an earlier update on.
 //!
 //! A transaction may take a value and commit after higher ones were read. So an update also repeats the rows of the last hour, and
-//! duplicates are removed by their key.
+//! duplicates are removed by their key. The same goes for rows without a value.
 
 use serde::{Deserialize, Serialize};
 
-use super::{FetchOptions, Position, Remote};
+use super::{FetchOptions, Identity, Position, Remote};
 use crate::documents;
 use crate::output::errors::Failure;
 
@@ -26,6 +26,19 @@ impl HighWaterMarks {
         newest.map(|(_, value)| value.as_str())
     }
 
+    /// Whether the highest value of the table is lower than at the last update, as it is after a restore from a backup.
+    ///
+    /// - `are_comparable`: whether times were written in the same format and zone.
+    fn is_above(&self, highest: Option<&str>, are_comparable: bool) -> bool {
+        let (Some((_, last)), Some(highest)) = (self.marks.last(), highest) else {
+            return false;
+        };
+        match (last.parse::<f64>(), highest.parse::<f64>()) {
+            (Ok(last), Ok(highest)) => last > highest,
+            _ => are_comparable && last.as_str() > highest,
+        }
+    }
+
     /// Adds an update. Of the outdated entries, only the newest is kept.
     fn with(mut self, now: u64, value: String) -> HighWaterMarks {
         let is_old = |mark: &(u64, String)| mark.0 + TRANSACTION_SECONDS_MAX <= now;
@@ -43,12 +56,31 @@ pub struct UpdateQuery {
     pub is_all: bool,
 }
 
+/// What a database says about its table before the rows are read, in the same snapshot.
+#[derive(Default)]
+pub struct TableState {
+    pub identity: Identity,
+    /// The result of [`Remote::highest_value_query`].
+    pub highest: Option<String>,
+    /// Whether the cursor may be an empty text.
+    pub may_be_text: bool,
+    /// A reason to read all rows again.
+    pub objection: Option<&'static str>,
+}
+
 impl Remote {
     /// The column `cursor` in quotation marks.
     fn cursor_column(&self, quote: char) -> Option<String> {
         let column = self.cursor.as_ref()?;
         let doubled = format!("{quote}{quote}");
         Some(format!("{quote}{}{quote}", column.replace(quote, &doubled)))
+    }
+
+    /// Whether `cursor` is one of these columns.
+    #[cfg(feature = "databases")]
+    pub(super) fn cursor_is_in(&self, columns: &[String]) -> bool {
+        let mut cursor = self.cursor.iter();
+        cursor.any(|cursor| columns.iter().any(|name| name.eq_ignore_ascii_case(cursor)))
     }
 
     /// The query for the highest value of `cursor`.
@@ -61,7 +93,6 @@ impl Remote {
     /// The query for the rows of an update.
     ///
     /// - `quote`: quotation mark for names.
-    /// - `highest`: the result of [`Remote::highest_value_query`] in the same snapshot.
     ///
     /// # Errors
     /// The values cannot be compared.
@@ -69,7 +100,7 @@ impl Remote {
         &self,
         options: &FetchOptions,
         quote: char,
-        highest: Option<String>,
+        table: &TableState,
     ) -> Result<UpdateQuery, Failure> {
         let sql = self.sql();
         let Some(column) = self.cursor_column(quote) else {
@@ -80,7 +111,12 @@ impl Remote {
                 is_all,
             });
         };
-        let marks = match &options.since {
+        let highest = table.highest.clone().filter(|value| !value.is_empty());
+        let has_gone_back = matches!(&options.since, Some(Position::Cursor(marks))
+            if marks.is_above(highest.as_deref(), options.identity.is_some()));
+        let gone_back = has_gone_back.then_some("the highest value of the cursor has gone back");
+        let objection = table.objection.or(gone_back);
+        let marks = match self.valid_position(options, &table.identity, objection) {
             Some(Position::Cursor(marks)) => marks.clone(),
             _ => HighWaterMarks::default(),
         };
@@ -93,7 +129,12 @@ impl Remote {
                     Ok(_) => start.clone(),
                     Err(_) => format!("'{start}'"),
                 };
-                format!("SELECT * FROM ({sql}) AS bonfire_rows WHERE {column} >= {start}")
+                // Rows without a value may be new, so each update reads them.
+                let mut condition = format!("{column} >= {start} OR {column} IS NULL");
+                if table.may_be_text {
+                    condition.push_str(&format!(" OR {column} = ''"));
+                }
+                format!("SELECT * FROM ({sql}) AS bonfire_rows WHERE {condition}")
             }
             None => sql,
         };

@@ -1,4 +1,4 @@
-//! Downloads files over HTTP. Interrupted downloads continue if the server supports it.
+//! Downloads files over HTTP. Interrupted downloads continue if the server shows that the file is still the same.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
@@ -22,7 +22,7 @@ use crate::web::{self, Https};
 const TOKEN: &str = "BONFIRE_SOURCE_TOKEN";
 /// Timeout for a response, and for each further part of it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of attempts in a row without any data.
+/// Maximum number of attempts in a row that get no further.
 const ATTEMPTS_MAX: u32 = 6;
 /// Is doubled after each failed attempt.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -35,6 +35,55 @@ enum DownloadError {
     /// Another attempt may succeed. Contains the reason, and the pause that the server asks for.
     Retry(String, Option<Duration>),
     Fatal(Failure),
+}
+
+/// The beginning of a file that has been downloaded.
+#[derive(Default)]
+struct Partial {
+    bytes: u64,
+    /// Those of the response with the first byte.
+    headers: HeaderMap,
+}
+
+impl Partial {
+    /// What changes whenever the file does: a strong validator (RFC 9110, 13.1.5).
+    fn validator(&self) -> Option<&HeaderValue> {
+        match self.headers.get(header::ETAG) {
+            Some(tag) => Some(tag).filter(|tag| !tag.as_bytes().starts_with(b"W/")),
+            None => {
+                // The file may have changed again in the second in which it was sent.
+                let modified = self.headers.get(header::LAST_MODIFIED);
+                modified.filter(|_| modified != self.headers.get(header::DATE))
+            }
+        }
+    }
+
+    /// The size of the whole file, if the server has said it.
+    fn total(&self) -> Option<u64> {
+        let length = self.headers.get(header::CONTENT_LENGTH)?;
+        length.to_str().ok()?.parse().ok()
+    }
+
+    /// Whether a response with a range is about the same file, and begins where this part ends. Some servers ignore `If-Range`.
+    fn is_continued_by(&self, headers: &HeaderMap) -> bool {
+        let is_same = |name| {
+            let both = headers.get(&name).zip(self.headers.get(&name));
+            both.is_none_or(|(new, old)| new == old)
+        };
+        let range = headers.get(header::CONTENT_RANGE);
+        let range =
+            range.and_then(|text| text.to_str().ok()?.strip_prefix("bytes ")?.split_once('/'));
+        let Some((range, total)) = range else {
+            return false;
+        };
+        // The range is `*` if there is nothing after the requested byte.
+        let start = range.split_once('-').map_or(total, |(start, _)| start);
+        let totals = total.parse::<u64>().ok().zip(self.total());
+        start.parse() == Ok(self.bytes)
+            && totals.is_none_or(|(new, old)| new == old)
+            && is_same(header::ETAG)
+            && is_same(header::LAST_MODIFIED)
+    }
 }
 
 pub async fn fetch(remote: &Remote, folder: &Path) -> Result<PathBuf, Failure> {
@@ -61,14 +110,18 @@ pub async fn download_with_retries(
     transfer: &mut Transfer,
 ) -> Result<HeaderMap, Failure> {
     let mut file = File::create(to).map_err(cannot_write_rows)?;
-    let (mut done, mut attempts) = (0, 0);
+    let (mut partial, mut most_bytes, mut attempts) = (Partial::default(), 0, 0);
     loop {
-        let done_before = done;
-        match download(http, remote, &mut file, &mut done, transfer).await {
-            Ok(headers) => return Ok(headers),
+        match download(http, remote, &mut file, &mut partial, transfer).await {
+            Ok(()) => return Ok(partial.headers),
             Err(DownloadError::Fatal(failure)) => return Err(failure),
             Err(DownloadError::Retry(why, after)) => {
-                attempts = if done > done_before { 1 } else { attempts + 1 };
+                attempts = if partial.bytes > most_bytes {
+                    1
+                } else {
+                    attempts + 1
+                };
+                most_bytes = most_bytes.max(partial.bytes);
                 let pause = after.unwrap_or(PAUSE * 2u32.pow(attempts.min(8)));
                 if attempts >= ATTEMPTS_MAX || pause > PAUSE_MAX {
                     return Err(Failure::unreachable(format!(
@@ -82,22 +135,33 @@ pub async fn download_with_retries(
     }
 }
 
-/// Downloads the part of a file after `done` bytes, and returns the headers.
+/// Downloads the rest of a file, or all of it again if it may have changed.
 async fn download(
     http: &Https,
     remote: &Remote,
     file: &mut File,
-    done: &mut u64,
+    partial: &mut Partial,
     transfer: &mut Transfer,
-) -> Result<HeaderMap, DownloadError> {
-    let response = send_request(http, remote, *done).await?;
+) -> Result<(), DownloadError> {
+    let again = |why: String| DownloadError::Retry(why, None);
+    let rest = partial.validator().filter(|_| partial.bytes > 0);
+    let rest = rest.map(|validator| (partial.bytes, validator));
+    let is_rest = rest.is_some();
+    let response = send_request(http, remote, rest).await?;
     let status = response.status();
     let (parts, mut body) = response.into_parts();
     match status {
-        StatusCode::PARTIAL_CONTENT => {}
-        _ if status.is_success() => *done = 0,
-        // Nothing is missing: the connection was lost after the last byte.
-        StatusCode::RANGE_NOT_SATISFIABLE if *done > 0 => return Ok(parts.headers),
+        StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE if is_rest => {
+            if !partial.is_continued_by(&parts.headers) {
+                *partial = Partial::default();
+                return Err(again("the file has changed during the download".to_owned()));
+            }
+            // Nothing is missing: the connection was lost after the last byte.
+            if status == StatusCode::RANGE_NOT_SATISFIABLE {
+                return Ok(());
+            }
+        }
+        _ if status.is_success() => (partial.bytes, partial.headers) = (0, parts.headers),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             let failure = Failure::invalid(format!("{} answered {status}", remote.display_name()));
             let hint = format!("set {TOKEN} to a token that the server accepts");
@@ -119,24 +183,25 @@ async fn download(
         }
     }
     let failed = |e| DownloadError::Fatal(cannot_write_rows(e));
-    file.set_len(*done).map_err(failed)?;
-    file.seek(SeekFrom::Start(*done)).map_err(failed)?;
-    let length = parts.headers.get(header::CONTENT_LENGTH);
-    let length: Option<u64> = length.and_then(|text| text.to_str().ok()?.parse().ok());
-    let total = length.map(|length| length + *done);
+    file.set_len(partial.bytes).map_err(failed)?;
+    file.seek(SeekFrom::Start(partial.bytes)).map_err(failed)?;
+    let total = partial.total();
     loop {
-        let again = |why: String| DownloadError::Retry(why, None);
         match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
             Err(_) => return Err(again("it sent no data for a minute".to_owned())),
-            Ok(None) => return Ok(parts.headers),
+            // A server may send less than the requested range.
+            Ok(None) if total.is_some_and(|total| partial.bytes < total) => {
+                return Err(again("it sent only a part of the file".to_owned()));
+            }
+            Ok(None) => return Ok(()),
             Ok(Some(Err(error))) => {
                 return Err(again(format!("the response was cut off: {error}")));
             }
             Ok(Some(Ok(frame))) => {
                 let data = frame.into_data().unwrap_or_default();
                 file.write_all(&data).map_err(failed)?;
-                *done += data.len() as u64;
-                transfer.update(*done, total);
+                partial.bytes += data.len() as u64;
+                transfer.update(partial.bytes, total);
             }
         }
     }
@@ -162,18 +227,21 @@ pub fn credentials(url: &str, token: Option<String>) -> (String, Option<String>)
     (format!("{scheme}://{host}{path}"), Some(basic))
 }
 
-/// Requests a file from byte `from` on, and follows redirects. User and token are only sent to the first server.
+/// Requests a file, and follows redirects. User and token are only sent to the first server.
+///
+/// - `rest`: the first byte that is needed if the file still has this validator.
 async fn send_request(
     http: &Https,
     remote: &Remote,
-    from: u64,
+    rest: Option<(u64, &HeaderValue)>,
 ) -> Result<Response<Incoming>, DownloadError> {
     let token = std::env::var(TOKEN).ok().filter(|token| !token.is_empty());
     let (mut url, credentials) = credentials(&remote.url, token);
     let first_server = pages::server(&url);
     for _ in 0..REDIRECTS_MAX {
         let mut request = Request::get(&url).header(header::USER_AGENT, "bonfire");
-        if from > 0 {
+        if let Some((from, validator)) = rest {
+            request = request.header(header::IF_RANGE, validator);
             request = request.header(header::RANGE, format!("bytes={from}-"));
         }
         if let Some(credentials) = &credentials
@@ -289,11 +357,36 @@ mod tests {
             "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
         ]);
         let remote = remote(format!("http://ann:k@127.0.0.1:{port}/a.csv"));
-        let response = send_request(&web::https().unwrap(), &remote, 0).await;
+        let response = send_request(&web::https().unwrap(), &remote, None).await;
         assert!(response.is_ok());
         for request in server.join().unwrap() {
             assert!(request.contains("authorization: basic"), "{request}");
         }
+    }
+
+    #[tokio::test]
+    async fn parts_of_different_files_are_not_joined() {
+        let cut = "HTTP/1.1 200 OK\r\nETag: \"a\"\r\nContent-Length: 4\r\n\r\naa";
+        let unnamed = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\naa";
+        let rest = "HTTP/1.1 206 Partial Content\r\nETag: \"b\"\r\nContent-Range: bytes 2-3/4\r\nContent-Length: 2\r\nConnection: close\r\n\r\nbb";
+        let new = "HTTP/1.1 200 OK\r\nContent-Length: 4\r\nConnection: close\r\n\r\nbbbb";
+        let download = async |port: u16| {
+            let folder = tempfile::tempdir().unwrap();
+            let remote = remote(format!("http://127.0.0.1:{port}/a.csv"));
+            std::fs::read(fetch(&remote, folder.path()).await.unwrap()).unwrap()
+        };
+        // This server ignores If-Range.
+        let (port, server) = start_server([cut, rest, new]);
+        assert_eq!(download(port).await, b"bbbb");
+        let asks = server
+            .join()
+            .unwrap()
+            .map(|r| r.contains("if-range: \"a\""));
+        assert_eq!(asks, [false, true, false]);
+        // Nothing would show that this file has changed.
+        let (port, server) = start_server([unnamed, new]);
+        assert_eq!(download(port).await, b"bbbb");
+        assert!(!server.join().unwrap()[1].contains("range"));
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::{ClientConfig, Message, Offset, TopicPartitionList};
 
 use super::messages::Messages;
-use super::{FetchOptions, Fetched, Remote, StreamPosition};
+use super::{FetchOptions, Fetched, Remote};
 use crate::output::errors::Failure;
 use crate::output::note;
 
@@ -54,6 +54,9 @@ pub async fn fetch(
     read.await.map_err(|e| Failure::failed(e.to_string()))?
 }
 
+/// For each partition: the first message to read, and the one after the last.
+type Ranges = BTreeMap<i32, (u64, u64)>;
+
 struct TopicReader<'a> {
     remote: &'a Remote,
     consumer: BaseConsumer,
@@ -67,7 +70,7 @@ impl TopicReader<'_> {
         options: &FetchOptions,
         stop: &AtomicBool,
     ) -> Result<Fetched, Failure> {
-        let ranges = self.ranges(options)?;
+        let (cluster, ranges) = self.ranges(options)?;
         let mut messages = Messages::create(self.remote, folder, options)?;
         let unfinished = ranges.iter().filter(|(_, (start, end))| start < end);
         let mut unfinished: BTreeMap<i32, u64> =
@@ -112,24 +115,19 @@ impl TopicReader<'_> {
             };
             if offset < end {
                 let description = || format!("partition {partition}, message {offset}");
-                messages.add(message.payload().unwrap_or_default(), description)?;
+                let value = message.payload().unwrap_or_default();
+                messages.add(value, message.key(), description)?;
             }
             if offset + 1 >= end {
                 unfinished.remove(&partition);
             }
         }
-        let position = StreamPosition {
-            made: String::new(),
-            next: ranges
-                .into_values()
-                .map(|(start, end)| start.max(end))
-                .collect(),
-        };
-        messages.finish(position)
+        let next = ranges.into_values().map(|(start, end)| start.max(end));
+        messages.finish(cluster, next.collect())
     }
 
-    /// For each partition: the first message to read, and the one after the last.
-    fn ranges(&self, options: &FetchOptions) -> Result<BTreeMap<i32, (u64, u64)>, Failure> {
+    /// The id of the cluster, and the messages to read.
+    fn ranges(&self, options: &FetchOptions) -> Result<(String, Ranges), Failure> {
         let metadata = self.consumer.fetch_metadata(Some(&self.topic), TIMEOUT);
         let metadata = metadata.map_err(|e| refused(self.remote, &e))?;
         let topic = metadata.topics().iter().find(|t| t.name() == self.topic);
@@ -137,6 +135,15 @@ impl TopicReader<'_> {
         if partitions.is_empty() {
             let text = format!("{}: there is no such topic", self.remote.display_name());
             return Err(Failure::not_found(text));
+        }
+        let mut since = options.stream();
+        let earlier = since.map_or("", |since| &since.made);
+        let cluster = self.consumer.client().fetch_cluster_id(TIMEOUT);
+        let cluster = cluster.unwrap_or_else(|| earlier.to_owned());
+        if !earlier.is_empty() && cluster != earlier {
+            let text = "the topic is on another cluster than before: all its messages are read";
+            note(&format!("{}: {text}", self.remote.display_name()));
+            since = None;
         }
         let mut ranges = BTreeMap::new();
         for partition in partitions.iter().map(|partition| partition.id()) {
@@ -146,7 +153,7 @@ impl TopicReader<'_> {
             let (first, end) = watermarks.map_err(|e| refused(self.remote, &e))?;
             let (first, end) = (first.unsigned_abs(), end.unsigned_abs());
             let at = usize::try_from(partition).unwrap_or_default();
-            let mut start = options.stream().map_or(first, |position| position.next(at));
+            let mut start = since.map_or(first, |position| position.next(at));
             if start > end {
                 note(&format!(
                     "{}: partition {partition} has fewer messages than were read before, so the topic was created again: all its messages are read",
@@ -158,7 +165,7 @@ impl TopicReader<'_> {
             self.remote.note_gap(&what, start, first);
             ranges.insert(partition, (start.max(first), end));
         }
-        Ok(ranges)
+        Ok((cluster, ranges))
     }
 }
 

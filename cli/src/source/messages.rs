@@ -1,16 +1,18 @@
-//! Converts messages of streams into rows.
+//! Converts messages of streams into rows, and collects the keys of the rows that they delete.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-use super::{FetchOptions, Fetched, Position, Remote, StreamPosition, cannot_write_rows, pages};
+use super::changes::{self, Change, Row};
+use super::{FetchOptions, Fetched, Position, Remote, StreamPosition, cannot_write_rows};
 use crate::import::Unreadable;
 use crate::output::errors::Failure;
-use crate::output::note;
 use crate::output::progress::Transfer;
+use crate::output::{note, text};
 
 /// Maximum number of messages that are left out in an update.
 const LEFT_OUT_MAX: usize = 10_000;
@@ -24,8 +26,15 @@ pub struct Messages<'a> {
     transfer: Transfer,
     rows: u64,
     left_out: Vec<Unreadable>,
-    /// Messages without a value, which mark deleted rows.
-    without_value: u64,
+    /// The keys of the rows that were deleted, and not added again.
+    deleted: BTreeSet<Vec<String>>,
+    /// Deletes that do not say which row they mean.
+    unknown_deletes: u64,
+    /// Whether the last message was a delete. Debezium sends a tombstone after each.
+    follows_delete: bool,
+    is_truncated: bool,
+    /// See [`StreamPosition::has_row_keys`].
+    has_row_keys: bool,
 }
 
 impl Messages<'_> {
@@ -46,12 +55,17 @@ impl Messages<'_> {
             transfer: Transfer::new(format!("reading {}", remote.display_name()), "rows"),
             rows: 0,
             left_out: Vec::new(),
-            without_value: 0,
+            deleted: BTreeSet::new(),
+            unknown_deletes: 0,
+            follows_delete: false,
+            is_truncated: false,
+            has_row_keys: options.stream().is_some_and(|since| since.has_row_keys),
         })
     }
 
     /// Adds a message with one or several rows as JSON.
     ///
+    /// - `message_key`: the key of the message, if the stream has such keys.
     /// - `describe`: names the message in errors.
     ///
     /// # Errors
@@ -59,14 +73,12 @@ impl Messages<'_> {
     pub fn add(
         &mut self,
         message: &[u8],
+        message_key: Option<&[u8]>,
         describe: impl FnOnce() -> String,
     ) -> Result<(), Failure> {
-        if message.is_empty() {
-            self.without_value += 1;
-            return Ok(());
-        }
-        match rows(message, self.remote.rows.as_deref()) {
-            Ok(rows) => rows.into_iter().try_for_each(|row| self.write(row)),
+        let has_key = !self.options.key.is_empty();
+        match changes::changes(message, self.remote.rows.as_deref(), has_key) {
+            Ok(changes) => (changes.into_iter()).try_for_each(|c| self.apply(c, message_key)),
             Err(problem) if self.options.skip_unreadable && self.left_out.len() < LEFT_OUT_MAX => {
                 self.left_out.push(Unreadable {
                     problem: format!("{}: {problem}", describe()),
@@ -82,7 +94,47 @@ impl Messages<'_> {
         }
     }
 
-    fn write(&mut self, mut row: Map<String, Value>) -> Result<(), Failure> {
+    fn apply(&mut self, change: Change, message_key: Option<&[u8]>) -> Result<(), Failure> {
+        let key_of = |row: &Row| changes::key_of(row, &self.options.key);
+        let is_delete = matches!(change, Change::Delete(_));
+        let follows_delete = std::mem::replace(&mut self.follows_delete, is_delete);
+        match change {
+            Change::Add(row) => {
+                if let Some(key) = key_of(&row) {
+                    self.has_row_keys = message_key.is_some_and(|k| key == [changes::plain(k)]);
+                    self.deleted.remove(&key);
+                }
+                self.write(row)?;
+            }
+            Change::Replace(row) => self.deleted.extend(key_of(&row)),
+            Change::Delete(row) => match key_of(&row).or_else(|| self.row_key(message_key?)) {
+                Some(key) => drop(self.deleted.insert(key)),
+                None => self.unknown_deletes += 1,
+            },
+            Change::Tombstone => match message_key.and_then(|key| self.row_key(key)) {
+                Some(key) => drop(self.deleted.insert(key)),
+                None => self.unknown_deletes += u64::from(!follows_delete),
+            },
+            Change::Truncate => {
+                self.file.flush().map_err(cannot_write_rows)?;
+                self.file = BufWriter::new(File::create(&self.path).map_err(cannot_write_rows)?);
+                (self.rows, self.unknown_deletes, self.is_truncated) = (0, 0, true);
+                self.deleted.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// The key of the row that the key of a message names. A single value only counts if other messages show that it is the row's key.
+    fn row_key(&self, message_key: &[u8]) -> Option<Vec<String>> {
+        match changes::columns_in(message_key) {
+            Some(columns) => changes::key_of(&columns, &self.options.key),
+            None => (self.has_row_keys && self.options.key.len() == 1)
+                .then(|| vec![changes::plain(message_key)]),
+        }
+    }
+
+    fn write(&mut self, mut row: Row) -> Result<(), Failure> {
         if self.rows == 0 {
             // The first row gets all columns of earlier updates in their order, since some may have no value in the new messages.
             let mut ordered = Map::new();
@@ -100,74 +152,43 @@ impl Messages<'_> {
         Ok(())
     }
 
-    /// - `position`: where the next update continues.
+    /// - `made`, `next`: where the next update continues, see [`StreamPosition`].
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn finish(mut self, position: StreamPosition) -> Result<Fetched, Failure> {
+    pub fn finish(mut self, made: String, next: Vec<u64>) -> Result<Fetched, Failure> {
         self.file.flush().map_err(cannot_write_rows)?;
-        if self.without_value > 0 {
+        if self.unknown_deletes > 0 {
+            let reason = match self.options.key.is_empty() {
+                true => {
+                    "the dataset has no key; set one, such as key: [id], and update it with --all"
+                        .to_owned()
+                }
+                false => format!(
+                    "the messages do not contain {}",
+                    self.options.key.join(", ")
+                ),
+            };
             note(&format!(
-                "{}: left out {} without a value",
+                "{}: {} cannot be applied, so deleted rows stay: {reason}",
                 self.remote.display_name(),
-                crate::output::text::count(self.without_value, "message")
+                text::count(self.unknown_deletes, "delete")
             ));
         }
+        let position = StreamPosition {
+            made,
+            next,
+            has_row_keys: self.has_row_keys,
+        };
         Ok(Fetched {
             path: self.path,
             position: Some(Position::Stream(position)),
             is_all: self.options.since.is_none(),
             rows: self.rows,
             left_out: self.left_out,
+            deleted: self.deleted.into_iter().collect(),
+            is_truncated: self.is_truncated,
             ..Fetched::default()
         })
-    }
-}
-
-/// The rows in a message: an object or a list of objects, at the given path.
-fn rows(message: &[u8], path: Option<&str>) -> Result<Vec<Map<String, Value>>, String> {
-    let value: Value = serde_json::from_slice(message).map_err(|_| match message.first() {
-        Some(0) => "it is written with a schema registry, not as JSON".to_owned(),
-        _ => "it is not JSON".to_owned(),
-    })?;
-    let found = path.map_or(Some(&value), |path| pages::find(&value, path));
-    let found = found.ok_or_else(|| format!("it has no {}", path.unwrap_or_default()))?;
-    let list = match found {
-        Value::Array(list) => list.as_slice(),
-        // A change event for a deleted row has no new value.
-        Value::Null if path.is_some() => &[],
-        one => std::slice::from_ref(one),
-    };
-    let object = |value: &Value| {
-        let object = value.as_object().cloned();
-        object.ok_or_else(|| "it has no JSON object".to_owned())
-    };
-    list.iter().map(object).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[track_caller]
-    fn check(message: &str, path: Option<&str>, expected: Result<&str, &str>) {
-        let found = rows(message.as_bytes(), path);
-        let found = found.map(|rows| serde_json::to_string(&rows).unwrap_or_default());
-        assert_eq!(found, expected.map(str::to_owned).map_err(str::to_owned));
-    }
-
-    #[test]
-    fn rows_are_found_in_messages() {
-        check(r#"{"a":1}"#, None, Ok(r#"[{"a":1}]"#));
-        check(r#"[{"a":1},{"a":2}]"#, None, Ok(r#"[{"a":1},{"a":2}]"#));
-        let change = r#"{"payload":{"after":{"a":1}}}"#;
-        check(change, Some("payload.after"), Ok(r#"[{"a":1}]"#));
-        check(r#"{"after":null}"#, Some("after"), Ok("[]"));
-        check("{}", Some("after"), Err("it has no after"));
-        check("7", None, Err("it has no JSON object"));
-        check("{", None, Err("it is not JSON"));
-        let binary = "\0\0\0\0\u{1}";
-        let problem = "it is written with a schema registry, not as JSON";
-        check(binary, None, Err(problem));
     }
 }

@@ -1,13 +1,15 @@
 //! Reads tables and queries from MySQL and MariaDB, in a consistent snapshot of their InnoDB tables.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bonfire_data::{Cell, Table, TableWriter};
 use mysql::consts::ColumnType;
 use mysql::prelude::Queryable;
-use mysql::{Conn, Opts, OptsBuilder, SslOpts, Value};
+use mysql::{Column, Conn, Opts, OptsBuilder, SslOpts, Value};
 
-use super::{FetchOptions, Fetched, Remote};
+use super::cursor::TableState;
+use super::{FetchOptions, Fetched, Identity, Remote};
 use crate::output::errors::Failure;
 use crate::output::progress::Transfer;
 
@@ -27,6 +29,8 @@ fn connection_options(remote: &Remote) -> Result<Opts, Failure> {
     let from_url = Opts::from_url(&url).map_err(|e| invalid(e.to_string()))?;
     let password = from_url.get_pass().map(str::to_owned);
     let mut options = OptsBuilder::from_opts(from_url).tcp_keepalive_time_ms(Some(KEEPALIVE_MS));
+    // Otherwise the library asks a server at 127.0.0.1 for the path of its socket, and connects to whatever listens there on this machine.
+    options = options.prefer_socket(false);
     if password.is_none() {
         options = options.pass(std::env::var(PASSWORD).ok());
     }
@@ -46,29 +50,81 @@ fn cell(value: Value, kind: ColumnType) -> Cell {
             let number = bits.iter().fold(0u64, |n, byte| n << 8 | u64::from(*byte));
             Cell::Text(number.to_string())
         }
+        // MySQL may store this instead of a missing date.
+        Value::Bytes(text) if !is_text(kind) && text.starts_with(b"0000-00-00") => Cell::Null,
         Value::Bytes(text) => Cell::Text(String::from_utf8_lossy(&text).into_owned()),
         other => Cell::Text(other.as_sql(true).trim_matches('\'').to_owned()),
     }
 }
 
+fn is_text(kind: ColumnType) -> bool {
+    use ColumnType::{MYSQL_TYPE_LONG_BLOB, MYSQL_TYPE_MEDIUM_BLOB, MYSQL_TYPE_TINY_BLOB};
+    let blobs = [
+        MYSQL_TYPE_TINY_BLOB,
+        MYSQL_TYPE_MEDIUM_BLOB,
+        MYSQL_TYPE_LONG_BLOB,
+    ];
+    kind.is_character_type() || kind.is_enum_or_set_type() || blobs.contains(&kind)
+}
+
+/// The names of the columns that contain texts.
+fn texts(columns: &[Column]) -> Vec<String> {
+    let texts = columns.iter().filter(|c| is_text(c.column_type()));
+    texts.map(|c| c.name_str().into_owned()).collect()
+}
+
+/// Asks for what an update by `cursor` needs to know.
+///
+/// - `highest`: the query for the highest value.
+fn table_state(remote: &Remote, connection: &mut Conn, highest: &str) -> mysql::Result<TableState> {
+    let highest = connection.query_first(highest)?.flatten();
+    // MySQL and MariaDB each have only some of these.
+    let sql =
+        "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('server_uuid', 'server_id', 'datadir')";
+    let server = connection.query_map(sql, |(_, value): (String, String)| value)?;
+    let statement = connection.prep(remote.sql())?;
+    let columns = statement.columns();
+    let table = |c: &Column| (c.schema_str().into_owned(), c.org_table_str().into_owned());
+    let mut created = Vec::new();
+    for table in columns.iter().map(table).collect::<BTreeSet<_>>() {
+        let sql = "SELECT CAST(create_time AS CHAR) FROM information_schema.tables WHERE table_schema = ? AND table_name = ?";
+        let time: Option<Option<String>> = connection.exec_first(sql, table)?;
+        created.extend(time.flatten());
+    }
+    let describe = |c: &Column| format!("{} {}", c.name_str(), c.column_type() as u8);
+    Ok(TableState {
+        identity: Identity {
+            server: server.join("/"),
+            table: created.join(";"),
+            columns: columns.iter().map(describe).collect(),
+            ..Identity::default()
+        },
+        highest,
+        may_be_text: remote.cursor_is_in(&texts(&columns)),
+        objection: None,
+    })
+}
+
 pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetched, Failure> {
     let refused = |error: mysql::Error| refused(remote, &error);
     let mut connection = Conn::new(connection_options(remote)?).map_err(refused)?;
-    // Times do not depend on the server's time zone.
+    // Texts and times do not depend on the server's encoding and time zone.
     let settings = match remote.table {
         // Our query for a table quotes names with ". For a user's query, the setting of the server remains.
-        Some(_) => "SET time_zone = '+00:00', sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES')",
-        None => "SET time_zone = '+00:00'",
+        Some(_) => {
+            "SET NAMES utf8mb4, time_zone = '+00:00', sql_mode = CONCAT(@@sql_mode, ',ANSI_QUOTES')"
+        }
+        None => "SET NAMES utf8mb4, time_zone = '+00:00'",
     };
     connection.query_drop(settings).map_err(refused)?;
     let begin = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
     connection.query_drop(begin).map_err(refused)?;
     let quote = if remote.table.is_some() { '"' } else { '`' };
-    let highest = match remote.highest_value_query(quote) {
-        Some(sql) => connection.query_first(sql).map_err(refused)?.flatten(),
-        None => None,
+    let table = match remote.highest_value_query(quote) {
+        Some(sql) => table_state(remote, &mut connection, &sql).map_err(refused)?,
+        None => TableState::default(),
     };
-    let update = remote.update_query(options, quote, highest)?;
+    let update = remote.update_query(options, quote, &table)?;
     let mut rows = connection.query_iter(&update.sql).map_err(refused)?;
     let columns = rows.columns();
     let names: Vec<String> = columns
@@ -77,6 +133,7 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
         .map(|c| c.name_str().into_owned())
         .collect();
     let kinds: Vec<ColumnType> = columns.as_ref().iter().map(|c| c.column_type()).collect();
+    let texts = texts(columns.as_ref());
     let empty = || -> Table {
         names
             .iter()
@@ -101,7 +158,9 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
     writer.finish()?;
     Ok(Fetched {
         path: to.to_owned(),
+        identity: update.position.is_some().then_some(table.identity),
         position: update.position,
+        texts,
         is_all: update.is_all,
         rows: count as u64,
         ..Fetched::default()

@@ -10,7 +10,7 @@ use async_nats::jetstream::{self, Context};
 use tokio_stream::StreamExt;
 
 use super::messages::Messages;
-use super::{FetchOptions, Fetched, Remote, StreamPosition};
+use super::{FetchOptions, Fetched, Remote};
 use crate::output::errors::Failure;
 use crate::output::note;
 
@@ -68,10 +68,7 @@ pub async fn fetch(
     let from = start.max(first);
     read(remote, &stream, &subject, from..last + 1, &mut messages).await?;
     let next = vec![start.max(last + 1)];
-    messages.finish(StreamPosition {
-        made: created,
-        next,
-    })
+    messages.finish(created, next)
 }
 
 /// Reads a range of messages, each once and in order.
@@ -150,7 +147,7 @@ async fn read_some(
                 return Ok(());
             }
             let describe = || format!("message {number}");
-            let added = messages.add(&message.payload, describe);
+            let added = messages.add(&message.payload, None, describe);
             added.map_err(ReadError::Fatal)?;
             *next = number + 1;
             if info.pending == 0 {

@@ -3,6 +3,9 @@
 //! New rows of tables are found by the numbers of the transactions that wrote them. Increasing ids are not reliable: a transaction may take
 //! one and commit after higher ones were read.
 
+mod catalog;
+mod columns;
+
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -20,6 +23,8 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, Socket};
 use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt;
 
+use self::catalog::Catalog;
+use super::cursor::TableState;
 use super::{FetchOptions, Fetched, Position, Remote, TablePosition, cannot_write_rows};
 use crate::output::errors::Failure;
 use crate::output::note;
@@ -35,53 +40,102 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 /// PostgreSQL stores the lower 32 bits of the transaction's number with each row.
 const XID_COUNT: u64 = 1 << 32;
 
+/// Values are written in the same way, whatever the server, the database or the role prefer. `pg_dump` sets most of these, too.
+const SETTINGS: &str = "SET LOCAL DateStyle = ISO; SET LOCAL IntervalStyle = postgres; SET LOCAL extra_float_digits = 3; \
+                        SET LOCAL TimeZone = 'UTC'; SET LOCAL client_encoding = 'UTF8'; SET LOCAL bytea_output = hex";
+
 pub async fn fetch(
     remote: &Remote,
     folder: &Path,
     options: &FetchOptions,
 ) -> Result<Fetched, Failure> {
     let client = connect(remote).await?;
+    let has_position = remote.incremental || remote.cursor.is_some();
+    let server = match has_position {
+        true => Some(catalog::server(remote, &client).await),
+        false => None,
+    };
+    // All following queries see the same state of the database.
+    let begin = format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {SETTINGS}");
+    query(remote, &client, &begin).await?;
+    let mut sql = remote.sql();
+    let statement = client.prepare(&sql).await;
+    let statement = statement.map_err(|e| refused(remote, &e))?;
+    let columns = statement.columns();
     let mut fetched = Fetched {
         path: folder.join("rows.csv"),
         is_all: true,
+        texts: columns::texts(columns),
         ..Fetched::default()
     };
-    let mut sql = remote.sql();
-    if remote.incremental || remote.cursor.is_some() {
-        // All following queries see the same state of the database.
-        let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-        query(remote, &client, begin).await?;
-    }
-    if let Some(highest) = remote.highest_value_query('"') {
-        let found = query(remote, &client, &highest).await?;
-        let highest = found.into_iter().flatten().find(|value| !value.is_empty());
-        let update = remote.update_query(options, '"', highest)?;
-        (sql, fetched.position, fetched.is_all) = (update.sql, update.position, update.is_all);
-    }
-    if remote.incremental {
-        let (oldest_open, end) = snapshot(remote, &client).await?;
-        fetched.key = primary_key(remote, &client).await?;
-        // After this many transactions, old rows can have the same numbers as new ones. Then only a key shows which rows are new.
-        if end <= XID_COUNT || options.has_key || !fetched.key.is_empty() {
-            let since = match options.since {
-                Some(Position::Table(since)) => Some(since),
-                _ => None,
+    if let Some(server) = server {
+        let catalog = Catalog::read(remote, &client, server, columns).await?;
+        // Releases that stored no identity converted no values. New rows would not match theirs.
+        let objection = (options.identity.is_none() && columns::need_conversion(columns))
+            .then_some(
+                "booleans are now read as true and false, and intervals and money as numbers",
+            );
+        if let Some(highest) = remote.highest_value_query('"') {
+            let table = TableState {
+                identity: catalog.identity.clone(),
+                highest: query(remote, &client, &highest).await?.concat().pop(),
+                may_be_text: remote.cursor_is_in(&fetched.texts),
+                objection,
             };
-            let since =
-                since.filter(|since| oldest_open.saturating_sub(since.first) < XID_COUNT / 2);
-            fetched.is_all = since.is_none();
-            fetched.position = Some(Position::Table(TablePosition {
-                next: oldest_open,
-                first: since.map_or(oldest_open, |since| since.first),
-            }));
-            sql = format!("{sql} WHERE {}", row_condition(since, oldest_open, end));
-            if oldest_open < end {
-                note(&open_transaction_note(remote, &client).await?);
-            }
+            let update = remote.update_query(options, '"', &table)?;
+            (sql, fetched.position, fetched.is_all) = (update.sql, update.position, update.is_all);
+        } else {
+            sql =
+                new_rows_query(remote, &client, options, &catalog, objection, &mut fetched).await?;
         }
+        fetched.identity = Some(catalog.identity);
     }
+    let sql = columns::converted(&sql, columns);
     fetched.rows = copy(remote, &client, &sql, &fetched.path).await?;
     Ok(fetched)
+}
+
+/// The query for the rows of a table that were written since the last update. Sets the key and the next position in `fetched`.
+///
+/// - `objection`: a reason to read all rows again.
+async fn new_rows_query(
+    remote: &Remote,
+    client: &Client,
+    options: &FetchOptions,
+    catalog: &Catalog,
+    mut objection: Option<&'static str>,
+    fetched: &mut Fetched,
+) -> Result<String, Failure> {
+    let snapshot @ (oldest_open, end) = snapshot(remote, client).await?;
+    fetched.key = primary_key(remote, client).await?;
+    let has_key = !options.key.is_empty() || !fetched.key.is_empty();
+    // After this many transactions, old rows can have the same numbers as new ones. Then only a key shows which rows are new.
+    if end > XID_COUNT && !has_key {
+        return Ok(remote.sql());
+    }
+    if let Some(Position::Table(since)) = options.since {
+        objection = objection.or(catalog.objection(options, since, snapshot));
+        if objection.is_none()
+            && !has_key
+            && catalog.is_refilled(remote, client, since, snapshot).await?
+        {
+            objection = Some("the table has no key, and its rows were replaced");
+        }
+    }
+    let since = match remote.valid_position(options, &catalog.identity, objection) {
+        Some(Position::Table(since)) => Some(*since),
+        _ => None,
+    };
+    fetched.is_all = since.is_none();
+    fetched.position = Some(Position::Table(TablePosition {
+        next: oldest_open,
+        first: since.map_or(oldest_open, |since| since.first),
+    }));
+    if oldest_open < end {
+        note(&open_transaction_note(remote, client).await?);
+    }
+    let condition = row_condition(since, oldest_open, end);
+    Ok(format!("{} WHERE {condition}", remote.sql()))
 }
 
 /// SQL condition for the rows to read, by the transactions that wrote them.

@@ -1,11 +1,13 @@
 //! Reads tables and queries from an SQLite file.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags};
 
-use super::{FetchOptions, Fetched, Remote};
+use super::cursor::TableState;
+use super::{FetchOptions, Fetched, Identity, Remote};
 use crate::output::errors::Failure;
 use crate::sql;
 
@@ -27,13 +29,30 @@ pub fn copy(remote: &Remote, to: &Path, options: &FetchOptions) -> Result<Fetche
         Value::Text(text) => Some(text),
         Value::Null | Value::Blob(_) => None,
     };
-    let update = remote.update_query(options, '"', highest)?;
+    // SQLite does not identify single tables, but counts the changes of all of them.
+    let version = connection.query_row("PRAGMA schema_version", [], |row| row.get::<_, i64>(0));
+    let inode = std::fs::metadata(file).map_or(0, |file| file.ino());
+    let table = TableState {
+        identity: Identity {
+            table: format!("{inode}/{}", version.map_err(invalid)?),
+            ..Identity::default()
+        },
+        highest,
+        may_be_text: true,
+        objection: None,
+    };
+    let update = remote.update_query(options, '"', &table)?;
     let mut statement = connection.prepare(&update.sql).map_err(invalid)?;
-    let rows = sql::write(&mut statement, &remote.display_name(), to)?;
+    let (rows, columns) = sql::write(&mut statement, &remote.display_name(), to)?;
+    // Texts among numbers or dates often stand for missing values.
+    let texts = columns.into_iter();
+    let texts = texts.filter(|column| column.has_texts && !column.has_numbers && !column.has_dates);
     Ok(Fetched {
         path: to.to_owned(),
+        identity: update.position.is_some().then_some(table.identity),
         position: update.position,
         is_all: update.is_all,
+        texts: texts.map(|column| column.name).collect(),
         rows,
         ..Fetched::default()
     })

@@ -46,20 +46,10 @@ async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<Value>
             "too many features: entities times views must be at most {FEATURES_MAX}"
         )));
     }
-    let text = |entity: Value| match entity {
-        Value::String(text) => text,
-        // Whole numbers without a decimal point, as in the views.
-        Value::Number(number) => match number.as_f64() {
-            Some(x) if x.fract() == 0.0 && x.abs() < 9e15 => (x as i64).to_string(),
-            _ => number.to_string(),
-        },
-        other => other.to_string(),
-    };
-    let entities: Vec<String> = query.entities.into_iter().map(text).collect();
     let now = context.milliseconds() as f64 / 1e3;
     let found = context
         .runs
-        .read(move |db| runs::features(db, &query.views, &entities, now));
+        .read(move |db| runs::features(db, &query.views, &query.entities, now));
     Ok(Json(json!({ "rows": found.await? })))
 }
 

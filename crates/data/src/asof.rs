@@ -1,6 +1,6 @@
 //! Point-in-time joins: each row gets the newest feature values that were known at its time.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use arrow_ipc::reader::StreamReader;
 use arrow_ipc::writer::StreamWriter;
 use bonfire_spec::dataset::{BLOCK_ROWS, Column, DatasetManifest};
+use bonfire_spec::meaning::{canonical, units_per_second};
 use bonfire_spec::spec::ColumnKind;
 
 use crate::arrow::array::{Array, RecordBatch, UInt64Array};
@@ -30,12 +31,21 @@ pub struct TimedDataset<'a> {
     pub time: &'a str,
 }
 
+impl TimedDataset<'_> {
+    fn has_numeric_entity(&self) -> Result<bool, DataError> {
+        let column = &self.dataset.columns[column_index(self.dataset, self.entity)?];
+        Ok(column.kind == ColumnKind::Numeric)
+    }
+}
+
 /// A dataset of feature values. The values of a row are valid from its time on.
 #[derive(Clone, Copy, Debug)]
 pub struct FeatureView<'a> {
     /// A prefix for columns whose name is already taken.
     pub name: &'a str,
     pub features: TimedDataset<'a>,
+    /// The column of the rows that contains the entity of this view.
+    pub entity_column: &'a str,
     /// The column with the time at which the values of a row became known, if that can be later than the time from which they are valid.
     pub created: Option<&'a str>,
     /// Seconds after which a value is too old to use.
@@ -47,37 +57,43 @@ pub struct FeatureView<'a> {
 ///
 /// Only one view is in memory at a time.
 ///
+/// - `time`: the column of `labels` with the time, in seconds since 1970.
 /// - `out`: a folder, to which files are added under their digests.
 ///
 /// # Errors
 /// A column is missing or has the wrong kind, or a file cannot be read or written.
 pub fn join(
-    labels: TimedDataset<'_>,
+    labels: &DatasetManifest,
+    time: &str,
     views: &[FeatureView<'_>],
     blob: BlobPath<'_>,
     out: &Path,
 ) -> Result<(DatasetManifest, Vec<u64>), DataError> {
-    let requests: Vec<(Key, f64)> = read_keys(labels, None, blob)?
-        .into_iter()
-        .map(|(key, time, _)| (key, time))
-        .collect();
-    let mut names: Vec<String> = labels
-        .dataset
-        .columns
-        .iter()
-        .map(|c| c.name.clone())
-        .collect();
-    let mut columns: Vec<Column> = labels.dataset.columns.clone();
+    let mut names: Vec<String> = labels.columns.iter().map(|c| c.name.clone()).collect();
+    let mut columns: Vec<Column> = labels.columns.clone();
     let mut feature_readers = Vec::with_capacity(views.len());
     let mut matched = Vec::with_capacity(views.len());
     for (number, view) in views.iter().enumerate() {
+        let labels = TimedDataset {
+            dataset: labels,
+            entity: view.entity_column,
+            time,
+        };
         check_kinds(labels, view)?;
         let path = out.join(format!("view-{number}"));
-        let matches = match_rows(
-            &requests,
-            &read_keys(view.features, view.created, blob)?,
-            view.ttl,
-        );
+        let mut requests = read_keys(labels, None, blob)?;
+        let mut view_rows = read_keys(view.features, view.created, blob)?;
+        match (
+            labels.has_numeric_entity()?,
+            view.features.has_numeric_entity()?,
+        ) {
+            (true, false) => remove_leading_zeros(&mut view_rows, true),
+            (false, true) => remove_leading_zeros(&mut requests, false),
+            _ => {}
+        }
+        let requests = requests.into_iter().map(|(key, time, _)| (key, time));
+        let matches = match_rows(&requests.collect::<Vec<_>>(), &view_rows, view.ttl);
+        drop(view_rows);
         matched.push((matches.len() - matches.null_count()) as u64);
         columns.extend(write_features(view, &matches, blob, &path, &mut names)?);
         let file = File::open(&path).map_err(|e| DataError::read(&path, e))?;
@@ -86,8 +102,8 @@ pub fn join(
         // The file can still be read through the open handle.
         std::fs::remove_file(&path).map_err(|e| DataError::write(&path, e))?;
     }
-    let all: Vec<usize> = (0..labels.dataset.columns.len()).collect();
-    let mut blocks = BlockReader::new(labels.dataset, blob, &all);
+    let all: Vec<usize> = (0..labels.columns.len()).collect();
+    let mut blocks = BlockReader::new(labels, blob, &all);
     let mut writer = None;
     while let Some((_, block)) = blocks.next()? {
         let mut arrays = block.columns().to_vec();
@@ -111,9 +127,9 @@ pub fn join(
     }
     let writer = writer.ok_or_else(|| DataError::request("there are no rows"))?;
     let joined = DatasetManifest {
-        day_first: labels.dataset.day_first,
-        decimal: labels.dataset.decimal.clone(),
-        ..writer.finish(&labels.dataset.source, labels.dataset.source_digest)?
+        day_first: labels.day_first,
+        decimal: labels.decimal.clone(),
+        ..writer.finish(&labels.source, labels.source_digest)?
     };
     Ok((joined, matched))
 }
@@ -149,6 +165,9 @@ fn read_keys(
     let names = [Some(source.entity), Some(source.time), created];
     let names: Vec<String> = names.into_iter().flatten().map(str::to_owned).collect();
     let mut found = Vec::with_capacity(usize::try_from(source.dataset.rows).unwrap_or_default());
+    let per_second = |name: &str| units_per_second(&source.dataset.columns, name);
+    let (time_divisor, created_divisor) =
+        (per_second(source.time), created.map_or(1.0, per_second));
     let mut interned: HashMap<String, Arc<str>> = HashMap::new();
     rows(source.dataset, &names, blob, &mut |table| {
         let column = |name: &str| {
@@ -165,7 +184,7 @@ fn read_keys(
         for (row, entity) in entities.into_iter().flatten().enumerate() {
             let text = match entity {
                 Cell::Real(x) => Some(number::text(*x)),
-                Cell::Text(text) => Some(text.clone()),
+                Cell::Text(text) => Some(canonical(text).to_owned()),
                 _ => None,
             };
             let key = text.map(|text| {
@@ -175,11 +194,31 @@ fn read_keys(
                 Arc::clone(same)
             });
             let created = created.map_or(f64::NEG_INFINITY, |name| time(column(name), row));
-            found.push((key, time(times, row), created));
+            found.push((
+                key,
+                time(times, row) / time_divisor,
+                created / created_divisor,
+            ));
         }
         Ok(())
     })?;
     Ok(found)
+}
+
+/// Lets texts such as `007` match numbers, which have lost these zeros when a file was read.
+///
+/// - `stay_distinct`: whether `007` stays as it is if there is also a `7`.
+fn remove_leading_zeros(rows: &mut [(Key, f64, f64)], stay_distinct: bool) {
+    let keys = rows.iter().filter_map(|(key, ..)| key.clone());
+    let taken: HashSet<Arc<str>> = keys.filter(|_| stay_distinct).collect();
+    for key in rows.iter_mut().filter_map(|(key, ..)| key.as_mut()) {
+        if key.starts_with('0')
+            && let Ok(number) = key.parse::<u64>()
+            && !taken.contains(number.to_string().as_str())
+        {
+            *key = number.to_string().into();
+        }
+    }
 }
 
 /// Finds the row of the view for each requested entity and time.
@@ -324,6 +363,19 @@ mod tests {
 
     #[test]
     fn join_uses_values_known_at_the_row_time() {
+        check_join(
+            "id,at,size,town\n1,2024-01-02,10,ulm\n1,2024-01-06,20,bonn\n3,2024-01-01,5,köln\n",
+        );
+    }
+
+    #[test]
+    fn entities_and_times_may_be_written_differently() {
+        check_join(
+            "id,at,size,town\n 1.0,1704153600000,10,ulm\n1,1704499200000,20,bonn\nc,1704067200000,5,köln\n",
+        );
+    }
+
+    fn check_join(view: &str) {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
         let read = |name: &str, text: &str| {
@@ -336,10 +388,7 @@ mod tests {
             "labels.csv",
             "id,at,size\n1,2024-01-05,1\n2,2024-01-05,2\n1,2024-01-01,3\n",
         );
-        let view = read(
-            "view.csv",
-            "id,at,size,town\n1,2024-01-02,10,ulm\n1,2024-01-06,20,bonn\n3,2024-01-01,5,köln\n",
-        );
+        let view = read("view.csv", view);
         let timed = |dataset| TimedDataset {
             dataset,
             entity: "id",
@@ -349,10 +398,11 @@ mod tests {
         let views = [FeatureView {
             name: "v",
             features: timed(&view),
+            entity_column: "id",
             created: None,
             ttl: None,
         }];
-        let (joined, matched) = join(timed(&labels), &views, &blob, folder).unwrap();
+        let (joined, matched) = join(&labels, "at", &views, &blob, folder).unwrap();
         assert_eq!(matched, [1]);
         let names: Vec<&str> = joined.columns.iter().map(|c| c.name.as_str()).collect();
         assert_eq!(names, ["id", "at", "size", "v.size", "town"]);

@@ -14,6 +14,9 @@ use crate::number::Decimal;
 pub struct ImportOptions {
     /// Column kinds that the user chose. They are part of the version.
     pub types: BTreeMap<String, ColumnKind>,
+    /// Columns that contain texts, because the source says so, as databases do. Values such as `NA`, `007` and `1.2.10` stay as they are,
+    /// unless `types` or `reading` say otherwise.
+    pub texts: BTreeSet<String>,
     /// How the files are written.
     pub reading: spec::Reading,
     /// The decimal separator for ambiguous numbers, `.` or `,`: with `,`, `1.234` is 1234. If `None`, the format of the file decides.
@@ -46,6 +49,7 @@ impl ImportOptions {
         let named = named.chain(&data.entity).chain(&data.time);
         ImportOptions {
             types: data.types.clone(),
+            texts: BTreeSet::new(),
             reading: data.reading.clone(),
             default_decimal: None,
             label: data.label.clone(),
@@ -64,6 +68,15 @@ impl ImportOptions {
             self.reading.day_first.get_or_insert(true);
         }
         self.default_decimal.clone_from(&version.decimal);
+    }
+
+    /// Whether the values of a column are kept as the texts that the source has.
+    pub(crate) fn keeps_texts(&self, name: &str) -> bool {
+        let is_converted = matches!(
+            self.types.get(name),
+            Some(ColumnKind::Numeric | ColumnKind::Image)
+        );
+        self.texts.contains(name) && !is_converted
     }
 
     /// Whether a column is used. Without a spec all are.

@@ -8,10 +8,11 @@ use rusqlite::{Connection, OpenFlags};
 use crate::error::RunsError;
 
 /// Migrations to the next version of the database. Released ones are never changed.
-const MIGRATIONS: [&str; 3] = [
+const MIGRATIONS: [&str; 4] = [
     include_str!("schema.sql"),
     include_str!("schema-2.sql"),
     include_str!("schema-3.sql"),
+    include_str!("schema-4.sql"),
 ];
 
 /// How long a connection waits while another one writes.

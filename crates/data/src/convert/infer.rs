@@ -3,16 +3,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 
 use super::profile::{CellExample, ColumnProfile, NUMBERS_PER_TEXT};
-use super::{COLUMNS_MAX, ColumnPlan, NumberFormat, Schema, image, join_names, objects_to_columns};
+use super::{ColumnPlan, NumberFormat, Schema, image, join_names, objects_to_columns};
 use crate::error::DataError;
 use crate::notice::Notice;
 use crate::nulls::NullValues;
 use crate::number::{Decimal, parse};
 use crate::options::ImportOptions;
-use crate::source::{Format, RawChunk, RawRows, Source};
+use crate::source::{Format, RawChunk, RawRows, Source, check_column_count};
 
 /// Collects the columns of a source, each with a profile of its values.
 pub(crate) struct SchemaInference {
@@ -48,13 +49,7 @@ impl SchemaInference {
         for key in ordered_keys(block) {
             self.add_column(key);
         }
-        if self.names.len() > COLUMNS_MAX {
-            let problem = format!(
-                "it has {} columns, and at most {COLUMNS_MAX} are possible: remove some",
-                self.names.len()
-            );
-            return Err(DataError::source(source.first_file(), problem));
-        }
+        check_column_count(source.first_file(), self.names.len())?;
         for chunk in block {
             objects_to_columns(chunk, &self.names)?;
             if let RawRows::Columns(columns) = &chunk.content {
@@ -117,7 +112,7 @@ impl SchemaInference {
         let planner = ColumnPlanner {
             source,
             options,
-            decimal: self.decimal(source),
+            decimal: self.decimal(source, options),
             nulls: Arc::new(source.reading().nulls.clone()),
         };
         let mut plans = Vec::with_capacity(self.names.len());
@@ -145,13 +140,15 @@ impl SchemaInference {
     }
 
     /// The decimal separator for columns in which both are possible: `7,380` may be 7380 or 7.38. Other columns decide.
-    fn decimal(&self, source: &Source) -> Decimal {
+    fn decimal(&self, source: &Source, options: &ImportOptions) -> Decimal {
         if let Some(given) = source.reading().decimal {
             return given;
         }
         let is_used = |decimal| {
             let is_numeric = |e: &&ColumnProfile| e.kind() == ColumnKind::Numeric;
-            let mut numeric = self.columns.iter().filter(is_numeric);
+            let columns = self.names.iter().zip(&self.columns);
+            let columns = columns.filter(|(name, _)| !options.keeps_texts(name));
+            let mut numeric = columns.map(|(_, profile)| profile).filter(is_numeric);
             numeric.any(|e| e.decimal() == Some(decimal))
         };
         match (is_used(Decimal::Point), is_used(Decimal::Comma)) {
@@ -203,6 +200,9 @@ impl ColumnPlanner<'_> {
         declared: Option<ColumnKind>,
     ) -> Result<ColumnPlan, DataError> {
         let forced = self.options.types.get(&name).copied();
+        if self.options.keeps_texts(&name) {
+            return Ok(self.plan_texts(name, profile, forced));
+        }
         let mut number_format = NumberFormat::Number(match self.source.reading().decimal {
             Some(given) => given,
             None => profile.decimal().unwrap_or(self.decimal),
@@ -240,6 +240,7 @@ impl ColumnPlanner<'_> {
             width: 1,
             forced: forced.is_some(),
             is_for_model: false,
+            takes_truth_values: false,
             has_byte_pixels: false,
             number_format,
             nulls: self.nulls.clone(),
@@ -259,6 +260,39 @@ impl ColumnPlanner<'_> {
         Ok(plan)
     }
 
+    /// The plan for a column that contains texts, whatever they look like.
+    fn plan_texts(
+        &self,
+        name: String,
+        profile: &ColumnProfile,
+        forced: Option<ColumnKind>,
+    ) -> ColumnPlan {
+        let are_numbers = profile.values > 0 && profile.kind() == ColumnKind::Numeric;
+        if forced.is_none()
+            && ((are_numbers && !profile.has_leading_zeros) || profile.has_only_dates())
+        {
+            let text = format!(
+                "read as categories, since the source stores its values as text; to read numbers or dates, set types: {{ {name}: numeric }} (--type {name}=numeric)"
+            );
+            self.source.log().note(Notice::column(&name, text));
+        }
+        let null_values = self.options.reading.null_values.clone();
+        ColumnPlan {
+            name,
+            kind: forced.unwrap_or(match profile.is_prose() {
+                true => ColumnKind::Text,
+                false => ColumnKind::Categorical,
+            }),
+            width: 1,
+            forced: forced.is_some(),
+            is_for_model: false,
+            takes_truth_values: false,
+            has_byte_pixels: false,
+            number_format: NumberFormat::Number(self.decimal),
+            nulls: Arc::new(NullValues::new(Some(null_values.unwrap_or_default()))),
+        }
+    }
+
     /// The error for a column that is probably numeric, because it has only a few other values.
     fn probable_mistake(&self, name: &str, profile: &ColumnProfile) -> Option<DataError> {
         let (example, what) = match &profile.first_rounded {
@@ -272,8 +306,10 @@ impl ColumnPlanner<'_> {
             return None;
         }
         let problem = format!(
-            "{:?} {what}, but {numbers} of {} values are numbers: correct the cell, add it to data.null_values, or set data.types: {{ {name}: categorical }} (--type {name}=categorical)",
-            example.text, profile.values
+            "{:?} {what}, but {numbers} of {} values are numbers: correct the cell, add it to data.null_values, or set data.types: {{ {shown}: categorical }} (--type {shown}=categorical)",
+            example.text,
+            profile.values,
+            shown = excerpt(name)
         );
         Some(example.error(name, problem))
     }
@@ -319,7 +355,7 @@ impl ColumnPlanner<'_> {
                 if profile.has_leading_zeros && !plan.forced {
                     note(format!(
                         "read as numbers without leading zeros; to keep the zeros, set data.types: {{ {0}: categorical }} (--type {0}=categorical)",
-                        plan.name
+                        excerpt(&plan.name)
                     ));
                 }
             }
@@ -346,12 +382,13 @@ impl ColumnPlanner<'_> {
                         non_date.position_text(),
                         example.text
                     ));
-                } else if let Some(number) =
-                    digit_text.filter(|text| parse(&text.text, Decimal::Point).is_some())
+                } else if let Some(number) = digit_text
+                    .filter(|text| parse(&text.text, Decimal::Point).is_some_and(|n| !n.is_code))
                 {
                     note(format!(
                         "read as categories, since the file stores its numbers as text, such as {}; data.types: {{ {}: numeric }} reads them as numbers",
-                        number.text, plan.name
+                        number.text,
+                        excerpt(&plan.name)
                     ));
                 } else if let Some(text) = digit_text {
                     note(format!(
