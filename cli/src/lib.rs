@@ -32,6 +32,7 @@ mod open;
 mod origin;
 mod output;
 mod package;
+mod password;
 mod plot;
 mod preview;
 mod resume;
@@ -82,7 +83,11 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             // Printing help or the version is no error, and neither is a closed pipe.
-            let _ = error.print();
+            let (text, hidden) = (error.to_string(), password::hide_in(&error.to_string()));
+            match error.use_stderr() && hidden != text {
+                true => output::say(hidden.trim_end()),
+                false => drop(error.print()),
+            }
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid as u8));
         }
     };

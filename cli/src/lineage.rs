@@ -105,7 +105,7 @@ impl Job {
         };
         if let Err(failure) = result {
             ended["run"]["facets"] = json!({ "errorMessage": facet("1-0-1", "ErrorMessageRunFacet", json!({
-                "message": failure.text, "programmingLanguage": "none",
+                "message": crate::password::hide_in(&failure.text), "programmingLanguage": "none",
             })) });
         }
         [began, ended]

@@ -20,7 +20,7 @@ use crate::connect::{Link, Need};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::progress::Transfer;
 use crate::output::{is_json, note, print_result, say, text};
-use crate::source::credentials;
+use crate::password;
 use crate::web::{self, Api};
 
 /// Maximum number of points in a request.
@@ -144,7 +144,7 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
         .iter()
         .find(|name| !experiments.iter().any(|e| e.name == **name))
     {
-        let (source, _) = credentials(&args.source, None);
+        let source = password::shown(&args.source);
         return Err(Failure::not_found(format!(
             "{source} has no experiment {unknown:?}"
         )));

@@ -107,7 +107,8 @@ pub fn note(text: &str) {
     }
 }
 
-/// Prints a line to stderr.
+/// Prints a line to stderr. Errors and notes may quote what the user wrote, so passwords are hidden here.
 pub fn say(text: &str) {
+    let text = crate::password::hide_in(text);
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -1,5 +1,5 @@
-//! Checks the token of each gRPC and HTTP request, and limits the time of gRPC calls. Callers can set a shorter limit (`grpc-timeout`).
-//! When a token is revoked, its gRPC streams end.
+//! Checks the token and the permission of each gRPC and HTTP request, and limits the time of gRPC calls. Callers can set a shorter limit
+//! (`grpc-timeout`). When a token is revoked, its gRPC streams end.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -11,18 +11,18 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use bonfire_proto::Token;
+use bonfire_proto::{Token, forwarded_for};
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Frame;
+use serde_json::json;
 use subtle::ConstantTimeEq;
 use tonic::Status;
 
-use crate::http::pages::is_page;
+use crate::app::{App, AppError};
+use crate::grants;
+use crate::permissions::{self, Group, Party};
 use crate::tokens::{Role, Tokens};
-
-/// Paths that need no token, besides HTML pages, which contain no data.
-const PUBLIC_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 
 /// A header that our own pages send. Other sites cannot set it, so it protects against cross-site request forgery.
 const CSRF_HEADER: &str = "x-bonfire";
@@ -36,6 +36,8 @@ pub(crate) struct AuthRules {
     deadline_max: Duration,
     /// Name of the cookie with the token of a logged-in user.
     cookie_name: Arc<str>,
+    /// Knows the running attempts. `None` on the port for other coordinators.
+    app: Option<App>,
 }
 
 impl AuthRules {
@@ -44,8 +46,10 @@ impl AuthRules {
         named_tokens: Tokens,
         deadline_max: Duration,
         port: u16,
+        app: Option<App>,
     ) -> AuthRules {
         AuthRules {
+            app,
             cookie_name: cookie_name(port).into(),
             secret: token.expose().into(),
             named_tokens: Arc::new(named_tokens),
@@ -60,8 +64,8 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Why a request is refused.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum AuthError {
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AuthError {
     #[error(
         "missing or unknown token: send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
     )]
@@ -71,15 +75,41 @@ enum AuthError {
         "a request that changes something with the login cookie also needs the header `{CSRF_HEADER}: page`; programs send `Authorization: Bearer TOKEN` instead"
     )]
     CrossSite,
-    #[error(
-        "the token {name} has the role {role}, which does not allow {request}: use a token with another role (bonfire token create NAME --role ROLE)"
-    )]
-    Role {
-        name: String,
-        role: String,
-        /// Method and path.
-        request: String,
-    },
+    /// The text says what is not allowed, and what to do.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The request has no row in the table of permissions.
+    #[error("bonfire does not support {0}")]
+    Unknown(String),
+    #[error(transparent)]
+    App(#[from] AppError),
+}
+
+/// Who has made a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Caller {
+    /// The name of the token; `None` for the fleet's own token.
+    name: Option<String>,
+    party: Party,
+}
+
+impl Caller {
+    /// The error for something that this caller may not do.
+    fn forbid(&self, group: Option<Group>, what: &str) -> AuthError {
+        AuthError::Forbidden(match &self.party {
+            _ if group == Some(Group::Administer) => {
+                format!("only the fleet's own token allows {what}")
+            }
+            Party::Token(role) => format!(
+                "the token {} has the role {}, which does not allow {what}: use a token with another role (bonfire token create NAME --role ROLE)",
+                self.name.as_deref().unwrap_or_default(),
+                format!("{role:?}").to_lowercase(),
+            ),
+            _ => format!(
+                "the permissions of a trial do not allow {what}: do this outside of the trial, or give the program a token of the role user, with MLFLOW_TRACKING_URI and MLFLOW_TRACKING_TOKEN in its secrets"
+            ),
+        })
+    }
 }
 
 /// The name includes the port, because browsers send cookies to all ports of a host.
@@ -114,35 +144,56 @@ fn may_be_csrf(headers: &HeaderMap, method: &Method) -> bool {
     is_write && !headers.contains_key(header::AUTHORIZATION) && !headers.contains_key(CSRF_HEADER)
 }
 
-/// Checks the token of a request. Returns the name of the token, or `None` for the fleet's own token.
-fn check(
-    rules: &AuthRules,
-    headers: &HeaderMap,
-    method: &Method,
-    path: &str,
-) -> Result<Option<String>, AuthError> {
+/// Checks the token of a request.
+fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<Caller, AuthError> {
     let secret = secret(headers, &rules.cookie_name).ok_or(AuthError::InvalidToken)?;
     if may_be_csrf(headers, method) {
         return Err(AuthError::CrossSite);
     }
     if secret.ct_eq(rules.secret.as_bytes()).into() {
+        let (name, party) = (None, Party::Owner);
+        return Ok(Caller { name, party });
+    }
+    let found = rules.named_tokens.find(secret);
+    let (name, role) = found.ok_or(AuthError::InvalidToken)?;
+    let (name, party) = (Some(name), Party::Token(role));
+    Ok(Caller { name, party })
+}
+
+/// Checks the token and the permission of a request. `None` if it needs no token.
+async fn check(
+    rules: &AuthRules,
+    headers: &HeaderMap,
+    method: &Method,
+    path: &str,
+) -> Result<Option<Caller>, AuthError> {
+    let group = permissions::group(method, path);
+    if group == Some(Group::Public) {
         return Ok(None);
     }
-    let (name, role) = rules
-        .named_tokens
-        .find(secret)
-        .ok_or(AuthError::InvalidToken)?;
-    if !role.allows(method, path) {
-        return Err(AuthError::Role {
-            name,
-            role: format!("{role:?}").to_lowercase(),
-            request: format!("{method} {path}"),
-        });
+    let mut caller = identify(rules, headers, method)?;
+    // A request that a worker forwards has the permissions of the attempt, even if the worker has the fleet's own token.
+    if let Some(value) = headers.get(forwarded_for::HEADER) {
+        let app = rules.app.as_ref().filter(|_| caller.party.may(Group::Work));
+        let (Some(app), Some((worker, id))) = (app, forwarded_for::read(value)) else {
+            return Err(caller.forbid(None, "this request for a trial"));
+        };
+        let party = app.read_local(move |view| grants::party(view.cluster, worker, id));
+        let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
+        caller.party = party.await?.ok_or_else(ended)?;
     }
-    if !Role::Read.allows(method, path) {
+    let request = || format!("{method} {path}");
+    match group {
+        Some(group) if caller.party.may_request(group, path) => {}
+        None if caller.party == Party::Owner => {}
+        None if caller.party.may(Group::ReadModels) => return Err(AuthError::Unknown(request())),
+        _ => return Err(caller.forbid(group, &request())),
+    }
+    let only_reads = group.is_some_and(|group| Party::Token(Role::Read).may(group));
+    if let Some(name) = caller.name.as_ref().filter(|_| !only_reads) {
         tracing::info!(by = name, %method, path, "a request that may change something");
     }
-    Ok(Some(name))
+    Ok(Some(caller))
 }
 
 /// The time limit of a gRPC request: up to eight digits and a unit. Anything else is ignored.
@@ -164,17 +215,37 @@ fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-fn error_response(headers: &HeaderMap, error: &AuthError) -> Response {
-    let text = error.to_string();
-    let body = Body::from(format!("{text}\n"));
-    match (error, is_grpc(headers)) {
-        (AuthError::Role { .. }, true) => Status::permission_denied(text).into_http(),
-        (AuthError::Role { .. }, false) => (StatusCode::FORBIDDEN, body).into_response(),
-        (_, true) => Status::unauthenticated(text).into_http(),
-        (_, false) => {
-            let bearer = [(header::WWW_AUTHENTICATE, "Bearer")];
-            (StatusCode::UNAUTHORIZED, bearer, body).into_response()
+impl AuthError {
+    /// The response to a request with HTTP.
+    ///
+    /// - `is_mlflow`: whether the client expects MLflow's form of errors.
+    pub(crate) fn response(&self, is_mlflow: bool) -> Response {
+        let text = format!("{self}\n");
+        let (status, code) = match self {
+            AuthError::InvalidToken | AuthError::CrossSite => {
+                let bearer = [(header::WWW_AUTHENTICATE, "Bearer")];
+                return (StatusCode::UNAUTHORIZED, bearer, text).into_response();
+            }
+            AuthError::Forbidden(_) => (StatusCode::FORBIDDEN, "PERMISSION_DENIED"),
+            AuthError::Unknown(_) => (StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND"),
+            AuthError::App(_) => (StatusCode::SERVICE_UNAVAILABLE, "TEMPORARILY_UNAVAILABLE"),
+        };
+        let json = json!({ "error_code": code, "message": self.to_string() });
+        match is_mlflow {
+            true => (status, axum::Json(json)).into_response(),
+            false => (status, text).into_response(),
         }
+    }
+
+    fn grpc_response(&self) -> Response {
+        let text = self.to_string();
+        let status = match self {
+            AuthError::InvalidToken | AuthError::CrossSite => Status::unauthenticated(text),
+            AuthError::Forbidden(_) => Status::permission_denied(text),
+            AuthError::Unknown(_) => Status::unimplemented(text),
+            AuthError::App(_) => Status::unavailable(text),
+        };
+        status.into_http()
     }
 }
 
@@ -212,30 +283,52 @@ impl HttpBody for RevocableBody {
 
 tokio::task_local! {
     /// See [`caller`].
-    static CALLER: Option<String>;
+    static CALLER: Option<Caller>;
 }
 
 /// The name of the named token that the current request has sent. `None` if it has sent the fleet's own token.
 ///
 /// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check permissions only in the handler itself.
 pub(crate) fn caller() -> Option<String> {
+    current()?.name
+}
+
+/// The run of the trial for which the current request is made, if there is one.
+pub(crate) fn calling_run() -> Option<String> {
+    match current()?.party {
+        Party::Trial { run } => Some(run),
+        _ => None,
+    }
+}
+
+/// Checks that the current request also has the permission for another group. For handlers in which method and path do not show what a
+/// request does.
+///
+/// - `what`: what it does, for the error.
+pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
+    let caller = current().ok_or(AuthError::InvalidToken)?;
+    match caller.party.may(group) {
+        true => Ok(()),
+        false => Err(caller.forbid(Some(group), what)),
+    }
+}
+
+fn current() -> Option<Caller> {
     CALLER.try_with(Clone::clone).ok().flatten()
 }
 
-/// Middleware that refuses requests without a valid token, and limits the time of gRPC calls. Must be the outermost layer of a router.
+/// Middleware that refuses requests without permission, and limits the time of gRPC calls. Must be the outermost layer of a router.
 pub(crate) async fn guard(
     State(rules): State<AuthRules>,
     request: Request,
     next: Next,
 ) -> Response {
     let (headers, path) = (request.headers(), request.uri().path());
-    let caller = match PUBLIC_PATHS.contains(&path) || is_page(path) {
-        true => Ok(None),
-        false => check(&rules, headers, request.method(), path),
-    };
-    let caller = match caller {
+    let method = request.method();
+    let caller = match check(&rules, headers, method, path).await {
         Ok(caller) => caller,
-        Err(error) => return error_response(headers, &error),
+        Err(error) if is_grpc(headers) => return error.grpc_response(),
+        Err(error) => return error.response(path.starts_with("/api/")),
     };
     // HTTP requests have no deadline; stalled uploads are ended by `STALL_TIMEOUT` in `http/blobs.rs`. For gRPC streams, the deadline only
     // covers the response headers.
@@ -244,6 +337,7 @@ pub(crate) async fn guard(
         .then(|| grpc_timeout(headers).map_or(deadline_max, |t| t.min(deadline_max)));
     let named_secret = caller
         .as_ref()
+        .filter(|caller| caller.name.is_some())
         .and_then(|_| secret(headers, &rules.cookie_name))
         .map(<[u8]>::to_vec);
     let response = CALLER.scope(caller, next.run(request));
@@ -290,34 +384,33 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_token(value: Option<&str>, expected: Result<Option<String>, AuthError>) {
+    fn check_token(value: Option<&str>, is_accepted: bool) {
         let dir = tempfile::tempdir().unwrap();
         let token = Token::parse(&"ab".repeat(32)).unwrap();
-        let rules = AuthRules::new(&token, Tokens::new(dir.path()), Duration::ZERO, 1);
+        let rules = AuthRules::new(&token, Tokens::new(dir.path()), Duration::ZERO, 1, None);
         let mut headers = HeaderMap::new();
         if let Some(value) = value {
             headers.insert(header::AUTHORIZATION, HeaderValue::from_str(value).unwrap());
         }
-        let found = check(&rules, &headers, &Method::POST, "/v1/sweeps");
-        assert_eq!(found, expected, "{value:?}");
+        match identify(&rules, &headers, &Method::POST) {
+            Ok(caller) => assert!(is_accepted && caller.party == Party::Owner, "{value:?}"),
+            Err(error) => {
+                let is_invalid = matches!(error, AuthError::InvalidToken);
+                assert!(!is_accepted && is_invalid, "{value:?}: {error}");
+            }
+        }
     }
 
     #[test]
     fn only_complete_tokens_are_accepted() {
         let secret = "ab".repeat(32);
-        check_token(Some(&format!("Bearer {secret}")), Ok(None));
+        check_token(Some(&format!("Bearer {secret}")), true);
         let fingerprint = "cd".repeat(32);
-        check_token(Some(&format!("Bearer {secret}.{fingerprint}")), Ok(None));
-        check_token(
-            Some(&format!("Bearer {fingerprint}.{secret}")),
-            Err(AuthError::InvalidToken),
-        );
-        check_token(
-            Some(&format!("Bearer {}", "ab".repeat(31))),
-            Err(AuthError::InvalidToken),
-        );
-        check_token(Some(&"ab".repeat(32)), Err(AuthError::InvalidToken));
-        check_token(Some("Bearer "), Err(AuthError::InvalidToken));
-        check_token(None, Err(AuthError::InvalidToken));
+        check_token(Some(&format!("Bearer {secret}.{fingerprint}")), true);
+        check_token(Some(&format!("Bearer {fingerprint}.{secret}")), false);
+        check_token(Some(&format!("Bearer {}", "ab".repeat(31))), false);
+        check_token(Some(&"ab".repeat(32)), false);
+        check_token(Some("Bearer "), false);
+        check_token(None, false);
     }
 }

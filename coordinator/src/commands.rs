@@ -18,6 +18,7 @@ use tokio::task::spawn_blocking;
 use crate::app::AppError;
 use crate::context::Context;
 use crate::documents::sweep_name;
+use crate::hidden_addresses;
 
 /// Characters for random suffixes, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
@@ -41,6 +42,8 @@ pub(crate) enum CommandError {
 /// Submits a sweep. Returns its name, which usually gets a random suffix of three characters.
 pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String, CommandError> {
     check_name(&request.name)?;
+    let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
+    let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
     for _ in 0..NAME_ATTEMPTS_MAX {
         let name = if request.fixed_name {
             request.name.clone()
@@ -50,7 +53,7 @@ pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String,
         let command = Command::SubmitSweep {
             request: request.request_id,
             name,
-            spec: request.spec.clone(),
+            spec: spec.clone(),
             dataset: request.dataset,
             origin: request.origin.clone(),
             at: context.clock.wall(),

@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
 use bonfire_domain::select::{self, SelectError};
+use bonfire_domain::spec::{hidden_address, with_notify_address};
 use bonfire_domain::view::{self, FleetDocument, NodeDocument, SUGGESTIONS_MAX};
 use bonfire_domain::{Digest, SweepId, WallMs};
 use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document, PATH_BYTES_MAX};
@@ -294,7 +295,8 @@ fn create_from_state(
         Request::SweepSpec(name) => {
             let id = select::sweep(cluster, &name)?;
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
-            Ok(Bytes::copy_from_slice(sweep.spec_text.as_bytes()))
+            let url = hidden_address(&sweep.spec.tracking.notify.url);
+            Ok(with_notify_address(&sweep.spec_text, &url).into())
         }
         Request::SweepNext { name, count } => {
             let id = select::sweep(cluster, &name)?;

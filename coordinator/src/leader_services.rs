@@ -112,12 +112,13 @@ impl LeaderServices {
         };
         let (grpc, readiness) = grpc::routes(&context).await;
         let router = Router::new()
-            .merge(http::routes(&context))
+            .merge(http::routes().with_state(context.clone()))
             .merge(grpc.into_axum_router())
             .fallback(http::not_found);
         let tokens = Tokens::new(disk.data.path());
         let port = parts.address.port();
-        let rules = AuthRules::new(disk.data.token(), tokens, limits.call(), port);
+        let app = Some(context.app.clone());
+        let rules = AuthRules::new(disk.data.token(), tokens, limits.call(), port, app);
         let server = tokio::spawn(accept::serve(
             parts.listener,
             router.layer(from_fn_with_state(rules, guard)),

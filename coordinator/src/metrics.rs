@@ -155,14 +155,15 @@ impl Metrics {
         self.drift.clear();
         for (model, version, column, psi) in levels.drift {
             let column = ModelColumn {
-                model,
+                model: escape_label(&model),
                 version,
-                column,
+                column: escape_label(&column),
             };
             self.drift.get_or_create(&column).set(psi);
         }
         self.failed_checks.clear();
         for (dataset, check, rows) in levels.failed_checks {
+            let (dataset, check) = (escape_label(&dataset), escape_label(&check));
             let check = DatasetCheck { dataset, check };
             let rows = i64::try_from(rows).unwrap_or(i64::MAX);
             self.failed_checks.get_or_create(&check).set(rows);
@@ -172,6 +173,13 @@ impl Metrics {
         let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);
         text
     }
+}
+
+/// A text as the value of a label. The library does not escape them, and one invalid line makes Prometheus refuse all metrics.
+pub fn escape_label(text: &str) -> String {
+    let text = text.replace('\\', "\\\\").replace('"', "\\\"");
+    // The format has no escape for a carriage return.
+    text.replace("\r\n", "\n").replace(['\n', '\r'], "\\n")
 }
 
 /// Creates a metric with its default value.
@@ -184,6 +192,20 @@ fn add<M: Metric + Clone + Default>(to: &mut Registry, name: &str, help: &str) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn labels_are_escaped() {
+        let name = || "\"a\\b\"\r\nc".to_owned();
+        let text = Metrics::new().render(Levels {
+            drift: vec![(name(), 1, name(), 0.5)],
+            failed_checks: vec![(name(), name(), 2)],
+            ..Levels::default()
+        });
+        for label in ["model", "column", "dataset", "check"] {
+            let expected = format!(r#"{label}="\"a\\b\"\nc""#);
+            assert!(text.contains(&expected), "{text}");
+        }
+    }
 
     #[test]
     fn names_have_units_and_counters_end_in_total() {

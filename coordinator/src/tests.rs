@@ -8,6 +8,7 @@ mod cluster;
 mod edge;
 mod fleet;
 mod notifications;
+mod permissions;
 mod reports;
 mod restart;
 mod serving;
@@ -19,6 +20,7 @@ use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::order::{
     Order, SlotInfo, StartOrder, WorkerEvent, WorkerInfo, WorkerStatus as RunningAttempts,
 };
+use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{WorkerId, spec};
 use bonfire_proto::client::{self, Fleet, SessionReceiver, SessionSender};
 use bonfire_proto::wire::Submit;
@@ -157,7 +159,7 @@ fn worker_facts(worker: u64, slots: usize) -> WorkerInfo {
             };
             slots
         ],
-        labels: BTreeMap::new(),
+        labels: BTreeMap::from([(PROGRAMS.to_owned(), "yes".to_owned())]),
         memory: 1 << 30,
         version: "test".into(),
         numerics: "test".into(),

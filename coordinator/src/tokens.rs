@@ -9,7 +9,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
-use http::Method;
 use serde::{Deserialize, Serialize};
 
 use crate::StartError;
@@ -22,59 +21,16 @@ const CHECK_PAUSE: Duration = Duration::from_millis(500);
 const TOKENS_MAX: usize = 1_000;
 const NAME_BYTES_MAX: usize = 64;
 
-/// What a named token allows.
+/// What a named token allows; `permissions.rs` has the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Run trials.
+    /// Connect a worker.
     Worker,
     /// Submit and control sweeps, and read everything.
     User,
     /// Read everything.
     Read,
-}
-
-impl Role {
-    /// Whether the role allows a request.
-    pub(crate) fn allows(self, method: &Method, path: &str) -> bool {
-        const WORKER: &str = "/bonfire.v1.Worker/";
-        const CONTROL: &str = "/bonfire.v1.Control/";
-        let read_calls = ["Hello", "Get", "Read", "Watch"];
-        let is_read_call = path
-            .strip_prefix(CONTROL)
-            .is_some_and(|call| read_calls.contains(&call));
-        let is_blob = path.starts_with("/v1/blobs/");
-        // Requests of programs and model servers, which workers forward.
-        let is_forwarded = ["/api/", "/v1/rollouts/", "/v1/monitoring/"]
-            .iter()
-            .any(|start| path.starts_with(start))
-            || path == "/v1/features"
-            || (path.starts_with("/v1/deployments/") && path.ends_with("/replicas"));
-        match self {
-            Role::User => !path.starts_with(WORKER),
-            Role::Worker => {
-                path.starts_with(WORKER)
-                    || path == "/bonfire.v1.Control/Hello"
-                    || is_blob
-                    || is_forwarded
-            }
-            Role::Read => {
-                // MLflow's client reads these with POST requests.
-                let is_search = *method == Method::POST
-                    && path.starts_with("/api/")
-                    && (path.ends_with("/search") || path.ends_with("/get-latest-versions"));
-                is_read_call
-                    || is_search
-                    || path == "/login"
-                    || path == "/v1/features"
-                    || path.starts_with("/serve/")
-                    // The URL of a source may contain a password.
-                    || (!path.starts_with("/bonfire.v1.")
-                        && !path.starts_with("/v1/sources/")
-                        && matches!(*method, Method::GET | Method::HEAD))
-            }
-        }
-    }
 }
 
 /// A named token.
@@ -314,39 +270,6 @@ impl Tokens {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn roles_allow_only_their_requests() {
-        let check = |path: &str, method: Method, expected: [bool; 3]| {
-            let found =
-                [Role::Worker, Role::User, Role::Read].map(|role| role.allows(&method, path));
-            assert_eq!(found, expected, "{method} {path}");
-        };
-        check(
-            "/bonfire.v1.Worker/Session",
-            Method::POST,
-            [true, false, false],
-        );
-        check(
-            "/bonfire.v1.Control/Hello",
-            Method::POST,
-            [true, true, true],
-        );
-        check("/bonfire.v1.Control/Get", Method::POST, [false, true, true]);
-        check(
-            "/bonfire.v1.Control/Submit",
-            Method::POST,
-            [false, true, false],
-        );
-        check("/v1/sweeps", Method::GET, [false, true, true]);
-        check("/v1/sweeps/a/ask", Method::POST, [false, true, false]);
-        check("/v1/blobs/00", Method::PUT, [true, true, false]);
-        check("/metrics", Method::GET, [false, true, true]);
-        let latest = "/api/2.0/mlflow/registered-models/get-latest-versions";
-        check(latest, Method::POST, [true, true, true]);
-        let file = "/api/2.0/mlflow-artifacts/artifacts/0/a/artifacts/search";
-        check(file, Method::PUT, [true, true, false]);
-    }
 
     #[test]
     fn tokens_are_read_again_after_an_error() {

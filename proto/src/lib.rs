@@ -4,6 +4,7 @@
 
 pub mod blobs;
 pub mod client;
+pub mod forwarded_for;
 pub mod tls;
 use tonic_prost as _; // only the generated code uses it
 

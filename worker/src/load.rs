@@ -198,8 +198,15 @@ impl Loader {
             None => Vec::new(),
         };
         let metrics_file = metrics_file(&self.spool_of(order));
-        let from_step = order.from.as_ref().map_or(0, |from| from.step);
-        let add = |proxy: &MlflowProxy| proxy.add_trial(&order.label, from_step, metrics_file);
+        let from = order.from.as_ref();
+        let add = |proxy: &MlflowProxy| {
+            proxy.add_trial(
+                &order.label,
+                (self.host.worker, order.id),
+                from,
+                metrics_file,
+            )
+        };
         let variables = self.host.mlflow.as_ref().map(add).transpose();
         let mut mlflow_variables = variables
             .map_err(|e| failed(Failure::Io, e))?

@@ -1,31 +1,36 @@
 //! A proxy that lets programs log with MLflow's client without a token of the fleet.
 //!
 //! Each program gets an address on this machine that contains a secret. Calls to it are forwarded to the coordinator, with the trial as the
-//! run. Metrics are also written to the trial's metrics file, so that the search can use them.
+//! run, and have the permissions of the attempt. Metrics are also written to the trial's metrics file, so that the search can use them.
+
+mod steps;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::view::run_id;
+use bonfire_domain::{AttemptId, WorkerId};
+use bonfire_proto::forwarded_for;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::steps::StepNumbers;
 use crate::link::{Upstream, current_coordinator};
 use crate::machine;
 
@@ -43,6 +48,8 @@ type Body = BoxBody<Bytes, io::Error>;
 /// A program that may log.
 struct Client {
     run: String,
+    /// Tells the coordinator for which attempt a call is made.
+    attempt: HeaderValue,
     metrics_file: PathBuf,
     steps: StepNumbers,
     created: Instant,
@@ -98,14 +105,15 @@ impl MlflowProxy {
 
     /// Creates an address for a trial, and returns the environment variables for MLflow's client.
     ///
-    /// - `from_step`: the step of the checkpoint from which the trial continues, or 0.
+    /// - `from`: the checkpoint from which the trial continues.
     ///
     /// # Errors
     /// The system has no random numbers.
     pub fn add_trial(
         &self,
         trial: &str,
-        from_step: u64,
+        (worker, id): (WorkerId, AttemptId),
+        from: Option<&Checkpoint>,
         metrics_file: PathBuf,
     ) -> io::Result<Vec<(String, String)>> {
         let secret = format!("{:016x}{:016x}", machine::random()?, machine::random()?);
@@ -125,11 +133,9 @@ impl MlflowProxy {
         });
         let client = Client {
             run,
+            attempt: forwarded_for::write(worker, id),
             metrics_file,
-            steps: StepNumbers {
-                from_step,
-                ..StepNumbers::default()
-            },
+            steps: StepNumbers::after(from),
             created: Instant::now(),
             experiment: Some(String::new()),
         };
@@ -167,7 +173,7 @@ async fn serve(
     }
 }
 
-/// Whether programs may make this call: those of MLflow's client and of `bonfire serve` are allowed.
+/// Whether a call is one of MLflow's client or of `bonfire serve`. The coordinator decides which of them an attempt may make.
 fn is_allowed(path: &str) -> bool {
     let prefixes = ["/api/", "/v1/rollouts/", "/v1/monitoring/"];
     prefixes.iter().any(|prefix| path.starts_with(prefix))
@@ -184,7 +190,7 @@ fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Bod
 }
 
 async fn respond(
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
     clients: &Clients,
     mut upstream: watch::Receiver<Option<Upstream>>,
 ) -> Response<Body> {
@@ -197,8 +203,9 @@ async fn respond(
         .split_once('/')
         .unwrap_or_default();
     let (secret, path) = (secret.to_owned(), format!("/{path}"));
-    let run = lock(clients).get(&secret).map(|client| client.run.clone());
-    let Some(run) = run else {
+    let identity = |client: &Client| (client.run.clone(), client.attempt.clone());
+    let client = lock(clients).get(&secret).map(identity);
+    let Some((run, attempt)) = client else {
         let message = "the trial with this address has ended";
         return error_response(StatusCode::FORBIDDEN, "PERMISSION_DENIED", message);
     };
@@ -222,12 +229,13 @@ async fn respond(
     let move_run = |client: &mut Client| client.move_run(&path);
     let call = lock(clients).get_mut(&secret).and_then(move_run);
     if let Some(call) = call {
-        // If this fails, the client reports that the experiments differ.
-        let _ = coordinator
-            .blobs
-            .call(Method::POST, &call, Bytes::new())
-            .await;
+        let update = Request::post("/").header(forwarded_for::HEADER, attempt.clone());
+        if let Ok(update) = update.body(Full::<Bytes>::default()) {
+            // If this fails, the client reports that the experiments differ.
+            let _ = coordinator.blobs.forward(update, &call).await;
+        }
     }
+    request.headers_mut().insert(forwarded_for::HEADER, attempt);
     let logs_metrics = request.method() == Method::POST
         && (path.ends_with("/runs/log-metric") || path.ends_with("/runs/log-batch"));
     let response = match logs_metrics {
@@ -280,89 +288,16 @@ fn copy_metrics(body: &[u8], run: &str, clients: &Clients, secret: &str) {
     let _ = file.and_then(|mut file| file.write_all(lines.as_bytes()));
 }
 
-/// Numbers the steps of metrics from 1. Many programs start at 0, or give no step, which MLflow's client sends as 0 each time.
-#[derive(Default)]
-struct StepNumbers {
-    /// The step of the checkpoint from which the program continues, or 0.
-    from_step: u64,
-    /// For each metric, how often it had step 0. If a program that starts at 0 continues, the first value is `from_step`.
-    zero_steps: BTreeMap<String, u64>,
-}
-
-impl StepNumbers {
-    /// The lines for the metrics file, for a call that logs one or several metrics.
-    fn metrics_lines(&mut self, call: &Map<String, Value>) -> String {
-        let mut lines = String::new();
-        let single = [Value::Object(call.clone())];
-        let metrics = call.get("metrics").and_then(Value::as_array);
-        for metric in metrics.map_or(&single[..], Vec::as_slice) {
-            let Some(key) = metric["key"].as_str() else {
-                continue;
-            };
-            let step = match &metric["step"] {
-                Value::String(text) => text.parse().unwrap_or(0),
-                step => step.as_i64().unwrap_or(0),
-            };
-            let step = u64::try_from(step).unwrap_or(0);
-            // After a checkpoint, a program that starts at 0 continues with `from_step`, and one that starts at 1 with the next step.
-            let starts_at_zero = step == 0 || step == self.from_step;
-            let earlier = if starts_at_zero { self.from_step } else { 0 };
-            let zeros = self.zero_steps.entry(key.to_owned()).or_insert(earlier);
-            let number = match step {
-                0 => {
-                    *zeros += 1;
-                    *zeros
-                }
-                step => step + u64::from(*zeros > 0),
-            };
-            let line = json!({ "epoch": number, "step": number, key: metric["value"] });
-            // Writing to a string cannot fail.
-            let _ = writeln!(lines, "{line}");
-        }
-        lines
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    #[track_caller]
-    fn check(from_step: u64, steps: &[i64], expected: &[u64]) {
-        let mut numbers = StepNumbers {
-            from_step,
-            ..StepNumbers::default()
-        };
-        let number = |step: &i64| {
-            let call = json!({ "key": "loss", "value": 0.5, "step": step });
-            let line = numbers.metrics_lines(call.as_object().unwrap());
-            let line: Value = serde_json::from_str(&line).unwrap();
-            assert_eq!(line["loss"], 0.5);
-            line["epoch"].as_u64().unwrap()
-        };
-        assert_eq!(steps.iter().map(number).collect::<Vec<_>>(), expected);
-    }
-
-    #[test]
-    fn steps_are_numbered_from_one() {
-        check(0, &[1, 2, 3], &[1, 2, 3]);
-        check(0, &[0, 1, 2], &[1, 2, 3]);
-        check(0, &[0, 0, 0], &[1, 2, 3]);
-        check(0, &[100, 200], &[100, 200]);
-    }
-
-    #[test]
-    fn steps_are_numbered_alike_after_a_checkpoint() {
-        check(3, &[4, 5], &[4, 5]);
-        check(3, &[3, 4], &[4, 5]);
-        check(3, &[0, 0], &[4, 5]);
-    }
-
     #[test]
     fn the_run_is_moved_to_the_experiment_that_the_program_has_set() {
         let mut client = Client {
             run: "a-1".to_owned(),
+            attempt: HeaderValue::from_static(""),
             metrics_file: PathBuf::new(),
             steps: StepNumbers::default(),
             created: Instant::now(),
@@ -379,15 +314,5 @@ mod tests {
         ] {
             assert_eq!(client.move_run(path).as_deref(), expected);
         }
-    }
-
-    #[test]
-    fn a_batch_has_a_line_for_each_metric() {
-        let call = json!({ "run_id": "a", "metrics": [
-            { "key": "a", "value": 1, "step": "4" }, { "key": "b", "value": "NaN", "step": 4 },
-        ] });
-        let lines = StepNumbers::default().metrics_lines(call.as_object().unwrap());
-        assert_eq!(lines.lines().count(), 2);
-        assert!(lines.contains("\"b\":\"NaN\""), "{lines}");
     }
 }

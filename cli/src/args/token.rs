@@ -26,7 +26,7 @@ pub enum TokenCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TokenRole {
-    /// For workers: run trials
+    /// For workers: connect a worker, and nothing else
     Worker,
     /// For users: submit and control work, and read everything
     User,

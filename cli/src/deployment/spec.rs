@@ -143,9 +143,10 @@ pub fn check(deployment: &Deployment) -> Result<(), String> {
     let url = monitor.notify.as_ref().map(|notify| &notify.url);
     match url.filter(|url| !url.starts_with("http://") && !url.starts_with("https://")) {
         None => Ok(()),
-        Some(url) => Err(format!(
-            "monitor.notify.url: {url:?} is not an http address"
-        )),
+        Some(_) => Err(
+            "monitor.notify.url: this is not an http address: begin it with http:// or https://"
+                .to_owned(),
+        ),
     }
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::{Content, Experiment, artifact_path, run_id};
 use crate::output::errors::Failure;
+use crate::password;
 use crate::source::credentials;
 use crate::web::{self, escape};
 
@@ -23,6 +24,8 @@ const POINTS_PAGE_MAX: usize = 25_000;
 pub struct Server {
     http: web::Https,
     address: String,
+    /// The address for errors.
+    shown: String,
     /// Authorization header, from the user in the address or the same environment variables that MLflow's client uses.
     authorization: Option<String>,
 }
@@ -42,8 +45,10 @@ fn authorization() -> Option<String> {
 
 impl Server {
     pub fn new(address: &str) -> Result<Server, Failure> {
-        let (address, user) = credentials(address, None);
+        let shown = password::shown(address);
+        let (address, user) = credentials(&password::escape(address), None);
         Ok(Server {
+            shown: credentials(shown.trim_end_matches('/'), None).0,
             http: web::https()?,
             address: address.trim_end_matches('/').to_owned(),
             authorization: authorization().or(user),
@@ -67,9 +72,9 @@ impl Server {
         }
         let request = request.body(Full::new(body));
         let request = request
-            .map_err(|e| Failure::invalid(format!("{} is not an address: {e}", self.address)))?;
+            .map_err(|e| Failure::invalid(format!("{} is not an address: {e}", self.shown)))?;
         let unreachable =
-            |why: String| Failure::unreachable(format!("{} does not answer: {why}", self.address));
+            |why: String| Failure::unreachable(format!("{} does not answer: {why}", self.shown));
         match tokio::time::timeout(RESPONSE_TIMEOUT, self.http.request(request)).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(response),
             Ok(Ok(response)) => {
@@ -83,7 +88,7 @@ impl Server {
                     .unwrap_or_default();
                 Err(Failure::failed(format!(
                     "{} answered {status}{why}",
-                    self.address
+                    self.shown
                 )))
             }
             Ok(Err(error)) => {
@@ -110,7 +115,7 @@ impl Server {
         let unreadable = |e: String| {
             Failure::failed(format!(
                 "the response of {} cannot be read: {e}",
-                self.address
+                self.shown
             ))
         };
         let body = web::read_body(response.into_body()).await;
@@ -225,5 +230,9 @@ mod tests {
         let server = Server::new("https://ann:secret@mlflow.example.org/").unwrap();
         assert_eq!(server.address, "https://mlflow.example.org");
         assert!(server.authorization.is_some());
+        for password in ["a/TOP", "TOP@b/TOP"] {
+            let server = Server::new(&format!("https://ann:{password}@example.org")).unwrap();
+            assert_eq!(server.shown, "https://example.org");
+        }
     }
 }

@@ -7,6 +7,7 @@ use percent_encoding::percent_decode_str;
 
 use super::Remote;
 use crate::lineage::CatalogName;
+use crate::password;
 
 impl Remote {
     /// User and password in the address, if there are any.
@@ -23,43 +24,24 @@ impl Remote {
 
     /// The address without secrets, and the table.
     pub fn display_name(&self) -> String {
-        // A query may contain keys.
-        let url = self.without_password().url;
-        let url = url.split('?').next().unwrap_or_default();
+        let url = password::shown(&self.url);
         match &self.table {
             Some(table) => format!("{url} {table}"),
-            None => url.to_owned(),
+            None => url,
         }
     }
 
     /// The address without its password, for storing it. The next update gets the password from the environment.
     pub fn without_password(&self) -> Remote {
-        let mut stored = self.clone();
-        let Some((scheme, rest)) = self.url.split_once("://") else {
-            return stored;
-        };
-        let is_database = ["postgres", "postgresql", "mysql", "mariadb"].contains(&scheme);
-        // The password for a database may contain slashes.
-        let user_end = rest.find('@').filter(|_| is_database).unwrap_or_default();
-        let host_end = rest[user_end..].find('/').map(|length| user_end + length);
-        let (host, path) = rest.split_at(host_end.unwrap_or(rest.len()));
-        if let Some((user, host)) = host.rsplit_once('@') {
-            let user = user.split(':').next().unwrap_or_default();
-            stored.url = format!("{scheme}://{user}@{host}{path}");
+        Remote {
+            url: password::remove(&self.url),
+            ..self.clone()
         }
-        // PostgreSQL also accepts the password as a setting.
-        if is_database && let Some((address, settings)) = stored.url.split_once('?') {
-            let settings = settings.split('&');
-            let settings: Vec<&str> = settings.filter(|s| !s.starts_with("password=")).collect();
-            stored.url = format!("{address}?{}", settings.join("&"));
-        }
-        stored
     }
 
     /// Namespace and name for data catalogs.
     pub fn catalog_name(&self) -> CatalogName {
-        let url = self.without_password().url;
-        let url = url.split('?').next().unwrap_or_default();
+        let url = password::shown(&self.url);
         let Some((scheme, rest)) = url.split_once("://") else {
             let table = self.table.clone();
             return match url.strip_prefix("sqlite:") {
@@ -80,8 +62,8 @@ impl Remote {
 
     /// A name for the dataset, from the table (without its schema) or the last part of the path.
     pub fn name(&self) -> Option<String> {
-        let path = self.url.split('?').next().unwrap_or_default();
-        let path = path.split_once("://").map_or(path, |(_, rest)| rest);
+        let url = password::shown(&self.url);
+        let path = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest);
         let mut parts = path.split('/').filter(|part| !part.is_empty());
         // For a pattern, the name of its folder is used.
         let last = parts.rfind(|part| !part.contains(['*', '?']));

@@ -259,7 +259,7 @@ pub(super) async fn listen(
         .with_state(peer_server.clone());
     let tokens = Tokens::new(disk.data.path());
     let (limits, port) = (config.limits.clone(), config.listen.port());
-    let rules = AuthRules::new(disk.data.token(), tokens, limits.call(), port);
+    let rules = AuthRules::new(disk.data.token(), tokens, limits.call(), port, None);
     let router = router.layer(from_fn_with_state(rules, guard));
     let encryption = disk.encryption.clone();
     Ok(tokio::spawn(accept::serve(

@@ -30,8 +30,8 @@ use crate::auth::is_grpc;
 use crate::context::Context;
 use crate::documents::{DocumentError, Pieces};
 
-/// All routes except those of gRPC.
-pub(crate) fn routes(context: &Context) -> Router {
+/// All routes except those of gRPC. Each needs a row in `permissions.rs`.
+pub(crate) fn routes() -> Router<Context> {
     let post_routes = post(asks::post).layer(DefaultBodyLimit::max(asks::BODY_BYTES_MAX));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -47,7 +47,6 @@ pub(crate) fn routes(context: &Context) -> Router {
         .merge(sources::routes())
         .merge(features::routes())
         .route("/v1/{*path}", get(document).merge(post_routes))
-        .with_state(context.clone())
 }
 
 /// Responds with 404 to unknown paths. Must be added after all routers are merged, because tonic's own fallback responds with 200.

@@ -1,6 +1,7 @@
 //! `GET` and `POST /v1/rollouts/MODEL`: the gradual rollout of a new version of a model.
 
 use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use bonfire_runs::{self as runs, Counts, RolloutWrite, Write};
@@ -8,8 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::HttpError;
-use crate::auth::caller;
+use crate::auth::{caller, require};
 use crate::context::Context;
+use crate::permissions::Group;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new().route("/v1/rollouts/{model}", get(show).post(change))
@@ -48,7 +50,16 @@ async fn change(
     State(context): State<Context>,
     Path(model): Path<String>,
     Json(change): Json<Change>,
-) -> Result<Json<Value>, HttpError> {
+) -> Response {
+    if !matches!(change, Change::Count { .. })
+        && let Err(error) = require(Group::Control, "changing a rollout")
+    {
+        return error.response(false);
+    }
+    apply(context, model, change).await.into_response()
+}
+
+async fn apply(context: Context, model: String, change: Change) -> Result<Json<Value>, HttpError> {
     let time = context.milliseconds();
     let (user, model_name) = (caller().unwrap_or_default(), model.clone());
     let write = match change {

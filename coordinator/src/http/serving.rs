@@ -8,9 +8,9 @@ use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
-use bonfire_runs::{self as runs, Deployment, RunsError, ServingWrite, Write};
+use bonfire_runs::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use super::HttpError;
 use crate::context::Context;
+use crate::hidden_addresses;
 use crate::replicas::Replica;
 
 /// Maximum size of a request. The servers have the same limit.
@@ -30,6 +31,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response of a server. Longer than the server's own limit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The headers of a server's response that are passed on, apart from the content type.
+const RESPONSE_HEADERS: [&str; 3] = ["allow", "retry-after", "inference-header-content-length"];
+/// The content types that are passed on. Browsers neither run them nor show them as pages.
+const RESPONSE_TYPES: [&str; 2] = ["application/json", "text/plain"];
 
 pub(crate) type Http = Client<HttpConnector, Full<Bytes>>;
 
@@ -51,7 +57,8 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 /// The JSON document of a deployment, with its running servers.
-fn document(context: &Context, deployment: &Deployment) -> Value {
+fn document(context: &Context, mut deployment: Deployment) -> Value {
+    hidden_addresses::hide(&mut deployment);
     let mut document = json!(deployment);
     let now = context.clock.now().now.0;
     document["replicas"] = json!(context.replicas.running(&deployment.name, now));
@@ -60,7 +67,7 @@ fn document(context: &Context, deployment: &Deployment) -> Value {
 
 async fn list(State(context): State<Context>) -> Result<Json<Vec<Value>>, HttpError> {
     let deployments = context.runs.read(runs::deployments).await?;
-    let documents = deployments.iter().map(|one| document(&context, one));
+    let documents = deployments.into_iter().map(|one| document(&context, one));
     Ok(Json(documents.collect()))
 }
 
@@ -76,7 +83,7 @@ async fn show(
     Path(name): Path<String>,
 ) -> Result<Json<Value>, HttpError> {
     let deployment = find(&context, name).await?;
-    Ok(Json(document(&context, &deployment)))
+    Ok(Json(document(&context, deployment)))
 }
 
 async fn put(
@@ -85,6 +92,10 @@ async fn put(
     Json(mut new): Json<Deployment>,
 ) -> Result<Json<Value>, HttpError> {
     new.name.clone_from(&name);
+    if let Err(error) = hidden_addresses::restore(&context, &mut new).await {
+        let (code, message) = (Code::Invalid, error.to_string());
+        return Err(RunsError::from(Refusal { code, message }).into());
+    }
     let write = Write::Serving(ServingWrite::Put(new));
     context.runs.write(write).await?;
     show(State(context), Path(name)).await
@@ -184,7 +195,8 @@ fn build_request(
     headers: &HeaderMap,
     body: &Bytes,
 ) -> Option<Request<Full<Bytes>>> {
-    const NOT_FORWARDED: [header::HeaderName; 6] = [
+    const NOT_FORWARDED: [header::HeaderName; 7] = [
+        header::ACCEPT_ENCODING,
         header::HOST,
         header::CONNECTION,
         header::COOKIE,
@@ -211,11 +223,37 @@ async fn send(
     http: &Http,
     request: Request<Full<Bytes>>,
 ) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
-    let (mut parts, body) = http.request(request).await?.into_parts();
+    let (parts, body) = http.request(request).await?.into_parts();
     // Reads the complete body, so that another server can be tried if this one fails halfway.
     let body = body.collect().await?.to_bytes();
-    for name in [header::CONNECTION, header::TRANSFER_ENCODING] {
-        parts.headers.remove(name);
+    let headers = response_headers(&parts.headers);
+    Ok((parts.status, headers, Body::from(body)).into_response())
+}
+
+/// The headers for passing on the response of a server. Browsers take it for a response of the coordinator, so it must not be a page or a
+/// script, set a cookie, or redirect.
+fn response_headers(from_server: &HeaderMap) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for name in RESPONSE_HEADERS {
+        if let Some(value) = from_server.get(name) {
+            headers.insert(name, value.clone());
+        }
     }
-    Ok(Response::from_parts(parts, Body::from(body)))
+    let sent = from_server.get(header::CONTENT_TYPE);
+    let sent = sent.and_then(|value| value.to_str().ok()?.split(';').next());
+    let known = RESPONSE_TYPES.into_iter().find(|kind| Some(*kind) == sent);
+    for (name, value) in [
+        (
+            header::CONTENT_TYPE,
+            known.unwrap_or("application/octet-stream"),
+        ),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "sandbox; default-src 'none'",
+        ),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    headers
 }

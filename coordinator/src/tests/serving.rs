@@ -79,3 +79,46 @@ async fn names_of_models_may_contain_spaces() {
     assert_eq!(found, 200);
     coordinator.stop().await;
 }
+
+#[tokio::test]
+async fn responses_of_servers_cannot_act_as_pages_of_the_coordinator() {
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = start(&dir).await;
+    let deployment = json!({ "name": "d", "model": "m", "spec": {} });
+    let path = "/v1/deployments/d";
+    assert_eq!(send(&coordinator, Method::PUT, path, deployment).await, 200);
+    let page = |Path(kind): Path<String>| async move {
+        let others = [
+            ("set-cookie", "a=b"),
+            ("refresh", "0; url=/"),
+            ("access-control-allow-origin", "*"),
+            ("inference-header-content-length", "2"),
+        ];
+        ([("content-type", kind)], others, "{}")
+    };
+    let router = Router::new().route("/{*kind}", get(page));
+    let replica = json!({ "address": start_server(router).await, "version": "1" });
+    for (sent, expected) in [
+        ("text/html", "application/octet-stream"),
+        ("text/javascript", "application/octet-stream"),
+        ("application/json", "application/json"),
+    ] {
+        let path = "/v1/deployments/d/replicas";
+        let announced = send(&coordinator, Method::POST, path, replica.clone()).await;
+        assert_eq!(announced, 200);
+        let (path, token) = (format!("/serve/d/{sent}"), coordinator.token());
+        let (_, text) = coordinator.http("GET", &path, Some(&token), b"").await;
+        for header in [
+            &format!("content-type: {expected}"),
+            "content-security-policy: sandbox",
+            "x-content-type-options: nosniff",
+            "inference-header-content-length: 2",
+        ] {
+            assert!(text.contains(header), "{text}");
+        }
+        for name in ["set-cookie", "refresh", "access-control"] {
+            assert!(!text.contains(name), "{text}");
+        }
+    }
+    coordinator.stop().await;
+}

@@ -422,7 +422,10 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         exact: trial.exact,
         attempt_history: attempts::attempts(&trial),
         checkpoints: checkpoints(sweep, &trial),
-        spec: spec.map_or(serde_json::Value::Null, |spec| spec.resolved()),
+        spec: spec.map_or(serde_json::Value::Null, |mut spec| {
+            spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);
+            spec.resolved()
+        }),
         dataset: sweep.dataset.map(|d| d.hex()),
         files: archive.map(|archive| archive.digest.hex()),
         artifacts: artifacts::of_trial(cluster, id),

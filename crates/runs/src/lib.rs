@@ -9,6 +9,7 @@ mod error;
 mod features;
 mod filter;
 mod logged;
+mod model_files;
 mod monitor;
 mod points;
 mod read;
@@ -25,6 +26,7 @@ pub use deployment::{Deployment, ServingWrite, deployment, deployments};
 pub use error::{Code, Refusal, RunsError};
 pub use features::{FeaturesWrite, NewestRow, features};
 pub use logged::{LoggedModel, logged_model};
+pub use model_files::is_model_file;
 pub use monitor::{ColumnDrift, MonitorReport, Quality, Report, drifts, monitor_report};
 pub use read::{
     Experiment, FileEntry, LoggedFile, Metric, Page, Pair, Run, RunData, RunInfo, digests,

@@ -4,11 +4,11 @@
 //! The loop never waits for a disk, a process or a coordinator.
 
 mod attempt;
+mod folder;
 mod supervisor;
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,19 +25,16 @@ use crate::cache::{Cache, Pin};
 use crate::clock::Clock;
 use crate::config::WorkerConfig;
 use crate::event_queue::EventQueue;
-use crate::executor::{
-    Launch, SlotConfig, SlotEvents, Spawner, install_module, kill_leftovers, run_slot,
-};
+use crate::executor::{Launch, SlotConfig, SlotEvents, Spawner, install_module, run_slot};
 use crate::fetcher::BlobFetcher;
 use crate::gpus::{self, Gpu};
 use crate::link::{Link, LinkEvent, SharedReports};
 use crate::load::{Host, Loader, LoaderRequest};
 use crate::machine;
 use crate::mlflow::MlflowProxy;
+use folder::{LOCK_FILE, clear_spool, lock_folder, make_private, replace_owner};
 use supervisor::{SlotSupervisors, TaskResult};
 
-/// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
-const LOCK_FILE: &str = "lock";
 /// Time between two ticks of the state machine.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of messages of each kind that wait for the main loop.
@@ -88,6 +85,7 @@ pub async fn run(
         source,
     })?;
     let spool = clear_spool(&config.data_dir)?;
+    make_private(&config.data_dir)?;
     install_module(&config.data_dir).map_err(|source| WorkerError::Disk {
         path: config.data_dir.join("python"),
         source,
@@ -108,55 +106,6 @@ pub async fn run(
     let end = agent.run(&mut inputs, &shutdown, config.drain_max).await;
     agent.shut_down().await;
     end
-}
-
-/// Locks the data folder, because two workers in one folder would delete each other's files. Returns the lock file.
-fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
-    let path = dir.join(LOCK_FILE);
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false);
-    let opened = std::fs::create_dir_all(dir).and_then(|()| options.open(&path));
-    let locked = opened.and_then(|file| {
-        file.try_lock()?;
-        Ok(file)
-    });
-    locked.map_err(|source| match source.kind() {
-        io::ErrorKind::WouldBlock => WorkerError::Taken {
-            path: dir.to_owned(),
-        },
-        _ => WorkerError::Disk { path, source },
-    })
-}
-
-/// Writes the id of this worker into the lock file. Returns the id of the worker that used the folder before. That worker has ended,
-/// because the lock was free.
-fn replace_owner(lock_file: &mut File, worker: WorkerId) -> io::Result<Option<WorkerId>> {
-    let mut text = String::new();
-    // Ignores anything that is not an id.
-    let read = lock_file.take(64).read_to_string(&mut text);
-    let previous = read.ok().and_then(|_| text.trim().parse::<u64>().ok());
-    lock_file.set_len(0)?;
-    lock_file.seek(SeekFrom::Start(0))?;
-    write!(lock_file, "{}", worker.0)?;
-    Ok(previous.map(WorkerId))
-}
-
-/// Empties the folder for temporary files of attempts, and kills programs of earlier attempts that still run. Returns the absolute path of
-/// the folder, because programs have another working directory.
-fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
-    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let path = dir.join("spool");
-    kill_leftovers(&path);
-    if let Err(error) = std::fs::remove_dir_all(&path)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        // For example, a program has started a container, whose files belong to another user.
-        tracing::warn!(path = %path.display(), %error, "cannot delete all files of earlier trials: delete them yourself");
-    }
-    match std::fs::create_dir_all(&path) {
-        Ok(()) => Ok(path),
-        Err(source) => Err(WorkerError::Disk { path, source }),
-    }
 }
 
 /// What the main loop receives, apart from messages of the coordinator.
@@ -478,18 +427,5 @@ fn slot_config(config: &WorkerConfig, threads: usize) -> SlotConfig {
         nice: config.executor.nice,
         attempts_max: config.executor.trials_max,
         idle_memory_max: config.executor.resident_bytes_max,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_folder_is_used_by_one_worker_at_a_time() {
-        let dir = tempfile::tempdir().unwrap();
-        let _first = lock_folder(dir.path()).unwrap();
-        let second = lock_folder(dir.path());
-        assert!(matches!(second, Err(WorkerError::Taken { .. })));
     }
 }

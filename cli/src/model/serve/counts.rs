@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use bonfire_coordinator::escape_label;
 use http::StatusCode;
 
 /// Upper bounds of the histogram's buckets, in seconds.
@@ -35,7 +36,8 @@ impl Counts {
     /// The metrics in Prometheus format.
     pub fn text(&self, model: &str, version: &str) -> String {
         let totals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let labels = format!("model=\"{}\"", model.replace(['"', '\\', '\n'], "_"));
+        let labels = format!("model=\"{}\"", escape_label(model));
+        let version = escape_label(version);
         let mut out = "# TYPE bonfire_inference_model_version gauge\n".to_owned();
         // Writing to a string cannot fail.
         let _ = writeln!(
@@ -71,5 +73,17 @@ impl Counts {
             "bonfire_inference_duration_seconds_count{{{labels}}} {requests}"
         );
         out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_escaped() {
+        let text = Counts::default().text("\"a\\b\"\nc", "\"");
+        let expected = r#"{model="\"a\\b\"\nc",version="\""} 1"#;
+        assert!(text.contains(expected), "{text}");
     }
 }

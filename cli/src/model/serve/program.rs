@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -86,7 +87,11 @@ impl Program {
         let command = command(trained)?;
         // The spec of a trial cannot be parsed as a whole, because its command contains names of parameters.
         let spec = &trained.description["spec"];
-        let folder = tempfile::tempdir().map_err(failed("create a temporary folder"))?;
+        let mut folder = tempfile::Builder::new();
+        let folder = folder
+            .permissions(fs::Permissions::from_mode(0o700))
+            .tempdir();
+        let folder = folder.map_err(failed("create a temporary folder"))?;
         let saved = unpack(trained, folder.path()).map_err(failed("unpack the model"))?;
         let home = folder.path().join("home");
         bonfire_worker::executor::install_module(&home)

@@ -126,6 +126,7 @@ async fn send(address: String, service: String, mut queue: mpsc::Receiver<Value>
         let request = Request::post(&address)
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(Bytes::from(body.to_string())));
+        let address = crate::password::shown(&address);
         let sent = match request {
             Ok(request) => tokio::time::timeout(RESPONSE_TIMEOUT, http.request(request)).await,
             Err(error) => {

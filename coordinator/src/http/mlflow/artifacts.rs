@@ -18,9 +18,11 @@ use tokio_util::io::ReaderStream;
 
 use super::Failure;
 use super::calls::new_id;
+use crate::auth::{calling_run, require};
 use crate::cluster::BlobStore;
 use crate::context::Context;
 use crate::http::blobs::{READ_BYTES, Upload, too_large, write_body};
+use crate::permissions::Group;
 
 const PATH_BYTES_MAX: usize = 4_096;
 
@@ -60,6 +62,15 @@ async fn upload(
     body: Body,
 ) -> Result<axum::Json<serde_json::Value>, Response> {
     check_path(&path).map_err(IntoResponse::into_response)?;
+    // A trial that continues may log the files of its own run again.
+    if calling_run().is_some_and(|run| path.split('/').nth(1) != Some(&run)) {
+        let file = path.clone();
+        let found = context.runs.read(move |db| runs::is_model_file(db, &file));
+        if found.await.map_err(|e| Failure::from(e).into_response())? {
+            let what = "changing the files of a registered model";
+            require(Group::Control, what).map_err(|error| error.response(true))?;
+        }
+    }
     let (blobs, bytes_max) = (context.runs.files().clone(), context.limits.blob_bytes_max);
     // The digest is only known after the upload. Until then, the digest of a random id names the partial file.
     let id = new_id().map_err(IntoResponse::into_response)?;

@@ -7,18 +7,24 @@ use crate::cluster::{Cluster, StopRequest, Sweep};
 use crate::command::Admission;
 use crate::id::{AttemptId, SlotId, WorkerId};
 use crate::order::{Member, Order, StartOrder, WorkerStatus};
+use crate::spec::{hidden_address, with_notify_address};
 
 /// The order to start an attempt; `None` if the attempt is outdated.
 pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Action> {
     let (sweep, trial) = (cluster.sweep(id.trial.sweep)?, cluster.current(id)?);
+    // A trial that trains longer than its sweep has a spec of its own.
+    let spec = match sweep.spec_of(trial) {
+        Cow::Borrowed(_) => sweep.spec_text.to_string(),
+        Cow::Owned(extended) => extended.canonical(),
+    };
     let order = StartOrder {
         id,
         label: sweep.label_of(trial.number),
         slot: slot.slot,
-        // A trial that trains longer than its sweep has a spec of its own.
-        spec: match sweep.spec_of(trial) {
-            Cow::Borrowed(_) => sweep.spec_text.to_string(),
-            Cow::Owned(extended) => extended.canonical(),
+        // Only the coordinator sends notifications.
+        spec: match sweep.spec.tracking.notify.url.as_str() {
+            "" => spec,
+            url => with_notify_address(&spec, &hidden_address(url)),
         },
         parameters: trial.parameters.clone(),
         target_epoch: trial.target_epoch,

@@ -215,7 +215,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             .iter()
             .any(|scheme| url.starts_with(scheme))
     {
-        let message = format!("{url:?} must begin with http:// or https://");
+        let message = "must begin with http:// or https://".to_owned();
         push(&["notify.url"], message);
     }
     let is_program = spec.program.is_some();

@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::problem::Sink;
 use super::tree::{self, Node};
-use super::{Limits, Spec, field, overrides};
+use super::{Limits, Spec, field, hidden_address, overrides};
 
 /// Defaults of earlier releases that have changed since, in the form of canonical specs.
 const OLD_DEFAULTS: [(&str, &str); 1] = [("data.missing", "error")];
@@ -56,6 +56,10 @@ impl SpecText {
         }
         if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program) {
             new.archive = old.archive; // a sweep keeps the files with which it was submitted
+        }
+        let url = &mut wanted.tracking.notify.url;
+        if hidden_address(url) == stored.tracking.notify.url {
+            url.clone_from(&stored.tracking.notify.url);
         }
         let is_same = stored.search == wanted.search && {
             wanted.search = None;

@@ -1,0 +1,24 @@
+//! Which stored files belong to versions of registered models.
+
+use rusqlite::Connection;
+
+use crate::error::RunsError;
+
+/// Whether a file is, or would be, a part of a registered version.
+///
+/// # Errors
+/// The database cannot be read.
+pub fn is_model_file(connection: &Connection, path: &str) -> Result<bool, RunsError> {
+    // The source is a folder, a logged model (`models:/ID`), or a folder of a run (`runs:/ID/FOLDER`).
+    let parts: Vec<&str> = path.splitn(4, '/').collect();
+    let other_name = match parts[..] {
+        [_, "models", id, _] => format!("models:/{id}/"),
+        [_, run, "artifacts", file] => format!("runs:/{run}/{file}/"),
+        _ => String::new(),
+    };
+    let sql = "SELECT EXISTS (SELECT 1 FROM versions \
+               WHERE 1 IN (instr(?1, rtrim(source, '/') || '/'), instr(?2, rtrim(source, '/') || '/')))";
+    let names = (format!("mlflow-artifacts:/{path}/"), other_name);
+    let mut statement = connection.prepare_cached(sql)?;
+    Ok(statement.query_row(names, |row| row.get(0))?)
+}

@@ -1,0 +1,114 @@
+//! The data folder of a worker: only one worker uses it at a time, and other accounts cannot read it.
+
+use std::fs::{DirBuilder, File, Permissions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::WorkerId;
+
+use super::WorkerError;
+use crate::executor::kill_leftovers;
+
+/// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
+pub(super) const LOCK_FILE: &str = "lock";
+/// The folders with users' data, programs and checkpoints.
+const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];
+
+/// Locks the data folder, because two workers in one folder would delete each other's files. Returns the lock file.
+pub(super) fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
+    let path = dir.join(LOCK_FILE);
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false);
+    let opened = create_private(dir).and_then(|()| options.open(&path));
+    let locked = opened.and_then(|file| {
+        file.try_lock()?;
+        Ok(file)
+    });
+    locked.map_err(|source| match source.kind() {
+        io::ErrorKind::WouldBlock => WorkerError::Taken {
+            path: dir.to_owned(),
+        },
+        _ => WorkerError::Disk { path, source },
+    })
+}
+
+/// Writes the id of this worker into the lock file. Returns the id of the worker that used the folder before. That worker has ended,
+/// because the lock was free.
+pub(super) fn replace_owner(
+    lock_file: &mut File,
+    worker: WorkerId,
+) -> io::Result<Option<WorkerId>> {
+    let mut text = String::new();
+    // Ignores anything that is not an id.
+    let read = lock_file.take(64).read_to_string(&mut text);
+    let previous = read.ok().and_then(|_| text.trim().parse::<u64>().ok());
+    lock_file.set_len(0)?;
+    lock_file.seek(SeekFrom::Start(0))?;
+    write!(lock_file, "{}", worker.0)?;
+    Ok(previous.map(WorkerId))
+}
+
+/// Empties the folder for temporary files of attempts, and kills programs of earlier attempts that still run. Returns the absolute path of
+/// the folder, because programs have another working directory.
+pub(super) fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let path = dir.join("spool");
+    kill_leftovers(&path);
+    if let Err(error) = std::fs::remove_dir_all(&path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        // For example, a program has started a container, whose files belong to another user.
+        tracing::warn!(path = %path.display(), %error, "cannot delete all files of earlier trials: delete them yourself");
+    }
+    match std::fs::create_dir_all(&path) {
+        Ok(()) => Ok(path),
+        Err(source) => Err(WorkerError::Disk { path, source }),
+    }
+}
+
+/// Closes the folders with users' files to other accounts. If the data folder existed before, it may have other uses, and stays as it is.
+pub(super) fn make_private(dir: &Path) -> Result<(), WorkerError> {
+    for path in PRIVATE_FOLDERS.map(|name| dir.join(name)) {
+        if let Err(source) = create_private(&path) {
+            return Err(WorkerError::Disk { path, source });
+        }
+        // Some file systems have no permissions.
+        if let Err(error) = std::fs::set_permissions(&path, Permissions::from_mode(0o700)) {
+            tracing::warn!(path = %path.display(), %error, "cannot make the folder private: other accounts may be able to read it");
+        }
+    }
+    Ok(())
+}
+
+fn create_private(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_is_used_by_one_worker_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let _first = lock_folder(dir.path()).unwrap();
+        let second = lock_folder(dir.path());
+        assert!(matches!(second, Err(WorkerError::Taken { .. })));
+    }
+
+    #[test]
+    fn folders_are_private_also_if_they_were_open_before() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, cache) = (dir.path().join("w"), dir.path().join("w/cache"));
+        lock_folder(&data).unwrap();
+        std::fs::create_dir(&cache).unwrap();
+        std::fs::set_permissions(&cache, Permissions::from_mode(0o755)).unwrap();
+        clear_spool(&data).unwrap();
+        make_private(&data).unwrap();
+        for name in ["", "cache", "spool", "environments"] {
+            let mode = data.join(name).metadata().unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o700, "{name}");
+        }
+    }
+}
