@@ -1,6 +1,10 @@
 """Files as pandas writes them are read as pandas reads them: the same rows, kinds of columns and empty cells."""
 
+import re
+import zipfile
+
 import numpy as np
+import openpyxl
 import pandas as pd
 import pytest
 
@@ -117,3 +121,28 @@ def test_partitions(tmp_path):
     written.to_parquet(folder, partition_cols=["note"])
     rows, kinds, _ = imported(folder, tmp_path / "data")
     check(rows, kinds, pd.read_parquet(folder).astype({"note": str}))
+
+
+def test_formulas_without_saved_values(tmp_path):
+    book = openpyxl.Workbook()
+    for row in [["Orders"], ["price", "count", "total"], [2, 3, "=A3*B3"], [4, 5, "=A4*B4"]]:
+        book.active.append(row)
+    book.save(tmp_path / "t.xlsx")
+    rows, _, notices = imported(tmp_path / "t.xlsx", tmp_path / "data")
+    assert rows["total"].isna().tolist() == [True, True]
+    expected = 'column "total": 2 formulas have no saved value and are read as missing values, the first in cell C3'
+    assert expected in " ".join(notices.split())
+
+
+@pytest.mark.parametrize(("value", "has_note"), [(0, True), (6, False)])
+def test_formulas_with_saved_values(tmp_path, value, has_note):
+    book = openpyxl.Workbook()
+    for row in [["price", "count", "total"], [2, 3, "=A2*B2"]]:
+        book.active.append(row)
+    book.save(tmp_path / "unsaved.xlsx")
+    with zipfile.ZipFile(tmp_path / "unsaved.xlsx") as old, zipfile.ZipFile(tmp_path / "t.xlsx", "w") as new:
+        for name in old.namelist():
+            new.writestr(name, re.sub(rb"<v ?/>|<v></v>", b"<v>%d</v>" % value, old.read(name)))
+    rows, _, notices = imported(tmp_path / "t.xlsx", tmp_path / "data")
+    assert rows["total"].tolist() == [value]
+    assert ("formulas" in notices) == has_note, notices

@@ -4,6 +4,8 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bonfire_spec::excerpt;
+
 /// Why rows could not be read, prepared or written.
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
@@ -67,7 +69,7 @@ impl fmt::Display for CellError {
         }
         write!(f, "row {}", self.row)?;
         if let Some(column) = &self.column {
-            write!(f, ", column {column}")?;
+            write!(f, ", column {}", excerpt(column))?;
         }
         write!(f, ": {}", self.problem)
     }

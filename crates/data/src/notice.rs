@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use bonfire_spec::excerpt;
+
 /// An assumption, with an example and the setting to change it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
@@ -25,7 +27,7 @@ impl Notice {
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.column {
-            Some(column) => write!(f, "column {column:?}: {}", self.text),
+            Some(column) => write!(f, "column {:?}: {}", excerpt(column), self.text),
             None => write!(f, "{}", self.text),
         }
     }

@@ -31,7 +31,9 @@ pub(crate) struct Number {
     pub value: f64,
     /// The text is an integer that has no exact f64.
     pub rounded: bool,
-    /// Whether the text has anything besides digits, a sign, a decimal point and an exponent.
+    /// The text is more likely an id, such as `2310009E13`.
+    pub is_code: bool,
+    /// Whether the text has anything besides digits, a sign, a decimal point and an exponent, or may be an id, as `12E45` may.
     pub is_formatted: bool,
     /// Currency or per cent sign.
     pub unit: Option<char>,
@@ -39,16 +41,21 @@ pub(crate) struct Number {
 
 /// Parses a text as a number: `-1.5e3`, `1,234.50`, `1 234,50`, `1'234`, `$5`, `5 %`, `(5)`, `−5`.
 ///
-/// A per cent sign does not change the value: 5 % is 5.
+/// A per cent sign does not change the value: 5 % is 5. Digits that exceed an f64 are no number; only `inf` and the like are infinite.
 pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
     let text = text.trim();
     let is_plain = decimal == Decimal::Point || !text.contains('.');
     match text.parse::<f64>() {
+        Ok(value) if value.is_infinite() && text.contains(|c: char| c.is_ascii_digit()) => {
+            return None;
+        }
         Ok(value) if is_plain && !value.is_nan() => {
+            let digits = digits_before_exponent(text);
             return Some(Number {
                 value,
                 rounded: text.len() > 15 && is_rounded(text, value),
-                is_formatted: false,
+                is_code: digits.is_some() && is_code(text),
+                is_formatted: digits.is_some_and(|digits| digits.len() > 1),
                 unit: None,
             });
         }
@@ -66,13 +73,33 @@ pub(crate) fn parse(text: &str, decimal: Decimal) -> Option<Number> {
     }
     let (body, negative, unit) = strip_signs_and_unit(text)?;
     let digits = remove_thousands_separators(body, decimal)?;
-    let value: f64 = digits.parse().ok()?;
+    let value = digits.parse().ok().filter(|x: &f64| x.is_finite())?;
     Some(Number {
         value: if negative { -value } else { value },
         rounded: digits.len() > 15 && is_rounded(&digits, value),
+        is_code: false,
         is_formatted: true,
         unit,
     })
+}
+
+/// Whether a text is an id with an `E` among its digits. Nobody writes a number with leading zeros or four digits before an exponent that
+/// has no sign, or one that exceeds an f64.
+pub(crate) fn is_code(text: &str) -> bool {
+    digits_before_exponent(text).is_some_and(|digits| {
+        let has_leading_zero = digits.len() > 1 && digits.starts_with('0');
+        digits.len() >= 4 || has_leading_zero || text.parse().is_ok_and(f64::is_infinite)
+    })
+}
+
+/// The first digits of a text that consists of digits, an `e` or `E`, and more digits.
+fn digits_before_exponent(text: &str) -> Option<&str> {
+    let (digits, rest) = text.split_at(text.bytes().position(|b| !b.is_ascii_digit())?);
+    let exponent = rest.strip_prefix(['e', 'E'])?;
+    exponent
+        .bytes()
+        .all(|b| b.is_ascii_digit())
+        .then_some(digits)
 }
 
 /// Replaces the full-width digits of East Asian keyboards by ASCII digits. `None` if there are none.
@@ -208,7 +235,11 @@ fn remove_thousands_separators(text: &str, decimal: Decimal) -> Option<String> {
 /// Whether `text` is an integer other than `x`.
 fn is_rounded(text: &str, x: f64) -> bool {
     let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
-    digits.bytes().all(|b| b.is_ascii_digit()) && text.parse::<i128>().is_ok_and(|n| n != x as i128)
+    let is_other = || match text.parse::<i128>() {
+        Ok(n) => n != x as i128,
+        Err(_) => digits.trim_start_matches('0') != format!("{:.0}", x.abs()),
+    };
+    digits.bytes().all(|b| b.is_ascii_digit()) && is_other()
 }
 
 /// Whether an integer has no exact f64.
@@ -292,6 +323,8 @@ mod tests {
             "1,234 567",
             "+-5",
             "a1",
+            "0047583319E5185",
+            "$1e999",
         ] {
             check(text, None, None);
         }
@@ -299,13 +332,14 @@ mod tests {
 
     #[test]
     fn inexact_integers_are_marked() {
-        let rounded = |text| parse(text, Decimal::Point).map(|n| (n.value, n.rounded));
+        let rounded = |text: &str| parse(text, Decimal::Point).map(|n| (n.value, n.rounded));
         let even = 9_007_199_254_740_992.0;
         assert_eq!(rounded("9007199254740992"), Some((even, false)));
         assert_eq!(rounded("9007199254740993"), Some((even, true)));
         assert_eq!(rounded("9,007,199,254,740,993"), Some((even, true)));
         assert_eq!(rounded("0.1000000000000000055"), Some((0.1, false)));
-        assert_eq!(rounded(&"9".repeat(400)), Some((f64::INFINITY, false)));
+        assert_eq!(rounded(&"9".repeat(50)), Some((1e50, true)));
+        assert_eq!(rounded(&"9".repeat(400)), None);
     }
 
     #[test]

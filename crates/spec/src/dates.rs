@@ -36,7 +36,7 @@ pub fn date_order<'a>(texts: impl Iterator<Item = &'a str>) -> Result<DateOrder,
     for text in texts {
         orders.retain(|order| microseconds(text, *order).is_some());
         if orders.is_empty() {
-            return Err(DateError::NoDate(text.to_owned()));
+            return Err(DateError::NoDate(crate::excerpt(text).into_owned()));
         }
         last = text;
     }

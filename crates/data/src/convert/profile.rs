@@ -155,7 +155,7 @@ impl ColumnProfile {
             Some(number) if !number.is_formatted && !cell.contains('.') => point,
             _ => parse(cell, Decimal::Comma),
         };
-        let Some(number) = point.or(comma) else {
+        let Some(number) = point.or(comma).filter(|number| !number.is_code) else {
             self.add_text(chunk, row, cell);
             return;
         };

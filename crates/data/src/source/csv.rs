@@ -1,21 +1,27 @@
 //! CSV: rows of values, quoted if needed, with or without a header.
 
 mod dialect;
+mod first_row;
 mod header;
 mod quotes;
+mod titles;
 
 use std::collections::VecDeque;
 use std::io::{Chain, Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 
+use bonfire_spec::excerpt;
 use csv::{ByteRecord, ReaderBuilder};
 
 use self::dialect::Dialect;
 use self::header::Header;
 use self::quotes::QuoteNormaliser;
 use super::import_log::ImportLog;
-use super::{Heading, ROW_BYTES_MAX, RawChunk, RawColumn, RawRows, RowReader, check_names};
+use super::{
+    Heading, ROW_BYTES_MAX, RawChunk, RawColumn, RawRows, RowReader, check_column_count,
+    check_names,
+};
 use crate::arrow::array::LargeStringBuilder;
 use crate::error::DataError;
 use crate::notice::Notice;
@@ -25,6 +31,8 @@ use crate::options::Reading;
 /// Bytes at the beginning of a file from which its dialect is detected. More are read if they have fewer than [`SAMPLE_LINES_MIN`] lines.
 const SAMPLE_BYTES: u64 = 1 << 18;
 const SAMPLE_LINES_MIN: usize = 16;
+/// Words with which a last row of sums begins.
+const TOTALS: [&str; 5] = ["total", "totals", "total:", "grand total", "sum"];
 
 type Content = QuoteNormaliser<Chain<Cursor<Vec<u8>>, Box<dyn Read>>>;
 
@@ -44,6 +52,8 @@ pub(super) struct CsvRows {
     lines_before: u64,
     /// Number of the current row, from 1.
     row: u64,
+    /// The line of the last row so far, if it begins with a word such as `Total`.
+    total_line: Option<u64>,
     log: ImportLog,
 }
 
@@ -52,7 +62,7 @@ impl CsvRows {
     /// - `delimiter`: the delimiter that the file extension suggests.
     ///
     /// # Errors
-    /// There is no header, a name appears twice, or a quote is not closed.
+    /// There is no header, there are too many columns, or a quote is not closed.
     pub fn open(
         path: &Path,
         mut text: Box<dyn Read>,
@@ -66,6 +76,9 @@ impl CsvRows {
             is_all,
             reading.delimiter.or(delimiter),
         );
+        // The first column may be a row index, which does not count.
+        let columns = dialect.rows.first().map_or(0, Vec::len);
+        check_column_count(path, columns.saturating_sub(1))?;
         let header = Header::detect(&dialect.rows, reading.header, &reading.nulls, |name| {
             reading.is_named(name)
         });
@@ -91,16 +104,24 @@ impl CsvRows {
             .buffer_capacity(1 << 16)
             .from_reader(content);
         let mut record = ByteRecord::new();
+        let mut titles = Vec::new();
         for i in 0..dialect.preamble_rows + usize::from(header.is_present) {
             reader
                 .read_byte_record(&mut record)
                 .map_err(|e| read_error(path, e))?;
-            let first = String::from_utf8_lossy(record.get(0).unwrap_or_default()).into_owned();
-            if i < dialect.preamble_rows && !first.trim().is_empty() {
-                log.note(Notice::source(format!(
-                    "the row {first:?} above the header is left out"
-                )));
+            let first = record.iter().find(|cell| !cell.trim_ascii().is_empty());
+            if let Some(first) = first.filter(|_| i < dialect.preamble_rows) {
+                titles.push(excerpt(&String::from_utf8_lossy(first)).into_owned());
             }
+        }
+        match titles.as_slice() {
+            [] => {}
+            [only] => log.note(Notice::source(format!(
+                "the row {only:?} above the header is left out"
+            ))),
+            [first, .., last] => log.note(Notice::source(format!(
+                "the rows from {first:?} to {last:?} above the header are left out"
+            ))),
         }
         header.notices.into_iter().for_each(|n| log.note(n));
         let is_kept = header.names.iter().map(Option::is_some).collect();
@@ -126,6 +147,7 @@ impl CsvRows {
             has_row: false,
             lines_before: u64::from(dialect.has_sep_line),
             row: 0,
+            total_line: None,
             log: log.clone(),
         })
     }
@@ -254,11 +276,25 @@ impl RowReader for CsvRows {
                 continue;
             }
             self.append_row(&mut cells)?;
+            let first = self.record.get(0).unwrap_or_default().trim_ascii();
+            let is_total = TOTALS
+                .iter()
+                .any(|word| first.eq_ignore_ascii_case(word.as_bytes()));
+            self.total_line = is_total.then(|| self.line());
             positions.push((self.line(), self.row));
         }
         let columns = cells.iter_mut().map(|c| RawColumn::Cells(c.finish()));
         let content = RawRows::Columns(columns.collect());
         Ok(RawChunk::with_lines(&self.path, positions, content))
+    }
+
+    fn close(&mut self) -> Result<(), DataError> {
+        if let Some(line) = self.total_line {
+            self.log.note(Notice::source(format!(
+                "the last row (line {line}) is read as data; if it is a total, remove it"
+            )));
+        }
+        Ok(())
     }
 }
 

@@ -7,11 +7,12 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::path::Path;
 
+use bonfire_spec::excerpt;
 use serde_json::{Map, Value};
 
 use super::import_log::ImportLog;
 use super::lines::TextReader;
-use super::{Heading, RawChunk, RawRows, RowReader};
+use super::{Heading, RawChunk, RawRows, RowReader, check_column_count};
 use crate::error::DataError;
 use crate::notice::Notice;
 
@@ -153,6 +154,7 @@ impl RowReader for JsonRows {
             let Some((object, line)) = self.next()? else {
                 break;
             };
+            check_column_count(&self.lines.path, object.len())?;
             objects.push(object);
             positions.push((line, self.row));
         }
@@ -164,6 +166,9 @@ impl RowReader for JsonRows {
 /// Removes the line number from the message, because the parser only sees a part of the file.
 fn problem(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    let text = text.split(" at line ").next().unwrap_or_default();
-    format!("{text} at character {}", error.column())
+    let text = text
+        .rsplit_once(" at line ")
+        .map_or(&*text, |(text, _)| text);
+    // The parser quotes a whole text that it has not expected.
+    format!("{} at character {}", excerpt(text), error.column())
 }

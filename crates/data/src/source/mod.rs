@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::arrow::array::{ArrayRef, LargeStringArray};
+use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::{Map, Value};
 
@@ -31,6 +32,9 @@ use crate::options::{ImportOptions, Reading};
 
 /// Maximum size of a row of text in bytes, so that an unclosed quote does not read the whole file into memory.
 pub(crate) const ROW_BYTES_MAX: u64 = 64 << 20;
+
+/// Maximum number of columns of a source.
+const COLUMNS_MAX: usize = 65_536;
 
 /// The values of a column in the file's own types.
 pub(crate) enum RawColumn {
@@ -369,7 +373,7 @@ fn match_headings(
         let Some(position) = positions.get(column.name.as_str()) else {
             let problem = format!(
                 "there is no column {:?}, which {} has; columns: {}",
-                column.name,
+                excerpt(&column.name),
                 first_file.display(),
                 join_names(headings.iter().map(|h| &h.name))
             );
@@ -382,7 +386,7 @@ fn match_headings(
             (Some(expected_kind), Some(kind)) if expected_kind != kind => {
                 let problem = format!(
                     "column {} is {}, but in {} it is {}",
-                    column.name,
+                    excerpt(&column.name),
                     kind.name(),
                     first_file.display(),
                     expected_kind.name()
@@ -396,7 +400,7 @@ fn match_headings(
         let names: std::collections::HashSet<&str> =
             expected.iter().map(|h| h.name.as_str()).collect();
         let extra = headings.iter().find(|h| !names.contains(h.name.as_str()));
-        let name = extra.map_or("", |h| h.name.as_str());
+        let name = excerpt(extra.map_or("", |h| h.name.as_str()));
         let problem = format!("column {name:?} is not in {}", first_file.display());
         return Err(DataError::source(path, problem));
     }
@@ -404,8 +408,18 @@ fn match_headings(
     Ok(if is_same { Vec::new() } else { order })
 }
 
-/// Checks that names are present and unique.
+/// Checks the number of columns. Readers do this before they read rows, since each column takes memory.
+pub(crate) fn check_column_count(path: &Path, columns: usize) -> Result<(), DataError> {
+    if columns <= COLUMNS_MAX {
+        return Ok(());
+    }
+    let problem = format!("it has more than {COLUMNS_MAX} columns: remove some");
+    Err(DataError::source(path, problem))
+}
+
+/// Checks that names are present, unique and not too many.
 fn check_names(path: &Path, headings: &[Heading]) -> Result<(), DataError> {
+    check_column_count(path, headings.len())?;
     let mut seen = std::collections::BTreeMap::new();
     for (i, Heading { name, .. }) in headings.iter().enumerate() {
         if name.is_empty() {
@@ -413,6 +427,7 @@ fn check_names(path: &Path, headings: &[Heading]) -> Result<(), DataError> {
             return Err(DataError::source(path, problem));
         }
         if let Some(before) = seen.insert(name, i) {
+            let name = excerpt(name);
             let problem = format!("columns {} and {} are both named {name}", before + 1, i + 1);
             return Err(DataError::source(path, problem));
         }

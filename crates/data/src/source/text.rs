@@ -161,7 +161,8 @@ impl TextFile {
             return;
         }
         let start = self.text.iter().rposition(|b| b",;\t\n|\"".contains(b));
-        let word = String::from_utf8_lossy(&self.text[start.map_or(0, |s| s + 1)..]).into_owned();
+        let word = String::from_utf8_lossy(&self.text[start.map_or(0, |s| s + 1)..]);
+        let word = bonfire_spec::excerpt(&word);
         let line = self.lines + self.text.iter().filter(|b| **b == b'\n').count() as u64 + 1;
         self.log.note(Notice::source(format!(
             "{}: not in UTF-8; read as Windows-1252, byte {byte:#04x} as {letter:?} (line {line}: {word:?}). \

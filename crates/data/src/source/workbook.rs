@@ -1,5 +1,7 @@
 //! Reads a sheet of an Excel or OpenDocument workbook as the text of a CSV file.
 
+mod formulas;
+
 use std::fs::File;
 use std::io::{BufReader, Cursor, Read};
 use std::path::Path;
@@ -54,6 +56,12 @@ pub(super) fn open(
         )));
     }
     let range = book.worksheet_range(&name).map_err(wrong)?;
+    // The values can be used even if the formulas cannot be read.
+    if let Ok(formulas) = book.worksheet_formula(&name) {
+        formulas::notices(&formulas, &range)
+            .into_iter()
+            .for_each(|notice| log.note(notice));
+    }
     let mut text = csv::WriterBuilder::new()
         .flexible(true)
         .from_writer(Vec::new());

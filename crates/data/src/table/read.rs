@@ -125,7 +125,12 @@ fn read_csv(path: &Path) -> Result<Table, DataError> {
 fn infer_type(cells: &[String]) -> Vec<Cell> {
     let types: [fn(&str) -> Option<Cell>; 4] = [
         |c| c.parse().ok().map(Cell::Int),
-        |c| c.parse().ok().map(Cell::Real),
+        |c| {
+            c.parse()
+                .ok()
+                .filter(|_| !crate::number::is_code(c))
+                .map(Cell::Real)
+        },
         |c| c.parse().ok().map(Cell::Bool),
         |c| Some(Cell::Text(c.to_owned())),
     ];
@@ -142,7 +147,12 @@ fn infer_type(cells: &[String]) -> Vec<Cell> {
 /// - `is_document`: whether the file is one array, and not an object per line.
 fn read_json(path: &Path, is_document: bool) -> Result<Table, DataError> {
     let text = read_text(path)?;
-    let failed = |e: serde_json::Error| DataError::source(path, e.to_string());
+    // The parser quotes a whole text that it has not expected.
+    let failed = |e: serde_json::Error| {
+        let text = e.to_string();
+        let (problem, place) = text.split_at(text.rfind(" at line ").unwrap_or(text.len()));
+        DataError::source(path, format!("{}{place}", bonfire_spec::excerpt(problem)))
+    };
     let rows: Vec<Map<String, Value>> = if is_document {
         serde_json::from_str(&text).map_err(failed)?
     } else {

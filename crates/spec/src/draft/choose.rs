@@ -3,7 +3,7 @@
 use super::Table;
 use crate::dataset::Column;
 use crate::spec::{ColumnKind, Task, nearest};
-use crate::validate::{ID_ROWS_MIN, Rows, square_shape};
+use crate::validate::{ID_ROWS_MIN, Rows, identifies_rows, square_shape};
 
 /// Common names for labels, in order of preference.
 const LABELS: [&str; 9] = [
@@ -186,7 +186,11 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
         ColumnKind::Image => Some("images; a cnn can learn from them, with data.image".into()),
         ColumnKind::Numeric => {
             let span = column.max.zip(column.min).map(|(max, min)| max - min);
-            let is_row_number = column.nulls == 0 && span == Some(rows.saturating_sub(1) as f64);
+            // The first or the last numbers may be among the missing ones.
+            let spans =
+                rows.saturating_sub(1 + column.nulls) as f64..=rows.saturating_sub(1) as f64;
+            let is_row_number = 10 * column.nulls <= rows
+                && span.is_some_and(|span| span.fract() == 0.0 && spans.contains(&span));
             match all_differ {
                 true if is_row_number => Some("the number of the row".into()),
                 true if is_id(&column.name) => Some("an id: a different value in every row".into()),
@@ -194,7 +198,9 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
             }
         }
         ColumnKind::Categorical => match column.distinct {
-            _ if all_differ => Some("a different text in every row".into()),
+            _ if all_differ || identifies_rows(column, rows) => {
+                Some("a different text in every row".into())
+            }
             Some(distinct) if distinct <= CATEGORIES_MAX => None,
             Some(distinct) => Some(format!(
                 "{distinct} different texts, too many to learn from"

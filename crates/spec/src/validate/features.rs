@@ -34,7 +34,9 @@ impl<'a> Checker<'a> {
                 }
                 ColumnKind::Categorical => {
                     width += column.distinct.unwrap_or(0);
-                    if identifies_rows(column, rows.count()) && !data.types.contains_key(name) {
+                    let all_differ =
+                        rows.count() >= ID_ROWS_MIN && column.distinct == Some(rows.count());
+                    if all_differ && !data.types.contains_key(name) {
                         let message = format!(
                             "{name:?} has a different value in every row, so a model cannot learn from it: put it in data.drop, or set data.types: {{ {name}: categorical }}"
                         );
@@ -70,7 +72,14 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Whether all values are different, as in a column with ids or names.
-pub(super) fn identifies_rows(column: &Column, rows: u64) -> bool {
-    rows >= ID_ROWS_MIN && column.nulls == 0 && column.distinct == Some(rows)
+/// Whether all values are different, as in a column with ids or names. Up to half of them may be missing: empty, or the same text, such as
+/// `unknown`.
+pub(crate) fn identifies_rows(column: &Column, rows: u64) -> bool {
+    let repetitions = column
+        .top
+        .first()
+        .map_or(0, |(_, count)| count.saturating_sub(1));
+    let filled = rows.saturating_sub(column.nulls);
+    let is_unique = |distinct: u64| 2 * distinct > rows && distinct + repetitions >= filled;
+    rows >= ID_ROWS_MIN && column.distinct.is_some_and(is_unique)
 }

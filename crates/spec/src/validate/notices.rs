@@ -39,7 +39,10 @@ fn why_unusable(data: &DataSpec, column: &Column, rows: u64) -> Option<&'static 
         ColumnKind::Text => Some("it is text; set data.text to use it"),
         ColumnKind::Image => Some("it has images or lists; set data.image to use them"),
         ColumnKind::Categorical if identifies_rows(column, rows) => {
-            Some("it has a different value in every row")
+            Some(match column.distinct == Some(rows) {
+                true => "it has a different value in every row",
+                false => "it has a different value in every row in which it is not missing",
+            })
         }
         ColumnKind::Categorical if column.distinct.is_none_or(|d| d > ONE_HOT_MAX) => {
             Some("it has too many different values to be categories")
@@ -131,7 +134,7 @@ fn missing_values(data: &DataSpec, features: &[&Column], columns: &[Column]) -> 
 }
 
 /// Whether a column seems to have the numbers 0, 1, 2, ... or 1, 2, 3, ... in any order, judging by its minimum, maximum, mean and
-/// deviation.
+/// deviation. A few may be missing.
 fn looks_like_row_number(column: &Column, rows: u64) -> bool {
     let (Some(min), Some(max), Some(mean), Some(std)) =
         (column.min, column.max, column.mean, column.std)
@@ -139,11 +142,13 @@ fn looks_like_row_number(column: &Column, rows: u64) -> bool {
         return false;
     };
     let n = rows as f64;
-    let near = |a: f64, b: f64| (a - b).abs() <= 1e-6 * n;
-    let is_distinct = column.distinct.is_none_or(|distinct| distinct == rows);
+    let near = |a: f64, b: f64| (a - b).abs() <= 1e-6 * n + column.nulls as f64;
+    let is_distinct = column
+        .distinct
+        .is_none_or(|distinct| distinct + column.nulls == rows);
     column.kind == ColumnKind::Numeric
         && rows >= ID_ROWS_MIN
-        && column.nulls == 0
+        && 10 * column.nulls <= rows
         && is_distinct
         && (near(min, 0.0) || near(min, 1.0))
         && near(max - min, n - 1.0)
@@ -182,6 +187,52 @@ mod tests {
         assert!(!looks_like_row_number(&column(5.0, 104.0, deviation), 100));
         assert!(!looks_like_row_number(&column(0.0, 99.0, 20.0), 100));
         assert!(!looks_like_row_number(&column(0.0, 99.0, deviation), 200));
+    }
+
+    #[test]
+    fn a_few_row_numbers_may_be_missing() {
+        let (nulls, distinct) = (2, Some(98));
+        let numbers = Column {
+            nulls,
+            distinct,
+            ..column(1.0, 99.0, 28.5)
+        };
+        assert!(looks_like_row_number(&numbers, 100));
+    }
+
+    #[test]
+    fn ids_are_left_out_also_if_some_are_missing() {
+        let text = "kind: sweep\nversion: 1\nname: t\ntask: regression\nmodel: { kind: mlp }\ndata: { dataset: d, label: y }\n";
+        let spec = crate::spec::check(text.as_bytes(), &[]).expect("the spec is valid");
+        // Of 100 rows: empty cells, different values, and rows with the most frequent one.
+        for (nulls, distinct, most, is_left_out) in [
+            (0, 100, 1, true),
+            (3, 97, 1, true),
+            (1, 95, 5, true),
+            (0, 90, 2, false),
+            (70, 30, 1, false),
+            (0, 2, 99, false),
+        ] {
+            let ids = Column {
+                kind: ColumnKind::Categorical,
+                nulls,
+                distinct: Some(distinct),
+                top: vec![("unknown".to_owned(), most)],
+                ..column(0.0, 0.0, 0.0)
+            };
+            let other = Column {
+                name: "x".into(),
+                ..column(0.0, 1.0, 0.3)
+            };
+            let found = notices(&spec, &[ids, other], 100);
+            let has_note = found
+                .iter()
+                .any(|note| note.contains("\"id\" is not used as a feature"));
+            assert_eq!(
+                has_note, is_left_out,
+                "{nulls} {distinct} {most}: {found:?}"
+            );
+        }
     }
 
     #[test]

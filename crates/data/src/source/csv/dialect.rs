@@ -2,10 +2,13 @@
 
 use csv::{ReaderBuilder, StringRecord};
 
+use super::titles::count_title_rows;
+use crate::source::COLUMNS_MAX;
+
 /// Number of rows at the beginning from which the dialect is detected.
 const ROWS: usize = 256;
-/// Maximum number of rows before the header.
-const PREAMBLE_ROWS_MAX: usize = 20;
+/// Cells that are kept of each of these rows: enough to notice too many columns, even if the first is a row index.
+const CELLS_MAX: usize = COLUMNS_MAX + 2;
 /// Possible delimiters. If two fit equally well, the first is chosen.
 const DELIMITERS: [u8; 4] = [b',', b'\t', b';', b'|'];
 
@@ -16,7 +19,7 @@ pub(super) struct Dialect {
     pub has_escapes: bool,
     /// Whether the first line is Excel's `sep=;`, which is skipped.
     pub has_sep_line: bool,
-    /// Rows before the header, such as a title; at most the first half of their cells is filled.
+    /// Rows before the header, such as a title.
     pub preamble_rows: usize,
     /// The first rows, without those before the header.
     pub rows: Vec<Vec<String>>,
@@ -50,7 +53,7 @@ impl Dialect {
             }
         }
         let (_, delimiter, mut rows) = best.unwrap_or((0.0, b',', Vec::new()));
-        let preamble_rows = count_preamble_rows(&rows);
+        let preamble_rows = count_title_rows(&rows);
         rows.drain(..preamble_rows);
         Dialect {
             delimiter,
@@ -109,7 +112,7 @@ fn rows(text: &str, is_all: bool, delimiter: u8, has_escapes: bool) -> Vec<Vec<S
         .delimiter(delimiter)
         .escape(has_escapes.then_some(b'\\'))
         .from_reader(text.as_bytes());
-    let cells = |record: StringRecord| record.iter().map(str::to_owned).collect();
+    let cells = |record: StringRecord| record.iter().take(CELLS_MAX).map(str::to_owned).collect();
     let mut rows: Vec<Vec<String>> = reader
         .records()
         .take(ROWS + 1)
@@ -142,37 +145,6 @@ pub(super) fn common_width(rows: &[Vec<String>]) -> usize {
         .into_iter()
         .max_by_key(|(width, count)| (*count, *width));
     most.map_or(0, |(width, _)| width)
-}
-
-/// The number of rows before the header, such as a title, a date or an empty line. The header is the first row with a name in each column.
-fn count_preamble_rows(rows: &[Vec<String>]) -> usize {
-    let width = common_width(rows);
-    let filled = |row: &Vec<String>| row.iter().filter(|c| !c.trim().is_empty()).count();
-    let has_no_gaps =
-        |row: &Vec<String>| row.iter().take(filled(row)).all(|c| !c.trim().is_empty());
-    let is_title = |row: &Vec<String>| has_no_gaps(row) && filled(row) <= width / 2;
-    let preamble_rows = rows
-        .iter()
-        .take(PREAMBLE_ROWS_MAX)
-        .take_while(|r| is_title(r))
-        .count();
-    let names = |row: &&Vec<String>| {
-        let is_name = |cell: &String| {
-            let cell = cell.trim();
-            !cell.is_empty() && cell.parse::<f64>().is_err()
-        };
-        row.len() == width && row.iter().all(is_name)
-    };
-    // With two columns, `x,` may be a title or a header whose second column has no name.
-    let is_certain = width > 2
-        || rows
-            .iter()
-            .take(preamble_rows)
-            .any(|r| r.len() == 1 || filled(r) == 0);
-    match rows.get(preamble_rows).filter(names) {
-        Some(_) if width >= 2 && is_certain && rows.len() > preamble_rows + 1 => preamble_rows,
-        _ => 0,
-    }
 }
 
 #[cfg(test)]
@@ -223,6 +195,45 @@ mod tests {
             "id/price",
         );
         check("from,2026-01-01,,\nid,a,b,c\n1,2,3,4\n", ',', 1, "id/a/b/c");
+        check(
+            "Rates\n\nland,2019,2020\nAruba,9.5,9\n",
+            ',',
+            1,
+            "land/2019/2020",
+        );
+        check(
+            "Rates\nland,2019\nAruba,9.5\nBenin,4\n",
+            ',',
+            1,
+            "land/2019",
+        );
+        check("Rates,\nland,rate\nAruba,9.5\n", ',', 1, "land/rate");
+        check("Rates, by land\nland,a,b\nAruba,1,2\n", ',', 1, "land/a/b");
+        check(
+            "Rates, by land, in %\nland,a\nAruba,1\nBenin,2\n",
+            ',',
+            1,
+            "land/a",
+        );
+        check(",Rates,\n,a,b\n0,1,2\n", ',', 1, "/a/b");
+        check("Rates\n1,5,2\n4,3,6\n", ',', 1, "1/5/2");
+        check(
+            "Source,Bank,\nland,code,1960,\nAruba,AW,2,\n",
+            ',',
+            1,
+            "land/code/1960/",
+        );
+        check(
+            &format!("{}a,b\n{}", "# note\n".repeat(40), "1,2\n".repeat(50)),
+            ',',
+            40,
+            "a/b",
+        );
+        // R leaves out the name of the first column.
+        check("x,y\n1,2,3\n2,5,4\n", ',', 0, "x/y");
+        check("x\na,2\nb,5\n", ',', 0, "x");
+        // Data with missing values.
+        check("5,,,\n1,2,3,4\n", ',', 0, "5///");
         // `x,` is a header, not a title.
         check("x,\n1,\n2,\n", ',', 0, "x/");
         check(",x\n0,5\n1,6\n", ',', 0, "/x");

@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 
+use bonfire_spec::excerpt;
+
 use super::dialect::common_width;
-use crate::date::PossibleFormats;
+use super::first_row::{Content, FirstRow};
 use crate::notice::Notice;
-use crate::nulls::{Missing, NullValues};
-use crate::number::{Decimal, parse};
+use crate::nulls::NullValues;
 use crate::source::import_log::ImportLog;
 
 /// The column names of a file.
@@ -17,15 +18,6 @@ pub(super) struct Header {
     /// Whether the first row contains the names.
     pub is_present: bool,
     pub notices: Vec<Notice>,
-}
-
-/// What a cell looks like.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CellKind {
-    Empty,
-    Number,
-    Date,
-    Text,
 }
 
 impl Header {
@@ -47,17 +39,27 @@ impl Header {
             common if rows_of(common) > rows_of(first.len()) => common,
             _ => first.len(),
         };
-        let is_present = given.unwrap_or_else(|| is_header(first, below, width, nulls));
+        let content = match given {
+            Some(true) => Content::Names,
+            Some(false) => Content::Data,
+            None => FirstRow::new(first, below, nulls).content(width, &is_named),
+        };
+        let is_present = content != Content::Data;
+        let shown: Vec<_> = first.iter().take(3).map(|cell| excerpt(cell)).collect();
+        let shown = shown.join(", ");
+        if content == Content::ProbablyNames {
+            notices.push(Notice::source(format!(
+                "the first row ({shown}, ...) is read as column names. If it is data, set data.header: false"
+            )));
+        }
         let is_empty = |column: usize| {
             let cells = below.iter().filter_map(|row| row.get(column));
             cells.into_iter().all(|cell| cell.trim().is_empty())
         };
         if !is_present {
             if given.is_none() {
-                let shown: Vec<&str> = first.iter().take(3).map(String::as_str).collect();
                 notices.push(Notice::source(format!(
-                    "no header: the first row ({}, ...) looks like data, so the columns are named 0 to {}. If it is the header, set data.header: true",
-                    shown.join(", "),
+                    "no header: the first row ({shown}, ...) looks like data, so the columns are named 0 to {}. If it is the header, set data.header: true",
                     width.saturating_sub(1)
                 )));
             }
@@ -90,7 +92,14 @@ impl Header {
                 name => Some(name.to_owned()),
             }
         };
+        let unnamed = (1..count).find(|i| names[*i].is_empty() && !is_empty(*i));
         let names = names.into_iter().enumerate().map(column).collect();
+        notices.extend(unnamed.map(|i| {
+            Notice::source(format!(
+                "the header ({shown}, ...) has no name for column {}, so it is called \"Unnamed: {i}\". If this row is a title, remove it",
+                i + 1
+            ))
+        }));
         Header {
             names,
             is_present,
@@ -111,68 +120,14 @@ pub(super) fn make_unique(names: Vec<String>, log: &ImportLog) -> Vec<String> {
         let mut free = free.filter(|new| !existing.contains(new) && !seen.contains(new));
         let new = free.next().unwrap_or_default();
         log.note(Notice::source(format!(
-            "the column name {name:?} is repeated; this column is called {new:?}"
+            "the column name {:?} is repeated; this column is called {:?}",
+            excerpt(&name),
+            excerpt(&new)
         )));
         seen.insert(new.clone());
         new
     };
     names.into_iter().map(&mut rename).collect()
-}
-
-/// Whether the first row contains column names. Texts are names. Numbers and dates are names if the cells below are of another kind;
-/// numbers also if they are consecutive, such as 0, 1, 2 or 2023, 2024.
-fn is_header(first: &[String], below: &[Vec<String>], width: usize, nulls: &NullValues) -> bool {
-    let kinds: Vec<CellKind> = first.iter().map(|cell| cell_kind(cell, nulls)).collect();
-    let is_value = |kind: &CellKind| matches!(kind, CellKind::Number | CellKind::Date);
-    if !kinds.iter().any(is_value) || first.len() != width {
-        return true;
-    }
-    let differs = kinds.iter().enumerate().any(|(i, first)| {
-        let cells = below.iter().filter_map(|row| row.get(i));
-        let below: Vec<CellKind> = cells
-            .map(|cell| cell_kind(cell, nulls))
-            .filter(|kind| *kind != CellKind::Empty)
-            .collect();
-        let is_uniform = below.windows(2).all(|pair| pair[0] == pair[1]);
-        *first != CellKind::Empty && is_uniform && below.first().is_some_and(|kind| kind != first)
-    });
-    differs || is_consecutive(first)
-}
-
-fn cell_kind(cell: &str, nulls: &NullValues) -> CellKind {
-    if nulls.classify(cell) != Missing::No {
-        return CellKind::Empty;
-    }
-    if [Decimal::Point, Decimal::Comma]
-        .iter()
-        .any(|d| parse(cell, *d).is_some())
-    {
-        return CellKind::Number;
-    }
-    let mut formats = PossibleFormats::default();
-    formats.narrow(cell);
-    match formats.choose(None) {
-        Some(_) => CellKind::Date,
-        None => CellKind::Text,
-    }
-}
-
-/// Whether the numbers of a row are integers, each one more than the number before it. A single number must be 0.
-fn is_consecutive(row: &[String]) -> bool {
-    let numbers: Vec<Option<i64>> = row
-        .iter()
-        .map(|cell| cell.trim())
-        .filter(|cell| cell.parse::<f64>().is_ok())
-        .map(|cell| cell.parse().ok())
-        .collect();
-    match numbers.as_slice() {
-        [] => false,
-        [only] => *only == Some(0),
-        several => several.windows(2).all(|pair| match pair {
-            [Some(a), Some(b)] => a.checked_add(1) == Some(*b),
-            _ => false,
-        }),
-    }
 }
 
 #[cfg(test)]

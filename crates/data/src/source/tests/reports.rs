@@ -72,3 +72,93 @@ fn notices_describe_times_and_nested_values() {
     let lists = "column \"item\": lists of different lengths or of texts are read as text";
     check_notices("a.jsonl", "{\"item\":[1]}\n{\"item\":[1,2]}\n", &[lists]);
 }
+
+#[test]
+fn notices_say_which_rows_are_not_data() {
+    let title = "the row \"Rates\" above the header is left out";
+    let years = "the first row (land, 2019, 2020, ...) is read as column names. If it is data, set data.header: false";
+    check_notices(
+        "a.csv",
+        "Rates\n\nland,2019,2020\nAruba,9.5,9\n",
+        &[title, years],
+    );
+    let texts = "the first row (Anna, Bonn, ...) is read as column names. If it is data, set data.header: false";
+    check_notices("a.csv", "Anna,Bonn\nBob,Ulm\n", &[texts]);
+    let unnamed = "the header (Rates, , ...) has no name for column 2, so it is called \"Unnamed: 1\". If this row is a title, remove it";
+    check_notices("a.csv", "Rates,\n1,2\n3,4\n", &[unnamed]);
+}
+
+#[test]
+fn notice_names_a_last_row_of_totals() {
+    let notice = "the last row (line 4) is read as data; if it is a total, remove it";
+    check_notices("a.csv", "land,x\na,1\nb,2\nTotal,3\n", &[notice]);
+    check_notices("a.csv", "kind,x\ntotal,1\npartial,2\n", &[]);
+}
+
+#[test]
+fn notices_describe_ids_that_look_like_numbers() {
+    for id in ["0047583319E5185", "2310009E13", "01e5"] {
+        let notice =
+            format!("column \"id\": read as categories, since \"{id}\" (line 2) is not a number");
+        check_notices("a.csv", &format!("id,x\n{id},1\n"), &[&notice]);
+    }
+    let notice = "column \"id\": numbers such as \"12E45\" are read as 1.2e46";
+    check_notices("a.csv", "id\n12E45\n", &[notice]);
+    check_notices("a.csv", "x\n1e5\n1.5E3\n1234e-5\n", &[]);
+}
+
+#[test]
+fn an_id_after_the_first_rows_is_no_number_either() {
+    let text = format!("id\n{}2310009E13\n", "1234\n".repeat(5_000));
+    check_skipped("a.csv", &text, &[(5_002, 5_001)]);
+}
+
+#[test]
+fn too_many_columns_are_refused_before_the_rows_are_read() {
+    let names = |count: usize| (0..count).map(|i| format!("\"c{i}\""));
+    for count in [65_537, 200_000] {
+        let header = names(count).collect::<Vec<_>>().join(",");
+        let object = names(count).collect::<Vec<_>>().join(":1,");
+        // Reading the next row would give another error.
+        for (name, text) in [
+            ("a.csv", format!("{header}\n\"1\n2\n")),
+            ("a.jsonl", format!("{{{object}:1}}\n")),
+        ] {
+            let error = import_text(name, &text).unwrap_err();
+            assert!(
+                error.ends_with("it has more than 65536 columns: remove some"),
+                "{error}"
+            );
+        }
+    }
+}
+
+#[test]
+fn errors_and_notices_quote_only_the_beginning_of_a_value() {
+    let long = "x".repeat(100_000);
+    for (name, text) in [
+        ("a.csv", format!("{long}\na,b\n1,2\n3,4\n")),
+        ("a.csv", format!("{long},5\n{long}y,7\n")),
+        ("a.csv", format!("{long},{long}\n007,2\n")),
+        ("a.csv", format!("{long}\n{}{long}y\n", "1\n".repeat(20))),
+        ("a.jsonl", format!("\"{long}\"\n")),
+        ("a.jsonl", format!("{{\"{long}\":{{}}}}\n")),
+    ] {
+        let said = match import_text(name, &text) {
+            Ok((notices, skipped)) => {
+                let errors = skipped.iter().map(|row| row.error.to_string());
+                notices
+                    .iter()
+                    .map(ToString::to_string)
+                    .chain(errors)
+                    .collect()
+            }
+            Err(error) => error,
+        };
+        assert!(
+            said.contains("xxx...") && said.len() < 1_000,
+            "{}: {said:.2000}",
+            said.len()
+        );
+    }
+}
