@@ -61,5 +61,5 @@ for epoch in range(first, bonfire.epochs(default=20) + 1):
         bonfire.save("model.pt", epoch=epoch)
 
 weights = b"".join(p.detach().cpu().numpy().tobytes() for p in layers.parameters())
-print("weights", size, hashlib.sha256(weights).hexdigest(), flush=True)
+print(f"weights {size} {hashlib.sha256(weights).hexdigest()}", flush=True)
 dist.destroy_process_group()

@@ -22,5 +22,5 @@ for _ in range(3):
         optimizer.step()
 weights = b"".join(p.detach().cpu().numpy().tobytes() for p in model.parameters())
 digest = hashlib.sha256(weights).hexdigest()
-print("weights", accelerator.num_processes, digest, flush=True)
+print(f"weights {accelerator.num_processes} {digest}", flush=True)
 accelerator.end_training()

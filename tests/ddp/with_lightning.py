@@ -35,4 +35,4 @@ trainer = lightning.Trainer(
 )
 trainer.fit(model, loader)
 weights = b"".join(p.detach().numpy().tobytes() for p in model.parameters())
-print("weights", trainer.world_size, hashlib.sha256(weights).hexdigest(), flush=True)
+print(f"weights {trainer.world_size} {hashlib.sha256(weights).hexdigest()}", flush=True)

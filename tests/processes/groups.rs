@@ -1,6 +1,7 @@
 //! `command:` with several workers.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -163,4 +164,38 @@ fn more_workers_than_there_is_room_for_are_refused() {
         "{}",
         refused.stderr
     );
+}
+
+/// Prints the arguments, and the variables from which torchrun takes the defaults of its options. `scripts/ddp.sh` runs the real one.
+const LAUNCHER: &str = "echo \"node $PET_NODE_RANK of $PET_NNODES with $PL_TRAINER_DEVICES: $*\"\necho \"meets at $PET_MASTER_ADDR:$PET_MASTER_PORT\"\n";
+
+#[test]
+fn each_worker_is_a_node_of_torchrun() {
+    let fleet = Fleet::start(2, 1);
+    let command = "command: [sh, ./torchrun, --nproc-per-node=2, --master-port, 29500, a.py]\n";
+    let run = |resources: &str| {
+        let spec = folder(
+            &fleet,
+            &format!("{command}{resources}"),
+            &[("torchrun", LAUNCHER)],
+        );
+        fleet.run(["run", &spec]).exits(0);
+        let lines = log_of(&fleet, "last");
+        let addresses = lines.iter().filter_map(|line| line.split_once("meets at "));
+        let addresses: Vec<SocketAddr> = addresses.map(|(_, at)| at.parse().unwrap()).collect();
+        assert!(addresses.iter().all(|at| at.port() != 29_500), "{lines:?}");
+        (lines, addresses)
+    };
+    let (lines, addresses) = run("resources: { workers: 2 }\n");
+    for rank in 0..2 {
+        let line = format!("[{rank}] node {rank} of 2 with 2: --nproc-per-node=2 a.py");
+        assert!(lines.contains(&line), "{lines:?}");
+    }
+    assert_eq!(addresses, [addresses[0]; 2]);
+    let (lines, addresses) = run("");
+    assert!(
+        lines.contains(&"node 0 of 1 with 2: --nproc-per-node=2 a.py".to_owned()),
+        "{lines:?}"
+    );
+    assert_eq!(addresses.len(), 1);
 }

@@ -379,3 +379,45 @@ fn files_that_cannot_be_sent_are_refused() {
     let refused = fleet.run(["run", &spec]).exits(2);
     assert!(refused.stderr.contains("data/train"), "{}", refused.stderr);
 }
+
+#[test]
+fn names_with_spaces_are_filled_in() {
+    let fleet = Fleet::new();
+    let script = "import bonfire, sys\nbonfire.log(epoch=1, loss=float(sys.argv[1]))\n";
+    let rest = "command: [python3, a.py, '{learning rate}']\nsearch:\n  objective: { metric: loss }\n  limit: { trials: 1 }\n  \
+        parameters: { learning rate: { values: [0.25] } }\n";
+    let spec = folder(&fleet, rest, &[("a.py", script)]);
+    let document = fleet.run(["run", &spec, "-o", "json"]).exits(0).json();
+    assert_eq!(document["trials"][0]["value"], 0.25, "{document}");
+}
+
+/// Logs as Lightning does: the step counts batches, and the first epoch is 0.
+const WITH_MLFLOW: &str = r#"
+import json, os, urllib.request
+for epoch in range(3):
+    metrics = [{"key": key, "value": value, "timestamp": 1, "step": 16 * epoch + 15} for key, value in [("loss", 0.5), ("epoch", epoch)]]
+    body = json.dumps({"run_id": os.environ["MLFLOW_RUN_ID"], "metrics": metrics}).encode()
+    address = os.environ["MLFLOW_TRACKING_URI"] + "/api/2.0/mlflow/runs/log-batch"
+    urllib.request.urlopen(urllib.request.Request(address, body, {"Content-Type": "application/json"})).read()
+"#;
+
+#[test]
+fn the_epoch_that_is_logged_with_mlflow_is_used() {
+    let fleet = Fleet::new();
+    let rest = "command: [python3, a.py]\nsearch:\n  objective: { metric: loss }\n  limit: { trials: 1 }\n  \
+        parameters: { a: { min: 1, max: 2 } }\n";
+    let spec = folder(&fleet, rest, &[("a.py", WITH_MLFLOW)]);
+    let document = fleet.run(["run", &spec, "-o", "json"]).exits(0).json();
+    assert_eq!(document["trials"][0]["epochs"], 3, "{document}");
+    let points = fleet
+        .run(["trial", "metrics", "last/0", "--key", "loss", "-o", "json"])
+        .exits(0)
+        .json();
+    let epochs: Vec<_> = points
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|point| point["epoch"].as_f64())
+        .collect();
+    assert_eq!(epochs, [1.0, 2.0, 3.0].map(Some), "{points}");
+}

@@ -52,3 +52,103 @@ fn specs_with_programs_can_be_written_and_read_again() {
         b"kind: sweep\nversion: 1\nname: own\ncommand: [a]\nfiles: []\n",
     ));
 }
+
+/// Compares the beginning of each problem of a program that has a search.
+#[track_caller]
+fn check_command(command: &str, resources: &str, expected: &[&str]) {
+    let text = format!(
+        "kind: sweep\nversion: 1\nname: own\ncommand: [{command}]\nresources: {{ {resources} }}\nsearch:\n  objective: {{ metric: loss }}\n  \
+         limit: {{ trials: 2 }}\n  parameters: {{ learning rate: {{ values: [1, 2] }} }}\n"
+    );
+    let problems = check(text.as_bytes(), &[]).err().unwrap_or_default();
+    let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    assert_eq!(found.len(), expected.len(), "{command}: {found:?}");
+    for (found, expected) in found.iter().zip(expected) {
+        assert!(found.contains(expected), "{command}: {found}");
+    }
+}
+
+#[test]
+fn typos_in_names_with_spaces_are_refused() {
+    check_command("a, '--lr={learning rate}', '{print $1}'", "", &[]);
+    let problem = "command[1]: {learning rat} is not a parameter of this search";
+    check_command("a, '--lr={learning rat}'", "", &[problem]);
+}
+
+#[test]
+fn options_of_torchrun_must_fit_the_spec() {
+    for (options, resources, expected) in [
+        ("--nproc-per-node=2", "workers: 2", None),
+        ("--nnodes=2, --master-port=29500", "workers: 2", None),
+        ("--standalone, --nnodes=1, --node-rank=0", "", None),
+        (
+            "--rdzv-backend=c10d, '--rdzv-endpoint=localhost:0'",
+            "",
+            None,
+        ),
+        ("--nproc-per-node=2", "gpu: 2", None),
+        (
+            "--nnodes, 2",
+            "",
+            Some("command[1]: torchrun's --nnodes differs from resources.workers, which is 1"),
+        ),
+        ("'--nnodes=1:2'", "workers: 2", Some("--nnodes differs")),
+        (
+            "--standalone",
+            "workers: 2",
+            Some("--standalone would train a separate model"),
+        ),
+        (
+            "--node_rank=0",
+            "workers: 2",
+            Some("--node-rank is set by bonfire"),
+        ),
+        (
+            "--master_addr=localhost",
+            "workers: 2",
+            Some("--master-addr cannot be used"),
+        ),
+        (
+            "--rdzv-backend=c10d",
+            "workers: 2",
+            Some("--rdzv-backend cannot be used"),
+        ),
+        (
+            "--rdzv-backend=c10d",
+            "",
+            Some("gives all trials the same port"),
+        ),
+        (
+            "'--rdzv-endpoint=localhost:29400'",
+            "",
+            Some("gives all trials the same port"),
+        ),
+        (
+            "--nproc-per-node=4",
+            "gpu: 2",
+            Some("needs a GPU for each process, but resources.gpu is 2"),
+        ),
+        (
+            "--nproc-per-node=gpu",
+            "",
+            Some("needs a GPU for each process"),
+        ),
+    ] {
+        check_command(
+            &format!("torchrun, {options}, a.py, --nnodes=7"),
+            resources,
+            expected.as_slice(),
+        );
+    }
+    let shell = |options: &str| format!("sh, -c, 'torchrun {options} a.py'");
+    check_command(
+        &shell("--nnodes=$WORLD_SIZE --node-rank=$RANK"),
+        "workers: 2",
+        &[],
+    );
+    check_command(
+        &shell("--master-port 29500"),
+        "",
+        &["gives all trials the same port"],
+    );
+}

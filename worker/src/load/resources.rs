@@ -3,7 +3,7 @@
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Member, SlotInfo, StartOrder};
 use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu};
-use bonfire_domain::spec::Spec;
+use bonfire_domain::spec::{Spec, Torchrun};
 use bonfire_domain::{Slot, WorkerId};
 
 use super::Loader;
@@ -77,8 +77,11 @@ impl Loader {
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
         let members = self.local_members(order).into_iter();
         let mut slots: Vec<&SlotInfo> = members.flat_map(|m| slots_from(m.slot.slot)).collect();
-        if slots.is_empty() {
-            slots.extend(slots_from(order.slot));
+        // But each torchrun counts the local ranks of its processes from 0.
+        let program = spec.program.as_ref();
+        let is_torchrun = program.is_some_and(|program| Torchrun::find(&program.command).is_some());
+        if slots.is_empty() || is_torchrun {
+            slots = slots_from(order.slot).iter().collect();
         }
         let mut devices: Vec<&str> = slots.into_iter().map(|slot| &*slot.device).collect();
         devices.dedup();

@@ -86,6 +86,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         space::read(root, &mut spec, sink);
     }
     program::check_placeholders(root, &spec, sink);
+    super::torchrun::check(root, &spec, sink);
     for clash in clash::find(&spec) {
         // An invalid field has its default value here, so combinations with it are not reported.
         if !clash.paths.iter().any(|path| sink.has_problem(path)) {

@@ -139,18 +139,15 @@ pub(super) fn check_placeholders(root: &Node, spec: &Spec, sink: &mut Sink) {
     let (Some(program), Some(node)) = (&spec.program, root.find("command")) else {
         return;
     };
-    let parameters = spec
-        .search
-        .iter()
-        .flat_map(|search| search.space.parameters());
-    let names: BTreeSet<&str> = parameters
-        .map(|parameter| parameter.name.as_str())
-        .collect();
+    let names = parameter_names(spec);
     let Content::List(items) = &node.content else {
         return;
     };
+    // Other text in braces may be JSON or code, so it is only a typo if it resembles a name with spaces or the like.
+    let unusual = || names.iter().copied().filter(|name| !is_plain_name(name));
+    let is_meant = |text: &str| names.contains(text) || suggest::nearest(text, unusual()).is_some();
     for (i, (argument, item)) in program.command.iter().zip(items).enumerate() {
-        let unknown = pieces(argument)
+        let unknown = pieces(argument, is_meant)
             .into_iter()
             .filter_map(|piece| match piece {
                 Piece::Parameter(name) if !names.contains(name) => Some(name),
@@ -166,6 +163,17 @@ pub(super) fn check_placeholders(root: &Node, spec: &Spec, sink: &mut Sink) {
     }
 }
 
+/// The names of all parameters of the search.
+pub fn parameter_names(spec: &Spec) -> BTreeSet<&str> {
+    let parameters = spec
+        .search
+        .iter()
+        .flat_map(|search| search.space.parameters());
+    parameters
+        .map(|parameter| parameter.name.as_str())
+        .collect()
+}
+
 /// A part of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Piece<'a> {
@@ -175,8 +183,10 @@ pub enum Piece<'a> {
 }
 
 /// Splits an argument: `{name}` is a parameter, `{{` and a later `}}` are braces. Other braces are kept, so that JSON can be written.
-pub fn pieces(argument: &str) -> Vec<Piece<'_>> {
-    let is_name = |c: char| c.is_alphanumeric() || "_-.[]".contains(c);
+///
+/// - `is_parameter`: whether a text with other characters than letters, digits and `_-.[]`, such as `learning rate`, is a name.
+pub fn pieces(argument: &str, is_parameter: impl Fn(&str) -> bool) -> Vec<Piece<'_>> {
+    let is_name = |text: &str| is_plain_name(text) || is_parameter(text);
     let mut pieces = Vec::new();
     let (mut start, mut at) = (0, 0);
     let mut open = 0; // `{{` without their `}}`
@@ -192,7 +202,7 @@ pub fn pieces(argument: &str) -> Vec<Piece<'_>> {
             continue;
         }
         let name = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-        if let Some((name, _)) = name.filter(|(n, _)| !n.is_empty() && n.chars().all(is_name)) {
+        if let Some((name, _)) = name.filter(|(name, _)| is_name(name)) {
             pieces.push(Piece::Text(&argument[start..at]));
             pieces.push(Piece::Parameter(name));
             at += name.len() + 2;
@@ -206,16 +216,26 @@ pub fn pieces(argument: &str) -> Vec<Piece<'_>> {
     pieces
 }
 
+fn is_plain_name(text: &str) -> bool {
+    !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_alphanumeric() || "_-.[]".contains(c))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[track_caller]
     fn check(argument: &str, expected: &str) {
-        let shown = pieces(argument).into_iter().map(|piece| match piece {
-            Piece::Text(text) => text.to_owned(),
-            Piece::Parameter(name) => format!("<{name}>"),
-        });
+        let is_parameter = |name: &str| ["learning rate", "opt/β:1"].contains(&name);
+        let shown = pieces(argument, is_parameter)
+            .into_iter()
+            .map(|piece| match piece {
+                Piece::Text(text) => text.to_owned(),
+                Piece::Parameter(name) => format!("<{name}>"),
+            });
         assert_eq!(shown.collect::<String>(), expected, "{argument}");
     }
 
@@ -229,5 +249,8 @@ mod tests {
         check("{{\"a\": {{{lr}}}}}", "{\"a\": {<lr>}}");
         check("{}{ a }{", "{}{ a }{");
         check("", "");
+        check("--lr={learning rate}", "--lr=<learning rate>");
+        check("{opt/β:1} {{learning rate}}", "<opt/β:1> {learning rate}");
+        check("{print $1}", "{print $1}");
     }
 }

@@ -1,13 +1,30 @@
 //! Replaces `{name}` in the arguments of a command by the parameters of a trial.
 
+use std::collections::BTreeSet;
+
 use bonfire_domain::search::{Assignment, Value};
-use bonfire_domain::spec::{Piece, pieces};
+use bonfire_domain::spec::{Piece, Program, Spec, Torchrun, parameter_names, pieces};
 use bonfire_domain::view::value_json;
 
-/// An argument with its parameters; `None` if this trial does not have one of them.
-pub(super) fn fill(argument: &str, parameters: &Assignment) -> Option<String> {
+/// The program and its arguments for a trial. `spec`: that of the sweep, with its search.
+pub fn command_of(program: &Program, spec: &Spec, parameters: &Assignment) -> Vec<String> {
+    let names = parameter_names(spec);
+    let arguments = program.command.iter();
+    let mut command: Vec<String> = arguments
+        .filter_map(|argument| fill(argument, &names, parameters))
+        .collect();
+    let port = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.port_arguments());
+    if !port.is_empty() {
+        eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
+        command.drain(port);
+    }
+    command
+}
+
+/// An argument with its parameters; `None` if this trial does not have one of them. `names`: all parameters of the search.
+fn fill(argument: &str, names: &BTreeSet<&str>, parameters: &Assignment) -> Option<String> {
     let mut text = String::new();
-    for piece in pieces(argument) {
+    for piece in pieces(argument, |name| names.contains(name)) {
         match piece {
             Piece::Text(part) => text.push_str(part),
             Piece::Parameter(name) => match parameters.get(name)? {
@@ -32,7 +49,11 @@ mod tests {
             "layers".into(),
             Value::List(vec![Value::Int(1), Value::Int(2)]),
         );
-        let fill = |argument| fill(argument, &parameters);
+        parameters.insert("batch size".into(), Value::Int(8));
+        let names = BTreeSet::from(["batch size", "weight decay"]);
+        let fill = |argument| fill(argument, &names, &parameters);
+        assert_eq!(fill("-b={batch size}").as_deref(), Some("-b=8"));
+        assert_eq!(fill("-d={weight decay}"), None);
         assert_eq!(fill("--lr={lr}").as_deref(), Some("--lr=0.00001"));
         assert_eq!(fill("{name}").as_deref(), Some("a b; rm"));
         assert_eq!(fill("{layers}").as_deref(), Some("[1,2]"));

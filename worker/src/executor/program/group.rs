@@ -1,35 +1,92 @@
 //! Programs on several workers. All processes start at the same time, and get the environment variables that torchrun would set, so that
 //! scripts for torchrun work unchanged.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
 
 use bonfire_collective::{Group, Identity, Member};
 use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::spec::Torchrun;
 use serde_json::Value;
 
 use super::io_failed;
+use super::torchrun::{self, Nodes};
 use crate::address::interface_of;
 use crate::executor::frame::MemberInfo;
 use crate::executor::peers;
 use crate::executor::trial::Trial;
+
+/// Environment variables with which the processes of a trial find each other.
+type LaunchVariables = BTreeMap<&'static str, String>;
+
+/// Connects to the other workers of the attempt, if there are any.
+///
+/// - `threads`: for all processes of the command together.
+/// - `error_file`: where PyTorch records an error.
+///
+/// # Errors
+/// How the attempt ends if it must stop.
+pub(super) fn join(
+    trial: &Trial<'_>,
+    command: &[String],
+    threads: usize,
+    error_file: &Path,
+) -> Result<(Option<Group>, LaunchVariables), AttemptEnd> {
+    let has_gpu = trial.spec.resources.gpu > 0.0;
+    let mut all = LaunchVariables::new();
+    let (group, nodes) = match &trial.begin.member {
+        Some(member) => {
+            let ((host, port), group) = connect(trial, member)?;
+            all.extend(variables(
+                member,
+                (host, port),
+                &trial.begin.order.label,
+                has_gpu,
+            ));
+            let host = all.get("MASTER_ADDR").cloned().unwrap_or_default();
+            let (count, rank) = (member.members, member.id);
+            (
+                Some(group),
+                Nodes {
+                    count,
+                    rank,
+                    host,
+                    port,
+                },
+            )
+        }
+        None => (None, Nodes::single(reserve_port()?.0)),
+    };
+    let torchrun = Torchrun::find(command);
+    if group.is_some() || torchrun.is_some() {
+        all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
+    }
+    all.extend(torchrun::defaults(&nodes));
+    if let Some(found) = torchrun {
+        torchrun::adapt(&mut all, &nodes, found.processes(), threads, has_gpu);
+    }
+    Ok((group, all))
+}
+
+/// A free port. It stays free as long as the listener exists.
+fn reserve_port() -> Result<(u16, TcpListener), AttemptEnd> {
+    let reserved = TcpListener::bind("0.0.0.0:0").and_then(|listener| {
+        let port = listener.local_addr()?.port();
+        Ok((port, listener))
+    });
+    reserved.map_err(io_failed("reserve a port"))
+}
 
 /// Waits until all members are ready, and connects to them. Also returns the address for the first process of the program, which becomes
 /// `MASTER_ADDR` and `MASTER_PORT`.
 ///
 /// # Errors
 /// How the attempt ends if it must stop.
-pub(super) fn connect(
-    trial: &Trial<'_>,
-    member: &MemberInfo,
-) -> Result<((String, u16), Group), AttemptEnd> {
+fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<((String, u16), Group), AttemptEnd> {
     // Keeps a port free until the program starts.
-    let reserved = TcpListener::bind("0.0.0.0:0").and_then(|listener| {
-        let port = listener.local_addr()?.port();
-        Ok((port, listener))
-    });
-    let (port, _listener) = reserved.map_err(io_failed("reserve a port"))?;
+    let (port, _listener) = reserve_port()?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
     let listener = peers::listen(trial, member, &format!("{} {port}", identity.key()))?;
     let invalid = || io_failed("read the member list")(io::Error::other("an address is invalid"));
@@ -64,7 +121,7 @@ pub(super) fn connect(
 }
 
 /// The variables that torchrun sets, and others that Lightning and accelerate need. `run_id`: the same for all members.
-pub(super) fn variables(
+fn variables(
     member: &MemberInfo,
     (host, port): (String, u16),
     run_id: &str,

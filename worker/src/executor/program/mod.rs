@@ -12,6 +12,7 @@ mod module;
 mod objective_values;
 mod position;
 mod shards;
+mod torchrun;
 mod tree;
 mod variables;
 
@@ -31,7 +32,6 @@ use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use self::arguments::fill;
 use self::checkpoint::PendingCheckpoint;
 use self::child::{Child, decide_end};
 use self::environment::Environment;
@@ -47,6 +47,7 @@ use super::spawn::SAME_BINARY;
 use super::trial::{Position, Trial};
 use crate::clock;
 
+pub use self::arguments::command_of;
 pub use self::folder::{FILES_PART, metrics_file};
 pub use self::module::install;
 pub use self::tree::{descendants, kill_descendants, kill_leftovers};
@@ -63,13 +64,18 @@ const SAVE_GRACE: Duration = Duration::from_secs(50);
 /// Maximum number of invalid lines that are logged.
 const LOGGED_PROBLEMS_MAX: u32 = 10;
 
-/// Runs the program until it ends, or until the attempt must end.
-pub(super) fn run(trial: &Trial<'_>, program: &Program, local: &LocalProgram) -> AttemptEnd {
+/// Runs the program until it ends, or until the attempt must end. `command`: the result of [`command_of`].
+pub(super) fn run(
+    trial: &Trial<'_>,
+    program: &Program,
+    command: Vec<String>,
+    local: &LocalProgram,
+) -> AttemptEnd {
     // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills the
     // program, too.
     let _ = set_pdeathsig(None);
     let _ = set_child_subreaper(true);
-    let end = Run::start(trial, program, local).map_or_else(|end| end, Run::wait);
+    let end = Run::start(trial, program, command, local).map_or_else(|end| end, Run::wait);
     kill_descendants();
     let _ = set_pdeathsig(Signal::SIGKILL);
     // Further lines repeat those that are already in the log.
@@ -128,6 +134,7 @@ impl<'a> Run<'a> {
     fn start(
         trial: &'a Trial<'a>,
         program: &'a Program,
+        command: Vec<String>,
         local: &LocalProgram,
     ) -> Result<Run<'a>, AttemptEnd> {
         let order = &trial.begin.order;
@@ -210,27 +217,17 @@ impl<'a> Run<'a> {
         });
         fs::write(&folder.params, params.to_string()).map_err(io_failed("write the parameters"))?;
 
-        let mut group = None;
-        if let Some(member) = &trial.begin.member {
-            let (master_address, connected) = group::connect(trial, member)?;
-            group = Some(connected);
-            let has_gpu = trial.spec.resources.gpu > 0.0;
-            let torchrun = group::variables(member, master_address, &order.label, has_gpu);
-            set(&mut variables, "TORCHELASTIC_ERROR_FILE", &folder.error);
-            for (name, value) in torchrun {
-                // The user's settings take precedence.
-                if !program.env.contains_key(name) {
-                    variables.0.insert(name.to_owned(), value);
-                }
+        let (group, launch_variables) = group::join(trial, &command, local.threads, &folder.error)?;
+        for (name, value) in launch_variables {
+            // The user's settings take precedence.
+            if !program.env.contains_key(name) {
+                variables.0.insert(name.to_owned(), value);
             }
         }
 
         let shards = Shards::start(folder.shards.clone(), group);
         let shards = shards.map_err(io_failed("start a thread"))?;
-        let mut arguments = program
-            .command
-            .iter()
-            .filter_map(|a| fill(a, &order.parameters));
+        let mut arguments = command.into_iter();
         let mut executable = arguments.next().unwrap_or_default();
         // Uses the binary of the worker, wherever it is installed. Its path is not valid any more after an upgrade.
         if executable == "bonfire" {
@@ -351,7 +348,7 @@ impl<'a> Run<'a> {
         let not_finite = not_finite.filter(|name| !self.last_values.contains_key(*name));
         names.extend(not_finite.map(|name| format!("{name} (always NaN or infinite)")));
         let reported = match names.as_slice() {
-            [] => "it reported no metrics: append JSON lines to the file that BONFIRE_METRICS names, or call bonfire.log".to_owned(),
+            [] => "it reported no metrics: append JSON lines to the file that BONFIRE_METRICS names, or call bonfire.log; Lightning's MLFlowLogger needs the run_id in MLFLOW_RUN_ID".to_owned(),
             names => format!("it reported {}", names.join(", ")),
         };
         let text = format!("it ended without a value of the objective {objective}; {reported}");
