@@ -123,10 +123,11 @@ impl Card {
     }
 
     fn markdown(&self) -> String {
-        let mut out = format!("# {}\n", self.title);
+        let mut out = format!("# {}\n", escape_markdown(&self.title));
         if !self.purpose.is_empty() {
+            let lines: Vec<String> = self.purpose.lines().map(escape_line).collect();
             // Writing to a string cannot fail.
-            let _ = writeln!(out, "\n{}", self.purpose);
+            let _ = writeln!(out, "\n{}", lines.join("\n"));
         }
         for Section {
             title,
@@ -137,9 +138,7 @@ impl Card {
             let line = "---|".repeat(header.len());
             let _ = writeln!(out, "\n## {title}\n\n| {} |\n|{line}", header.join(" | "));
             for row in rows {
-                let cells = row
-                    .iter()
-                    .map(|cell| cell.replace('|', "\\|").replace('\n', " "));
+                let cells = row.iter().map(|cell| escape_markdown(cell));
                 let _ = writeln!(out, "| {} |", cells.collect::<Vec<_>>().join(" | "));
             }
         }
@@ -176,5 +175,92 @@ impl Card {
             escape(&self.spec)
         );
         out
+    }
+}
+
+/// Text that Markdown shows as it is, on one line. It cannot add links, images, HTML or cells.
+fn escape_markdown(text: &str) -> String {
+    let letters: Vec<char> = text.chars().collect();
+    let is_in_word = |i: usize| {
+        i > 0
+            && letters[i - 1].is_alphanumeric()
+            && letters
+                .get(i + 1)
+                .is_some_and(|next| next.is_alphanumeric())
+    };
+    let mut out = String::new();
+    for (i, letter) in letters.iter().copied().enumerate() {
+        match letter {
+            // Not all converters accept a backslash before these.
+            '<' => out.push_str("&lt;"),
+            '>' => out.push_str("&gt;"),
+            '&' => out.push_str("&amp;"),
+            '_' if is_in_word(i) => out.push(letter),
+            '\\' | '`' | '*' | '_' | '[' | ']' | '|' | '~' | '#' | '$' => {
+                out.extend(['\\', letter])
+            }
+            _ if letter.is_control() => out.push(' '),
+            _ => out.push(letter),
+        }
+    }
+    out
+}
+
+/// As [`escape_markdown`], for text that begins a line. There it could also start a list or code, or make the line above a heading.
+fn escape_line(line: &str) -> String {
+    let mut line = escape_markdown(line).trim().to_owned();
+    let digits = line.bytes().take_while(u8::is_ascii_digit).count();
+    let marks: &[char] = if digits > 0 {
+        &['.', ')']
+    } else {
+        &['-', '+', '=', ':']
+    };
+    if line[digits..].starts_with(marks) {
+        line.insert(digits, '\\');
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_of_users_adds_nothing_to_the_markdown() {
+        let cells = [
+            "![a](b.png) <img src=b>",
+            "a\\|b\r\n# c",
+            "petal_width *_x_* `y` &amp;",
+        ];
+        let card = Card {
+            title: "<b>".to_owned(),
+            purpose: "Finds churn.\n===\n    ```\n1. [a](b)".to_owned(),
+            sections: vec![Section {
+                title: "Input",
+                header: &["a", "b", "c"],
+                rows: vec![cells.map(str::to_owned).to_vec()],
+            }],
+            spec: "{}".to_owned(),
+        };
+        let expected = r"# &lt;b&gt;
+
+Finds churn.
+\===
+\`\`\`
+1\. \[a\](b)
+
+## Input
+
+| a | b | c |
+|---|---|---|
+| !\[a\](b.png) &lt;img src=b&gt; | a\\\|b  \# c | petal_width \*\_x\_\* \`y\` &amp;amp; |
+
+## Training
+
+```json
+{}
+```
+";
+        assert_eq!(card.markdown(), expected);
     }
 }
