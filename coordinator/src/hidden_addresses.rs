@@ -1,4 +1,4 @@
-//! Addresses of notifications in deployments and submitted specs. Documents only show a placeholder. Clients may send a document or spec
+//! Addresses of notifications in deployments and submitted specs. Documents show a placeholder instead. Clients may send a document or spec
 //! back with its placeholder, which then stands for the stored address.
 
 use bonfire_domain::spec::{

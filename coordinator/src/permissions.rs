@@ -27,7 +27,7 @@ pub(crate) enum Party {
 pub(crate) enum Group {
     /// Needs no token.
     Public,
-    /// Greet the coordinator and download blobs.
+    /// Greet the coordinator, and download blobs and manifests by their digests.
     Connect,
     /// Take orders and report results.
     Work,
@@ -44,7 +44,7 @@ pub(crate) enum Group {
     Announce,
     /// Submit and control work, decide what is served, and delete.
     Control,
-    /// Change the group of coordinators.
+    /// Change the group of coordinators, and read the addresses for alerts.
     Administer,
 }
 
@@ -54,9 +54,10 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Public,      "GET",        "/healthz"),
     (Group::Public,      "GET",        "/readyz"),
     (Group::Connect,     "POST",       "/bonfire.v1.Control/Hello"),
+    (Group::Connect,     "POST",       "/bonfire.v1.Worker/FetchPrepared|FetchDataset"),
     (Group::Connect,     "GET",        "/v1/blobs/*"),
     (Group::UploadBlobs, "PUT",        "/v1/blobs/*"),
-    (Group::Work,        "POST",       "/bonfire.v1.Worker/Session|Report|FetchPrepared|FetchDataset|FindUnused"),
+    (Group::Work,        "POST",       "/bonfire.v1.Worker/Session|Report|FindUnused"),
     (Group::Read,        "POST",       "/bonfire.v1.Control/Get|Read|Watch"),
     (Group::Read,        "POST",       "/grpc.health.v1.Health|grpc.reflection.v1.ServerReflection/*"),
     (Group::Read,        "POST",       "/login"),
@@ -215,6 +216,7 @@ mod tests {
     fn each_party_has_what_it_needs() {
         check("POST /bonfire.v1.Worker/Session", "worker");
         check("POST /bonfire.v1.Control/Hello", "user read worker");
+        check("POST /bonfire.v1.Worker/FetchDataset", "user read worker");
         check("PUT /v1/blobs/00", "user worker");
         check("POST /bonfire.v1.Control/Get", "user read");
         check("GET /v1/sweeps", "user read");

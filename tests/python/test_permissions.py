@@ -81,6 +81,11 @@ def wait_until(condition):
         time.sleep(0.1)
 
 
+def create_token(data, role):
+    command = [BONFIRE, "token", "create", role, "--role", role, "--data", data]
+    return subprocess.check_output(command, text=True).strip()
+
+
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     folder = tmp_path_factory.mktemp("permissions")
@@ -95,8 +100,8 @@ def server(tmp_path_factory):
         wait_until((data / "address").exists)
         running = Fleet(data)
         running.folder = folder
-        create = [BONFIRE, "token", "create", "rack", "--role", "worker", "--data", data]
-        token = subprocess.check_output(create, text=True).strip()
+        running.user = Fleet(data)
+        running.user.token, token = create_token(data, "user"), create_token(data, "worker")
         address = ["--coordinator", running.url.removeprefix("http://"), "--address", "127.0.0.1"]
         start("worker", *address, "--token", token, "--slots", "2", "--data", folder / "copies")
         (folder / "linear.yaml").write_text(LINEAR)
@@ -129,10 +134,10 @@ def test_a_trial_does_what_scripts_do_but_does_not_move_aliases(server):
 
 def test_a_deployment_serves_reports_and_retrains_without_showing_addresses(server):
     (server.folder / "deployment.yaml").write_text(DEPLOYMENT)
-    shown = server.run("apply", str(server.folder / "deployment.yaml"), "-o", "json")
+    shown = server.user.run("apply", str(server.folder / "deployment.yaml"), "-o", "json")
     assert status(f"{server.url}/serve/digits/v1/predict", Authorization=f"Bearer {server.token}") == 200
-    server.run("deployment", "retrain", "digits")
-    shown += server.run("deployment", "list", "-o", "json") + server.run("trial", "show", "last", "-o", "json")
+    server.user.run("deployment", "retrain", "digits")
+    shown += server.user.run("deployment", "list", "-o", "json") + server.run("trial", "show", "last", "-o", "json")
     server.run("model", "card", "digits@production", str(server.folder / "card.md"))
     assert "TOP" not in shown + (server.folder / "card.md").read_text()
     assert "nothing to do" in server.run("apply", str(server.folder / "linear.yaml"))

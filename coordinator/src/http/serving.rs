@@ -18,8 +18,10 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 
 use super::HttpError;
+use crate::auth::require;
 use crate::context::Context;
 use crate::hidden_addresses;
+use crate::permissions::Group;
 use crate::replicas::Replica;
 
 /// Maximum size of a request. The servers have the same limit.
@@ -58,7 +60,10 @@ pub(super) fn routes() -> Router<Context> {
 
 /// The JSON document of a deployment, with its running servers.
 fn document(context: &Context, mut deployment: Deployment) -> Value {
-    hidden_addresses::hide(&mut deployment);
+    // Whoever has the fleet's own token can also read the data directory.
+    if require(Group::Administer, "reading addresses").is_err() {
+        hidden_addresses::hide(&mut deployment);
+    }
     let mut document = json!(deployment);
     let now = context.clock.now().now.0;
     document["replicas"] = json!(context.replicas.running(&deployment.name, now));

@@ -1,5 +1,6 @@
 //! Tests of notifications.
 
+use bonfire_domain::WallMs;
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
@@ -8,6 +9,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::{Role, create_token};
 
 #[tokio::test]
 async fn the_last_notification_is_delivered_before_the_coordinator_ends() {
@@ -64,12 +66,15 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
     submit(1, canonical.clone()).await.unwrap();
     let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
     let order = worker.next_start().await;
+    let data = dir.path().join("data");
+    let user = create_token(&data, "ann", Role::User, [1; 32], WallMs(1)).unwrap();
+    let user = Fleet::at(coordinator.fleet.address(), &user).unwrap();
     let send = async |method: Method, document: String| {
         let request = Request::builder()
             .method(method)
             .header("content-type", "application/json")
             .body(Full::<Bytes>::from(document));
-        let blobs = coordinator.fleet.blobs();
+        let blobs = user.blobs();
         let response = blobs.forward(request.unwrap(), "/v1/deployments/d").await;
         let body = response.unwrap().into_body().collect().await.unwrap();
         String::from_utf8(body.to_bytes().into()).unwrap()
@@ -82,10 +87,10 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
     for shown in [&order.spec, &deployment, &trial] {
         assert!(shown.contains("***") && !shown.contains("TOP"), "{shown}");
     }
-    // The second request would not find the addresses if the first one had stored their placeholders.
-    for _ in 0..2 {
-        assert_eq!(send(Method::PUT, deployment.clone()).await, deployment);
-    }
+    assert_eq!(send(Method::PUT, deployment.clone()).await, deployment);
+    let (path, token) = ("/v1/deployments/d", coordinator.token());
+    let (_, stored) = coordinator.http("GET", path, Some(&token), b"").await;
+    assert_eq!(stored.matches(url).count(), 2, "{stored}");
     let shown = coordinator.fleet.get("/v1/sweeps/s1/spec").await.unwrap();
     assert_eq!(shown.json, order.spec);
     submit(2, order.spec.clone()).await.unwrap();
