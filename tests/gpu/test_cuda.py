@@ -5,7 +5,9 @@ import re
 import subprocess
 import time
 import tomllib
+from collections import Counter
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -67,9 +69,20 @@ def last_trial(machine):
     return json.loads(machine.output("trial", "show", "last", "-o", "json"))
 
 
-def launches(passes):
-    """The kernels and their grids in each pass."""
-    return [one.values("launch") for one in passes]
+def arithmetic(machine, passes):
+    """For each pass, the grid and the floating-point arithmetic of each kernel that has any.
+
+    The kernels themselves may differ: whether burn overwrites an input or writes to new memory depends on timing.
+    """
+
+    @cache
+    def describe(launch):
+        kernel, grid = launch.split("/", 1)
+        ptx = (machine.records / f"{kernel}.ptx").read_text()
+        instructions = Counter(re.findall(r"^\s+((?!ld|st|mov|se)\w+\S*\.f32\S*)\s", ptx, re.MULTILINE))
+        return instructions and (grid, instructions)
+
+    return [list(filter(None, map(describe, one.values("launch")))) for one in passes]
 
 
 @pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
@@ -92,7 +105,7 @@ def test_kernels_compile_and_have_no_atomics(machine, capability, kind, precisio
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_a_resumed_trial_launches_the_same_kernels(machine, kind):
+def test_a_resumed_trial_has_the_same_arithmetic(machine, kind):
     """Fusion changes the rounding, so it must not depend on what the process has computed before."""
     machine = machine("80")
     (whole,) = machine.train(kind, "train.epochs=2")
@@ -101,9 +114,9 @@ def test_a_resumed_trial_launches_the_same_kernels(machine, kind):
         machine.output("trial", "resume", "last", "--epochs", "2")
         wait_until(lambda: last_trial(machine)["state"] == "completed")
     (resumed,) = [process for process in machine.take_calls() if process.passes()]
-    found, expected = launches(resumed.passes()), launches(whole.passes()[12:])
+    found, expected = arithmetic(machine, resumed.passes()), arithmetic(machine, whole.passes()[12:])
     del found[-1][len(expected[-1]) :]  # only the resumed trial evaluates the test rows again
-    assert found == expected
+    assert found == expected and all(found)
     assert last_trial(machine)["exact"]
 
 
@@ -125,7 +138,8 @@ def test_members_copy_their_gradient_once_a_step_and_share_memory(machine):
     for member in members:
         downloads = [one.values("download") for one in member.passes()[:-2]]
         assert downloads == [[], [str(4 * (64 * 10 + 10))]] * 11
-    assert launches(members[0].passes()[:-2]) == launches(members[1].passes()[:-2])
+    first, second = (arithmetic(machine, member.passes()[:-2]) for member in members)
+    assert first == second and all(first)
     assert "2 of them exchange through shared memory" in machine.output("trial", "logs", "last")
 
 

@@ -7,7 +7,11 @@ const CHARS_MAX: usize = 80;
 
 /// The text, or its beginning and `...` if it is long.
 pub fn excerpt(text: &str) -> Cow<'_, str> {
-    match text.char_indices().nth(CHARS_MAX) {
+    shorten(text, CHARS_MAX)
+}
+
+pub(crate) fn shorten(text: &str, chars_max: usize) -> Cow<'_, str> {
+    match text.char_indices().nth(chars_max) {
         Some((end, _)) => Cow::Owned(format!("{}...", &text[..end])),
         None => Cow::Borrowed(text),
     }

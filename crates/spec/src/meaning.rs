@@ -15,10 +15,7 @@ pub use tally::Tally;
 /// Maximum number of characters of a value that messages show.
 const SHOWN_CHARS_MAX: usize = 40;
 
-/// The beginning of a value, for messages.
+/// The beginning of a value. Shorter than [`crate::excerpt`], because monitoring also stores it.
 pub fn beginning(value: &str) -> String {
-    match value.char_indices().nth(SHOWN_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &value[..end]),
-        None => value.to_owned(),
-    }
+    crate::excerpt::shorten(value, SHOWN_CHARS_MAX).into_owned()
 }

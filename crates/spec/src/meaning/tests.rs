@@ -184,5 +184,5 @@ fn ordinary_values_are_not_noted() {
 #[test]
 fn messages_show_only_the_beginning_of_a_value() {
     assert_eq!(beginning("short"), "short");
-    assert_eq!(beginning(&"ä".repeat(1_000)), "ä".repeat(40) + "…");
+    assert_eq!(beginning(&"ä".repeat(1_000)), "ä".repeat(40) + "...");
 }
