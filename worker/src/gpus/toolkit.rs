@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 
 use bonfire_engine::CudaGpu;
 
-/// A header from each of the packages that kernels include.
-const HEADERS: [&str; 3] = ["cuda_runtime.h", "crt/mma.h", "nv/target"];
+/// A header or a folder from each of the packages that kernels include.
+const HEADERS: [&str; 3] = ["cuda_runtime.h", "crt/mma.h", "cuda/std"];
 /// Where a toolkit has its libraries and headers: as NVIDIA, conda or Debian installs it, or as a wheel of CUDA 13.
 const LAYOUTS: [(&str, &str); 5] = [
     ("lib64", "include"),
@@ -187,7 +187,7 @@ mod tests {
             "lib64/libnvrtc-builtins.so.13.1",
             "include/cuda_runtime.h",
             "include/crt/mma.h",
-            "include/cccl/nv/target",
+            "include/cccl/cuda/std",
         ];
         let version = |files: &[&str]| Some(in_folder(folder_with(files).path())?.version);
         assert_eq!(version(&files), Some((13, 1)));
@@ -206,7 +206,7 @@ mod tests {
             "nvidia/cuda_runtime/include/__init__.py",
             "nvidia/cuda_nvcc/include/crt/mma.h",
             "nvidia/cuda_nvcc/include/__init__.py",
-            "nvidia/cuda_cccl/include/nv/target",
+            "nvidia/cuda_cccl/include/cuda/std",
         ]);
         let linked = root.path().join("linked");
         in_wheels(root.path())[0].link_into(&linked).unwrap();
