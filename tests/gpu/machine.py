@@ -57,12 +57,17 @@ class Calls:
         return [call[1] for call in self.calls if call[0] == name]
 
     def passes(self) -> list["Calls"]:
-        """Splits the calls at each copy of a training batch. Only these copies have a stream without kernels."""
+        """Splits the calls at each training batch, whose input and targets have a stream of their own."""
         streams = {call[2] for call in self.calls if call[0] == "launch"}
         passes: list[Calls] = []
+        if not streams:
+            return passes
+        copies = 0
         for call in self.calls:
-            if call[0] == "upload" and call[2] not in streams and (not passes or passes[-1].values("launch")):
-                passes.append(Calls(self.pid, []))
+            if call[0] == "upload" and call[2] not in streams:
+                copies += 1
+                if copies % 2 == 1:
+                    passes.append(Calls(self.pid, []))
             if passes:
                 passes[-1].calls.append(call)
         return passes
