@@ -1,6 +1,12 @@
 //! Connects a command to its fleet: the one at a given address, or that of the data directory. If no coordinator is running there, the
 //! command starts one in its own process.
 
+pub mod documents;
+pub mod local;
+pub mod scratch;
+pub mod signals;
+pub mod web;
+
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,15 +18,13 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 
 use crate::args::{DATA, Global};
-use crate::documents;
-use crate::import;
-use crate::local::{
+use crate::connect::local::{
     LocalCoordinator, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers, has_workers,
     is_listening, is_short_lived, is_sweep_locked, will_restart,
 };
+use crate::connect::web::Api;
 use crate::output::errors::{Exit, Failure, START_MORE};
 use crate::output::{note, say, text};
-use crate::web::Api;
 
 /// Environment variable for the address of a fleet.
 const COORDINATOR: &str = "BONFIRE_COORDINATOR";
@@ -253,7 +257,7 @@ impl Link {
 
     /// Creates a folder for temporary files and locks it, see [`import::scratch`]. With a data directory, the folder is on the same disk.
     pub fn scratch(&self) -> Result<(TempDir, File), Failure> {
-        import::scratch(&match &self.origin {
+        scratch::create(&match &self.origin {
             Origin::Remote { .. } => std::env::temp_dir(),
             Origin::Directory(data) => data.join("imports"),
         })

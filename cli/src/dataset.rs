@@ -4,9 +4,16 @@ mod checks;
 mod deletes;
 mod diff;
 mod export;
+pub mod feature;
+pub mod files;
+pub mod import;
 mod ingest;
 mod ingestion;
+pub mod lineage;
 mod merge;
+pub mod name;
+pub mod source;
+pub mod sql;
 
 pub use checks::Check;
 pub use diff::show as show_diff;
@@ -25,17 +32,15 @@ use bonfire_domain::view::DatasetDocument;
 use serde_json::json;
 
 use crate::args::{AddFiles, DatasetCommand, Global};
-use crate::connect::{Link, Need};
-use crate::dataset_name::{NAME_MAX, dataset_name};
-use crate::documents;
-use crate::import::Import;
-use crate::lineage::Job;
+use crate::connect::signals::Signals;
+use crate::connect::{Link, Need, documents};
+use crate::dataset::import::Import;
+use crate::dataset::lineage::Job;
+use crate::dataset::name::{NAME_MAX, dataset_name};
+use crate::dataset::source::Remote;
 use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{print_result, text};
-use crate::signals::Signals;
-use crate::source::{self, Remote};
-use crate::{dataset_files, feature, submit};
 
 /// Maximum number of changes that are shown.
 const CHANGES_MAX: usize = 20;
@@ -351,16 +356,16 @@ async fn verify(global: &Global, name: &str) -> Outcome {
     let manifest = manifest_of(&link, name).await?;
     let scratch = tempfile::tempdir();
     let scratch = scratch.map_err(|e| Failure::failed(format!("no temporary folder: {e}")))?;
-    dataset_files::each_file(&manifest, "reading", async |digest| {
-        let path = dataset_files::path(scratch.path(), &digest);
-        let fetched = dataset_files::fetch_file(&link, digest, &path).await;
+    files::each_file(&manifest, "reading", async |digest| {
+        let path = files::path(scratch.path(), &digest);
+        let fetched = files::fetch_file(&link, digest, &path).await;
         // Each file is deleted before the next one is downloaded, to save disk space.
         let _ = std::fs::remove_file(&path);
         fetched
     })
     .await?;
     let files = manifest.files.len();
-    let bytes = dataset_files::total_bytes(&manifest);
+    let bytes = files::total_bytes(&manifest);
     let version = manifest.version.hex();
     print_result(
         &json!({ "name": name, "version": version, "files": files, "bytes": bytes, "whole": true }),
@@ -382,5 +387,5 @@ pub async fn manifest_of(link: &Link, name: &str) -> Result<DatasetManifest, Fai
     let (name, version) = name
         .split_once('@')
         .map_or((name, None), |(name, version)| (name, Some(version)));
-    submit::version_manifest(&link.fleet, name, version).await
+    documents::version_manifest(&link.fleet, name, version).await
 }

@@ -1,5 +1,11 @@
 //! The `fleet` commands.
 
+pub mod backup;
+pub mod open;
+pub mod token;
+pub mod up;
+pub mod worker_check;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,12 +16,10 @@ use http::Method;
 use serde_json::json;
 
 use crate::args::{FleetCommand, Global};
-use crate::connect::{Link, Need};
-use crate::documents;
+use crate::connect::{Link, Need, documents, web};
 use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
 use crate::output::{is_json, note, print, print_result};
-use crate::web;
 
 /// Maximum time for removing a coordinator.
 const LEAVE_MAX: Duration = Duration::from_secs(30);

@@ -2,58 +2,18 @@
 //!
 //! It uses the other crates and makes no decisions that belong there.
 
+mod apply;
 mod args;
-mod artifact;
-mod ask;
-mod audit;
-mod backup;
-mod checkpoint;
-mod checkpoint_data;
 mod connect;
 mod dataset;
-mod dataset_files;
-mod dataset_name;
 mod deployment;
-mod documents;
-mod export;
-mod feature;
-mod files;
 mod fleet;
-mod foreground;
-mod import;
-mod importance;
-mod init;
-mod lineage;
-mod local;
-mod logs;
 mod mlflow;
 mod model;
-mod open;
-mod origin;
 mod output;
-mod package;
-mod password;
-mod plot;
-mod preview;
-mod resume;
-mod run;
-mod signals;
-mod sim;
-mod source;
-mod spec_file;
-mod sql;
-mod submit;
-mod suggest;
+mod serve;
 mod sweep;
-mod tensorboard;
-mod token;
 mod trial;
-mod unfinished;
-mod up;
-mod validate;
-mod web;
-mod weights;
-mod worker_check;
 
 /// For custom models, see `docs/your-own-model.md`.
 pub use bonfire_worker::{About, InputShape, Model, NetInput, OwnMetric, Target, burn, register};
@@ -83,7 +43,10 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => {
             // Printing help or the version is no error, and neither is a closed pipe.
-            let (text, hidden) = (error.to_string(), password::hide_in(&error.to_string()));
+            let (text, hidden) = (
+                error.to_string(),
+                output::password::hide_in(&error.to_string()),
+            );
             match error.use_stderr() && hidden != text {
                 true => output::say(hidden.trim_end()),
                 false => drop(error.print()),
@@ -138,39 +101,39 @@ fn run_command(cli: &Cli) -> Outcome {
 async fn dispatch(cli: &Cli) -> Outcome {
     let global = &cli.global;
     match &cli.command {
-        Command::Run(args) => run::run(global, args).await,
-        Command::Up(args) => up::up(global, args).await,
-        Command::Open(args) => open::run(global, args).await,
+        Command::Run(args) => sweep::run::run(global, args).await,
+        Command::Up(args) => fleet::up::up(global, args).await,
+        Command::Open(args) => fleet::open::run(global, args).await,
         Command::Import(ImportCommand::Mlflow(args)) => mlflow::import(global, args).await,
         Command::Predict(args) => model::predict(global, args).await,
         Command::Evaluate(args) => model::evaluate(global, args).await,
-        Command::Serve(args) => model::serve::serve(global, args).await,
+        Command::Serve(args) => serve::serve(global, args).await,
         Command::Model(command) => model::run(global, command).await,
         Command::Deploy(args) => model::deploy(global, args).await,
         Command::Rollout(command) => model::control_rollout(global, command).await,
-        Command::Apply(args) => deployment::apply(global, args).await,
+        Command::Apply(args) => apply::apply(global, args).await,
         Command::Deployment(command) => deployment::run(global, command).await,
-        Command::Package(args) => package::package(global, args).await,
+        Command::Package(args) => model::package::package(global, args).await,
         Command::Coordinator(args) => match &args.command {
-            None => up::coordinator(global, args).await,
-            Some(CoordinatorCommand::Backup { file }) => backup::backup(global, file),
-            Some(CoordinatorCommand::Restore { file }) => backup::restore(global, file),
+            None => fleet::up::coordinator(global, args).await,
+            Some(CoordinatorCommand::Backup { file }) => fleet::backup::backup(global, file),
+            Some(CoordinatorCommand::Restore { file }) => fleet::backup::restore(global, file),
         },
         Command::Worker(args) => match &args.command {
-            None => up::worker(global, args).await,
-            Some(WorkerCommand::Check { gpus }) => worker_check::check(gpus).await,
+            None => fleet::up::worker(global, args).await,
+            Some(WorkerCommand::Check { gpus }) => fleet::worker_check::check(gpus).await,
         },
-        Command::Validate(args) => validate::validate(global, args).await,
+        Command::Validate(args) => sweep::validate::validate(global, args).await,
         Command::Sweep(command) => sweep::run(global, command).await,
         Command::Trial(command) => trial::run(global, command).await,
-        Command::Checkpoint(command) => checkpoint::run(global, command).await,
+        Command::Checkpoint(command) => model::checkpoint::run(global, command).await,
         Command::Dataset(command) => dataset::run(global, command).await,
-        Command::Feature(command) => feature::run(global, command).await,
+        Command::Feature(command) => dataset::feature::run(global, command).await,
         Command::Fleet(command) => fleet::run(global, command).await,
-        Command::Token(command) => token::run(global, command),
-        Command::Init(args) => init::init(args),
-        Command::Sim(args) => sim::sim(args),
-        Command::Schema(args) => validate::schema(args),
+        Command::Token(command) => fleet::token::run(global, command),
+        Command::Init(args) => sweep::init::init(args),
+        Command::Sim(args) => sweep::sim::sim(args),
+        Command::Schema(args) => sweep::validate::schema(args),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "bonfire", &mut script);

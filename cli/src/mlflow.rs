@@ -16,12 +16,11 @@ use serde_json::{Value, json};
 use self::folder::Folder;
 use self::server::Server;
 use crate::args::{Global, ImportMlflow};
+use crate::connect::web::{self, Api};
 use crate::connect::{Link, Need};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::progress::Transfer;
-use crate::output::{is_json, note, print_result, say, text};
-use crate::password;
-use crate::web::{self, Api};
+use crate::output::{is_json, note, password, print_result, say, text};
 
 /// Maximum number of points in a request.
 const POINTS_MAX: usize = 1_000;

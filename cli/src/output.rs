@@ -3,6 +3,8 @@
 pub mod drift;
 pub mod errors;
 pub mod json;
+pub mod leaderboard;
+pub mod password;
 pub mod progress;
 pub mod table;
 pub mod text;
@@ -109,6 +111,6 @@ pub fn note(text: &str) {
 
 /// Prints a line to stderr. Errors and notes may quote what the user wrote, so passwords are hidden here.
 pub fn say(text: &str) {
-    let text = crate::password::hide_in(text);
+    let text = crate::output::password::hide_in(text);
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -1,5 +1,23 @@
 //! The `sweep` commands.
 
+pub mod export;
+pub mod files;
+pub mod foreground;
+pub mod importance;
+pub mod init;
+pub mod logs;
+pub mod origin;
+pub mod plot;
+pub mod preview;
+pub mod resume;
+pub mod run;
+pub mod sim;
+pub mod spec_file;
+pub mod submit;
+pub mod suggest;
+pub mod unfinished;
+pub mod validate;
+
 use std::time::Duration;
 
 use bonfire_domain::command::SweepAction;
@@ -9,18 +27,11 @@ use bonfire_domain::view::{SweepDocument, SweepRow, TrialRow};
 use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
-use crate::connect::{Link, Need};
-use crate::documents;
-use crate::export;
-use crate::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
-use crate::importance;
+use crate::connect::{Link, Need, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::leaderboard::{BEST_MAX, leaderboard, rank, summary, test_metrics};
 use crate::output::{is_json, json, note, print, print_result, table, text};
-use crate::plot;
-use crate::preview;
-use crate::run;
-use crate::suggest;
-use crate::unfinished;
+use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 
 /// Maximum number of trials in `sweep show`.
 const TRIALS_MAX: usize = 200;
@@ -119,7 +130,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         facts.insert(0, ("objective", table::objectives(&document)));
         facts.insert(1, ("best", best(&document)));
     }
-    if let Some(test) = run::test_metrics(&document) {
+    if let Some(test) = test_metrics(&document) {
         facts.insert(facts.len() - 1, ("test rows", test));
     }
     if let Some(git) = document.origin.as_ref().and_then(|o| o.git.as_ref()) {
@@ -138,7 +149,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     }
     print(&format!(
         "{}{}\n{}",
-        run::summary(&document),
+        summary(&document),
         table::facts(&facts),
         table::trials(trials, &metrics)
     ));
@@ -194,17 +205,17 @@ async fn top(global: &Global, args: &Top) -> Outcome {
     }
     let number = args.number.unwrap_or(match args.pareto {
         true => usize::MAX,
-        false => run::BEST_MAX,
+        false => BEST_MAX,
     });
     let is_wanted = |trial: &&TrialRow| !args.pareto || trial.pareto == Some(true);
-    let ranked = run::rank(&document).into_iter().filter(is_wanted);
+    let ranked = rank(&document).into_iter().filter(is_wanted);
     let ranked: Vec<&TrialRow> = ranked.take(number).collect();
     print_result(&ranked, || match args.pareto {
         true => {
             let front = table::leaderboard(&ranked, &table::metrics(&document));
-            format!("{}\n{front}", run::summary(&document))
+            format!("{}\n{front}", summary(&document))
         }
-        false => run::leaderboard(&document, number),
+        false => leaderboard(&document, number),
     })
 }
 
@@ -230,7 +241,7 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
             return Ok(run::report(front, &ending, &resume).await);
         }
         let document = &ending.document;
-        print_result(document, || run::leaderboard(document, usize::MAX))?;
+        print_result(document, || leaderboard(document, usize::MAX))?;
         note(&match row.external {
             true => ask_hint(&row.sweep, front.link.flags()),
             false => format!("no worker is running this sweep; resume it with: {resume}"),

@@ -1,25 +1,23 @@
 //! The `trial` commands.
 
+pub mod artifact;
+pub mod ask;
+pub mod audit;
+pub mod tensorboard;
+
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
 use bonfire_proto::wire::{ControlTrial, Fork};
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
-use crate::artifact;
-use crate::ask;
-use crate::audit;
+use crate::connect::documents::{self, MetricPoint};
 use crate::connect::{Link, Need};
-use crate::documents::{self, MetricPoint};
-use crate::foreground::{Foreground, Interrupt};
-use crate::logs;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, LongTable, Right};
 use crate::output::{is_json, json, note, print, print_result, text, write};
-use crate::plot;
-use crate::submit;
-use crate::sweep;
-use crate::tensorboard;
+use crate::sweep::foreground::{Foreground, Interrupt};
+use crate::sweep::{self, logs, plot};
 
 pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
     match command {
@@ -286,7 +284,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     }
     let sweep = find_sweep(front, &parent).await?;
     let fork = Fork {
-        request_id: submit::random_id()?,
+        request_id: documents::random_id()?,
         trial: parent.row.trial.clone(),
         step,
         parameters,

@@ -7,9 +7,9 @@ use bonfire_data::{BlobPath, RowSet};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use serde::{Deserialize, Serialize};
 
+use crate::dataset::sql::{self, Sql, Uses, quoted};
 use crate::output::errors::Failure;
 use crate::output::text;
-use crate::sql::{self, Sql, Uses, quoted};
 
 /// Name of the table with the rows.
 const ROWS: &str = "rows";

@@ -5,8 +5,8 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 
 use super::ingestion::Ingestion;
+use crate::dataset::{files, import};
 use crate::output::errors::Failure;
-use crate::{dataset_files, import};
 
 impl Ingestion<'_> {
     /// A version without the rows that have one of these keys. It may have no rows.
@@ -26,7 +26,7 @@ impl Ingestion<'_> {
         let Some(deleted) = self.import_keys(&rows, keys)? else {
             return Ok(rows);
         };
-        let blob = |digest: &Digest| dataset_files::path(self.folder, digest);
+        let blob = |digest: &Digest| files::path(self.folder, digest);
         let deleted: RowSet = replaced_rows(&rows, &deleted, &self.source.key, &blob)?;
         Ok(match deleted.len() as u64 {
             0 => rows,

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::manifest_of;
 use crate::args::Global;
 use crate::connect::{Link, Need};
-use crate::dataset_files;
+use crate::dataset::files;
 use crate::output::errors::Outcome;
 use crate::output::{note, print_result, text};
 
@@ -20,7 +20,7 @@ pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
     let dataset = manifest_of(&link, name).await?;
-    dataset_files::fetch(&link, &dataset, folder).await?;
+    files::fetch(&link, &dataset, folder).await?;
     // Writing takes a while, in which other commands can use the data directory.
     drop(link);
     let images = dataset
@@ -34,7 +34,7 @@ pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
             images.join(", ")
         ));
     }
-    dataset_files::write_rows(&dataset, folder, writer)?;
+    files::write_rows(&dataset, folder, writer)?;
     let (rows, file) = (dataset.rows, file.display().to_string());
     print_result(&json!({ "file": file, "rows": rows }), || {
         format!("{} written to {file}", text::count(rows, "row"))

@@ -16,13 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::checks::{Check, CheckResult};
 use super::ingestion::Ingestion;
 use super::merge::{OTHER_ORDER, column_changes, note_quarantined};
-use crate::connect::Link;
-use crate::dataset_name::derived_name;
+use crate::connect::signals::Signals;
+use crate::connect::{Link, documents, web};
+use crate::dataset::name::derived_name;
+use crate::dataset::source::{FetchOptions, Fetched, Identity, Position, Remote};
+use crate::dataset::{feature, import};
 use crate::output::errors::{Exit, Failure};
 use crate::output::note;
-use crate::signals::Signals;
-use crate::source::{FetchOptions, Fetched, Identity, Position, Remote};
-use crate::{documents, feature, import, submit, web};
 
 /// First and longest pause before connecting to a database again.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -141,7 +141,7 @@ pub async fn store_source(link: &Link, name: &str, source: &impl Serialize) -> R
 pub async fn newest_version(link: &Link, name: &str) -> Result<Option<DatasetManifest>, Failure> {
     let rows = documents::get::<Vec<DatasetDocument>>(&link.fleet, documents::DATASETS).await?;
     match rows.iter().any(|row| row.name == name) {
-        true => submit::version_manifest(&link.fleet, name, None)
+        true => documents::version_manifest(&link.fleet, name, None)
             .await
             .map(Some),
         false => Ok(None),
@@ -353,7 +353,7 @@ async fn fetch_with_retries(
                     && pause <= PAUSE_MAX =>
             {
                 // Random, so that many clients do not return at the same time.
-                let spread = submit::random_id()? % 1_000;
+                let spread = documents::random_id()? % 1_000;
                 let wait = pause + pause.mul_f64(spread as f64 / 1e3);
                 note(&format!(
                     "{}; trying again in {:.1} s",

@@ -10,13 +10,13 @@ use bonfire_domain::spec::ColumnKind;
 use super::ingest::{DatasetSource, State};
 use super::merge::Merged;
 use super::parse_types;
-use crate::connect::Link;
-use crate::import::{self, Import, Unreadable};
+use crate::connect::signals::Signals;
+use crate::connect::{Link, documents};
+use crate::dataset::files;
+use crate::dataset::import::{self, Import, Unreadable};
+use crate::dataset::source::Fetched;
 use crate::output::errors::Failure;
 use crate::output::text;
-use crate::signals::Signals;
-use crate::source::Fetched;
-use crate::{dataset_files, documents};
 
 /// The creation of a version.
 pub struct Ingestion<'a> {
@@ -119,8 +119,8 @@ impl Ingestion<'_> {
             return Ok(new);
         };
         let before = documents::manifest(&self.link.fleet, before).await?;
-        dataset_files::fetch(self.link, &before, self.folder).await?;
-        let blob = |digest: &Digest| dataset_files::path(self.folder, digest);
+        files::fetch(self.link, &before, self.folder).await?;
+        let blob = |digest: &Digest| files::path(self.folder, digest);
         let none = RowSet::new();
         let all = bonfire_data::combine(&[(&before, &none), (new, &none)], &blob, self.folder)?;
         Ok(Some(all))
@@ -171,7 +171,7 @@ impl Ingestion<'_> {
             false => (old, quarantined),
         };
         for dataset in old.iter().chain(&quarantined) {
-            dataset_files::fetch(self.link, dataset, self.folder).await?;
+            files::fetch(self.link, dataset, self.folder).await?;
         }
         let remaining = |rows: Option<DatasetManifest>| {
             let rows = rows.map(|rows| self.without_deleted(rows, &fetched.deleted));

@@ -7,7 +7,7 @@ use bonfire_domain::dataset::{Column, DatasetManifest};
 use super::checks::{self, CheckResult, Otherwise, Scope};
 use super::ingest::{DatasetSource, quarantine_name};
 use super::ingestion::Ingestion;
-use crate::dataset_files;
+use crate::dataset::files;
 use crate::output::errors::Failure;
 use crate::output::{note, text};
 
@@ -37,7 +37,7 @@ impl Ingestion<'_> {
         mut new_rows: Option<DatasetManifest>,
     ) -> Result<Merged, Failure> {
         let (folder, key) = (self.folder, &self.source.key);
-        let blob = |digest: &Digest| dataset_files::path(folder, digest);
+        let blob = |digest: &Digest| files::path(folder, digest);
         let find_replaced = |old: &DatasetManifest, new: &DatasetManifest| match key.is_empty() {
             true => Ok(RowSet::new()),
             false => replaced_rows(old, new, key, &blob),
@@ -120,7 +120,7 @@ impl Ingestion<'_> {
         mut checks: Vec<CheckResult>,
     ) -> Result<Merged, Failure> {
         let rows = rows.ok_or_else(|| Failure::invalid(format!("{} has no rows", self.name)))?;
-        let blob = |digest: &Digest| dataset_files::path(self.folder, digest);
+        let blob = |digest: &Digest| files::path(self.folder, digest);
         let (results, _) = checks::run(
             &self.source.checks,
             Scope::AllRows,

@@ -10,13 +10,15 @@ use serde_json::{Value, json};
 
 use super::{Deployment, api_path, check_running};
 use crate::args::{Deploy, SpecArgs};
-use crate::connect::Link;
+use crate::connect::signals::Signals;
+use crate::connect::{Link, documents};
+use crate::dataset::feature;
+use crate::model;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{note, print_result};
-use crate::signals::Signals;
-use crate::spec_file::SpecFile;
-use crate::submit::{self, Submission};
-use crate::{documents, feature, model, origin};
+use crate::sweep::origin;
+use crate::sweep::spec_file::SpecFile;
+use crate::sweep::submit::{self, Submission};
 
 /// The spec for retraining after an alert, with its datasets in the fleet; null if there is none. The datasets do not contain the features
 /// of `data.join`, because each retraining joins the views again.
@@ -133,7 +135,7 @@ async fn submit_again(link: &Link, name: &str, retrain: &Value) -> Result<String
     };
     let mut spec = Spec::from_canonical(spec)
         .map_err(|_| Failure::failed(format!("the spec of {name} is from a later version")))?;
-    let mut manifest = submit::version_manifest(&link.fleet, dataset, None).await?;
+    let mut manifest = documents::version_manifest(&link.fleet, dataset, None).await?;
     if let Some(data) = &mut spec.data {
         let mut dataset = dataset.to_owned();
         if !data.join.is_empty() {

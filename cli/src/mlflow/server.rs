@@ -10,10 +10,10 @@ use hyper::body::Incoming;
 use serde_json::{Value, json};
 
 use super::{Content, Experiment, artifact_path, run_id};
+use crate::connect::web::{self, escape};
+use crate::dataset::source::credentials;
 use crate::output::errors::Failure;
-use crate::password;
-use crate::source::credentials;
-use crate::web::{self, escape};
+use crate::output::password;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of experiments or runs in a response.

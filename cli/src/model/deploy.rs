@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 
 use super::{find_version, registered, registry};
 use crate::args::{Deploy, Global, RolloutCommand};
+use crate::connect::web::{Api, escape};
 use crate::connect::{Link, Need};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{note, print_result, text};
-use crate::web::{Api, escape};
 
 /// What the coordinator reports if it cannot estimate how many requests are needed.
 const UNKNOWN: u64 = u32::MAX as u64;

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use serde_json::Value;
 
 use crate::args::{Global, MonitorModel};
+use crate::connect::documents::now;
+use crate::connect::web::{Api, escape};
 use crate::connect::{Link, Need};
-use crate::documents::now;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{drift, print_result, save_report, text};
-use crate::web::{Api, escape};
 
 pub async fn show(global: &Global, args: &MonitorModel) -> Outcome {
     let (name, version) = args.model.split_once('@').unwrap_or((&args.model, ""));

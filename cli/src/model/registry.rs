@@ -6,14 +6,16 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS};
+use super::trained::{
+    DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS, newest_version,
+};
 use crate::args::{Global, Register};
+use crate::connect::web::escape;
 use crate::connect::{Link, Need};
 use crate::mlflow::artifact_path;
 use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{self, print_result};
-use crate::web::escape;
 
 pub async fn register(global: &Global, args: &Register) -> Outcome {
     let link = Link::open(global, Need::Read).await?;
@@ -99,7 +101,7 @@ pub async fn list(global: &Global) -> Outcome {
             &[
                 ("model", Left, &|model| text(&model["name"])),
                 ("newest", Right, &|model| {
-                    text(&super::newest_version(model)["version"])
+                    text(&newest_version(model)["version"])
                 }),
                 ("aliases", Left, &aliases),
                 ("changed", Left, &|model| {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::evaluate::Evaluation;
 use crate::output::drift::escape;
 use crate::output::text::number;
-use crate::plot::{Chart, Line};
+use crate::sweep::plot::{Chart, Line};
 
 /// The report as HTML.
 ///

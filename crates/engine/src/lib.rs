@@ -19,6 +19,7 @@ mod dense;
 mod device;
 mod device_sums;
 mod error;
+pub mod export;
 mod flat;
 mod half;
 mod int8;

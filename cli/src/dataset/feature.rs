@@ -1,0 +1,280 @@
+//! Feature views: features by entity and time. They are computed from datasets by SQL, once for all sweeps that use them.
+
+mod compute;
+mod entity;
+mod join;
+mod newest;
+
+use std::collections::BTreeMap;
+
+use http::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::args::{FeatureCommand, Global};
+use crate::connect::signals::Signals;
+use crate::connect::web::Api;
+use crate::connect::{Link, Need, documents};
+use crate::dataset::{manifest_of, show_diff};
+use crate::output::errors::{Failure, Outcome};
+use crate::output::table::{self, Left};
+use crate::output::{print_result, text};
+
+pub use entity::{drop_entry, entity_column};
+pub use join::{join, join_file, joined_name};
+pub use newest::lookup;
+
+/// `kind: feature_view`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct View {
+    pub kind: String,
+    #[serde(default = "one")]
+    pub version: u16,
+    pub name: String,
+    /// Column that identifies the entity of a row.
+    pub entity: String,
+    /// Column with the time from which the values of a row are valid.
+    pub time: String,
+    /// Column with the time at which a row became known, if that was later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<String>,
+    /// A query over datasets.
+    pub sql: String,
+    /// Maximum age of values that are used, for example 90d.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
+}
+
+fn one() -> u16 {
+    1
+}
+
+impl View {
+    /// Whether a column of the view is a feature: it is not the entity or a time.
+    pub fn is_feature(&self, name: &str) -> bool {
+        name != self.entity && name != self.time && Some(name) != self.created.as_deref()
+    }
+
+    /// The maximum age in seconds.
+    ///
+    /// # Errors
+    /// The text is no duration.
+    pub fn ttl(&self) -> Result<Option<f64>, Failure> {
+        let ttl = self
+            .ttl
+            .as_deref()
+            .map(crate::args::parse_duration)
+            .transpose();
+        let ttl = ttl.map_err(|e| Failure::invalid(format!("{}: ttl: {e}", self.name)))?;
+        Ok(ttl.map(|ttl| ttl.as_secs_f64()))
+    }
+}
+
+/// A view with the dataset versions from which it was computed, as the coordinator stores it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StoredView {
+    pub view: View,
+    /// The columns that the query uses, by dataset.
+    pub reads: BTreeMap<String, Vec<String>>,
+    /// The version of each dataset.
+    pub from: BTreeMap<String, String>,
+    /// The dataset version with the result.
+    pub made: String,
+    /// How the result was computed and stored for lookups. A view with an earlier number is computed again when it is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<u16>,
+}
+
+/// Whether the stored source of a dataset is a feature view.
+pub fn is_view(source: &Value) -> bool {
+    source["view"].is_object()
+}
+
+/// Creates or changes a view, and computes it.
+pub async fn apply(global: &Global, view: &View) -> Outcome {
+    view.ttl()?;
+    if view.version != 1 {
+        let text = format!(
+            "{}: version {} is unknown; the only one is 1",
+            view.name, view.version
+        );
+        return Err(Failure::invalid(text));
+    }
+    let link = Link::open(global, Need::Write).await?;
+    refresh(&link, view).await
+}
+
+/// Computes a view again if one of its datasets has a newer version.
+pub async fn update(link: &Link, name: &str, stored: &Value) -> Outcome {
+    refresh(link, &read(name, stored)?.view).await
+}
+
+async fn refresh(link: &Link, view: &View) -> Outcome {
+    let dataset = compute::bring_up_to_date(link, view, &mut Signals::watch()?).await?;
+    let (name, version, rows) = (&view.name, dataset.version.hex(), dataset.rows);
+    let document = json!({ "name": name, "version": version, "rows": rows });
+    print_result(&document, || {
+        format!(
+            "{name}@{}: {}, {}",
+            dataset.version.short(),
+            text::count(rows, "row"),
+            text::count(dataset.columns.len() as u64, "column")
+        )
+    })
+}
+
+fn read(name: &str, stored: &Value) -> Result<StoredView, Failure> {
+    serde_json::from_value(stored.clone())
+        .map_err(|e| Failure::failed(format!("the feature view {name} cannot be read: {e}")))
+}
+
+/// Finds a view by name.
+///
+/// # Errors
+/// There is none.
+pub async fn find(link: &Link, name: &str) -> Result<StoredView, Failure> {
+    named(&all(&link.api()).await?, name)
+}
+
+/// The definitions of views, in the order of their names.
+///
+/// # Errors
+/// One of them does not exist.
+pub async fn definitions(api: &Api, names: &[String]) -> Result<Vec<View>, Failure> {
+    let all = all(api).await?;
+    let views = names.iter().map(|name| Ok(named(&all, name)?.view));
+    views.collect()
+}
+
+fn named(all: &BTreeMap<String, StoredView>, name: &str) -> Result<StoredView, Failure> {
+    all.get(name).cloned().ok_or_else(|| {
+        let names: Vec<&str> = all.keys().map(String::as_str).collect();
+        let hint = match names.is_empty() {
+            true => "there are none yet; create one with bonfire apply FILE".to_owned(),
+            false => format!("there are {}", text::cut(&names.join(", "), 200)),
+        };
+        Failure::not_found(format!("{name} is not a feature view")).hint(hint)
+    })
+}
+
+async fn all(api: &Api) -> Result<BTreeMap<String, StoredView>, Failure> {
+    let found = api.send(Method::GET, "/v1/features", "").await?;
+    let found: BTreeMap<String, Value> = documents::read(&found)?;
+    let stored = found
+        .iter()
+        .map(|(name, stored)| Ok((name.clone(), read(name, stored)?)));
+    stored.collect()
+}
+
+pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    match command {
+        FeatureCommand::List => {
+            let all = all(&link.api()).await?;
+            let from =
+                |stored: &StoredView| stored.from.keys().cloned().collect::<Vec<_>>().join(", ");
+            print_result(&all, || {
+                table::of(
+                    all.values(),
+                    &[
+                        ("view", Left, &|stored| stored.view.name.clone()),
+                        ("entity", Left, &|stored| stored.view.entity.clone()),
+                        ("time", Left, &|stored| stored.view.time.clone()),
+                        ("ttl", Left, &|stored| {
+                            stored.view.ttl.clone().unwrap_or_else(|| "-".to_owned())
+                        }),
+                        ("computed from", Left, &from),
+                    ],
+                )
+            })
+        }
+        FeatureCommand::Show { name } => {
+            let stored = find(&link, name).await?;
+            let sweeps = used_by(&link, name).await?;
+            let mut document = serde_json::to_value(&stored).unwrap_or_default();
+            document["used_by"] = json!(sweeps);
+            print_result(&document, || describe(&stored, &sweeps))
+        }
+        FeatureCommand::Get { name, entity } => {
+            let stored = find(&link, name).await?;
+            let request = json!({ "views": [name], "entities": [entity] });
+            let found = newest::lookup(&link.api(), request).await?;
+            let is_known = |found: &&serde_json::Map<String, Value>| {
+                let entity = found.get(&stored.view.entity);
+                entity.is_some_and(|entity| !entity.is_null())
+            };
+            let found = found[0][name].as_object().filter(is_known);
+            let found = found.ok_or_else(|| {
+                let age = stored.view.ttl.as_ref();
+                let age = age.map_or_else(String::new, |ttl| format!(" of the last {ttl}"));
+                let text = format!("{name} has no row{age} for {} {entity}", stored.view.entity);
+                Failure::not_found(text)
+            })?;
+            print_result(found, || {
+                let facts = found
+                    .iter()
+                    .map(|(name, value)| (name.as_str(), text::value(value)));
+                table::facts(&facts.collect::<Vec<_>>())
+            })
+        }
+        FeatureCommand::Drift {
+            name,
+            against,
+            html,
+        } => {
+            let after = manifest_of(&link, name).await?;
+            find(&link, name).await?;
+            let document = documents::dataset(&link.fleet, name).await?;
+            if against.is_none() && document.versions.len() == 1 {
+                let text = format!("{name} has only one version, so there is nothing to compare");
+                let hint = "it gets another one when its rows change";
+                return Err(Failure::not_found(text).hint(hint));
+            }
+            let first = document.versions.first().cloned().unwrap_or_default();
+            let before = format!("{name}@{}", against.as_ref().unwrap_or(&first));
+            let old = manifest_of(&link, &before).await?;
+            show_diff((&before, &old), (name, &after), html.as_deref())
+        }
+    }
+}
+
+fn describe(stored: &StoredView, sweeps: &[String]) -> String {
+    let reads = stored.reads.iter().map(|(dataset, columns)| {
+        let version = stored
+            .from
+            .get(dataset)
+            .map_or("", |version| &version[..12]);
+        format!("{dataset}@{version}: {}", columns.join(", "))
+    });
+    let reads: Vec<String> = reads.collect();
+    let sweeps = match sweeps.is_empty() {
+        true => "nothing yet".to_owned(),
+        false => sweeps.join(", "),
+    };
+    let view = &stored.view;
+    table::facts(&[
+        ("view", view.name.clone()),
+        ("entity", view.entity.clone()),
+        ("time", view.time.clone()),
+        ("ttl", view.ttl.clone().unwrap_or_else(|| "none".to_owned())),
+        ("sql", view.sql.trim().to_owned()),
+        ("reads", reads.join("; ")),
+        ("used by", sweeps),
+    ])
+}
+
+/// The sweeps that use a view.
+async fn used_by(link: &Link, name: &str) -> Result<Vec<String>, Failure> {
+    let mut found = Vec::new();
+    for row in documents::sweeps(&link.fleet).await? {
+        let spec = documents::spec(&link.fleet, &row.sweep).await?;
+        if spec
+            .data
+            .is_some_and(|data| data.join.iter().any(|view| view == name))
+        {
+            found.push(row.sweep);
+        }
+    }
+    Ok(found)
+}

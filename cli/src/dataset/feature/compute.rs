@@ -1,0 +1,264 @@
+//! Computes a feature view from the newest versions of its datasets.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use bonfire_data::ImportOptions;
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::spec::ColumnKind;
+use bonfire_domain::view::DatasetDocument;
+
+use super::{StoredView, View, is_view, newest};
+use crate::connect::signals::Signals;
+use crate::connect::{Link, documents};
+use crate::dataset::import::{self, Import};
+use crate::dataset::lineage::Job;
+use crate::dataset::sql::{self, Sql, Uses, WrittenColumn, quoted};
+use crate::dataset::{files, newest_version, store_source, stored_source};
+use crate::output::errors::Failure;
+use crate::output::{note, text};
+
+/// Temporary tables with the result of the query: on all rows, and on the earlier half only.
+const ALL: &str = "bonfire_all";
+const EARLIER: &str = "bonfire_earlier";
+/// See [`StoredView::format`].
+const FORMAT: u16 = 1;
+
+/// Returns the rows of a view. Computes them again if the view or one of its datasets has changed.
+///
+/// # Errors
+/// The query is invalid, or the features of a row use later rows.
+pub async fn bring_up_to_date(
+    link: &Link,
+    view: &View,
+    signals: &mut Signals,
+) -> Result<DatasetManifest, Failure> {
+    let (scratch, _lock) = link.scratch()?;
+    let folder = scratch.path();
+    let stored = stored_source(link, &view.name).await?;
+    if !stored.as_ref().is_some_and(is_view) && newest_version(link, &view.name).await?.is_some() {
+        let text = format!("the dataset {} exists and is not a feature view", view.name);
+        return Err(Failure::invalid(text).hint("give the view another name"));
+    }
+    let datasets = documents::get::<Vec<DatasetDocument>>(&link.fleet, documents::DATASETS).await?;
+    let mut sql = Sql::open(folder)?;
+    for dataset in &datasets {
+        if dataset.name != view.name && view.sql.contains(&dataset.name) {
+            sql.declare(&dataset.name, &documents::columns(dataset), &view.sql)?;
+        }
+    }
+    let uses = sql
+        .uses(&view.sql)
+        .map_err(|e| invalid_query(view, &datasets, &e))?;
+    let mut versions = BTreeMap::new();
+    let mut sources = Vec::new();
+    for name in uses.keys() {
+        let manifest = documents::version_manifest(&link.fleet, name, None).await?;
+        versions.insert(name.clone(), manifest.version.hex());
+        sources.push((name.clone(), manifest));
+    }
+    if let Some(stored) =
+        stored.and_then(|stored| serde_json::from_value::<StoredView>(stored).ok())
+        && stored.view == *view
+        && stored.format == Some(FORMAT)
+        && stored.from == versions
+        && let Some(dataset) = newest_version(link, &view.name).await?
+        && dataset.version.hex() == stored.made
+    {
+        return Ok(dataset);
+    }
+    note(&format!("computing the feature view {}", view.name));
+    let job = Job::begin(&view.name);
+    let inputs = versions.keys().map(|name| (String::new(), name.clone()));
+    let inputs = inputs.collect();
+    let computed: Result<DatasetManifest, Failure> = async move {
+        for (_, manifest) in &sources {
+            files::fetch(link, manifest, folder).await?;
+        }
+        let reads = uses.iter().map(|(name, columns)| {
+            (
+                name.clone(),
+                columns.iter().cloned().collect::<Vec<String>>(),
+            )
+        });
+        let reads = reads.collect();
+        let computation = ViewComputation { view, folder };
+        let (path, texts) = computation.compute(&sql, &sources, &uses)?;
+        let import = Import {
+            source: &path,
+            display_name: Some(format!("the feature view {}", view.name)),
+            options: ImportOptions {
+                texts: texts.into_iter().collect(),
+                ..ImportOptions::default()
+            },
+            name: &view.name,
+        };
+        let (dataset, _) = import.read(folder, signals).await?;
+        let time = dataset
+            .columns
+            .iter()
+            .find(|column| column.name == view.time);
+        if time.is_none_or(|column| column.kind != ColumnKind::Numeric) {
+            let text = format!("{}: {} has no times", view.name, view.time);
+            return Err(Failure::invalid(text).hint("it needs dates, or seconds since 1970"));
+        }
+        let stored = StoredView {
+            view: view.clone(),
+            reads,
+            from: versions,
+            made: dataset.version.hex(),
+            format: Some(FORMAT),
+        };
+        newest::publish(link, view, &dataset, folder).await?;
+        store_source(link, &view.name, &stored).await?;
+        import::register(link, &view.name, &dataset, folder, signals).await?;
+        Ok(dataset)
+    }
+    .await;
+    job.end(inputs, computed.as_ref()).await;
+    computed
+}
+
+fn invalid_query(view: &View, datasets: &[DatasetDocument], error: &rusqlite::Error) -> Failure {
+    let error = sql::problem(error);
+    let failure = Failure::invalid(format!("{}: sql: {error}", view.name));
+    match error.contains("no such table") {
+        true => {
+            let names: Vec<&str> = datasets
+                .iter()
+                .map(|dataset| dataset.name.as_str())
+                .collect();
+            failure.hint(format!(
+                "there are the datasets {}",
+                text::cut(&names.join(", "), 200)
+            ))
+        }
+        false => failure,
+    }
+}
+
+/// The computation of a view in a temporary database.
+struct ViewComputation<'a> {
+    view: &'a View,
+    folder: &'a Path,
+}
+
+impl ViewComputation<'_> {
+    /// Writes the rows of the view to a file. Returns its path, and the names of the columns that contain texts.
+    fn compute(
+        &self,
+        sql: &Sql,
+        sources: &[(String, DatasetManifest)],
+        uses: &Uses,
+    ) -> Result<(PathBuf, Vec<String>), Failure> {
+        let blob = |digest: &Digest| files::path(self.folder, digest);
+        for (name, manifest) in sources {
+            if let Some(columns) = uses.get(name) {
+                sql.fill(name, manifest, columns, &blob)?;
+            }
+        }
+        self.create_table(sql, ALL)?;
+        let failed = |e: rusqlite::Error| self.query_failure(&e);
+        let text = format!("SELECT * FROM {ALL}");
+        let mut statement = sql.connection().prepare(&text).map_err(failed)?;
+        let names: Vec<String> = statement.column_names().map(str::to_owned).collect();
+        self.check_columns(&names)?;
+        self.check_no_leakage(sql, sources)?;
+        let path = self.folder.join("view.csv");
+        let (_, columns) = sql::write(&mut statement, &self.view.name, &path)?;
+        // Times may be dates as text.
+        let is_text = |column: &WrittenColumn| {
+            let is_time = column.name != self.view.entity && !self.view.is_feature(&column.name);
+            (column.has_texts || column.has_dates) && !is_time
+        };
+        let texts = columns.into_iter().filter(is_text);
+        Ok((path, texts.map(|column| column.name).collect()))
+    }
+
+    fn query_failure(&self, error: &rusqlite::Error) -> Failure {
+        Failure::invalid(format!("{}: sql: {}", self.view.name, sql::problem(error)))
+    }
+
+    fn create_table(&self, sql: &Sql, name: &str) -> Result<(), Failure> {
+        let query = self.view.sql.trim().trim_end_matches(';');
+        let text = format!("CREATE TABLE {name} AS {query}");
+        let created = sql.connection().execute_batch(&text);
+        created.map_err(|e| self.query_failure(&e))
+    }
+
+    fn check_columns(&self, names: &[String]) -> Result<(), Failure> {
+        let view = self.view;
+        let needed = [Some(&view.entity), Some(&view.time), view.created.as_ref()];
+        for name in needed.into_iter().flatten() {
+            if !names.contains(name) {
+                let text = format!("{}: sql selects no column {name}", view.name);
+                return Err(Failure::invalid(text).hint(format!("it selects {}", names.join(", "))));
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes the view again without the later half of the rows. If earlier rows change, they use later data, and a model would learn
+    /// from data that was not known at the time.
+    fn check_no_leakage(
+        &self,
+        sql: &Sql,
+        sources: &[(String, DatasetManifest)],
+    ) -> Result<(), Failure> {
+        let (view, time) = (self.view, quoted(&self.view.time));
+        let has_time = |(_, manifest): &&(String, DatasetManifest)| {
+            manifest
+                .columns
+                .iter()
+                .any(|column| column.name == view.time)
+        };
+        let timed: Vec<_> = sources.iter().filter(has_time).collect();
+        if timed.is_empty() {
+            note(&format!(
+                "{}: no dataset has a column {}, so bonfire cannot check that features use no later data",
+                view.name, view.time
+            ));
+            return Ok(());
+        }
+        let connection = sql.connection();
+        let failed = |e: rusqlite::Error| self.query_failure(&e);
+        let text = format!(
+            "SELECT {time} FROM {ALL} ORDER BY {time} LIMIT 1 OFFSET (SELECT count(*) / 2 FROM {ALL})"
+        );
+        let Ok(middle) = connection.query_row(&text, [], |row| row.get::<_, f64>(0)) else {
+            return Ok(()); // no rows, or no times: the import reports it
+        };
+        for (name, _) in timed {
+            let text = format!("DELETE FROM {} WHERE {time} > ?", quoted(name));
+            connection.execute(&text, [middle]).map_err(failed)?;
+        }
+        self.create_table(sql, EARLIER)?;
+        let entity = quoted(&view.entity);
+        let text = format!(
+            "SELECT {entity}, datetime({time}, 'unixepoch') FROM \
+             (SELECT * FROM {ALL} WHERE {time} <= ? EXCEPT SELECT * FROM {EARLIER}) LIMIT 1"
+        );
+        let found = connection.query_row(&text, [middle], |row| {
+            let entity: rusqlite::types::Value = row.get(0)?;
+            Ok((entity, row.get::<_, Option<String>>(1)?))
+        });
+        match found {
+            Err(rusqlite::Error::QueryReturnedNoRows) => Ok(()),
+            Err(error) => Err(failed(error)),
+            Ok((entity, at)) => {
+                let entity = sql::display_value(&entity);
+                let text = format!(
+                    "{}: the row of {} {entity} at {} uses later rows, which were not known at that time (data leakage)",
+                    view.name,
+                    view.entity,
+                    at.unwrap_or_default()
+                );
+                Err(Failure::invalid(text).hint(format!(
+                    "let windows end at the current row: over (partition by {} order by {})",
+                    view.entity, view.time
+                )))
+            }
+        }
+    }
+}

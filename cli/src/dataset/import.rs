@@ -1,0 +1,341 @@
+//! Imports files into a fleet: converts datasets, and uploads what the fleet does not have.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bonfire_data::{
+    Cell, DataError, ImportOptions, Notice, Progress, SkippedRow, Table, TableWriter,
+};
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::spec::ColumnKind;
+use bonfire_proto::blobs::HttpClient;
+use bonfire_proto::wire::AddDataset;
+
+use crate::connect::Link;
+use crate::connect::signals::Signals;
+use crate::dataset::name::derived_name;
+use crate::dataset::{files, newest_version};
+use crate::output::errors::Failure;
+use crate::output::progress::Transfer;
+use crate::output::{self, note, text};
+
+/// Time between two rounds of [`keep_files`]. Coordinators delete unused files after an hour.
+const KEEP_PAUSE: Duration = Duration::from_secs(600);
+
+/// A source for a dataset version.
+pub struct Import<'a> {
+    pub source: &'a Path,
+    /// What users see as the source instead of the path.
+    pub display_name: Option<String>,
+    pub options: ImportOptions,
+    pub name: &'a str,
+}
+
+impl Import<'_> {
+    /// Reads the rows, calls `accept`, uploads missing files, and adds the version.
+    ///
+    /// # Errors
+    /// Rows cannot be read, `accept` or the fleet refuses them, Ctrl-C.
+    pub async fn run(
+        &self,
+        link: &Link,
+        signals: &mut Signals,
+        accept: impl FnOnce(&DatasetManifest) -> Result<(), Failure>,
+    ) -> Result<DatasetManifest, Failure> {
+        let (folder, _lock) = link.scratch()?;
+        let (manifest, left_out) = self.read(folder.path(), signals).await?;
+        accept(&manifest)?;
+        let name = unreadable_name(self.name);
+        match unreadable_dataset(self.name, &left_out, folder.path())? {
+            Some(rows) => {
+                register(link, &name, &rows, folder.path(), signals).await?;
+                note_unreadable(self.name, &left_out);
+            }
+            None => remove_rows(link, &name, folder.path(), signals).await?,
+        }
+        register(link, self.name, &manifest, folder.path(), signals).await?;
+        Ok(manifest)
+    }
+
+    /// Reads the rows into a folder. Also returns those that were left out.
+    ///
+    /// # Errors
+    /// Rows cannot be read, Ctrl-C.
+    pub async fn read(
+        &self,
+        folder: &Path,
+        signals: &mut Signals,
+    ) -> Result<(DatasetManifest, Vec<Unreadable>), Failure> {
+        let (manifest, left_out) = self.read_some(folder, signals).await?;
+        let manifest = manifest.ok_or_else(|| {
+            let first = left_out.first().map_or("", |row| &row.problem);
+            Failure::invalid(format!("no row can be read; the first one: {first}"))
+        })?;
+        Ok((manifest, left_out))
+    }
+
+    /// Like [`Import::read`], but all rows may be left out. Then there is no manifest.
+    ///
+    /// # Errors
+    /// As [`Import::read`].
+    pub async fn read_some(
+        &self,
+        folder: &Path,
+        signals: &mut Signals,
+    ) -> Result<(Option<DatasetManifest>, Vec<Unreadable>), Failure> {
+        let unreadable = |left_out: Vec<SkippedRow>| {
+            let rows = left_out.into_iter().map(|mut row| {
+                row.error.file = row.error.file.filter(|_| self.display_name.is_none());
+                Unreadable::from(row)
+            });
+            rows.collect::<Vec<_>>()
+        };
+        let imported = self.import(folder, signals).await?;
+        let (mut manifest, notices, left_out) = match imported {
+            Ok(imported) => imported,
+            Err(DataError::Unreadable { rows, .. }) => return Ok((None, unreadable(rows))),
+            Err(error) => return Err(self.with_display_name(error.into(), folder)),
+        };
+        if let Some(display_name) = &self.display_name {
+            manifest.source.clone_from(display_name);
+        }
+        let texts: Vec<String> = notices.iter().map(ToString::to_string).collect();
+        output::notices(&texts);
+        Ok((Some(manifest), unreadable(left_out)))
+    }
+
+    /// Replaces the path of a temporary file in an error by what users see as the source.
+    fn with_display_name(&self, mut failure: Failure, folder: &Path) -> Failure {
+        if let Some(name) = &self.display_name
+            && self.source.starts_with(folder)
+        {
+            let path = self.source.display().to_string();
+            // A file in a downloaded folder.
+            let text = failure
+                .text
+                .replace(&format!("{path}/"), &format!("{name}: "));
+            failure.text = text.replace(&path, name);
+        }
+        failure
+    }
+
+    /// Runs the import on another thread. The inner result is that of the import. The outer one is an error if the user has interrupted it.
+    async fn import(
+        &self,
+        folder: &Path,
+        signals: &mut Signals,
+    ) -> Result<Result<(DatasetManifest, Vec<Notice>, Vec<SkippedRow>), DataError>, Failure> {
+        let stop = Arc::new(AtomicBool::new(false));
+        let (source, options) = (self.source.to_owned(), self.options.clone());
+        let display_name = self.display_name.clone();
+        let display_name = display_name.unwrap_or_else(|| source.display().to_string());
+        let (folder, stopped) = (folder.to_owned(), Arc::clone(&stop));
+        let mut task = tokio::task::spawn_blocking(move || {
+            let mut transfer = Transfer::new(format!("reading {display_name}"), "bytes");
+            bonfire_data::import(&source, &options, &folder, &mut |progress| {
+                let (Progress::Bytes { done, total } | Progress::Rows { done, total }) = progress;
+                transfer.update(done, total);
+                !stopped.load(Ordering::Relaxed)
+            })
+        });
+        let result = tokio::select! {
+            result = &mut task => result,
+            () = signals.next() => {
+                stop.store(true, Ordering::Relaxed);
+                // Its files are deleted with the folder.
+                let _ = task.await;
+                return Err(interrupted());
+            }
+        };
+        result.map_err(|e| Failure::failed(format!("the import ended early: {e}")))
+    }
+}
+
+/// A row or message that cannot be read.
+#[derive(Clone, Debug, Default)]
+pub struct Unreadable {
+    pub problem: String,
+    pub text: String,
+}
+
+impl From<SkippedRow> for Unreadable {
+    fn from(row: SkippedRow) -> Unreadable {
+        Unreadable {
+            problem: row.error.to_string(),
+            text: row.text,
+        }
+    }
+}
+
+/// Name of the dataset with the rows that cannot be read.
+pub fn unreadable_name(name: &str) -> String {
+    derived_name(name, ".unreadable")
+}
+
+/// Creates a dataset version with the rows that were left out: their text and the reason. `None` if there are none.
+///
+/// # Errors
+/// The version cannot be written.
+pub fn unreadable_dataset(
+    name: &str,
+    left_out: &[Unreadable],
+    folder: &Path,
+) -> Result<Option<DatasetManifest>, Failure> {
+    if left_out.is_empty() {
+        return Ok(None);
+    }
+    let cells = |text: fn(&Unreadable) -> &String| {
+        let cells = left_out.iter().map(|row| Cell::Text(text(row).clone()));
+        cells.collect::<Vec<_>>()
+    };
+    let table: Table = vec![
+        ("problem".to_owned(), cells(|row| &row.problem)),
+        ("row".to_owned(), cells(|row| &row.text)),
+    ];
+    let path = folder.join("unreadable.parquet");
+    let mut file = TableWriter::create(&path)?;
+    file.write(&table)?;
+    file.finish()?;
+    let options = ImportOptions {
+        types: ["problem", "row"]
+            .map(|name| (name.to_owned(), ColumnKind::Text))
+            .into(),
+        ..ImportOptions::default()
+    };
+    let (mut rows, ..) = bonfire_data::import(&path, &options, folder, &mut |_| true)?;
+    rows.source = name.to_owned();
+    Ok(Some(rows))
+}
+
+/// Reports the rows that were left out.
+pub fn note_unreadable(name: &str, left_out: &[Unreadable]) {
+    let Some(first) = left_out.first() else {
+        return;
+    };
+    note(&format!(
+        "{name}: {} cannot be read, see the dataset {}; the first problem: {}",
+        text::count(left_out.len() as u64, "row"),
+        unreadable_name(name),
+        first.problem
+    ));
+}
+
+/// Uploads missing files of a version, and makes it the newest one of its dataset.
+///
+/// # Errors
+/// The fleet refuses it, Ctrl-C.
+pub async fn register(
+    link: &Link,
+    name: &str,
+    manifest: &DatasetManifest,
+    folder: &Path,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let blobs = link.fleet.blobs();
+    let upload = files::each_file(manifest, "uploading", async |digest| {
+        let file = files::path(folder, &digest);
+        Ok(blobs.put_file(digest, &file).await?)
+    });
+    tokio::select! {
+        uploaded = upload => uploaded?,
+        () = keep_files(&blobs, manifest) => {}
+        () = signals.next() => return Err(interrupted()),
+    }
+    let json = serde_json::to_string(manifest).map_err(|e| Failure::failed(e.to_string()))?;
+    let add = AddDataset {
+        name: name.to_owned(),
+        manifest: json,
+    };
+    link.fleet.add_dataset(add).await?;
+    Ok(())
+}
+
+/// Adds a version without rows to a dataset, unless it has none or does not exist.
+///
+/// # Errors
+/// As [`register`].
+pub async fn remove_rows(
+    link: &Link,
+    name: &str,
+    folder: &Path,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    match newest_version(link, name).await? {
+        Some(old) if old.rows > 0 => {
+            register(link, name, &without_rows(&old), folder, signals).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A version with the same columns, but no rows.
+pub fn without_rows(dataset: &DatasetManifest) -> DatasetManifest {
+    let column = |column: &Column| Column {
+        name: column.name.clone(),
+        kind: column.kind,
+        width: column.width,
+        nulls: 0,
+        first_null: None,
+        first_infinite: None,
+        min: None,
+        max: None,
+        mean: None,
+        std: None,
+        distinct: Some(0),
+        top: Vec::new(),
+        distribution: Vec::new(),
+        bytes: None,
+    };
+    let columns: Vec<Column> = dataset.columns.iter().map(column).collect();
+    DatasetManifest {
+        version: Digest::of(&serde_json::to_vec(&columns).unwrap_or_default()),
+        rows: 0,
+        files: Vec::new(),
+        columns,
+        ..dataset.clone()
+    }
+}
+
+/// Regularly asks for the uploaded files, so that the coordinator does not delete them as unused during a long upload. Never returns.
+async fn keep_files(blobs: &HttpClient, manifest: &DatasetManifest) {
+    loop {
+        tokio::time::sleep(KEEP_PAUSE).await;
+        for file in &manifest.files {
+            // If the connection is lost, the upload itself reports that.
+            let _ = blobs.size(file.blob.digest).await;
+        }
+    }
+}
+
+pub fn interrupted() -> Failure {
+    Failure::failed("interrupted before all files were uploaded; nothing was submitted")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_source_and_no_temporary_file() {
+        let check = |source: &str, problem: &str, expected: &str| {
+            let import = Import {
+                source: Path::new(source),
+                display_name: Some("s3://shop/a".to_owned()),
+                options: ImportOptions::default(),
+                name: "a",
+            };
+            let found = import.with_display_name(Failure::invalid(problem), Path::new("/tmp/x"));
+            assert_eq!(found.text, expected);
+        };
+        check("/tmp/x/a.csv", "/tmp/x/a.csv: empty", "s3://shop/a: empty");
+        check(
+            "/tmp/x/files",
+            "/tmp/x/files/b.csv: empty",
+            "s3://shop/a: b.csv: empty",
+        );
+        check("/data/a.csv", "/data/a.csv: empty", "/data/a.csv: empty");
+    }
+}

@@ -1,0 +1,150 @@
+//! Finds the user, the password and a name in the address of a source.
+
+use std::path::Path;
+
+#[cfg(any(feature = "kafka", feature = "nats"))]
+use percent_encoding::percent_decode_str;
+
+use super::Remote;
+use crate::dataset::lineage::CatalogName;
+use crate::output::password;
+
+impl Remote {
+    /// User and password in the address, if there are any.
+    #[cfg(any(feature = "kafka", feature = "nats"))]
+    pub(super) fn user(&self) -> Option<(String, Option<String>)> {
+        let (_, rest) = self.url.split_once("://")?;
+        let (user, _) = rest.split('/').next()?.rsplit_once('@')?;
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        Some(match user.split_once(':') {
+            Some((user, password)) => (decode(user), Some(decode(password))),
+            None => (decode(user), None),
+        })
+    }
+
+    /// The address without secrets, and the table.
+    pub fn display_name(&self) -> String {
+        let url = password::shown(&self.url);
+        match &self.table {
+            Some(table) => format!("{url} {table}"),
+            None => url,
+        }
+    }
+
+    /// The address without its password, for storing it. The next update gets the password from the environment.
+    pub fn without_password(&self) -> Remote {
+        Remote {
+            url: password::remove(&self.url),
+            ..self.clone()
+        }
+    }
+
+    /// Namespace and name for data catalogs.
+    pub fn catalog_name(&self) -> CatalogName {
+        let url = password::shown(&self.url);
+        let Some((scheme, rest)) = url.split_once("://") else {
+            let table = self.table.clone();
+            return match url.strip_prefix("sqlite:") {
+                Some(file) => (format!("sqlite:{file}"), table.unwrap_or_default()),
+                None => ("file".to_owned(), url.to_owned()),
+            };
+        };
+        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let host = host.rsplit('@').next().unwrap_or_default();
+        let parts = [Some(path), self.table.as_deref()];
+        let name: Vec<&str> = parts
+            .into_iter()
+            .flatten()
+            .filter(|p| !p.is_empty())
+            .collect();
+        (format!("{scheme}://{host}"), name.join("."))
+    }
+
+    /// A name for the dataset, from the table (without its schema) or the last part of the path.
+    pub fn name(&self) -> Option<String> {
+        let url = password::shown(&self.url);
+        let path = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest);
+        let mut parts = path.split('/').filter(|part| !part.is_empty());
+        // For a pattern, the name of its folder is used.
+        let last = parts.rfind(|part| !part.contains(['*', '?']));
+        let table = self.table.as_deref();
+        let text = table.and_then(|t| t.rsplit('.').next()).or(last)?;
+        crate::dataset::name::dataset_name(Path::new(text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::dataset::source::tests::remote;
+
+    #[test]
+    fn passwords_are_not_shown() {
+        let display_name = |url: &str| remote(url, None).display_name();
+        assert_eq!(
+            display_name("postgres://ann:secret@db:5432/shop"),
+            "postgres://ann@db:5432/shop"
+        );
+        assert_eq!(
+            display_name("https://host/a.csv?key=secret"),
+            "https://host/a.csv"
+        );
+        assert_eq!(
+            display_name("postgres://ann:se@cret@db/shop"),
+            "postgres://ann@db/shop"
+        );
+        assert_eq!(
+            display_name("postgres://ann:se/cret@db/shop"),
+            "postgres://ann@db/shop"
+        );
+        assert_eq!(display_name("sqlite:shop.db"), "sqlite:shop.db");
+        let stored = |url: &str| remote(url, None).without_password().url;
+        assert_eq!(
+            stored("postgres://ann:secret@db/shop?sslmode=disable"),
+            "postgres://ann@db/shop?sslmode=disable"
+        );
+        assert_eq!(
+            stored("postgres://db/shop?user=ann&password=secret"),
+            "postgres://db/shop?user=ann"
+        );
+    }
+
+    #[test]
+    fn sources_have_names_for_catalogs() {
+        let catalog_name = |url: &str, table| {
+            let (server, name) = remote(url, table).catalog_name();
+            format!("{server} {name}")
+        };
+        let url = "postgres://ann:k@db:5432/shop?sslmode=disable";
+        assert_eq!(
+            catalog_name(url, Some("orders")),
+            "postgres://db:5432 shop.orders"
+        );
+        assert_eq!(
+            catalog_name("s3://bucket/sales/*.csv", None),
+            "s3://bucket sales/*.csv"
+        );
+        assert_eq!(catalog_name("/data/a.csv", None), "file /data/a.csv");
+        assert_eq!(catalog_name("sqlite:a.db", Some("t")), "sqlite:a.db t");
+    }
+
+    #[test]
+    fn names_come_from_tables_and_paths() {
+        let name = |url: &str, table| remote(url, table).name();
+        assert_eq!(
+            name("postgres://db/shop", Some("orders")).as_deref(),
+            Some("orders")
+        );
+        assert_eq!(
+            name("postgres://db/shop", Some("sales.orders")).as_deref(),
+            Some("orders")
+        );
+        assert_eq!(
+            name("https://host/data/iris.csv?x=1", None).as_deref(),
+            Some("iris")
+        );
+        assert_eq!(
+            name("s3://bucket/sales/*.parquet", None).as_deref(),
+            Some("sales")
+        );
+    }
+}

@@ -1,0 +1,192 @@
+//! `coordinator backup` and `restore`: a data directory as a single file, also while the coordinator is running.
+//!
+//! Metrics are copied first, then the log, then blobs, so that the copy has everything that its log refers to. Links keep the blobs from
+//! being deleted in the meantime. The copy of a growing log may end with an incomplete record, which the next start removes.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use bonfire_store::AtomicFile;
+use serde_json::json;
+
+use crate::args::Global;
+use crate::connect::scratch;
+use crate::output::errors::{Failure, Outcome};
+use crate::output::{print_result, text};
+
+/// Files of the data directory that are part of a backup. Other files describe the running coordinator, or are written again when the copy
+/// is started.
+const FILES: [&str; 7] = [
+    "format",
+    "token",
+    "tokens.json",
+    "authority.pem",
+    "authority.key",
+    "time",
+    NODES,
+];
+/// List of coordinators, if there are several.
+const NODES: &str = "nodes.json";
+const LOG: &str = "log";
+const TRACKER: &str = "tracker";
+const BLOBS: &str = "blobs";
+/// Runs of programs: a database, and a folder of files like [`BLOBS`].
+const RUNS: &str = "runs";
+const RUNS_FILES: &str = "runs/files";
+/// An empty file that is reserved for the log.
+const SPARE: &str = "spare.log";
+/// Extension of files that are written at a clean shutdown. They would not match a copy made while running.
+const SHUTDOWN: &str = "note";
+/// Extension of incomplete uploads.
+const UPLOAD: &str = "part";
+/// Maximum number of attempts to copy a folder whose files change.
+const TRIES_MAX: u32 = 10;
+const COMPRESSION: i32 = 1;
+
+pub fn backup(global: &Global, file: &Path) -> Outcome {
+    let data = global.data_dir();
+    if !data.join("format").exists() {
+        let failure =
+            Failure::not_found(format!("no fleet was ever started in {}", data.display()));
+        return Err(failure.hint("run this on the coordinator's machine, with its --data DIR"));
+    }
+    let failed = |e: io::Error| {
+        Failure::failed(format!(
+            "cannot copy {} to {}: {e}",
+            data.display(),
+            file.display()
+        ))
+    };
+    // On the same disk as the blobs, so that they can be linked.
+    let (scratch, _lock) = scratch::create(&data.join("imports"))?;
+    let bytes = write(&data, &scratch.path().join("data"), file).map_err(failed)?;
+    let file = file.display().to_string();
+    print_result(&json!({ "file": file, "bytes": bytes }), || {
+        format!("{file} is written: {}", text::bytes(bytes))
+    })
+}
+
+/// Writes the content of `data` to a file, using the temporary folder `copy`. Returns the size of the file.
+fn write(data: &Path, copy: &Path, file: &Path) -> io::Result<u64> {
+    for folder in [LOG, TRACKER, BLOBS] {
+        fs::create_dir_all(copy.join(folder))?;
+    }
+    link_blobs(&data.join(BLOBS), &copy.join(BLOBS))?;
+    copy_growing(&data.join(TRACKER), &copy.join(TRACKER))?;
+    copy_growing(&data.join(LOG), &copy.join(LOG))?;
+    link_blobs(&data.join(BLOBS), &copy.join(BLOBS))?;
+    if data.join(RUNS_FILES).exists() {
+        fs::create_dir_all(copy.join(RUNS_FILES))?;
+        link_blobs(&data.join(RUNS_FILES), &copy.join(RUNS_FILES))?;
+        bonfire_coordinator::copy_runs(&data.join(RUNS), &copy.join(RUNS))
+            .map_err(io::Error::other)?;
+        link_blobs(&data.join(RUNS_FILES), &copy.join(RUNS_FILES))?;
+    }
+    for name in FILES.iter().filter(|name| data.join(name).exists()) {
+        fs::copy(data.join(name), copy.join(name))?;
+    }
+    let output = AtomicFile::create_private(file)?; // the token is in it
+    let mut archive = tar::Builder::new(zstd::Encoder::new(output, COMPRESSION)?);
+    archive.append_dir_all(".", copy)?;
+    let mut output = archive.into_inner()?.finish()?;
+    output.flush()?;
+    output.finish()?;
+    Ok(fs::metadata(file)?.len())
+}
+
+/// Names of the files in a folder that are part of a backup.
+fn names(folder: &Path) -> io::Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let ending = name.rsplit('.').next().unwrap_or_default();
+        if entry.file_type()?.is_file() && name != SPARE && ending != SHUTDOWN && ending != UPLOAD {
+            names.insert(name);
+        }
+    }
+    Ok(names)
+}
+
+/// Links blobs if the disk supports it, since they never change. Copies them otherwise.
+fn link_blobs(from: &Path, to: &Path) -> io::Result<()> {
+    for name in names(from)? {
+        let (old, new) = (from.join(&name), to.join(&name));
+        if new.exists() {
+            continue;
+        }
+        let linked = fs::hard_link(&old, &new).or_else(|_| fs::copy(&old, &new).map(drop));
+        match linked {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {} // a blob that was deleted meanwhile is not needed
+        }
+    }
+    Ok(())
+}
+
+/// Copies files that others append to. Starts again if a file was added or removed in the meantime.
+fn copy_growing(from: &Path, to: &Path) -> io::Result<()> {
+    for _ in 0..TRIES_MAX {
+        let found = names(from)?;
+        let copied = found
+            .iter()
+            .try_for_each(|name| fs::copy(from.join(name), to.join(name)).map(drop));
+        let is_deleted = copied
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if !is_deleted {
+            copied?;
+            if names(from)? == found {
+                return Ok(());
+            }
+        }
+        fs::remove_dir_all(to)?;
+        fs::create_dir(to)?;
+    }
+    Err(io::Error::other(format!(
+        "the files in {} keep changing: try again later, or stop the coordinator for the backup",
+        from.display()
+    )))
+}
+
+pub fn restore(global: &Global, file: &Path) -> Outcome {
+    let data = global.data_dir();
+    let archive = File::open(file)
+        .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))?;
+    if fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some()) {
+        let failure = Failure::invalid(format!("{} is not empty", data.display()));
+        return Err(failure.hint("name a new directory with --data DIR"));
+    }
+    let unpack = || {
+        // Private, like any data directory.
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&data)?;
+        tar::Archive::new(zstd::Decoder::new(archive)?).unpack(&data)?;
+        match data.join("format").exists() {
+            true => Ok(()),
+            false => Err(io::Error::other("it is not a backup of a fleet")),
+        }
+    };
+    if let Err(error) = unpack() {
+        // The folder was empty or did not exist.
+        let _ = fs::remove_dir_all(&data);
+        let text = format!("cannot restore {}: {error}", file.display());
+        return Err(Failure::failed(text).hint(
+            "check that bonfire coordinator backup has written this file, and that the disk has enough space",
+        ));
+    }
+    let flags = match data.join(NODES).exists() {
+        true => " --join ADDRESSES --anew",
+        false => "",
+    };
+    let data = data.display().to_string();
+    print_result(&json!({ "data": data }), || {
+        let quoted = text::quoted(&data);
+        format!("{data} is restored; start it with: bonfire coordinator --data {quoted}{flags}")
+    })
+}

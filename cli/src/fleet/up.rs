@@ -1,0 +1,265 @@
+//! Commands that run until they are stopped: a whole fleet, a coordinator, a worker.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use bonfire_coordinator::CoordinatorConfig;
+use bonfire_worker::{WorkerConfig, WorkerEnd, WorkerError};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+use crate::args::{Coordinator, Global, Slots, Up, Worker};
+use crate::connect::find_token;
+use crate::connect::local::{LocalCoordinator, Workers, worker_failure};
+use crate::connect::signals::Signals;
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::{is_json, json, note, print, table, text};
+
+/// Maximum number of worker folders in a data directory.
+const FOLDERS_MAX: u32 = 1_024;
+
+/// Runs a coordinator and workers on this machine.
+///
+/// # Errors
+/// The data directory or the port is in use, or a worker cannot run.
+pub async fn up(global: &Global, args: &Up) -> Outcome {
+    let mut signals = Signals::watch()?;
+    let data = global.data_dir();
+    let mut config = CoordinatorConfig::new(&data);
+    config.listen.set_port(args.port);
+    let coordinator = signals
+        .run_unless_stopped(LocalCoordinator::start(config))
+        .await?;
+    let workers = coordinator.start_workers(args.local);
+    announce(&coordinator, &data, &[]);
+    run_until_stopped(coordinator, Some(workers), signals).await
+}
+
+/// Runs a coordinator.
+///
+/// # Errors
+/// The configuration is invalid, or the data directory or the port is in use.
+pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
+    let mut signals = Signals::watch()?;
+    let mut config = match &args.config {
+        None => CoordinatorConfig::new(global.data_dir()),
+        Some(file) => {
+            let text = read_config(file)?;
+            CoordinatorConfig::from_toml(&text)
+                .map_err(|e| Failure::invalid(e.to_string()).context(file.display()))?
+        }
+    };
+    if let Some(data) = &global.data {
+        config.data = data.clone();
+    }
+    if let Some(ip) = args.listen {
+        config.listen.set_ip(ip);
+    }
+    if let Some(port) = args.port {
+        config.listen.set_port(port);
+    }
+    config.insecure |= args.insecure;
+    config.join.clone_from(&args.join);
+    config.anew = args.anew;
+    if !args.join.is_empty() && (global.token.is_some() || global.token_file.is_some()) {
+        config.token = Some(find_token(global)?);
+    }
+    let data = config.data.clone();
+    let coordinator = signals
+        .run_unless_stopped(LocalCoordinator::start(config))
+        .await?;
+    announce(&coordinator, &data, &args.join);
+    run_until_stopped(coordinator, None, signals).await
+}
+
+/// Prints the address of the fleet and how to join it.
+///
+/// - `joined`: all addresses, if there are several coordinators.
+fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String]) {
+    let address = coordinator.address();
+    // An absolute path, so that the command works in any folder.
+    let token = std::path::absolute(data.join("token")).unwrap_or_else(|_| data.join("token"));
+    let token = token.display().to_string();
+    let quoted_token = text::quoted(&token);
+    let join_address = match joined.is_empty() {
+        true => address_for_others(&address),
+        false => joined.join(","),
+    };
+    let encrypts = coordinator.token().authority().is_some();
+    // With encryption, the token contains everything that another machine needs.
+    let join = match encrypts {
+        true => format!(
+            "bonfire worker --coordinator {join_address} --token {}",
+            coordinator.token().text()
+        ),
+        false => format!("bonfire worker --coordinator {join_address} --token-file {quoted_token}"),
+    };
+    if is_json() {
+        let document = json!({ "address": address, "token_file": token, "data": data.display().to_string(), "join": join });
+        return json::print(&document);
+    }
+    let facts = [
+        ("address", address.clone()),
+        ("token file", token.clone()),
+        ("data", data.display().to_string()),
+        ("join", join),
+        (
+            "submit",
+            format!(
+                "bonfire sweep submit SPEC --coordinator {join_address} --token-file {quoted_token}"
+            ),
+        ),
+    ];
+    print(&table::facts(&facts));
+    let is_loopback = address
+        .parse::<SocketAddr>()
+        .is_ok_and(|at| at.ip().is_loopback());
+    if !encrypts && !is_loopback {
+        note(
+            "warning: connections are not encrypted: whoever can read them gets the token, and with it control of the fleet",
+        );
+    }
+}
+
+/// The address for other machines. If the coordinator listens on all interfaces, this is the host name.
+fn address_for_others(address: &str) -> String {
+    let listens = address.parse::<SocketAddr>();
+    match listens.ok().filter(|at| at.ip().is_unspecified()) {
+        None => address.to_owned(),
+        Some(at) => {
+            let name = bonfire_worker::host_name().unwrap_or_else(|| "HOST".to_owned());
+            format!("{name}:{}", at.port())
+        }
+    }
+}
+
+/// Waits for a signal, then stops the workers and after them the coordinator.
+async fn run_until_stopped(
+    coordinator: LocalCoordinator,
+    workers: Option<Workers>,
+    mut signals: Signals,
+) -> Outcome {
+    let stop_token = coordinator.stop_token();
+    let mut ended = std::pin::pin!(coordinator.wait());
+    let mut workers = workers;
+    let result = tokio::select! {
+        () = signals.next() => Ok(Exit::Done),
+        failure = worker_failure(&mut workers) => Err(failure),
+        ended = &mut ended => {
+            return Err(ended.err().unwrap_or_else(|| Failure::failed("the coordinator ended")));
+        }
+    };
+    drop(signals); // from now on, any signal ends the process at once
+    if let Some(workers) = workers {
+        workers.stop().await;
+    }
+    stop_token.cancel();
+    let ended = ended.await;
+    result.and_then(|exit| ended.map(|()| exit))
+}
+
+/// Runs a worker for a remote fleet.
+///
+/// # Errors
+/// The configuration is invalid, there is no token, or the folder cannot be written.
+pub async fn worker(global: &Global, args: &Worker) -> Outcome {
+    let mut signals = Signals::watch()?;
+    let config = worker_config(global, args)?;
+    note(&format!("worker for {}", config.coordinators.join(", ")));
+    let shutdown = CancellationToken::new();
+    let has_own_folder = args.config.is_some();
+    let mut running = std::pin::pin!(run_worker(config, has_own_folder, shutdown.clone()));
+    tokio::select! {
+        end = &mut running => return end,
+        () = signals.next() => {}
+    }
+    shutdown.cancel();
+    note("saving; press Ctrl-C again to stop at once");
+    running.await
+}
+
+fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Failure> {
+    let addresses = global.addresses();
+    let mut config = match &args.config {
+        Some(file) => {
+            let text = read_config(file)?;
+            let base = file.parent().unwrap_or(Path::new(""));
+            WorkerConfig::from_toml(&text, base)
+                .map_err(|e| Failure::invalid(e.to_string()).context(file.display()))?
+        }
+        None if addresses.is_empty() => {
+            let failure = Failure::invalid("no coordinator is given");
+            return Err(failure.hint(
+                "add --coordinator HOST:PORT, or start a fleet on this machine with bonfire up",
+            ));
+        }
+        None => WorkerConfig::new(
+            Vec::new(),
+            find_token(global)?,
+            global.data_dir().join("workers"),
+        ),
+    };
+    if !addresses.is_empty() {
+        config.coordinators = addresses;
+    }
+    if args.config.is_some() && (global.token.is_some() || global.token_file.is_some()) {
+        config.token = find_token(global)?;
+    }
+    if args.config.is_some()
+        && let Some(data) = &global.data
+    {
+        config.data_dir = data.clone();
+    }
+    match args.slots {
+        None => {}
+        Some(Slots::Auto) => config.slots = None,
+        Some(Slots::Count(count)) => config.slots = Some(count),
+    }
+    config.labels.extend(args.labels.iter().cloned());
+    config.programs &= !args.no_programs;
+    if let Some(gpus) = &args.gpus {
+        config.gpus = gpus.clone();
+    }
+    if args.address.is_some() {
+        config.address.clone_from(&args.address);
+    }
+    if args.name.is_some() {
+        config.name.clone_from(&args.name);
+    }
+    Ok(config)
+}
+
+/// Runs a worker in the configured folder, or in the first free subfolder if several workers may share it.
+///
+/// - `has_own_folder`: whether the folder is only for this worker.
+async fn run_worker(
+    config: WorkerConfig,
+    has_own_folder: bool,
+    shutdown: CancellationToken,
+) -> Outcome {
+    for number in 0..FOLDERS_MAX {
+        let mut config = config.clone();
+        if !has_own_folder {
+            config.data_dir = config.data_dir.join(number.to_string());
+        }
+        match bonfire_worker::run(config, shutdown.clone()).await {
+            Ok(WorkerEnd::Drained) => return Ok(Exit::Done),
+            Ok(WorkerEnd::DrainTimeout) => {
+                return Err(Failure::failed(
+                    "not everything could be reported in time; other workers repeat what was not saved",
+                ));
+            }
+            Err(WorkerError::Taken { .. }) if !has_own_folder => {}
+            Err(WorkerError::Refused(reason)) => return Err(Failure::invalid(reason)),
+            Err(error) => return Err(Failure::failed(error.to_string())),
+        }
+    }
+    Err(Failure::failed(format!(
+        "all {FOLDERS_MAX} worker folders are in use"
+    )))
+}
+
+fn read_config(file: &Path) -> Result<String, Failure> {
+    std::fs::read_to_string(file)
+        .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))
+}

@@ -1,1 +1,0 @@
-../../../configs/digits.yaml

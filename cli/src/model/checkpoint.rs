@@ -1,0 +1,133 @@
+//! The `checkpoint` commands.
+
+use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::view::CheckpointDocument;
+use bonfire_proto::wire::DeleteCheckpoint;
+use serde_json::json;
+
+use crate::args::{CheckpointCommand, Global};
+use crate::connect::{Link, Need, documents};
+use crate::model::checkpoint_data::{self, manifest, metrics};
+use crate::model::weights;
+use crate::output::errors::{Failure, Outcome};
+use crate::output::{print_result, table, text};
+
+pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
+    match command {
+        CheckpointCommand::List { of } => list(global, of).await,
+        CheckpointCommand::Show(args) => show(global, &args.checkpoint, args.best).await,
+        CheckpointCommand::Verify(args) => verify(global, &args.checkpoint, args.best).await,
+        CheckpointCommand::Export(args) => weights::export(global, args).await,
+        CheckpointCommand::Delete { checkpoint } => delete(global, checkpoint).await,
+        CheckpointCommand::Diff { a, b } => weights::diff(global, a, b).await,
+    }
+}
+
+async fn list(global: &Global, of: &str) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    let trials = match of.contains('/') {
+        true => vec![of.to_owned()],
+        false => {
+            let trials = documents::sweep(&link.fleet, of).await?.trials;
+            trials.into_iter().map(|trial| trial.trial).collect()
+        }
+    };
+    let mut checkpoints = Vec::new();
+    for trial in trials {
+        checkpoints.extend(documents::trial(&link.fleet, &trial).await?.checkpoints);
+    }
+    print_result(&checkpoints, || match checkpoints.is_empty() {
+        true => "no checkpoints".to_owned(),
+        false => table::checkpoints(&checkpoints),
+    })
+}
+
+async fn show(global: &Global, checkpoint: &str, best: bool) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    let (document, manifest) = find(&link, checkpoint, best).await?;
+    let mut with_contents = serde_json::to_value(&document).unwrap_or_default();
+    with_contents["contents"] = json!(manifest);
+    print_result(&with_contents, || describe(&document, manifest.as_ref()))
+}
+
+fn describe(document: &CheckpointDocument, manifest: Option<&CheckpointManifest>) -> String {
+    let mut facts = vec![
+        ("checkpoint", document.checkpoint.clone()),
+        ("step", document.step.to_string()),
+        ("epoch", document.epoch.to_string()),
+        ("value", text::optional(document.value)),
+        ("size", text::bytes(document.bytes)),
+        ("written", table::short_time(&document.written)),
+    ];
+    if let Some(manifest) = manifest {
+        facts.push(("spec", manifest.spec.short()));
+        facts.push(("numerics", manifest.numerics.clone()));
+        facts.push((
+            "exact",
+            if manifest.exact { "yes" } else { "no" }.to_owned(),
+        ));
+        facts.extend(manifest.threads.map(|n| ("threads", n.to_string())));
+        for part in &manifest.parts {
+            facts.push((
+                "part",
+                format!(
+                    "{} ({}, {})",
+                    part.name,
+                    text::bytes(part.bytes),
+                    text::count(part.chunks.len() as u64, "chunk")
+                ),
+            ));
+        }
+        for (key, value) in metrics(manifest) {
+            facts.push(("metric", format!("{key} {}", text::number(*value))));
+        }
+    }
+    table::facts(&facts)
+}
+
+async fn find(
+    link: &Link,
+    checkpoint: &str,
+    best: bool,
+) -> Result<(CheckpointDocument, Option<CheckpointManifest>), Failure> {
+    let document = documents::checkpoint(&link.fleet, checkpoint, best).await?;
+    let manifest = match &document.manifest {
+        Some(_) => Some(manifest(link, &document).await?),
+        None => None,
+    };
+    Ok((document, manifest))
+}
+
+/// Reads all parts, which checks the digest of each chunk.
+async fn verify(global: &Global, checkpoint: &str, best: bool) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    let (found, manifest) = find(&link, checkpoint, best).await?;
+    let (name, mut bytes) = (&found.checkpoint, 0);
+    for part in manifest.iter().flat_map(|m| &m.parts) {
+        let read = checkpoint_data::read_part(&link, &found.trial, part, |chunk| {
+            bytes += chunk.len() as u64;
+            Ok(())
+        });
+        read.await.map_err(|e| e.context(name))?;
+    }
+    let document = json!({ "checkpoint": name, "bytes": bytes, "whole": true });
+    print_result(&document, || {
+        format!("{name} is complete and undamaged: {}", text::bytes(bytes))
+    })
+}
+
+async fn delete(global: &Global, checkpoint: &str) -> Outcome {
+    if !checkpoint.contains('@') {
+        let failure = Failure::invalid(format!(
+            "{checkpoint} is a trial, not one of its checkpoints"
+        ));
+        return Err(failure.hint("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));
+    }
+    let link = Link::open(global, Need::Read).await?;
+    let document = documents::checkpoint(&link.fleet, checkpoint, false).await?;
+    let (name, trial, step) = (document.checkpoint, document.trial, document.step);
+    let delete = DeleteCheckpoint { trial, step };
+    link.fleet.delete_checkpoint(delete).await?;
+    let result = json!({ "checkpoint": name, "deleted": true });
+    print_result(&result, || format!("{name} is deleted"))
+}

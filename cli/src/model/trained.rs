@@ -1,0 +1,435 @@
+//! A trained model with its description, from an exported file, a checkpoint or the registry.
+
+use std::path::{Path, PathBuf};
+
+use bonfire_data::{ImportOptions, ModelColumns};
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::spec::{DataSpec, Reading, Spec};
+use bonfire_domain::view::TrialDocument;
+use bonfire_engine::{Predictor, export};
+use bytes::Bytes;
+use http::Method;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{checkpoint_data, weights};
+use crate::args::Global;
+use crate::connect::web::{self, Api};
+use crate::connect::{Link, Need, documents};
+use crate::dataset::feature;
+use crate::output::errors::{Exit, Failure};
+use crate::output::text::exact;
+use crate::{mlflow, sweep};
+
+/// Folder for registered models in the artifact store.
+pub const REGISTERED: &str = "registered";
+/// The files of a registered model.
+pub const WEIGHTS: &str = "model.safetensors";
+pub const DESCRIPTION: &str = "model.json";
+/// The files of a registered model of a program: what it has saved, and the program itself.
+pub const SAVED: &str = "saved.tar";
+pub const FILES: &str = "files.tar.zst";
+
+/// Maximum size of a program's files.
+const FILES_BYTES_MAX: u64 = 512 << 20;
+
+/// A trained model with its description.
+pub struct TrainedModel {
+    /// The name that the user gave.
+    pub name: String,
+    /// Set for a registered model.
+    pub version: Option<String>,
+    /// In safetensors format, or an archive of the files that a program has saved.
+    pub weights: Bytes,
+    /// The source files of that program as a compressed archive.
+    pub files: Option<Bytes>,
+    /// The description that `checkpoint export` writes next to the weights.
+    pub description: Value,
+}
+
+impl TrainedModel {
+    /// Finds a model: an exported file, or one in the fleet.
+    ///
+    /// # Errors
+    /// There is none, or it cannot be read.
+    pub async fn find(global: &Global, name: &str) -> Result<TrainedModel, Failure> {
+        if let Some(trained) = TrainedModel::from_files(name)? {
+            return Ok(trained);
+        }
+        let link = Link::open(global, Need::Read).await?;
+        TrainedModel::from_fleet(&link, name).await
+    }
+
+    /// Reads an exported model. `name` is its folder or one of its two files; if it is neither, returns `None`. Another folder may have the
+    /// name of a registered model.
+    pub fn from_files(name: &str) -> Result<Option<TrainedModel>, Failure> {
+        let path = Path::new(name);
+        let weights = match path.extension().and_then(|e| e.to_str()) {
+            _ if path.join(WEIGHTS).exists() => path.join(WEIGHTS),
+            Some("json" | "safetensors") => path.with_extension("safetensors"),
+            _ => return Ok(None),
+        };
+        let read = |path: PathBuf| {
+            std::fs::read(&path)
+                .map_err(|e| Failure::not_found(format!("cannot read {}: {e}", path.display())))
+        };
+        let description = read(weights.with_extension("json"))?;
+        let description: Value = serde_json::from_slice(&description).map_err(|e| {
+            Failure::failed(format!("the description of {name} cannot be read: {e}"))
+        })?;
+        if description["format"] == "pytorch" {
+            let failure = Failure::invalid(format!("{name} was exported for PyTorch"));
+            return Err(failure.hint("export it without --format pytorch"));
+        }
+        let trained = TrainedModel {
+            name: weights
+                .file_stem()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned(),
+            // Packages contain the version.
+            version: description["version"].as_str().map(str::to_owned),
+            description,
+            weights: read(weights)?.into(),
+            files: None,
+        };
+        Ok(Some(trained))
+    }
+
+    /// # Errors
+    /// As [`TrainedModel::find`].
+    pub async fn from_fleet(link: &Link, name: &str) -> Result<TrainedModel, Failure> {
+        let is_trial = name.contains('/') || name == "last";
+        if !is_trial && let Some(trained) = find_registered(&link.api(), name).await? {
+            return Ok(trained);
+        }
+        let unknown = || {
+            Failure::not_found(format!(
+                "{name} is not a registered model, sweep, trial or exported file"
+            ))
+        };
+        // `NAME@VERSION` is no checkpoint, unless it is `last@STEP`.
+        if !is_trial && name.contains('@') && !name.starts_with("last@") {
+            return Err(unknown());
+        }
+        let failure = match fetch(link, name, !name.contains('@')).await {
+            Err(failure) if failure.exit == Exit::NotFound => failure,
+            found => return found,
+        };
+        // A sweep may have no usable trial yet.
+        let selector = name.split(['/', '@']).next().unwrap_or(name);
+        if sweep::find(link, selector).await.is_ok() {
+            return Err(failure);
+        }
+        Err(unknown())
+    }
+
+    /// Checks that the model can be served.
+    ///
+    /// # Errors
+    /// Why it cannot.
+    pub fn check_servable(&self) -> Result<(), Failure> {
+        match self.is_program() {
+            true => self.serve_command().map(drop),
+            false => self.predictor(&self.labelled_columns()?).map(drop),
+        }
+    }
+
+    /// The command that serves the saved files.
+    ///
+    /// # Errors
+    /// The spec has none.
+    pub fn serve_command(&self) -> Result<Vec<String>, Failure> {
+        let command = self.description["spec"]["serve"]["command"].as_array();
+        match command.filter(|command| !command.is_empty()) {
+            Some(command) => Ok(command.iter().map(exact).collect()),
+            None => Err(Failure::invalid(format!(
+                "{} was saved by a program, and its spec does not say how to serve it",
+                self.name
+            ))
+            .hint("add serve: { command: [...] } to the spec; docs/production.md has an example")),
+        }
+    }
+
+    /// Whether a user's program has saved it.
+    pub fn is_program(&self) -> bool {
+        self.description["format"] == "program"
+    }
+
+    fn field<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<T, Failure> {
+        let invalid = |e| Failure::failed(format!("{name} of {} cannot be read: {e}", self.name));
+        serde_json::from_value(self.description[name].clone()).map_err(invalid)
+    }
+
+    /// # Errors
+    /// Another version has written the description.
+    pub fn spec(&self) -> Result<Spec, Failure> {
+        documents::trial_spec(&self.description["spec"], &self.name)
+    }
+
+    /// The input columns and the output.
+    ///
+    /// # Errors
+    /// It has no preprocessing, or another version has written the description.
+    pub fn columns(&self) -> Result<ModelColumns, Failure> {
+        if self.is_program() {
+            let text = format!(
+                "{} was saved by a program, and only that program can use it",
+                self.name
+            );
+            return Err(Failure::invalid(text)
+                .hint("bonfire serve starts it, if its spec has serve: { command: [...] }"));
+        }
+        if self.description["input"].is_null() {
+            let text = format!("{} has no description of its input", self.name);
+            return Err(Failure::failed(text));
+        }
+        let mut columns = ModelColumns::new(
+            self.field("preprocessing")?,
+            self.field("input")?,
+            self.field("output")?,
+            self.data()?.as_ref(),
+        );
+        columns.default_decimal = self.description["decimal"].as_str().map(str::to_owned);
+        columns.accept(export::accepted(&self.description));
+        Ok(columns)
+    }
+
+    /// The data settings of the spec. If they do not say whether dates begin with the day, the training data decides.
+    fn data(&self) -> Result<Option<DataSpec>, Failure> {
+        let mut data = self.spec()?.data;
+        if let Some(data) = &mut data
+            && self.description["day_first"] == true
+        {
+            data.reading.day_first.get_or_insert(true);
+        }
+        Ok(data)
+    }
+
+    /// Like [`TrainedModel::columns`], for models that predict classes or values.
+    ///
+    /// # Errors
+    /// As there, or it is a language model.
+    pub fn labelled_columns(&self) -> Result<ModelColumns, Failure> {
+        let columns = self.columns()?;
+        if columns.output == OutputShape::NextByte {
+            let text = format!(
+                "{} is a language model, which can only continue texts",
+                self.name
+            );
+            return Err(Failure::invalid(text).hint("bonfire predict MODEL FILE TO"));
+        }
+        Ok(columns)
+    }
+
+    /// Joins the model's feature views to the rows of a file, unless the file has all columns. Returns the path of the file to use, and the
+    /// temporary folder that contains it, if a new file was written. Then `columns` says how to read the new file.
+    ///
+    /// # Errors
+    /// A view does not exist, or rows cannot be read.
+    pub async fn with_features(
+        &self,
+        global: &Global,
+        file: &Path,
+        columns: &mut ModelColumns,
+    ) -> Result<(PathBuf, Option<TempDir>), Failure> {
+        let unchanged = (file.to_owned(), None);
+        let Some(mut data) = self.data()?.filter(|data| !data.join.is_empty()) else {
+            return Ok(unchanged);
+        };
+        // Only the names of the columns are needed, so their values may be invalid.
+        let options = ImportOptions {
+            reading: data.reading.clone(),
+            unreadable_max: Some(1.0),
+            ..ImportOptions::default()
+        };
+        let peeked = bonfire_data::peek(file, &options)?;
+        let has = |name: &str| peeked.columns.iter().any(|column| column.name == name);
+        if columns.columns().iter().all(|(name, _)| has(name)) {
+            return Ok(unchanged);
+        }
+        // New rows need no label.
+        data.types.retain(|name, _| has(name));
+        let folder = tempfile::tempdir()
+            .map_err(|e| Failure::failed(format!("cannot create a temporary folder: {e}")))?;
+        let link = Link::open(global, Need::Read).await?;
+        let options = ImportOptions {
+            default_decimal: columns.default_decimal.clone(),
+            ..ImportOptions::of(&data)
+        };
+        let joined = feature::join_file(&link, file, &data, options, folder.path()).await?;
+        columns.reading = Reading {
+            header: Some(true),
+            null_values: columns.reading.null_values.take(),
+            delimiter: Some(",".to_owned()),
+            decimal: Some(".".to_owned()),
+            ..Reading::default()
+        };
+        Ok((joined, Some(folder)))
+    }
+
+    /// # Errors
+    /// The weights are damaged.
+    pub fn predictor(&self, columns: &ModelColumns) -> Result<Predictor, Failure> {
+        let spec = self.spec()?;
+        Predictor::open(&spec, &columns.input, &columns.output, &self.weights)
+            .map_err(|e| Failure::failed(format!("{} cannot be used: {e}", self.name)))
+    }
+}
+
+/// Reads and describes a checkpoint.
+///
+/// # Errors
+/// There is no such checkpoint, or it is damaged.
+async fn fetch(link: &Link, checkpoint: &str, best: bool) -> Result<TrainedModel, Failure> {
+    let document = documents::checkpoint(&link.fleet, checkpoint, best).await?;
+    let manifest = checkpoint_data::manifest(link, &document).await?;
+    let trial = documents::trial(&link.fleet, &document.trial).await?;
+    let mut description = weights::describe(link, &document, &manifest, &trial).await?;
+    let (part, files) = match checkpoint_data::files_part(&manifest) {
+        Some(part) => {
+            description["format"] = json!("program");
+            (part, program_files(link, &trial).await?)
+        }
+        None => (weights::weights_part(&manifest, &document)?, None),
+    };
+    Ok(TrainedModel {
+        weights: weights::read(link, &document, part).await?.into(),
+        name: document.trial,
+        version: None,
+        files,
+        description,
+    })
+}
+
+/// The files of a trial's program.
+async fn program_files(link: &Link, trial: &TrialDocument) -> Result<Option<Bytes>, Failure> {
+    let Some(digest) = trial.files.as_deref().and_then(Digest::parse) else {
+        return Ok(None);
+    };
+    let archive = link.fleet.blobs().get(digest, FILES_BYTES_MAX).await;
+    Ok(Some(archive?))
+}
+
+/// Reads a registered model: `NAME`, `NAME@VERSION` or `NAME@ALIAS`.
+///
+/// # Errors
+/// There is none, or it cannot be read.
+pub async fn registered(api: &Api, name: &str) -> Result<TrainedModel, Failure> {
+    find_registered(api, name).await?.ok_or_else(|| {
+        let model = name.split('@').next().unwrap_or(name);
+        Failure::not_found(format!("there is no registered model {model}"))
+            .hint("register one with: bonfire model register TRIAL NAME")
+    })
+}
+
+/// The newest version of a registered model; null if it has none. MLflow's documents contain the newest one of each stage.
+pub fn newest_version(model: &Value) -> &Value {
+    let number = |version: &&Value| -> Option<u64> { version["version"].as_str()?.parse().ok() };
+    let versions = model["latest_versions"].as_array().into_iter().flatten();
+    versions.max_by_key(number).unwrap_or(&Value::Null)
+}
+
+/// Finds a version of a registered model. `None`: there is no such model.
+///
+/// - `version`: its number or an alias. Empty: the newest one.
+pub async fn find_version(api: &Api, model: &str, version: &str) -> Result<Option<Value>, Failure> {
+    let escaped = web::escape(model);
+    let get = async |path: String| api.mlflow(Method::GET, &path, Value::Null).await;
+    if version.is_empty() {
+        return match get(format!("registered-models/get?name={escaped}")).await {
+            Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+            found => Ok(Some(newest_version(&found?["registered_model"]).clone())),
+        };
+    }
+    let path = match version.parse::<u64>() {
+        Ok(number) => format!("model-versions/get?name={escaped}&version={number}"),
+        Err(_) => format!(
+            "registered-models/alias?name={escaped}&alias={}",
+            web::escape(version)
+        ),
+    };
+    let mut found = get(path).await.map_err(|mut failure| {
+        // MLflow's API reports a missing alias as an invalid parameter.
+        if failure.exit == Exit::Invalid {
+            failure.exit = Exit::NotFound;
+        }
+        failure
+    })?;
+    Ok(Some(found["model_version"].take()))
+}
+
+/// Like [`registered`]; `None` if there is no such model.
+async fn find_registered(api: &Api, name: &str) -> Result<Option<TrainedModel>, Failure> {
+    let (model, version) = name.split_once('@').unwrap_or((name, ""));
+    // The newest version also shows whether the model exists.
+    let Some(mut document) = find_version(api, model, "").await? else {
+        return Ok(None);
+    };
+    if !version.is_empty() {
+        document = find_version(api, model, version).await?.unwrap_or_default();
+    }
+    read_version(api, model, &document).await.map(Some)
+}
+
+/// Reads the files of a version.
+async fn read_version(api: &Api, model: &str, document: &Value) -> Result<TrainedModel, Failure> {
+    let Some(source) = document["source"].as_str() else {
+        return Err(Failure::not_found(format!("{model} has no version yet")));
+    };
+    let folder = source.trim_start_matches("mlflow-artifacts:/");
+    let read = async |file: &str| {
+        let path = mlflow::artifact_path(&format!("{folder}/{file}"));
+        let read = api.send(Method::GET, &path, "").await;
+        read.map_err(|failure| match failure.exit {
+            Exit::NotFound => Failure::failed(format!(
+                "{model} was not registered by bonfire: it has no {file}"
+            )),
+            _ => failure,
+        })
+    };
+    let text = read(DESCRIPTION).await?;
+    let description: Value = serde_json::from_slice(&text)
+        .map_err(|e| Failure::failed(format!("the description of {model} cannot be read: {e}")))?;
+    let (weights, files) = match description["format"] == "program" {
+        true => (read(SAVED).await?, Some(read(FILES).await?)),
+        false => (read(WEIGHTS).await?, None),
+    };
+    // The name of the folder is a digest of its content.
+    let digest = Digest::of(&[&text[..], &weights[..]].concat());
+    if folder.starts_with(REGISTERED) && !folder.ends_with(&digest.short()) {
+        let failure = Failure::failed(format!("the files of {model} are damaged"));
+        return Err(failure.hint("register the model again"));
+    }
+    Ok(TrainedModel {
+        name: model.to_owned(),
+        version: document["version"].as_str().map(str::to_owned),
+        weights,
+        files: files.filter(|files| !files.is_empty()),
+        description,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_folders_with_a_model_are_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let name = folder.path().to_str().unwrap();
+        assert!(TrainedModel::from_files(name).unwrap().is_none());
+        std::fs::write(folder.path().join(WEIGHTS), "").unwrap();
+        std::fs::write(folder.path().join(DESCRIPTION), "{}").unwrap();
+        assert!(TrainedModel::from_files(name).unwrap().is_some());
+    }
+
+    #[test]
+    fn the_newest_version_may_have_any_stage() {
+        let version = |number: &str| json!({ "version": number });
+        let model = json!({ "latest_versions": [version("3"), version("10"), version("9")] });
+        assert_eq!(newest_version(&model)["version"], "10");
+        assert!(newest_version(&json!({ "latest_versions": [] })).is_null());
+    }
+}

@@ -1,0 +1,99 @@
+//! Creates the description of exported weights.
+
+use std::collections::HashSet;
+
+use bonfire_domain::Digest;
+use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::dataset::{DatasetManifest, Encoding, Preparation, PreparedManifest};
+use bonfire_domain::drift::BaselineColumn;
+use bonfire_domain::meaning::Accepted;
+use bonfire_domain::view::{CheckpointDocument, TrialDocument};
+use serde_json::{Map, Value, json};
+
+use crate::connect::{Link, documents};
+use crate::model::checkpoint_data;
+use crate::output::errors::Failure;
+
+/// Maximum number of columns with statistics.
+const COLUMNS_MAX: usize = 1_024;
+
+/// Describes the weights for their users. The description contains no times, so that equal checkpoints have equal descriptions.
+pub async fn describe(
+    link: &Link,
+    document: &CheckpointDocument,
+    manifest: &CheckpointManifest,
+    trial: &TrialDocument,
+) -> Result<Value, Failure> {
+    let prepared = prepared(link, trial).await?;
+    let dataset = dataset(link, trial).await;
+    // JSON cannot store numbers that are not finite.
+    let metrics: Map<String, Value> = checkpoint_data::metrics(manifest)
+        .map(|(key, value)| (key.clone(), json!(value)))
+        .collect();
+    Ok(json!({
+        "checkpoint": document.checkpoint,
+        "trial": document.trial,
+        "step": manifest.step,
+        "epoch": manifest.epoch,
+        "value": document.value,
+        "metrics": metrics,
+        "parameters": trial.row.parameters,
+        "spec_digest": manifest.spec,
+        "spec": trial.spec,
+        "dataset_version": trial.dataset,
+        "prepared": manifest.prepared,
+        "input": prepared.as_ref().map(|p| &p.input),
+        "output": prepared.as_ref().map(|p| &p.output),
+        "statistics": dataset.as_ref().map_or_else(Vec::new, statistics),
+        "accepts": dataset.as_ref().zip(prepared.as_ref()).map(|(dataset, prepared)| accepts(dataset, prepared)),
+        "day_first": dataset.as_ref().is_some_and(|dataset| dataset.day_first),
+        "decimal": dataset.and_then(|dataset| dataset.decimal),
+        "preprocessing": prepared.as_ref().map_or(&[][..], |p| &p.encodings),
+        "numerics": manifest.numerics,
+        "exact": manifest.exact,
+    }))
+}
+
+/// What the numeric and categorical features accept.
+fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
+    let features = prepared
+        .encodings
+        .iter()
+        .filter_map(|encoding| match encoding {
+            Encoding::Standardise { column, .. } | Encoding::OneHot { column, .. } => Some(column),
+            Encoding::Image { .. } | Encoding::Bytes { .. } => None,
+        });
+    let features: HashSet<&String> = features.collect();
+    let columns = dataset
+        .columns
+        .iter()
+        .filter(|c| features.contains(&c.name));
+    columns.map(|c| Accepted::of(c, dataset.rows)).collect()
+}
+
+/// How the columns of the trial were converted into features.
+async fn prepared(link: &Link, trial: &TrialDocument) -> Result<Option<PreparedManifest>, Failure> {
+    let Some(version) = trial.dataset.as_deref().and_then(Digest::parse) else {
+        return Ok(None);
+    };
+    let spec = documents::trial_spec(&trial.spec, &trial.row.trial)?;
+    let Some(preparation) = Preparation::of(&spec, version) else {
+        return Ok(None);
+    };
+    let text = link.fleet.fetch_prepared(preparation.key()).await?;
+    text.map(|text| documents::read(text.as_bytes()))
+        .transpose()
+}
+
+/// The manifest of the trial's dataset; `None` if there is none or it cannot be read any more.
+async fn dataset(link: &Link, trial: &TrialDocument) -> Option<DatasetManifest> {
+    let version = Digest::parse(trial.dataset.as_deref()?)?;
+    documents::manifest(&link.fleet, version).await.ok()
+}
+
+/// Statistics of the dataset's columns, for comparisons with later data.
+fn statistics(dataset: &DatasetManifest) -> Vec<BaselineColumn> {
+    let baseline = |column| BaselineColumn::of(column, dataset.rows);
+    let columns = dataset.columns.iter().take(COLUMNS_MAX);
+    columns.filter_map(baseline).collect()
+}

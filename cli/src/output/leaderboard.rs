@@ -1,0 +1,186 @@
+//! The state of a sweep and its best trials, as text.
+
+use bonfire_domain::metric::TEST_PREFIX;
+use bonfire_domain::search::Goal;
+use bonfire_domain::view::SweepDocument;
+
+use super::{table, text};
+
+/// Default number of trials in the table of the best ones.
+pub const BEST_MAX: usize = 10;
+/// Number of failed trials whose errors are shown.
+const REASONS_MAX: usize = 3;
+/// Maximum length of such an error, and how much of its end is kept: it begins with what failed, and the last log lines say why.
+const REASON_CHARACTERS_MAX: usize = 300;
+const REASON_END: usize = 240;
+/// Separates the error of a program from the log lines before it.
+const EARLIER_LINES: &str = " (before that: ";
+
+/// State of a sweep and its best trials, best first.
+pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
+    let mut out = summary(document);
+    let ranked = rank(document);
+    if !ranked.is_empty() {
+        out.push('\n');
+        out.push_str(&table::leaderboard(
+            &ranked[..ranked.len().min(best_max)],
+            &table::metrics(document),
+        ));
+    }
+    if let Some(test) = test_metrics(document) {
+        out.push_str(&format!("\non the test rows: {test}\n"));
+    }
+    let failed = document.trials.iter().filter(|t| t.state == "failed");
+    let failed: Vec<_> = failed
+        .filter_map(|t| Some((&t.trial, t.reason.as_ref()?)))
+        .collect();
+    for (trial, reason) in failed.iter().take(REASONS_MAX) {
+        out.push_str(&format!("\n{trial} failed: {}", short_reason(reason)));
+    }
+    if failed.len() > REASONS_MAX {
+        out.push_str(&format!("\nand {} more failed", failed.len() - REASONS_MAX));
+    }
+    out
+}
+
+/// Puts a reason on one line. If it is too long, cuts its middle, but not the error of a program, which is at the start.
+fn short_reason(reason: &str) -> String {
+    let reason = text::visible(reason);
+    let end = match reason.split_once(EARLIER_LINES) {
+        Some((error, _)) => {
+            let start = error.chars().count() + EARLIER_LINES.len();
+            REASON_CHARACTERS_MAX.saturating_sub(start + 1)
+        }
+        None => REASON_END,
+    };
+    text::cut_middle(&reason, REASON_CHARACTERS_MAX, end)
+}
+
+/// Metrics of the best trial on the test rows, if there are any: `accuracy 0.93, loss 0.21 (trial a-1/3)`.
+pub fn test_metrics(document: &SweepDocument) -> Option<String> {
+    let best = document
+        .best
+        .as_ref()
+        .filter(|best| !best.test.is_empty())?;
+    let short = |name: &str| name.strip_prefix(TEST_PREFIX).unwrap_or(name).to_owned();
+    let metrics = best.test.iter();
+    let metrics = metrics.map(|(name, value)| format!("{} {}", short(name), text::number(*value)));
+    let metrics: Vec<String> = metrics.collect();
+    Some(format!("{} (trial {})", metrics.join(", "), best.trial))
+}
+
+/// One line with the state of a sweep, the reason, and the number of trials.
+pub fn summary(document: &SweepDocument) -> String {
+    let trials = text::count(document.trials.len() as u64, "trial");
+    let reason = document
+        .reason
+        .as_ref()
+        .map_or_else(String::new, |r| format!(" ({r})"));
+    format!(
+        "{} {}{reason}: {trials}, {}\n",
+        document.sweep,
+        document.state,
+        text::seconds(document.seconds)
+    )
+}
+
+/// Trials with a value, best first. Of equal ones, the lower number comes first. Those that break `search.require` come last.
+pub fn rank(document: &SweepDocument) -> Vec<&bonfire_domain::view::TrialRow> {
+    let goal = match document.objective.goal.as_str() {
+        "maximize" => Goal::Maximize,
+        _ => Goal::Minimize,
+    };
+    let mut ranked: Vec<_> = document
+        .trials
+        .iter()
+        .filter(|t| t.value.is_some())
+        .collect();
+    ranked.sort_by(|a, b| a.compare(b, goal));
+    ranked
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    fn document(goal: &str, values: &[Option<f64>]) -> SweepDocument {
+        let trial = |(number, value): (usize, &Option<f64>)| {
+            json!({
+                "trial": format!("a-1/{number}"), "number": number, "state": "completed", "attempts": 1, "value": value,
+                "epochs": 1, "parameters": {"optimizer.lr": 0.01}, "worker": null, "reason": null
+            })
+        };
+        let document = json!({
+            "sweep": "a-1", "state": "completed", "reason": "done", "objective": {"metric": "m", "goal": goal},
+            "best": null, "trials": values.iter().enumerate().map(trial).collect::<Vec<_>>(), "started": "",
+            "seconds": 3.0, "spec_digest": ""
+        });
+        serde_json::from_value(document).unwrap()
+    }
+
+    #[track_caller]
+    fn check(goal: &str, values: &[Option<f64>], expected: &[u32]) {
+        let document = document(goal, values);
+        let found: Vec<u32> = rank(&document).iter().map(|t| t.number).collect();
+        assert_eq!(found, expected, "{goal} {values:?}");
+    }
+
+    #[test]
+    fn trials_are_ranked_by_the_goal() {
+        check(
+            "maximize",
+            &[Some(0.1), Some(0.9), None, Some(0.9)],
+            &[1, 3, 0],
+        );
+        check(
+            "minimize",
+            &[Some(0.1), Some(-0.9), None, Some(0.0)],
+            &[1, 3, 0],
+        );
+        check("minimize", &[], &[]);
+    }
+
+    #[test]
+    fn errors_keep_the_advice_at_their_end() {
+        let mut document = document("minimize", &[None]);
+        let reason = "out of memory (use a smaller batch or model, or give the worker fewer slots or more memory)";
+        document.trials[0].state = "failed".to_owned();
+        document.trials[0].reason = Some(reason.to_owned());
+        let found = leaderboard(&document, 10);
+        assert!(found.ends_with(reason), "{found}");
+        let log = format!(
+            "exit code 1: {}\nValueError: no rows",
+            "at a line\n".repeat(50)
+        );
+        document.trials[0].reason = Some(log);
+        let found = leaderboard(&document, 10);
+        assert!(found.contains("failed: exit code 1: at a line"), "{found}");
+        assert!(found.ends_with("at a line  ValueError: no rows"), "{found}");
+        let last = found.lines().last().unwrap();
+        assert_eq!(last.chars().count(), "a-1/0 failed: ".len() + 300);
+    }
+
+    #[test]
+    fn the_error_of_a_program_is_not_cut() {
+        let error = "the command failed: exit code 1: ValueError: bad x 1";
+        let traceback = format!("Traceback:\n{}raise ValueError", "  File a.py\n".repeat(30));
+        let found = short_reason(&format!("{error}\n(before that: {traceback})"));
+        let start = format!("{error} (before that: …");
+        assert!(found.starts_with(&start), "{found}");
+        assert!(found.ends_with("  File a.py raise ValueError)"), "{found}");
+        assert_eq!(found.chars().count(), 300);
+    }
+
+    #[test]
+    fn a_leaderboard_begins_with_the_state() {
+        let found = leaderboard(&document("minimize", &[Some(0.5)]), 10);
+        assert!(
+            found.starts_with("a-1 completed (done): 1 trial, 3 s\n"),
+            "{found}"
+        );
+        assert!(found.contains("a-1/0"), "{found}");
+    }
+}

@@ -1,0 +1,411 @@
+//! `serve`: serves a model over HTTP, with the Open Inference Protocol and with plain JSON rows.
+
+mod access;
+mod batches;
+mod counts;
+mod features;
+mod follow;
+mod grpc;
+mod limits;
+mod listen;
+mod monitor;
+mod program;
+mod recent;
+mod rows;
+mod tensors;
+mod traces;
+mod versions;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, RwLock};
+use std::time::{Duration, Instant};
+
+use axum::extract::{DefaultBodyLimit, Path, Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router, middleware};
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode, header};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::{oneshot, watch};
+
+use self::access::Access;
+use self::batches::{BatchLimits, PredictError, ServedModel};
+use self::counts::Counts;
+use self::follow::Follower;
+use self::recent::Recent;
+use self::traces::Traces;
+use self::versions::Versions;
+use crate::args::{Global, Serve};
+use crate::connect::signals::Signals;
+use crate::connect::web::Api;
+use crate::connect::{Link, Need};
+use crate::model::{TrainedModel, registered};
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::{note, print, say, text};
+
+/// Maximum size of a request.
+const BODY_BYTES_MAX: usize = 64 << 20;
+/// Maximum length of an error. That of a program may quote a whole request.
+const PROBLEM_CHARS_MAX: usize = 2_000;
+/// Header with the length of the JSON part before binary tensors.
+const JSON_LENGTH: &str = "inference-header-content-length";
+
+#[derive(Clone)]
+struct Server {
+    versions: Arc<RwLock<Versions>>,
+    counts: Arc<Counts>,
+    recent: Arc<Recent>,
+    traces: Traces,
+    /// Prefix of the ids of requests, which is different after each start.
+    id_prefix: Arc<str>,
+    /// Number of ids that this server has created.
+    requests: Arc<AtomicU64>,
+    /// Name of the model for clients.
+    name: Arc<str>,
+    access: Access,
+    /// The fleet of the model, for features that requests lack. `None`: the model is not registered.
+    fleet: Option<watch::Receiver<Api>>,
+}
+
+impl Server {
+    fn versions(&self) -> Versions {
+        versions::read(&self.versions)
+    }
+}
+
+pub async fn serve(global: &Global, args: &Serve) -> Outcome {
+    let mut signals = Signals::watch()?;
+    let (trained, fleet) = find_model(global, &args.model).await?;
+    let limits = BatchLimits {
+        rows: args.batch.max(1),
+        delay: Duration::from_millis(args.delay),
+    };
+    let (model, alias) = args.model.split_once('@').unwrap_or((&args.model, ""));
+    let (model, alias) = (model.to_owned(), alias.to_owned());
+    let name = match (&args.name, &fleet) {
+        (Some(name), _) => name.clone(),
+        (None, Some(_)) => model.clone(),
+        (None, None) => trained.name.split('/').next().unwrap_or("model").to_owned(),
+    };
+    let description = describe(&trained);
+    let started = ServedModel::start(&trained, limits)?;
+    drop(trained); // its weights have been copied
+    let versions = Arc::new(RwLock::new(Versions::only(started)));
+    // The address at which the coordinator reaches this server, if it belongs to a deployment.
+    let host = args
+        .deployment
+        .as_ref()
+        .map(|_| std::env::var("BONFIRE_HOST").unwrap_or_else(|_| "127.0.0.1".to_owned()));
+    let (listener, address) = listen::open(args.listen, host.as_deref()).await?;
+    let own_token = std::env::var("BONFIRE_SERVE_TOKEN").unwrap_or_default();
+    let token: Option<Arc<str>> = match address.ip().is_loopback() && host.is_none() {
+        _ if !own_token.is_empty() => Some(own_token.as_str().into()),
+        true => None,
+        false => Some(random_hex(32)?.into()),
+    };
+    let deployment = args.deployment.clone().zip(host).map(|(name, host)| {
+        let address = listen::host_and_port(&host, address.port());
+        let description = json!({ "address": address, "token": token, "trial": current_trial() });
+        (name, description)
+    });
+    let shared_api = fleet.as_ref().map(|(api, _)| watch::channel(api.clone()));
+    let (shared_api, current_api) = shared_api.unzip();
+    let server = Server {
+        versions: versions.clone(),
+        counts: Arc::default(),
+        recent: Arc::default(),
+        traces: Traces::start(&model),
+        id_prefix: random_hex(4)?.into(),
+        requests: Arc::default(),
+        name: name.into(),
+        access: Access {
+            token: token.clone(),
+            port: address.port(),
+        },
+        fleet: current_api,
+    };
+    print(&format!(
+        "{} {description} is served at http://{address}",
+        args.model
+    ));
+    note(&format!(
+        "try: curl http://{address}/v1/predict -d '{{\"rows\": [{{...}}]}}'"
+    ));
+    if let Some(token) = token.filter(|_| deployment.is_none() && own_token.is_empty()) {
+        // Also with --quiet, because nothing else shows it.
+        say(&format!(
+            "requests need the header Authorization: Bearer {token}"
+        ));
+    }
+    let (end, ended) = oneshot::channel();
+    let following = fleet.zip(shared_api).map(|((api, link), shared_api)| {
+        let follower = Follower {
+            api,
+            shared_api,
+            link,
+            model,
+            alias,
+            models: vec![versions::read(&versions).current.model],
+            versions,
+            limits,
+            deployment,
+            rejected: None,
+            last_report: Instant::now(),
+        };
+        tokio::spawn(follower.follow(ended))
+    });
+    let served = axum::serve(listener, router(server)).with_graceful_shutdown(async move {
+        signals.next().await;
+        // The coordinator must know that this server ends before requests are refused.
+        drop(end);
+        if let Some(following) = following {
+            // Fails only if the task has panicked.
+            let _ = following.await;
+        }
+    });
+    let outcome = served.await;
+    outcome.map_err(|e| Failure::failed(format!("the server failed: {e}")))?;
+    Ok(Exit::Done)
+}
+
+/// The trial in which this process runs; empty if there is none.
+fn current_trial() -> String {
+    let plan = std::env::var("BONFIRE_PARAMS").ok();
+    let plan = plan.and_then(|path| std::fs::read(path).ok());
+    let plan: Value = plan
+        .and_then(|text| serde_json::from_slice(&text).ok())
+        .unwrap_or_default();
+    plan["trial"].as_str().unwrap_or_default().to_owned()
+}
+
+/// The fleet of a registered model, and the link for connecting to it again. A trial has no link, since its worker keeps the connection.
+type Registry = (Api, Option<Link>);
+
+/// Finds a model, and the fleet in which it is registered.
+async fn find_model(
+    global: &Global,
+    name: &str,
+) -> Result<(TrainedModel, Option<Registry>), Failure> {
+    if let Some(trained) = TrainedModel::from_files(name)? {
+        return Ok((trained, None));
+    }
+    if global.addresses().is_empty()
+        && let Some(api) = Api::of_trial()
+    {
+        let trained = registered(&api, name).await?;
+        return Ok((trained, Some((api, None))));
+    }
+    let link = Link::open(global, Need::Read).await?;
+    let trained = TrainedModel::from_fleet(&link, name).await?;
+    let fleet = trained.version.is_some().then(|| {
+        link.share();
+        (link.api(), Some(link))
+    });
+    Ok((trained, fleet))
+}
+
+fn describe(trained: &TrainedModel) -> String {
+    match &trained.version {
+        Some(version) => format!("(version {version})"),
+        None => format!("({})", trained.name),
+    }
+}
+
+/// Random bytes as hexadecimal digits.
+fn random_hex(length: usize) -> Result<String, Failure> {
+    let mut bytes = vec![0; length];
+    getrandom::fill(&mut bytes).map_err(|e| {
+        Failure::failed(format!(
+            "cannot get random bytes from the operating system: {e}"
+        ))
+    })?;
+    Ok(bonfire_domain::hex(&bytes))
+}
+
+fn router(server: Server) -> Router {
+    let model = get(metadata);
+    Router::new()
+        .route("/v2", get(about_server))
+        .route(
+            "/v2/health/live",
+            get(|| async { Json(json!({ "live": true })) }),
+        )
+        .route(
+            "/v2/health/ready",
+            get(|| async { Json(json!({ "ready": true })) }),
+        )
+        .route("/v2/models/{name}", model.clone())
+        .route("/v2/models/{name}/versions/{version}", model)
+        .route("/v2/models/{name}/ready", get(ready))
+        .route("/v2/models/{name}/versions/{version}/ready", get(ready))
+        .route("/v2/models/{name}/infer", post(infer))
+        .route("/v2/models/{name}/versions/{version}/infer", post(infer))
+        .route("/v1/predict", post(rows::predict))
+        .route("/v1/labels", post(rows::label))
+        .route_service(grpc::PATH, grpc::service(server.clone()))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(middleware::from_fn_with_state(
+            server.clone(),
+            check_and_count,
+        ))
+        .route("/metrics", get(metrics))
+        .with_state(server)
+}
+
+/// Checks whether a request is allowed, and counts it.
+async fn check_and_count(State(server): State<Server>, request: Request, next: Next) -> Response {
+    let start = Instant::now();
+    let checked = server.access.check(request.uri().path(), request.headers());
+    let (headers, name) = match server.traces.is_off() {
+        true => (HeaderMap::new(), String::new()),
+        false => {
+            let name = format!("{} {}", request.method(), request.uri().path());
+            (request.headers().clone(), name)
+        }
+    };
+    let response = match checked {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    };
+    let (status, time) = (response.status(), start.elapsed());
+    server.counts.count(status, time);
+    server.traces.record(&headers, &name, status, time);
+    response
+}
+
+async fn metrics(State(server): State<Server>) -> String {
+    server
+        .counts
+        .text(&server.name, &server.versions().current.model.version)
+}
+
+/// The response to a request that fails.
+#[derive(Debug)]
+struct Problem {
+    status: StatusCode,
+    text: String,
+}
+
+impl Problem {
+    fn new(status: StatusCode, text: impl Into<String>) -> Problem {
+        let text = text::cut(&text.into(), PROBLEM_CHARS_MAX);
+        Problem { status, text }
+    }
+
+    fn bad_request(text: impl Into<String>) -> Problem {
+        Problem::new(StatusCode::BAD_REQUEST, text)
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({ "error": self.text }))).into_response()
+    }
+}
+
+impl From<PredictError> for Problem {
+    fn from(error: PredictError) -> Problem {
+        match error {
+            PredictError::QueueFull => Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too many requests are waiting; try again soon",
+            ),
+            PredictError::Timeout => Problem::new(
+                StatusCode::GATEWAY_TIMEOUT,
+                "the prediction took too long: send fewer rows",
+            ),
+            PredictError::Failed(text) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, text),
+        }
+    }
+}
+
+/// The model that is named in the path of a request.
+#[derive(Deserialize)]
+struct ModelPath {
+    name: String,
+    /// If it is not empty, the request is only for this version.
+    #[serde(default)]
+    version: String,
+}
+
+/// The versions that may answer a request.
+fn requested_versions(server: &Server, path: &ModelPath) -> Result<Versions, Problem> {
+    let versions = server.versions();
+    let version = &versions.current.model.version;
+    match *path.name == *server.name {
+        true if path.version.is_empty() => Ok(versions),
+        true if path.version == *version => Ok(Versions::only(versions.current)),
+        _ => Err(Problem::new(
+            StatusCode::NOT_FOUND,
+            format!(
+                "there is no such model; {} is served, version {version}",
+                server.name
+            ),
+        )),
+    }
+}
+
+async fn about_server() -> Json<Value> {
+    Json(json!({
+        "name": "bonfire",
+        "version": env!("CARGO_PKG_VERSION"),
+        "extensions": ["binary_tensor_data"],
+    }))
+}
+
+async fn metadata(
+    State(server): State<Server>,
+    Path(path): Path<ModelPath>,
+) -> Result<Json<Value>, Problem> {
+    let versions = requested_versions(&server, &path)?;
+    Ok(Json(tensors::metadata(
+        &server.name,
+        &versions.current.model,
+    )))
+}
+
+async fn ready(
+    State(server): State<Server>,
+    Path(path): Path<ModelPath>,
+) -> Result<Json<Value>, Problem> {
+    requested_versions(&server, &path)?;
+    Ok(Json(json!({ "ready": true })))
+}
+
+async fn infer(
+    State(server): State<Server>,
+    Path(path): Path<ModelPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let versions = requested_versions(&server, &path)?;
+    let length = headers
+        .get(JSON_LENGTH)
+        .and_then(|v| v.to_str().ok()?.parse().ok());
+    let current = &versions.current.model;
+    let request = tensors::read::read(&body, length, &current.columns);
+    let request = request.map_err(Problem::bad_request)?;
+    let rows = request.rows(current).map_err(Problem::bad_request)?;
+    let prediction = versions.predict(rows).await?;
+    if let Some(id) = request.id.as_ref().filter(|id| !id.is_empty()) {
+        server.recent.put(id, &prediction.model, &prediction.values);
+    }
+    let (body, length) = request
+        .write(&server.name, &prediction)
+        .map_err(Problem::bad_request)?;
+    let mut response = body.into_response();
+    let kind = match length {
+        Some(length) => {
+            response.headers_mut().insert(JSON_LENGTH, length.into());
+            "application/octet-stream"
+        }
+        None => "application/json",
+    };
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, http::HeaderValue::from_static(kind));
+    Ok(response)
+}

@@ -1,0 +1,112 @@
+//! Looks up features that are missing in requests, in the views that the model was trained with.
+
+use std::collections::BTreeMap;
+
+use bonfire_domain::spec::DataSpec;
+use serde_json::{Map, Value, json};
+use tokio::sync::{OnceCell, watch};
+
+use super::Problem;
+use super::batches::{Model, Rows};
+use crate::connect::web::Api;
+use crate::dataset::feature::{self, View};
+use crate::output::errors::Failure;
+
+/// Adds missing features to rows that name their entity, such as a customer. Existing values are kept. Unknown entities get missing values,
+/// as in training.
+///
+/// - `fleet`: has the features. `None`: the rows stay as they are.
+///
+/// # Errors
+/// The features cannot be looked up.
+pub async fn fill(
+    fleet: Option<&watch::Receiver<Api>>,
+    model: &Model,
+    rows: &mut Rows,
+) -> Result<(), Problem> {
+    let (Some(fleet), Some(joined)) = (fleet, &model.joined) else {
+        return Ok(());
+    };
+    let columns: Vec<&str> = model.columns.columns().iter().map(|c| c.0).collect();
+    let is_incomplete = |row: &usize| columns.iter().any(|name| !rows[*row].contains_key(*name));
+    let incomplete: Vec<usize> = (0..rows.len()).filter(is_incomplete).collect();
+    if incomplete.is_empty() {
+        return Ok(());
+    }
+    let api = fleet.borrow().clone();
+    let filled = joined.fill(&api, &columns, rows, &incomplete).await;
+    filled.map_err(|failure| {
+        let status = http::StatusCode::SERVICE_UNAVAILABLE;
+        Problem::new(
+            status,
+            format!("features cannot be looked up: {}", failure.text),
+        )
+    })
+}
+
+/// The views with which the training rows were joined.
+pub struct JoinedViews {
+    data: DataSpec,
+    /// Their definitions, in the order of `data.join`. They are read when they are first needed.
+    views: OnceCell<Vec<View>>,
+}
+
+impl JoinedViews {
+    /// `None`: the rows were not joined with views.
+    pub fn of(data: &DataSpec) -> Option<JoinedViews> {
+        (!data.join.is_empty()).then(|| JoinedViews {
+            data: data.clone(),
+            views: OnceCell::new(),
+        })
+    }
+
+    /// - `columns`: those that the model needs.
+    /// - `incomplete`: the rows that lack some of them.
+    async fn fill(
+        &self,
+        api: &Api,
+        columns: &[&str],
+        rows: &mut Rows,
+        incomplete: &[usize],
+    ) -> Result<(), Failure> {
+        let read = || feature::definitions(api, &self.data.join);
+        let views = self.views.get_or_try_init(read).await?;
+        let entity = |view: &View| feature::entity_column(&self.data, &view.entity).to_owned();
+        let mut by_entity: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for view in views {
+            by_entity.entry(entity(view)).or_default().push(&view.name);
+        }
+        // For each entity column, the rows that have it, each with its features by view.
+        let mut found: BTreeMap<String, Vec<(usize, Value)>> = BTreeMap::new();
+        for (column, views) in by_entity {
+            let named = incomplete.iter();
+            let named = named.filter_map(|row| Some((*row, rows[*row].get(&column)?)));
+            let (named, entities): (Vec<usize>, Vec<&Value>) = named.unzip();
+            if !named.is_empty() {
+                let request = json!({ "views": views, "entities": entities });
+                let features = feature::lookup(api, request).await?;
+                found.insert(column, named.into_iter().zip(features).collect());
+            }
+        }
+        for view in views {
+            for (row, features) in found.get(&entity(view)).into_iter().flatten() {
+                self.add(view, &features[&view.name], columns, &mut rows[*row]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the features of a view that a row lacks.
+    fn add(&self, view: &View, features: &Value, columns: &[&str], row: &mut Map<String, Value>) {
+        let features = features.as_object().into_iter().flatten();
+        for (name, value) in features.filter(|(name, _)| view.is_feature(name)) {
+            // If the rows or an earlier view have a column with the same name, that of the feature is VIEW.FEATURE.
+            let long = format!("{}.{name}", view.name);
+            let is_renamed = columns.contains(&long.as_str()) || self.data.drop.contains(&long);
+            let name = if is_renamed { &long } else { name };
+            if columns.contains(&name.as_str()) && !row.contains_key(name) {
+                row.insert(name.clone(), value.clone());
+            }
+        }
+    }
+}

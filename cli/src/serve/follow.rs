@@ -1,0 +1,250 @@
+//! Keeps a server at the version of an alias, takes part in rollouts, and reports statistics of requests and predictions.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use http::Method;
+use serde_json::{Value, json};
+use tokio::sync::{oneshot, watch};
+
+use super::batches::{BatchLimits, Model, ServedModel};
+use super::versions::{self, Candidate, Versions};
+use crate::connect::Link;
+use crate::connect::web::{Api, escape};
+use crate::model::{deploy, find_version, registered};
+use crate::output::errors::{Exit, Failure};
+
+/// Time between two requests to the fleet.
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+/// After this many failed requests in a row, only the current version is served until the fleet answers again, because nobody compares
+/// the versions.
+const FAILURES_MAX: u32 = 10;
+/// Time between two reports.
+const REPORT_PAUSE: Duration = Duration::from_secs(10);
+
+pub struct Follower {
+    /// The fleet in which the model is registered.
+    pub api: Api,
+    /// Passes `api` on to the handlers of requests.
+    pub shared_api: watch::Sender<Api>,
+    /// For connecting to the fleet again; `None` in a trial, whose worker keeps the connection.
+    pub link: Option<Link>,
+    /// The name of the model, and the part after `@`.
+    pub model: String,
+    pub alias: String,
+    pub versions: Arc<RwLock<Versions>>,
+    /// The versions whose counts are reported. Labels may arrive after a version was replaced.
+    pub models: Vec<Arc<Model>>,
+    pub limits: BatchLimits,
+    /// The deployment of this server, and how the server describes itself.
+    pub deployment: Option<(String, Value)>,
+    /// The newest version that could not be served.
+    pub rejected: Option<String>,
+    pub last_report: Instant,
+}
+
+fn start_time(rollout: &Value) -> Option<i64> {
+    rollout["events"][0]["time"].as_i64()
+}
+
+impl Follower {
+    /// Runs until the sender of `ended` is dropped.
+    pub async fn follow(mut self, mut ended: oneshot::Receiver<()>) {
+        let mut failures = 0;
+        loop {
+            match self.update().await {
+                Ok(()) => failures = 0,
+                // The server continues with the current version.
+                Err(failure) => {
+                    tracing::debug!(%failure, "the fleet does not answer");
+                    failures += 1;
+                    if failures == FAILURES_MAX {
+                        tracing::warn!(%failure, "the fleet does not answer: only the current version is served");
+                        self.set(Versions::only(self.versions().current));
+                    }
+                    // If this fails, the next call reports it.
+                    if let Some(link) = &mut self.link
+                        && link.reconnect(true).await.is_ok()
+                    {
+                        link.share();
+                        self.api = link.api();
+                        self.shared_api.send_replace(self.api.clone());
+                    }
+                }
+            }
+            tokio::select! {
+                _ = &mut ended => break,
+                () = tokio::time::sleep(POLL_PAUSE) => {}
+            }
+        }
+        let announced = self.announce(true).await;
+        if let Err(failure) = announced.and(self.report().await) {
+            tracing::warn!(%failure, "the fleet did not get the last counts of this server");
+        }
+    }
+
+    fn versions(&self) -> Versions {
+        versions::read(&self.versions)
+    }
+
+    fn set(&self, versions: Versions) {
+        *self
+            .versions
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = versions;
+    }
+
+    async fn update(&mut self) -> Result<(), Failure> {
+        self.announce(false).await?;
+        if self.last_report.elapsed() >= REPORT_PAUSE {
+            self.report().await?;
+            self.last_report = Instant::now();
+        }
+        let versions = self.versions();
+        let rollout = self.rollout(versions.candidate.as_deref()).await?;
+        let found = find_version(&self.api, &self.model, &self.alias)
+            .await?
+            .unwrap_or_default();
+        let version = found["version"].as_str().unwrap_or_default();
+        let is_new = version != versions.current.model.version && !version.is_empty();
+        if is_new && let Some(served) = self.start(&versions, version).await? {
+            tracing::info!(model = self.model, version, "another version is served");
+            self.set(Versions::only(served));
+            return Ok(());
+        }
+        let share = u8::try_from(rollout["share"].as_u64().unwrap_or(0)).unwrap_or(0);
+        if share == 0 || rollout["alias"] != self.alias {
+            if versions.candidate.is_some() {
+                self.set(Versions::only(versions.current));
+            }
+            return Ok(());
+        }
+        let (version, started) = (rollout["version"].to_string(), start_time(&rollout));
+        if let Some(candidate) = &versions.candidate
+            && candidate.started == started
+        {
+            candidate.share.store(share, Ordering::Relaxed);
+        } else if let Some(served) = self.start(&versions, &version).await? {
+            tracing::info!(
+                model = self.model,
+                version,
+                share,
+                "a new version gets a share of the requests"
+            );
+            let candidate = Candidate::new(served, started, share, rollout["shadow"] == true);
+            self.set(Versions {
+                current: versions.current,
+                candidate: Some(Arc::new(candidate)),
+            });
+        }
+        Ok(())
+    }
+
+    /// Tells the coordinator that this server is running or ends.
+    async fn announce(&self, leaves: bool) -> Result<(), Failure> {
+        let Some((deployment, description)) = &self.deployment else {
+            return Ok(());
+        };
+        let mut description = description.clone();
+        description["version"] = json!(self.versions().current.model.version);
+        description["leaves"] = json!(leaves);
+        let path = format!("/v1/deployments/{}/replicas", escape(deployment));
+        let sent = self.api.send(Method::POST, &path, description.to_string());
+        sent.await.map(drop)
+    }
+
+    /// Waits for `work`, which may take long. Meanwhile, the coordinator must not regard this server as dead.
+    async fn announce_during<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                result = &mut work => return result,
+                // If this fails, the next regular call reports it.
+                () = tokio::time::sleep(POLL_PAUSE) => drop(self.announce(false).await),
+            }
+        }
+    }
+
+    /// Reports the counts of all versions. If that fails, they are reported later.
+    async fn report(&mut self) -> Result<(), Failure> {
+        for model in &self.models {
+            let Some(mut report) = model.monitor.take() else {
+                continue;
+            };
+            report.version = model.version.parse().unwrap_or(0);
+            let path = format!("/v1/monitoring/{}", escape(&self.model));
+            let body = json!(report).to_string();
+            let sent = self.api.send(Method::POST, &path, body);
+            // Nobody needs the counts of a deleted version, and they must not prevent the change to another one.
+            if let Err(failure) = sent.await
+                && failure.exit != Exit::NotFound
+            {
+                model.monitor.put_back(&report);
+                return Err(failure);
+            }
+        }
+        // If nothing else refers to a version, it gets no more requests or labels.
+        self.models.retain(|model| Arc::strong_count(model) > 1);
+        Ok(())
+    }
+
+    /// Reports the comparison with the new version, and returns the state of the rollout; null if there is none.
+    async fn rollout(&self, candidate: Option<&Candidate>) -> Result<Value, Failure> {
+        if self.alias.is_empty() || self.alias.parse::<u64>().is_ok() {
+            return Ok(Value::Null);
+        }
+        let found = deploy::call(&self.api, Method::GET, &self.model, Value::Null).await;
+        let found = match found {
+            Err(failure) if failure.exit == Exit::NotFound => return Ok(Value::Null),
+            found => found?,
+        };
+        // The counts of an earlier rollout say nothing about this one.
+        let Some(candidate) = candidate.filter(|c| c.started == start_time(&found)) else {
+            return Ok(found);
+        };
+        let comparison = candidate.take();
+        if comparison.requests == 0 {
+            return Ok(found);
+        }
+        let version: i64 = candidate.served.model.version.parse().unwrap_or(0);
+        let report = json!({ "count": { "version": version, "counts": comparison } });
+        let reported = deploy::call(&self.api, Method::POST, &self.model, report).await;
+        if reported.is_err() {
+            candidate.put_back(&comparison);
+        }
+        reported
+    }
+
+    /// Starts a version; `None` if it cannot be served, which is logged once.
+    async fn start(
+        &mut self,
+        versions: &Versions,
+        version: &str,
+    ) -> Result<Option<ServedModel>, Failure> {
+        if let Some(candidate) = &versions.candidate
+            && candidate.served.model.version == version
+        {
+            return Ok(Some(candidate.served.clone()));
+        }
+        if self.rejected.as_deref() == Some(version) {
+            return Ok(None);
+        }
+        let name = format!("{}@{version}", self.model);
+        let trained = self.announce_during(registered(&self.api, &name)).await?;
+        let limits = self.limits;
+        let started = tokio::task::spawn_blocking(move || ServedModel::start(&trained, limits));
+        let started = self.announce_during(started).await;
+        match started.map_err(|e| Failure::failed(e.to_string()))? {
+            Ok(served) => {
+                self.models.push(served.model.clone());
+                Ok(Some(served))
+            }
+            Err(failure) => {
+                tracing::warn!(%failure, version, "the version cannot be served");
+                self.rejected = Some(version.to_owned());
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Serves a model with a user's program, which reads and writes JSON lines.
+
+use std::fs;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use bonfire_data::ModelColumns;
+use bonfire_domain::dataset::{Encoding, InputShape, OutputShape};
+use bonfire_domain::json::replace_non_finite;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use tempfile::TempDir;
+
+use crate::model::TrainedModel;
+use crate::model::checkpoint_data::only_entry;
+use crate::model::predict::width;
+use crate::output::errors::Failure;
+use crate::output::text::exact;
+
+/// Time for the program to describe its model. Large models take a while to load.
+const START_TIMEOUT: Duration = Duration::from_secs(600);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The first line that the program prints.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Description {
+    /// `number` or `text`, by name.
+    columns: Map<String, Value>,
+    /// If it is missing, the model predicts a number.
+    #[serde(default)]
+    classes: Vec<String>,
+}
+
+pub struct Program {
+    command: Vec<String>,
+    environment: Vec<(String, String)>,
+    folder: TempDir,
+    running: Option<Running>,
+    pub columns: ModelColumns,
+}
+
+struct Running {
+    child: Child,
+    input: ChildStdin,
+    lines: Receiver<String>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // It may already have ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn failed(what: &str) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::failed(format!("cannot {what}: {error}"))
+}
+
+impl Program {
+    /// Unpacks the files, runs `setup` and starts the program.
+    ///
+    /// # Errors
+    /// Why one of these steps fails.
+    pub fn start(trained: &TrainedModel) -> Result<Program, Failure> {
+        let command = trained.serve_command()?;
+        // The spec of a trial cannot be parsed as a whole, because its command contains names of parameters.
+        let spec = &trained.description["spec"];
+        let mut folder = tempfile::Builder::new();
+        let folder = folder
+            .permissions(fs::Permissions::from_mode(0o700))
+            .tempdir();
+        let folder = folder.map_err(failed("create a temporary folder"))?;
+        let saved = unpack(trained, folder.path()).map_err(failed("unpack the model"))?;
+        let home = folder.path().join("home");
+        bonfire_worker::executor::install_module(&home)
+            .map_err(failed("write the Python module"))?;
+        let python = home.join("python").display().to_string();
+        let mut environment = vec![
+            ("BONFIRE_RESUME".to_owned(), saved.display().to_string()),
+            ("PYTHONPATH".to_owned(), python),
+        ];
+        let from_spec = spec["env"].as_object().into_iter().flatten();
+        environment.extend(from_spec.map(|(name, value)| (name.clone(), exact(value))));
+        if let Some(setup) = spec["setup"].as_str() {
+            let path = set_up(setup, folder.path(), &environment)?;
+            environment.push(("PATH".to_owned(), path));
+        }
+        let mut program = Program {
+            command,
+            environment,
+            folder,
+            running: None,
+            columns: columns(&Description::default()),
+        };
+        let description = program
+            .launch()
+            .map_err(|text| Failure::failed(format!("the program of {} {text}", trained.name)))?;
+        program.columns = columns(&description);
+        Ok(program)
+    }
+
+    /// Starts the program and reads its description.
+    ///
+    /// # Errors
+    /// What the program did wrong, without a subject: callers put "the program" in front.
+    fn launch(&mut self) -> Result<Description, String> {
+        let (first, arguments) = self.command.split_first().ok_or("has no name")?;
+        let mut command = Command::new(first);
+        command
+            .args(arguments)
+            .envs(self.environment.iter().cloned())
+            .current_dir(self.folder.path().join("files"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .map_err(|e| format!("cannot be started ({first}): {e}"))?;
+        let (input, output) = (child.stdin.take(), child.stdout.take());
+        let (send, lines) = channel();
+        if let Some(output) = output {
+            std::thread::spawn(move || {
+                let read = BufReader::new(output).lines().map_while(Result::ok);
+                // This thread also ends after a restart of the program, because nobody receives these lines any more.
+                read.take_while(|line| send.send(line.clone()).is_ok())
+                    .for_each(drop);
+            });
+        }
+        let running = Running {
+            child,
+            input: input.ok_or("has no input")?,
+            lines,
+        };
+        let first = next_object(&running.lines, START_TIMEOUT)?;
+        let description = serde_json::from_str(&first).map_err(|e| {
+            format!("printed {first:?} first, which does not describe a model: {e}")
+        })?;
+        self.running = Some(running);
+        Ok(description)
+    }
+
+    /// Whether the program waits for the next rows. Otherwise they start it again.
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Predicts rows: one number each, or one for each class.
+    ///
+    /// # Errors
+    /// The error of the program, or that it has ended. It is restarted for the next rows.
+    pub fn predict(&mut self, rows: &[Map<String, Value>]) -> Result<Vec<f32>, String> {
+        if self.running.is_none() {
+            self.launch()
+                .map_err(|text| format!("the program {text}"))?;
+        }
+        let response = self.request(rows);
+        if response.is_err() {
+            self.running = None;
+        }
+        let document: Value = response?;
+        if let Some(error) = document["error"].as_str() {
+            return Err(error.to_owned());
+        }
+        let width = width(&self.columns.output);
+        let numbers = flatten(&document["answers"]);
+        match numbers.len() == rows.len() * width {
+            true => Ok(numbers),
+            false => Err(format!(
+                "the program returned {} numbers for {} rows; each row needs {width}",
+                numbers.len(),
+                rows.len()
+            )),
+        }
+    }
+
+    fn request(&mut self, rows: &[Map<String, Value>]) -> Result<Value, String> {
+        let running = self.running.as_mut().ok_or("the program has ended")?;
+        let mut line = json!({ "rows": rows }).to_string();
+        line.push('\n');
+        let written = running.input.write_all(line.as_bytes());
+        written
+            .and_then(|()| running.input.flush())
+            .map_err(|e| format!("the program has ended: {e}"))?;
+        let line = next_object(&running.lines, RESPONSE_TIMEOUT)
+            .map_err(|text| format!("the program {text}"))?;
+        // Python writes NaN, which is not valid JSON.
+        let valid = replace_non_finite(line.as_bytes(), |_| "null".to_owned());
+        serde_json::from_slice(&valid).map_err(|e| format!("the program answered {line:?}: {e}"))
+    }
+}
+
+/// The next line with a JSON object. Other lines are printed to stderr. Errors have no subject, as those of [`Program::launch`].
+fn next_object(lines: &Receiver<String>, timeout: Duration) -> Result<String, String> {
+    loop {
+        let line = lines.recv_timeout(timeout).map_err(|error| match error {
+            RecvTimeoutError::Timeout => format!("printed nothing for {} s", timeout.as_secs()),
+            RecvTimeoutError::Disconnected => {
+                "has ended; the output of bonfire serve may say why".to_owned()
+            }
+        })?;
+        if line.starts_with('{') {
+            return Ok(line);
+        }
+        crate::output::say(&line);
+    }
+}
+
+fn flatten(answers: &Value) -> Vec<f32> {
+    match answers {
+        Value::Array(parts) => parts.iter().flat_map(flatten).collect(),
+        number => number
+            .as_f64()
+            .map(|number| number as f32)
+            .into_iter()
+            .collect(),
+    }
+}
+
+fn columns(description: &Description) -> ModelColumns {
+    let encoding = |(name, kind): (&String, &Value)| match kind.as_str() {
+        Some("text") => Encoding::OneHot {
+            column: name.clone(),
+            values: Vec::new(),
+        },
+        _ => Encoding::Standardise {
+            column: name.clone(),
+            mean: 0.0,
+            std: 1.0,
+            fill: 0.0,
+        },
+    };
+    let encodings: Vec<Encoding> = description.columns.iter().map(encoding).collect();
+    let output = match description.classes.is_empty() {
+        true => OutputShape::Value {
+            mean: 0.0,
+            std: 1.0,
+        },
+        false => OutputShape::Classes {
+            names: description.classes.clone(),
+            counts: Vec::new(),
+        },
+    };
+    let width = u32::try_from(encodings.len()).unwrap_or(u32::MAX);
+    ModelColumns::new(encodings, InputShape::Features(width), output, None)
+}
+
+/// Unpacks the program into `folder/files`, and what it has saved into `folder/saved`. Returns the path of what it has saved.
+fn unpack(trained: &TrainedModel, folder: &Path) -> io::Result<PathBuf> {
+    let files = folder.join("files");
+    fs::create_dir_all(&files)?;
+    if let Some(archive) = &trained.files {
+        tar::Archive::new(zstd::Decoder::new(&archive[..])?).unpack(&files)?;
+    }
+    let saved = folder.join("saved");
+    tar::Archive::new(&trained.weights[..]).unpack(&saved)?;
+    only_entry(&saved)
+}
+
+/// Runs `setup` in a virtual environment of Python. Returns a `PATH` that contains the installed programs.
+fn set_up(setup: &str, folder: &Path, environment: &[(String, String)]) -> Result<String, Failure> {
+    let path = std::env::var("PATH").unwrap_or_default();
+    let venv = folder.join("venv");
+    let path = format!("{}:{path}", venv.join("bin").display());
+    let run = |command: &mut Command| {
+        let status = command
+            .envs(environment.iter().cloned())
+            .env("PATH", &path)
+            .current_dir(folder.join("files"))
+            .stdout(Stdio::from(io::stderr()))
+            .status();
+        status.is_ok_and(|status| status.success())
+    };
+    // If this fails, there is no Python, and `setup` does not need the environment.
+    run(Command::new("python3")
+        .args(["-m", "venv", "--system-site-packages"])
+        .arg(&venv));
+    match run(Command::new("sh").args(["-c", setup])) {
+        true => Ok(path),
+        false => Err(Failure::failed(format!(
+            "setup failed, see its output above: {setup}"
+        ))),
+    }
+}
+
+#[cfg(test)]
+impl Program {
+    /// A program that is a shell script and predicts a number.
+    pub fn of_script(script: &str) -> Program {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("files")).unwrap();
+        Program {
+            command: ["sh", "-c", script].map(str::to_owned).into(),
+            environment: Vec::new(),
+            folder,
+            running: None,
+            columns: columns(&Description::default()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_predicts_nan_is_not_restarted() {
+        let script =
+            "echo '{\"columns\": {}}'; while read -r line; do echo '{\"answers\": [NaN]}'; done";
+        let mut program = Program::of_script(script);
+        assert!(program.predict(&[Map::new()]).is_err());
+        assert!(program.is_running());
+    }
+}

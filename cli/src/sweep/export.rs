@@ -1,0 +1,306 @@
+//! `sweep export`: writes trials with their parameters, state, value, epochs and final metrics as a table.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use bonfire_data::{Cell, TableFormat, write_table};
+use bonfire_domain::view::{SweepDocument, TrialRow};
+use serde_json::json;
+
+use crate::args::{ExportFormat, ExportSweep, Global};
+use crate::connect::documents::{self, LastValues};
+use crate::connect::{Link, Need};
+use crate::output::errors::{Failure, Outcome};
+use crate::output::progress::Transfer;
+use crate::output::{print_result, text};
+
+/// The last metrics of each trial.
+type Finals = Vec<BTreeMap<String, f64>>;
+
+pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
+    let format = choose_format(&args.file, args.format)?;
+    let link = Link::open(global, Need::Read).await?;
+    let (name, columns, unit) = if args.curves {
+        let (name, columns) = curves(&link, &args.sweep).await?;
+        (name, columns, "point")
+    } else {
+        let (document, finals) = collect(&link, &args.sweep).await?;
+        let columns = columns(&document, &finals);
+        (document.sweep, columns, "trial")
+    };
+    // Writing takes a while, in which other commands can use the data directory.
+    drop(link);
+    write_table(&args.file, &columns, format)?;
+    let (rows, file) = (columns[0].1.len() as u64, args.file.display().to_string());
+    let document = json!({ "sweep": name, "file": file, format!("{unit}s"): rows });
+    print_result(&document, || {
+        format!("{} of {name} written to {file}", text::count(rows, unit))
+    })
+}
+
+fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<TableFormat, Failure> {
+    if file == Path::new("-") {
+        let failure = Failure::invalid("cannot export to standard output");
+        return Err(failure.hint("name a file, such as trials.csv"));
+    }
+    let extension = file
+        .extension()
+        .and_then(|e| e.to_str())
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    match (format, extension.as_str()) {
+        (Some(ExportFormat::Csv), _) | (None, "csv") => Ok(TableFormat::Csv),
+        (Some(ExportFormat::Parquet), _) | (None, "parquet") => Ok(TableFormat::Parquet),
+        (Some(ExportFormat::Json), _) | (None, "json") => Ok(TableFormat::Json),
+        (None, _) => {
+            let text = format!("{}: its extension names no known format", file.display());
+            Err(Failure::invalid(text).hint("name it .csv, .parquet or .json, or add --format"))
+        }
+    }
+}
+
+async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals), Failure> {
+    let document = documents::sweep(&link.fleet, selector).await?;
+    let mut transfer = Transfer::new("reading metrics of", "trials");
+    let total = document.trials.len() as u64;
+    let mut values_by_trial: BTreeMap<String, BTreeMap<String, f64>> = BTreeMap::new();
+    let mut pieces = documents::last_values(&link.fleet, &document.sweep).await?;
+    while let Some(batch) = pieces.next().await? {
+        let values = |last: LastValues| {
+            let metrics = last.metrics.into_iter();
+            let metrics = metrics.map(|(key, value)| (key, value.unwrap_or(f64::NAN)));
+            (last.trial, metrics.collect())
+        };
+        values_by_trial.extend(batch.into_iter().map(values));
+        transfer.update((values_by_trial.len() as u64).min(total), Some(total));
+    }
+    // Leaves out trials that were created in the meantime.
+    let trials = document.trials.iter();
+    let finals = trials.map(|trial| values_by_trial.remove(&trial.trial).unwrap_or_default());
+    let finals = finals.collect();
+    Ok((document, finals))
+}
+
+/// All points of all metrics, one row for each.
+async fn curves(
+    link: &Link,
+    selector: &str,
+) -> Result<(String, Vec<(String, Vec<Cell>)>), Failure> {
+    let document = documents::sweep(&link.fleet, selector).await?;
+    let mut transfer = Transfer::new("reading curves of", "trials");
+    let total = document.trials.len() as u64;
+    let mut columns = ["trial", "key", "step", "epoch", "value", "time"]
+        .map(|name| (name.to_owned(), Vec::new()))
+        .to_vec();
+    for (done, trial) in document.trials.iter().enumerate() {
+        let mut points = documents::metrics(&link.fleet, &trial.trial, &[]).await?;
+        while let Some(batch) = points.next().await? {
+            for point in batch {
+                let row = [
+                    Cell::Text(trial.trial.clone()),
+                    Cell::Text(point.key),
+                    i64::try_from(point.step).map_or(Cell::Null, Cell::Int),
+                    Cell::Real(point.epoch),
+                    Cell::Real(point.value.unwrap_or(f64::NAN)),
+                    point.time.map_or(Cell::Null, Cell::Text),
+                ];
+                let cells = columns.iter_mut().zip(row);
+                cells.for_each(|((_, column), cell)| column.push(cell));
+            }
+        }
+        transfer.update(done as u64 + 1, Some(total));
+    }
+    Ok((document.sweep, columns))
+}
+
+/// The columns: properties of the trial, parameters and final metrics. A name that is already used gets the prefix `parameters.` or
+/// `metrics.`.
+fn columns(document: &SweepDocument, finals: &Finals) -> Vec<(String, Vec<Cell>)> {
+    let trials = &document.trials;
+    let column = |name: &str, cell: &dyn Fn(&TrialRow) -> Cell| {
+        (name.to_owned(), trials.iter().map(cell).collect())
+    };
+    let text = |text: &Option<String>| text.as_ref().map_or(Cell::Null, |t| Cell::Text(t.clone()));
+    let mut columns = vec![
+        column("trial", &|t| Cell::Text(t.trial.clone())),
+        column("number", &|t| Cell::Int(t.number.into())),
+        column("state", &|t| Cell::Text(t.state.clone())),
+        column("attempts", &|t| Cell::Int(t.attempts.into())),
+        column("value", &|t| t.value.map_or(Cell::Null, Cell::Real)),
+        column("epochs", &|t| {
+            i64::try_from(t.epochs).map_or(Cell::Null, Cell::Int)
+        }),
+        column("worker", &|t| text(&t.worker)),
+        column("reason", &|t| text(&t.reason)),
+    ];
+    if trials.iter().any(|t| t.parent.is_some()) {
+        columns.push(column("parent", &|t| text(&t.parent)));
+    }
+    if trials.iter().any(|t| t.feasible.is_some()) {
+        columns.push(column("feasible", &|t| {
+            t.feasible.map_or(Cell::Null, Cell::Bool)
+        }));
+        columns.push(column("violation", &|t| {
+            t.violation.map_or(Cell::Null, Cell::Real)
+        }));
+    }
+    for (i, objective) in document.objectives.iter().enumerate() {
+        let name = format!("objective.{}", objective.metric);
+        columns.push(column(&name, &|t| {
+            t.values
+                .get(i)
+                .map_or(Cell::Null, |value| Cell::Real(*value))
+        }));
+    }
+    if !document.objectives.is_empty() {
+        columns.push(column("pareto", &|t| {
+            t.pareto.map_or(Cell::Null, Cell::Bool)
+        }));
+    }
+    let metrics: BTreeSet<&String> = finals.iter().flat_map(BTreeMap::keys).collect();
+    let parameters: BTreeSet<&String> = trials.iter().flat_map(|t| t.parameters.keys()).collect();
+    for name in parameters {
+        let is_taken =
+            |title: &str| metrics.contains(&title.to_owned()) || is_column(&columns, title);
+        let title = qualified("parameters", name, is_taken);
+        columns.push(column(&title, &|t| {
+            t.parameters.get(name).map_or(Cell::Null, cell)
+        }));
+    }
+    // Metrics that external clients reported together with values. For other trials they are among the metrics.
+    let reported: BTreeSet<&String> = trials.iter().flat_map(|t| t.metrics.keys()).collect();
+    for name in reported.difference(&metrics) {
+        let cell = |t: &TrialRow| t.metrics.get(*name).map_or(Cell::Null, |v| Cell::Real(*v));
+        let title = qualified("metrics", &format!("metrics.{name}"), |title| {
+            is_column(&columns, title)
+        });
+        columns.push(column(&title, &cell));
+    }
+    for key in metrics {
+        let cells = finals
+            .iter()
+            .map(|f| f.get(key).map_or(Cell::Null, |v| Cell::Real(*v)));
+        let title = qualified("metrics", key, |title| is_column(&columns, title));
+        columns.push((title, cells.collect()));
+    }
+    columns
+}
+
+fn is_column(columns: &[(String, Vec<Cell>)], name: &str) -> bool {
+    columns.iter().any(|(existing, _)| existing == name)
+}
+
+/// Adds a prefix if another column has the name, since external trials may use any names.
+fn qualified(kind: &str, name: &str, is_taken: impl Fn(&str) -> bool) -> String {
+    let mut title = name.to_owned();
+    while is_taken(&title) {
+        title = format!("{kind}.{title}");
+    }
+    title
+}
+
+fn cell(value: &serde_json::Value) -> Cell {
+    match value {
+        serde_json::Value::Bool(b) => Cell::Bool(*b),
+        serde_json::Value::String(s) => Cell::Text(s.clone()),
+        serde_json::Value::Number(n) => match (n.as_i64(), n.as_f64()) {
+            (Some(i), _) => Cell::Int(i),
+            (None, Some(x)) => Cell::Real(x),
+            (None, None) => Cell::Null,
+        },
+        _ => Cell::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+    use crate::output::errors::Exit;
+
+    #[test]
+    fn every_parameter_and_metric_is_a_column() {
+        let trial = |number: u32, parameters: serde_json::Value| {
+            json!({
+                "trial": format!("s/{number}"), "number": number, "state": "completed", "attempts": 1, "value": 0.5,
+                "epochs": 3, "parameters": parameters, "worker": null, "reason": null
+            })
+        };
+        let document: SweepDocument = serde_json::from_value(json!({
+            "sweep": "s", "state": "completed", "reason": null, "objective": {"metric": "m", "goal": "minimize"},
+            "best": null, "started": "", "seconds": 1.0, "spec_digest": "",
+            "trials": [trial(0, json!({"x": 1, "k": "a"})), trial(1, json!({"x": 2}))]
+        }))
+        .unwrap();
+        let found = columns(
+            &document,
+            &vec![BTreeMap::from([("m".into(), 0.5)]), BTreeMap::new()],
+        );
+        let of = |name: &str| {
+            found
+                .iter()
+                .find(|(n, _)| n == name)
+                .map(|(_, cells)| cells.clone())
+                .unwrap()
+        };
+        assert_eq!(of("k"), [Cell::Text("a".into()), Cell::Null]);
+        assert_eq!(of("x"), [Cell::Int(1), Cell::Int(2)]);
+        assert_eq!(of("m"), [Cell::Real(0.5), Cell::Null]);
+        assert_eq!(of("epochs"), [Cell::Int(3), Cell::Int(3)]);
+    }
+
+    /// External trials have parameters and metrics of any name.
+    #[test]
+    fn names_of_columns_are_unique() {
+        let trial = json!({
+            "trial": "s/0", "number": 0, "state": "completed", "attempts": 1, "value": 0.5, "epochs": 3,
+            "parameters": {"value": 7, "loss": 8, "parameters.loss": 9, "x": 1, "metrics.ms": 2}, "metrics": {"ms": 0.25}, "worker": null, "reason": null
+        });
+        let document: SweepDocument = serde_json::from_value(json!({
+            "sweep": "s", "state": "completed", "reason": null, "objective": {"metric": "loss", "goal": "minimize"},
+            "best": null, "started": "", "seconds": 1.0, "spec_digest": "", "trials": [trial]
+        }))
+        .unwrap();
+        let finals = vec![BTreeMap::from([
+            ("loss".into(), 0.5),
+            ("epochs".into(), 2.0),
+        ])];
+        let found: BTreeMap<String, Cell> = columns(&document, &finals)
+            .into_iter()
+            .map(|(name, cells)| (name, cells[0].clone()))
+            .collect();
+        for (name, expected) in [
+            ("value", Cell::Real(0.5)),
+            ("parameters.value", Cell::Int(7)),
+            ("loss", Cell::Real(0.5)),
+            ("parameters.loss", Cell::Int(8)),
+            ("parameters.parameters.loss", Cell::Int(9)),
+            ("x", Cell::Int(1)),
+            ("metrics.ms", Cell::Int(2)),
+            ("metrics.metrics.ms", Cell::Real(0.25)),
+            ("epochs", Cell::Int(3)),
+            ("metrics.epochs", Cell::Real(2.0)),
+        ] {
+            assert_eq!(found.get(name), Some(&expected), "{name}: {found:?}");
+        }
+        assert_eq!(found.len(), columns(&document, &finals).len());
+    }
+
+    #[test]
+    fn formats_come_from_the_extension() {
+        assert_eq!(
+            choose_format(Path::new("a.CSV"), None).unwrap(),
+            TableFormat::Csv
+        );
+        assert_eq!(
+            choose_format(Path::new("a"), Some(ExportFormat::Json)).unwrap(),
+            TableFormat::Json
+        );
+        assert_eq!(
+            choose_format(Path::new("a.txt"), None).unwrap_err().exit,
+            Exit::Invalid
+        );
+    }
+}

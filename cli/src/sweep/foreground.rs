@@ -1,0 +1,484 @@
+//! Runs a sweep in the foreground: starts a local fleet if none is given, shows progress, and handles Ctrl-C.
+
+use std::time::Duration;
+
+use bonfire_domain::command::SweepAction;
+use bonfire_domain::placement::{Skip, check_fit};
+use bonfire_domain::spec::{DeviceSpec, EngineSpec, ModelSpec, Spec};
+use bonfire_domain::view::{FleetDocument, SweepDocument, SweepRow};
+use bonfire_proto::client::{ClientError, Watch};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+
+use crate::args::{Global, LocalArgs};
+use crate::connect::local::{RETRY_PAUSE, Workers, worker_failure};
+use crate::connect::signals::{Signals, stop_now};
+use crate::connect::{Link, Need, RECONNECTING, documents, is_unreachable};
+use crate::output::errors::{Exit, Failure};
+use crate::output::note;
+use crate::output::progress::{Display, SweepProgress};
+use crate::sweep::logs;
+
+/// Time for running trials to save after Ctrl-C.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Time for local workers to join.
+const JOIN_MAX: Duration = Duration::from_secs(10);
+/// The same for a spec that needs a GPU. A worker tests its GPUs before it joins.
+const JOIN_WITH_GPUS_MAX: Duration = Duration::from_secs(300);
+/// Time between two checks of a sweep that does not change.
+const POLL_EVERY: Duration = Duration::from_secs(5);
+/// How long to wait for the last log lines.
+const LAST_LINES_MAX: Duration = Duration::from_secs(2);
+/// For sweeps with more trials, only their counts are shown.
+const TRIALS_MAX: u32 = 256;
+
+/// A fleet, the local workers, and signals of the user.
+pub struct Foreground {
+    pub link: Link,
+    pub signals: Signals,
+    local: LocalArgs,
+    workers: Option<Workers>,
+    /// Log lines of a running trial, to be shown.
+    log: Option<mpsc::Receiver<String>>,
+}
+
+/// What Ctrl-C does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interrupt {
+    /// Pauses the sweep. Running trials save a checkpoint.
+    Pause,
+    /// Only ends this command; the sweep continues.
+    Detach,
+}
+
+/// The end of following a sweep.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Ending {
+    pub why: EndReason,
+    /// The sweep at that time.
+    pub document: SweepDocument,
+}
+
+/// Why a sweep is no longer followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EndReason {
+    /// It has ended.
+    Ended,
+    /// It is paused, and its trials have stopped or took too long to save.
+    Paused,
+    /// The user has ended this command.
+    Detached,
+    /// It is in the state `running`, but there are no workers, and no command will start some.
+    Idle,
+}
+
+impl Ending {
+    /// 0 for a sweep that is completed, continues in the background or waits for workers, otherwise 1.
+    pub fn exit(&self) -> Exit {
+        match self.why {
+            EndReason::Ended if self.document.state == "completed" => Exit::Done,
+            EndReason::Detached | EndReason::Idle => Exit::Done,
+            EndReason::Ended | EndReason::Paused => Exit::Failed,
+        }
+    }
+}
+
+async fn next_line(log: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
+    log.as_mut()?.recv().await
+}
+
+/// Explains how to get a trial of an external sweep.
+pub fn ask_hint(sweep: &str, flags: &str) -> String {
+    format!("get its trials with: bonfire trial ask {sweep}{flags}")
+}
+
+impl Foreground {
+    /// Connects to a fleet, runs `work`, and then ends everything that this process has started: workers save and report, then the
+    /// coordinator ends. Signals are handled in the meantime; a second one ends the process at once.
+    ///
+    /// # Errors
+    /// As [`Link::open`], local workers were requested although a fleet is running, or those of `work`.
+    pub async fn with<T>(
+        global: &Global,
+        need: Need,
+        local: LocalArgs,
+        work: impl AsyncFnOnce(&mut Foreground) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut signals = Signals::watch()?;
+        let link = signals.run_unless_stopped(Link::open(global, need)).await?;
+        let has_flags = local.workers.is_some() || local.slots.is_some();
+        if has_flags && !link.lacks_workers().await? {
+            let text = format!(
+                "a fleet is already running for {}: --workers and --slots only apply to workers that this command starts",
+                link.location()
+            );
+            let hint = match link.has_fleet() {
+                true => "leave them out, or add a worker to the fleet with bonfire worker",
+                false => "leave them out, or wait until the other command has ended",
+            };
+            return Err(Failure::invalid(text).hint(hint));
+        }
+        let mut front = Foreground {
+            link,
+            signals,
+            local,
+            workers: None,
+            log: None,
+        };
+        let done = work(&mut front).await;
+        front.shut_down().await;
+        done
+    }
+
+    /// Whether the coordinator is in this process.
+    pub fn is_local(&self) -> bool {
+        self.link.local().is_some()
+    }
+
+    /// Whether only the workers of this command can run trials.
+    ///
+    /// # Errors
+    /// The coordinator does not answer.
+    pub async fn needs_workers(&self) -> Result<bool, Failure> {
+        Ok(self.workers.is_some() || self.link.lacks_workers().await?)
+    }
+
+    /// Whether a sweep is in the state `running`, but has no workers, and no command will start some.
+    ///
+    /// # Errors
+    /// The coordinator does not answer.
+    async fn is_idle(&self, sweep: &str) -> Result<bool, Failure> {
+        if self.link.is_sweep_locked(sweep) || !self.link.lacks_workers().await? {
+            return Ok(false);
+        }
+        let path = documents::summary_path(sweep);
+        let row: SweepRow = documents::get(&self.link.fleet, &path).await?;
+        Ok(!row.external)
+    }
+
+    /// Shows the log of a trial while following it.
+    pub fn show_log(&mut self, trial: String) {
+        self.log = Some(logs::stream(self.link.fleet.clone(), trial));
+    }
+
+    /// Lets other processes ask this local fleet for the trials of an external sweep.
+    pub fn share_external_trials(&self, sweep: &str) {
+        self.link.share();
+        note(&ask_hint(sweep, self.link.flags()));
+    }
+
+    /// Starts local workers, unless other processes have workers for this coordinator. First pauses sweeps that were left in the state
+    /// `running`, for example by a killed `run`, so that they do not use the slots. `keep` is not paused.
+    ///
+    /// # Errors
+    /// The coordinator does not answer.
+    pub async fn start_workers(&mut self, keep: Option<&str>) -> Result<(), Failure> {
+        let fleet = &self.link.fleet;
+        if self.workers.is_none()
+            && self.link.lacks_workers().await?
+            && let Some(mut workers) = self.link.reserve_workers()
+        {
+            for row in documents::sweeps(fleet).await? {
+                let would_run = row.state == "running" && !row.external;
+                let is_kept = Some(row.sweep.as_str()) == keep;
+                if would_run && !is_kept && !self.link.is_sweep_locked(&row.sweep) {
+                    documents::control(fleet, &row.sweep, SweepAction::SetAside).await?;
+                    let flags = self.link.flags();
+                    note(&format!(
+                        "{0} had not ended and is paused now; resume it later with: bonfire sweep resume {0}{flags}",
+                        row.sweep
+                    ));
+                }
+            }
+            workers.start(fleet.address(), fleet.token(), self.local);
+            self.workers = Some(workers);
+        }
+        self.link.share();
+        Ok(())
+    }
+
+    /// Checks that a worker of the fleet can run a program, a custom model or a model that needs LibTorch. A fleet without workers may get
+    /// them later. Other models are only checked against local workers, and wait otherwise.
+    ///
+    /// # Errors
+    /// What the workers lack.
+    pub async fn check_fit(&self, spec: &Spec) -> Result<(), Failure> {
+        let resources = &spec.resources;
+        let needs_special_worker = spec.program.is_some()
+            || matches!(spec.model, ModelSpec::Custom { .. })
+            || spec.train.engine == EngineSpec::Torch;
+        let runs_anywhere = resources.gpu == 0.0
+            && resources.slots == 1
+            && resources.memory.is_none()
+            && resources.labels.is_empty()
+            && !needs_special_worker
+            && !matches!(spec.train.device, DeviceSpec::Cuda(_));
+        if runs_anywhere || (self.workers.is_none() && !needs_special_worker) {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let join_max = if resources.gpu > 0.0 {
+            JOIN_WITH_GPUS_MAX
+        } else {
+            JOIN_MAX
+        };
+        let local_workers = match self.workers {
+            Some(_) => usize::from(self.local.workers.unwrap_or(1)),
+            None => 0,
+        };
+        loop {
+            let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
+            let workers = fleet.workers.iter().filter(|w| w.state != "unreachable");
+            let fits = workers.map(|w| check_fit(spec, &w.labels, w.memory, &w.devices));
+            let fits: Vec<_> = fits.collect();
+            let possible: usize = fits.iter().flatten().sum();
+            let wanted = usize::from(resources.workers);
+            if possible >= wanted || (possible > 0 && self.workers.is_none()) {
+                return Ok(());
+            }
+            if fits.len() < local_workers && began.elapsed() < join_max {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+            if possible > 0 {
+                let text = format!(
+                    "resources.workers: a trial needs {wanted} workers at once, but there is only room for {possible}"
+                );
+                return Err(Failure::invalid(text)
+                    .hint("use fewer workers, or a fleet that has more (--coordinator ADDR)"));
+            }
+            if let Some(skip) = fits.into_iter().filter_map(Result::err).max() {
+                let hint = match &skip {
+                    Skip::NoWorkerWithModel { .. } => {
+                        "run the program that contains this model instead of bonfire"
+                    }
+                    Skip::UnusableGpu { .. } => "bonfire worker check tests the GPUs of a machine",
+                    Skip::NoWorkerWithTorch => "build bonfire with --features torch",
+                    _ => {
+                        "change resources or train.device, or use a fleet that has them (--coordinator ADDR)"
+                    }
+                };
+                let text = format!("no worker here can run it: {skip}");
+                return Err(Failure::invalid(text).hint(hint));
+            }
+            return Ok(());
+        }
+    }
+
+    /// Shows a sweep until it ends or is paused, or the user ends this command.
+    ///
+    /// # Errors
+    /// The fleet or a local worker is gone; the sweep was deleted.
+    pub async fn follow(
+        &mut self,
+        sweep: &str,
+        limit: Option<u32>,
+        interrupt: Interrupt,
+    ) -> Result<Ending, Failure> {
+        let runs_sweep = interrupt == Interrupt::Pause;
+        let _lock = runs_sweep.then(|| self.link.lock_sweep(sweep));
+        let mut display = Display::new();
+        let mut followed = FollowedSweep {
+            sweep,
+            limit,
+            interrupt,
+            deadline: None,
+        };
+        loop {
+            match self.link.fleet.watch(&followed.path()).await {
+                Ok(watch) => {
+                    if let Some(why) = self.watch(watch, &mut followed, &mut display).await? {
+                        let rest = async {
+                            while let Some(line) = next_line(&mut self.log).await {
+                                display.note(&line);
+                            }
+                        };
+                        let _ = timeout(LAST_LINES_MAX, rest).await;
+                        match documents::sweep(&self.link.fleet, sweep).await {
+                            // The coordinator may have ended with the sweep. The next one has the document.
+                            Err(failure)
+                                if failure.exit == Exit::Unreachable
+                                    && why != EndReason::Detached => {}
+                            document => {
+                                let document = document?;
+                                return Ok(Ending { why, document });
+                            }
+                        }
+                    }
+                }
+                Err(error) if is_unreachable(&error) => {}
+                Err(error) => return Err(error.into()),
+            }
+            display.note(RECONNECTING);
+            tokio::select! {
+                () = self.signals.next() => stop_now(),
+                connected = self.link.wait_for_coordinator(sweep, runs_sweep) => connected?,
+            }
+        }
+    }
+
+    /// Shows the changes from one stream; `None` if the connection was lost.
+    async fn watch(
+        &mut self,
+        mut watch: Watch,
+        followed: &mut FollowedSweep<'_>,
+        display: &mut Display,
+    ) -> Result<Option<EndReason>, Failure> {
+        let mut poll = tokio::time::interval(POLL_EVERY);
+        poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.signals.next() => {
+                    // Workers of another process continue after the terminal was closed.
+                    let continues = self.signals.is_terminal_closed() && self.workers.is_none();
+                    if followed.interrupt == Interrupt::Detach || continues {
+                        return Ok(Some(EndReason::Detached));
+                    }
+                    self.pause(followed, display).await?;
+                }
+                failure = worker_failure(&mut self.workers) => return Err(failure),
+                Some(line) = next_line(&mut self.log) => display.note(&line),
+                () = sleep_until(followed.deadline) => {
+                    display.note("not everything was saved in time; trials will continue from their last checkpoints");
+                    return Ok(Some(EndReason::Paused));
+                }
+                _ = poll.tick() => match self.refresh(followed, display).await {
+                    Ok(true) => return Ok(Some(EndReason::Idle)),
+                    Ok(false) => {}
+                    Err(failure) if failure.exit == Exit::Unreachable => return Ok(None),
+                    Err(failure) => return Err(failure),
+                },
+                next = watch.next() => {
+                    let json = match next {
+                        Ok(Some(document)) => document.json,
+                        Ok(None) | Err(ClientError::Unreachable { .. }) => return Ok(None),
+                        Err(error) => return Err(error.into()),
+                    };
+                    let mut progress = followed.read(&json)?;
+                    display.show(&mut progress);
+                    match (progress.state.as_str(), progress.count("running")) {
+                        ("running", _) | ("paused", 1..) => {}
+                        ("paused", 0) => return Ok(Some(EndReason::Paused)),
+                        _ => return Ok(Some(EndReason::Ended)),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Shows the current state, and checks that there are workers. Returns true if this command only watches the sweep, and it is idle.
+    ///
+    /// # Errors
+    /// The coordinator does not answer, or all local workers are quarantined.
+    async fn refresh(
+        &mut self,
+        followed: &FollowedSweep<'_>,
+        display: &mut Display,
+    ) -> Result<bool, Failure> {
+        // The reason why a sweep waits is not sent as a change.
+        let document = self.link.fleet.get(&followed.path()).await?;
+        let mut progress = followed.read(&document.json)?;
+        display.show(&mut progress);
+        if progress.state == "running" {
+            // The command that had the workers may have ended.
+            if followed.interrupt == Interrupt::Pause {
+                self.start_workers(Some(followed.sweep)).await?;
+            } else if self.is_idle(followed.sweep).await? {
+                return Ok(true);
+            } else {
+                self.link.share();
+            }
+        }
+        self.check_workers().await?;
+        Ok(false)
+    }
+
+    /// Returns an error if all local workers are quarantined, since no others will join.
+    ///
+    /// # Errors
+    /// Why they are.
+    async fn check_workers(&self) -> Result<(), Failure> {
+        if self.workers.is_none() {
+            return Ok(());
+        }
+        let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
+        if fleet.workers.iter().any(|w| w.state != "quarantined") {
+            return Ok(());
+        }
+        let first = fleet.workers.first();
+        let Some(reason) = first.and_then(|worker| worker.reason.as_ref()) else {
+            return Ok(());
+        };
+        let text = format!("all local workers are quarantined: {reason}");
+        Err(Failure::failed(text).hint(format!(
+            "see bonfire trial list last{0} and bonfire trial why TRIAL{0}; bonfire sweep resume last{0} tries again",
+            self.link.flags()
+        )))
+    }
+
+    /// Handles the first Ctrl-C.
+    async fn pause(
+        &mut self,
+        followed: &mut FollowedSweep<'_>,
+        display: &Display,
+    ) -> Result<(), Failure> {
+        display.note("pausing: running trials are being saved; press Ctrl-C again to stop at once");
+        followed.deadline = Some(Instant::now() + PAUSE_MAX);
+        match documents::control(&self.link.fleet, followed.sweep, SweepAction::Pause).await {
+            // The sweep has just ended, which the next document will show.
+            Ok(_) | Err(ClientError::Rejected(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn shut_down(self) {
+        drop(self.signals); // from now on, any signal ends the process at once
+        if let Some(workers) = self.workers {
+            workers.stop().await;
+        }
+    }
+}
+
+async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(at) => tokio::time::sleep_until(at).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// A sweep that is followed.
+struct FollowedSweep<'a> {
+    sweep: &'a str,
+    /// `limit.trials`.
+    limit: Option<u32>,
+    interrupt: Interrupt,
+    /// When to stop waiting for a pause that the user has requested.
+    deadline: Option<Instant>,
+}
+
+impl FollowedSweep<'_> {
+    /// Whether all trials are shown. For large sweeps, only the counts are.
+    fn is_small(&self) -> bool {
+        self.limit.is_some_and(|limit| limit <= TRIALS_MAX)
+    }
+
+    fn path(&self) -> String {
+        if self.is_small() {
+            documents::sweep_path(self.sweep)
+        } else {
+            documents::summary_path(self.sweep)
+        }
+    }
+
+    fn read(&self, json: &[u8]) -> Result<SweepProgress, Failure> {
+        if self.is_small() {
+            Ok(SweepProgress::of(
+                &documents::read::<SweepDocument>(json)?,
+                self.limit,
+            ))
+        } else {
+            Ok(SweepProgress::of_row(&documents::read::<SweepRow>(json)?))
+        }
+    }
+}

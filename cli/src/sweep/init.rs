@@ -1,0 +1,146 @@
+//! `init`: creates a spec for a table, or an example that is included in the binary.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+
+use bonfire_data::{ImportOptions, peek};
+use bonfire_domain::draft::{Draft, Table, draft};
+use serde_json::json;
+
+use crate::args::{Example, Init};
+use crate::output::errors::{Failure, Outcome};
+use crate::output::print_result;
+use crate::sweep::spec_file::rows_of;
+
+const DIGITS: &str = include_str!("init/digits.yaml");
+const DIGITS_DATA: &[u8] = include_bytes!("init/digits.parquet");
+
+/// Writes a spec into the working directory.
+///
+/// # Errors
+/// The table cannot be read or has nothing to learn, or the file exists.
+pub fn init(args: &Init) -> Outcome {
+    let (path, document, summary) = match (&args.file, args.example) {
+        (Some(file), _) => for_table(file, args.label.as_deref())?,
+        (None, Some(Example::Digits) | None) => {
+            let path = "digits.yaml".to_owned();
+            let data = "digits.parquet";
+            create(data, DIGITS_DATA)?;
+            // If the spec cannot be written, the data is useless and is deleted.
+            create(&path, digits().as_bytes()).inspect_err(|_| _ = std::fs::remove_file(data))?;
+            let document = json!({ "spec": path, "data": data });
+            (
+                path,
+                document,
+                "a search for a classifier of handwritten digits".to_owned(),
+            )
+        }
+    };
+    print_result(&document, || {
+        format!("wrote {path}: {summary}\nstart it with: bonfire run {path}")
+    })
+}
+
+/// The main example, without its data.
+fn digits() -> String {
+    DIGITS
+        .replace("configs/digits.yaml", "digits.yaml")
+        .replace("./data/digits.csv", "./digits.parquet")
+}
+
+fn for_table(
+    file: &Path,
+    label: Option<&str>,
+) -> Result<(String, serde_json::Value, String), Failure> {
+    let dataset = file.to_str();
+    let dataset =
+        dataset.ok_or_else(|| Failure::invalid("a spec can only contain paths in UTF-8"))?;
+    let title = file.file_name().and_then(|name| name.to_str());
+    let title = title.map_or("", |name| name.split('.').next().unwrap_or(name));
+    let peeked = peek(file, &ImportOptions::default())?;
+    let table = Table {
+        dataset,
+        title,
+        columns: &peeked.columns,
+        rows: rows_of(&peeked),
+        rows_expected: peeked.rows_expected,
+    };
+    let Draft {
+        name,
+        label,
+        task,
+        text,
+    } = draft(&table, label).map_err(|why| {
+        let failure = Failure::invalid(format!("{dataset}: {why}"));
+        match label {
+            Some(_) => failure,
+            None => failure.hint("name the column to predict with --label COLUMN"),
+        }
+    })?;
+    let path = format!("{name}.yaml");
+    create(&path, text.as_bytes())?;
+    let summary = match &label {
+        Some(label) => format!(
+            "{} of {label}, from {dataset}",
+            task.name().replace('_', " ")
+        ),
+        None => format!("a language model of {dataset}"),
+    };
+    let document = json!({ "spec": path, "label": label, "task": task.name() });
+    Ok((path, document, summary))
+}
+
+/// Creates a new file. Fails if it exists.
+fn create(path: &str, bytes: &[u8]) -> Result<(), Failure> {
+    let written = File::create_new(path).and_then(|mut file| {
+        let written = file.write_all(bytes);
+        written.inspect_err(|_| _ = std::fs::remove_file(path))
+    });
+    written.map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => {
+            Failure::failed(format!("{path} already exists")).hint("rename or delete it first")
+        }
+        _ => Failure::failed(format!("cannot write {path}: {error}")),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use bonfire_domain::spec::check;
+    use bonfire_domain::validate::{Rows, complete, validate};
+
+    use super::*;
+
+    #[test]
+    fn the_example_finds_its_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("digits.parquet");
+        std::fs::write(&data, DIGITS_DATA).unwrap();
+        let spec = check(digits().as_bytes(), &[]).unwrap();
+        let path = spec.data.as_ref().unwrap().dataset.clone();
+        assert_eq!(
+            dir.path().join(path).canonicalize().unwrap(),
+            data.canonicalize().unwrap()
+        );
+        let peeked = peek(&data, &ImportOptions::default()).unwrap();
+        validate(
+            &complete(&spec, &peeked.columns, peeked.rows),
+            &peeked.columns,
+            Rows::All(peeked.rows),
+        )
+        .unwrap();
+        assert!(!digits().contains("configs/"));
+    }
+
+    #[test]
+    fn a_label_is_only_asked_for_if_none_is_given() {
+        let dir = tempfile::tempdir().unwrap();
+        let table = dir.path().join("few.csv");
+        std::fs::write(&table, "size,species\n1.5,a\n2.5,b\n").unwrap();
+        let hint = |label| for_table(&table, label).unwrap_err().hint;
+        assert!(hint(None).is_some());
+        assert_eq!(hint(Some("species")), None);
+    }
+}

@@ -1,0 +1,1 @@
+../../../../configs/digits.yaml

@@ -1,0 +1,154 @@
+//! `trial logs`: shows what a trial prints, also while it is running.
+
+use std::time::Duration;
+
+use bonfire_domain::view::SweepRow;
+use bonfire_proto::client::Fleet;
+use tokio::sync::mpsc;
+
+use crate::args::{Global, Logs};
+use crate::connect::documents::{self, LogEntry};
+use crate::connect::{Link, Need, RECONNECTING};
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::{is_json, json, note, print_result, table, text, write};
+
+/// Time between two requests for new lines.
+const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// Number of lines that may wait to be shown.
+const QUEUE_LINES: usize = 1_000;
+
+pub async fn logs(global: &Global, args: &Logs) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    if args.follow {
+        return follow(link, &args.trial).await;
+    }
+    let lines = documents::logs(&link.fleet, &args.trial, 0).await?;
+    if lines.is_empty() && !is_json() {
+        note("the trial has no log output");
+        return Ok(Exit::Done);
+    }
+    print_result(&lines, || format_lines(&lines))
+}
+
+fn format_lines(lines: &[LogEntry]) -> String {
+    let line = |l: &LogEntry| {
+        format!(
+            "{} [{}] {}\n",
+            table::short_time(&l.time),
+            l.attempt,
+            text::log_line(&l.text)
+        )
+    };
+    lines.iter().map(line).collect()
+}
+
+/// Shows new lines as they arrive. With JSON, one object per line.
+async fn follow(mut link: Link, selector: &str) -> Outcome {
+    let trial = documents::trial(&link.fleet, selector).await?.row.trial;
+    // Without a running fleet there are no new lines.
+    let mut tail = Tail {
+        fleet: link.fleet.clone(),
+        trial,
+        is_live: link.local().is_none(),
+        lines_read: 0,
+    };
+    loop {
+        let lines = match tail.next().await {
+            Ok(Some(lines)) => lines,
+            Ok(None) => return Ok(Exit::Done),
+            Err(failure) if failure.exit == Exit::Unreachable => {
+                // The coordinator may have been part of a `run` that has just ended.
+                note(RECONNECTING);
+                link.wait_for_coordinator(tail.sweep(), false).await?;
+                tail.fleet = link.fleet.clone();
+                tail.is_live = link.local().is_none();
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        };
+        let text: String = match is_json() {
+            true => lines.iter().map(|line| json::line(line) + "\n").collect(),
+            false => format_lines(&lines),
+        };
+        if !write(&[&text]) {
+            return Ok(Exit::Done);
+        }
+    }
+}
+
+/// Returns a channel with the lines of a trial, until it ends or the receiver is dropped.
+pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<String> {
+    let (sender, receiver) = mpsc::channel(QUEUE_LINES);
+    tokio::spawn(async move {
+        let mut tail = Tail {
+            fleet,
+            trial,
+            is_live: true,
+            lines_read: 0,
+        };
+        while !sender.is_closed() {
+            let lines = match tail.next().await {
+                Ok(Some(lines)) => lines,
+                // The trial will be created soon.
+                Err(failure) if failure.exit == Exit::NotFound => {
+                    tokio::time::sleep(POLL_PAUSE).await;
+                    continue;
+                }
+                // After an error, the user can still read the other lines with `trial logs`.
+                Ok(None) | Err(_) => return,
+            };
+            for line in lines {
+                if sender.send(text::log_line(&line.text)).await.is_err() {
+                    return;
+                }
+            }
+        }
+    });
+    receiver
+}
+
+/// Reads the log of a trial as it grows.
+struct Tail {
+    fleet: Fleet,
+    trial: String,
+    /// Whether there may be more lines.
+    is_live: bool,
+    /// Number of lines that were already returned.
+    lines_read: usize,
+}
+
+impl Tail {
+    /// The next lines; `None` when the trial has ended.
+    async fn next(&mut self) -> Result<Option<Vec<LogEntry>>, Failure> {
+        // The last lines may arrive a little after the end.
+        let mut has_ended = !self.is_live;
+        loop {
+            let state = documents::trial(&self.fleet, &self.trial).await?.row.state;
+            let lines = documents::logs(&self.fleet, &self.trial, self.lines_read).await?;
+            if !lines.is_empty() {
+                self.lines_read += lines.len();
+                return Ok(Some(lines));
+            }
+            if has_ended {
+                return Ok(None);
+            }
+            has_ended = match state.as_str() {
+                "running" => false,
+                "pending" | "paused" => !self.may_continue().await?,
+                _ => true,
+            };
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+    }
+
+    fn sweep(&self) -> &str {
+        self.trial.rsplit_once('/').map_or("", |(sweep, _)| sweep)
+    }
+
+    /// Whether a pending or paused trial may continue, because its sweep is running. It then waits for a slot, or at a rung.
+    async fn may_continue(&self) -> Result<bool, Failure> {
+        let path = documents::summary_path(self.sweep());
+        let row: SweepRow = documents::get(&self.fleet, &path).await?;
+        Ok(row.state == "running")
+    }
+}

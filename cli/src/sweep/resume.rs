@@ -1,0 +1,231 @@
+//! `run SPEC --resume`: finds the sweep with the same spec, also if an earlier release has created it.
+
+use std::collections::BTreeMap;
+
+use bonfire_domain::Digest;
+use bonfire_domain::command::SweepAction;
+use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::spec::{Limits, Spec, SpecText};
+use bonfire_domain::validate::complete;
+use bonfire_domain::view::SweepRow;
+use bonfire_proto::client::Fleet;
+
+use crate::connect::documents;
+use crate::dataset::feature;
+use crate::output::errors::Failure;
+use crate::output::note;
+use crate::sweep::foreground::{Ending, Foreground};
+use crate::sweep::spec_file::{DATASET, Source, SpecFile, VALID};
+use crate::sweep::{self, run, submit};
+
+/// A sweep with the same spec, except for some limits.
+struct Match {
+    row: SweepRow,
+    spec: Spec,
+    /// The dataset version that the sweep uses.
+    dataset: Option<Digest>,
+    /// The limits that are different in the file. Empty if the specs are equal.
+    limits: Limits,
+}
+
+/// Continues the newest sweep with the same spec. If only limits were raised since, it gets the new ones first.
+///
+/// # Errors
+/// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
+pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Failure> {
+    let Some(matched) = find(front, file).await? else {
+        file.check_data()?; // a problem in the spec is the more useful error
+        let text = format!(
+            "no sweep in {} was started with the current content of {}",
+            front.link.location(),
+            file.path.display()
+        );
+        let hint = "run it without --resume, or see bonfire sweep list";
+        return Err(Failure::not_found(text).hint(hint));
+    };
+    let name = matched.row.sweep.clone();
+    if has_other_files(file, &matched.spec)? {
+        note(&format!(
+            "{name} continues with its original files; to use the changed ones, leave out --resume"
+        ));
+    }
+    if matched.limits.is_empty() {
+        return run::continue_sweep(front, &matched.row).await;
+    }
+    let raised = matched.limits.raise(&matched.spec);
+    raised.map_err(|problem| {
+        let hint = format!(
+            "run it without --resume for a new sweep, or put the limits of {name} into the spec"
+        );
+        Failure::invalid(problem).context(&name).hint(hint)
+    })?;
+    let limits = matched.limits;
+    let extended = SweepAction::Extend { limits };
+    let extended = documents::control(&front.link.fleet, &name, extended).await;
+    extended.map_err(|error| Failure::from(error).context(&name))?;
+    note(&format!("{name} has the new limits"));
+    let row = sweep::find(&front.link, &name).await?;
+    run::continue_sweep(front, &row).await
+}
+
+/// The newest sweep with exactly this spec.
+///
+/// # Errors
+/// The fleet does not answer, or rows cannot be read.
+pub async fn find_exact(
+    front: &mut Foreground,
+    file: &SpecFile,
+) -> Result<Option<SweepRow>, Failure> {
+    let matched = find(front, file).await?;
+    let matched = matched.filter(|matched| matched.limits.is_empty());
+    Ok(matched.map(|matched| matched.row))
+}
+
+/// Whether the files of a program have changed since its sweep was submitted.
+fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Failure> {
+    let Some(program) = &stored.program else {
+        return Ok(false);
+    };
+    let files = file.program_files()?;
+    let current = (!files.is_empty()).then(|| files.blob()).transpose();
+    let current = current
+        .map_err(|e| Failure::failed(format!("cannot read the files of the command: {e}")))?;
+    Ok(current != program.archive)
+}
+
+/// The newest sweep with the same spec, or else the newest one with other limits.
+async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Failure> {
+    let rows = documents::sweeps(&front.link.fleet).await?;
+    let Some(written) = file.written() else {
+        return Ok(None);
+    };
+    let mut matches = Vec::new();
+    let mut manifests = BTreeMap::new();
+    let is_candidate = |row: &SweepRow| row.sweep.starts_with(&file.spec.name);
+    for row in rows.into_iter().rev().filter(is_candidate) {
+        matches.extend(compare(front, file, &written, row, &mut manifests).await?);
+    }
+    if !matches.is_empty() {
+        matches = with_same_data(front, file, matches, &manifests).await?;
+    }
+    let exact = matches.iter().position(|matched| matched.limits.is_empty());
+    Ok((!matches.is_empty()).then(|| matches.swap_remove(exact.unwrap_or(0))))
+}
+
+/// Compares the spec of a sweep with the file; `None` if more than limits differ. Adds the manifest of its dataset to `manifests`.
+async fn compare(
+    front: &Foreground,
+    file: &SpecFile,
+    written: &SpecText,
+    row: SweepRow,
+    manifests: &mut BTreeMap<Digest, DatasetManifest>,
+) -> Result<Option<Match>, Failure> {
+    let fleet = &front.link.fleet;
+    let text = documents::spec_text(fleet, &row.sweep).await?;
+    let Ok(spec) = Spec::from_canonical(&text) else {
+        return Ok(None); // it was written by a later release
+    };
+    let stored_dataset = spec.data.as_ref().and_then(|d| d.dataset.rsplit_once('@'));
+    let (wanted, dataset) = match (file.training_dataset_name(), stored_dataset) {
+        (None, None) => (file.spec.clone(), None),
+        (Some(name), Some((stored, version))) if name == stored => {
+            let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
+            let mut wanted = complete(&file.spec, &manifest.columns, manifest.rows);
+            if let (Some(old), Some(new), Some(written_data)) =
+                (&spec.data, &mut wanted.data, &file.spec.data)
+                && old.drop.starts_with(&written_data.drop)
+                && old.drop.iter().all(|name| new.drop.contains(name))
+            {
+                // Earlier releases left out fewer columns automatically, or none.
+                new.drop.clone_from(&old.drop);
+            }
+            if let (Some(old), Some(new)) = (&spec.data, &mut wanted.data)
+                && !old.join.is_empty()
+            {
+                // The join has added the entities of its views to the columns that are left out.
+                let views = feature::definitions(&front.link.api(), &old.join).await?;
+                let entities = Vec::from_iter(views.iter().map(|v| feature::drop_entry(&v.entity)));
+                let is_other = |name: &&String| !entities.contains(name);
+                let (old_names, new_names) = (old.drop.iter(), new.drop.iter());
+                if old_names.filter(is_other).eq(new_names.filter(is_other)) {
+                    new.drop.clone_from(&old.drop);
+                }
+            }
+            let version = manifest.version;
+            manifests.insert(version, manifest);
+            (wanted, Some(version))
+        }
+        _ => return Ok(None),
+    };
+    let limits = written.continues(&text, &wanted);
+    Ok(limits.map(|limits| Match {
+        row,
+        spec,
+        dataset,
+        limits,
+    }))
+}
+
+/// The digest of the files in the field `key` of a spec, and the version if the field names a dataset in the fleet.
+async fn source_of(
+    fleet: &Fleet,
+    file: &SpecFile,
+    key: &str,
+    source: &Source,
+) -> Result<Option<(Digest, Option<Digest>)>, Failure> {
+    Ok(match source {
+        Source::None => None,
+        Source::Files(path) => {
+            let digest = bonfire_data::source_digest(path);
+            Some((digest.map_err(|e| file.data_failure(key, e))?, None))
+        }
+        Source::Registered { name, version } => {
+            let version = version.as_deref();
+            let manifest = submit::dataset_manifest(fleet, file, key, name, version).await?;
+            Some((manifest.source_digest, Some(manifest.version)))
+        }
+    })
+}
+
+/// The sweeps whose rows were read from the same files. If there are none, those with the same rows. The files are compared first, because
+/// this release may read them differently than an earlier one. Validation rows must come from the same files.
+async fn with_same_data(
+    front: &mut Foreground,
+    file: &SpecFile,
+    mut matches: Vec<Match>,
+    manifests: &BTreeMap<Digest, DatasetManifest>,
+) -> Result<Vec<Match>, Failure> {
+    let fleet = &front.link.fleet;
+    if let Some((source, _)) = source_of(fleet, file, VALID, &file.valid).await? {
+        let mut same = Vec::new();
+        for matched in matches {
+            let valid = matched
+                .spec
+                .data
+                .as_ref()
+                .and_then(|data| data.valid.as_deref());
+            let version = valid.and_then(|valid| Digest::parse(valid.rsplit_once('@')?.1));
+            if let Some(version) = version
+                && documents::manifest(fleet, version).await?.source_digest == source
+            {
+                same.push(matched);
+            }
+        }
+        matches = same;
+    }
+    let Some((source, version)) = source_of(fleet, file, DATASET, &file.source).await? else {
+        return Ok(matches);
+    };
+    let is_same = |matched: &Match| {
+        let dataset = matched.dataset.and_then(|dataset| manifests.get(&dataset));
+        dataset.is_some_and(|d| d.source_digest == source || Some(d.version) == version)
+    };
+    if matches.iter().any(is_same) || version.is_some() {
+        return Ok(matches.into_iter().filter(is_same).collect());
+    }
+    file.check_data()?;
+    let link = &front.link;
+    let submission = submit::prepare(link, file, &mut front.signals).await?;
+    let is_same = |matched: &Match| matched.dataset == submission.dataset;
+    Ok(matches.into_iter().filter(is_same).collect())
+}

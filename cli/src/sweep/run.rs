@@ -1,0 +1,277 @@
+//! `run`: runs a sweep and shows its best trials.
+
+use bonfire_domain::command::SweepAction;
+use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
+
+use crate::args::{Global, Run, Submit};
+use crate::connect::{Need, documents};
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::leaderboard::{BEST_MAX, leaderboard};
+use crate::output::{is_json, json, note, print, table, text};
+use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
+use crate::sweep::spec_file::SpecFile;
+use crate::sweep::{find, has_files, resume, submit, unfinished};
+
+/// Runs a sweep to its end.
+///
+/// # Errors
+/// The spec is invalid, the fleet cannot be reached, or there is nothing to resume.
+pub async fn run(global: &Global, args: &Run) -> Outcome {
+    let file = SpecFile::read(&args.spec)?;
+    file.warn();
+    if !args.resume {
+        file.check_data()?; // when resuming, the rows were already uploaded
+    }
+    let need = if args.resume { Need::Read } else { Need::Write };
+    Foreground::with(global, need, args.local, async |front| {
+        let ending = match args.resume {
+            true => resume::resume(front, &file).await?,
+            false => start(front, &file).await?,
+        };
+        let resume = resume_command(args, front, &ending.document);
+        let exit = report(front, &ending, &resume).await;
+        // A script that calls `run` expects the results, so it must notice if the user has left before the end.
+        Ok(match ending.why {
+            EndReason::Detached => Exit::Failed,
+            _ => exit,
+        })
+    })
+    .await
+}
+
+/// `sweep submit`. With `--follow`, the same as `run`.
+///
+/// # Errors
+/// As [`run`].
+pub async fn submit(global: &Global, args: &Submit) -> Outcome {
+    if args.follow {
+        let run = Run {
+            spec: args.spec.clone(),
+            local: args.local,
+            resume: false,
+        };
+        return self::run(global, &run).await;
+    }
+    let file = SpecFile::read(&args.spec)?;
+    file.warn();
+    file.check_data()?;
+    Foreground::with(global, Need::Write, args.local, async |front| {
+        front.check_fit(&file.spec).await?;
+        let name = create(front, &file).await?;
+        if is_json() {
+            json::print(&documents::sweep(&front.link.fleet, &name).await?);
+            return Ok(Exit::Done);
+        }
+        print(&name);
+        if front.needs_workers().await? {
+            let flags = front.link.flags();
+            note(&match file.spec.is_external() {
+                true => ask_hint(&name, flags),
+                false => format!("no workers are running yet; start some with: bonfire sweep resume {name}{flags}, or bonfire up{flags}"),
+            });
+        }
+        Ok(Exit::Done)
+    })
+    .await
+}
+
+async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Failure> {
+    let external = file.spec.is_external();
+    if !external {
+        front.start_workers(None).await?;
+        front.check_fit(&file.spec).await?;
+    }
+    let name = create(front, file).await?;
+    let limit = file
+        .spec
+        .search
+        .as_ref()
+        .map_or(Some(1), |search| search.limit.trials);
+    note(&format!("{name} is submitted to {}", front.link.location()));
+    if external {
+        front.share_external_trials(&name);
+    }
+    if file.spec.program.is_some() && file.spec.search.is_none() {
+        front.show_log(format!("{name}/0"));
+    }
+    front.follow(&name, limit, on_interrupt(external)).await
+}
+
+/// External trials run in other processes, which cannot be paused.
+fn on_interrupt(external: bool) -> Interrupt {
+    match external {
+        true => Interrupt::Detach,
+        false => Interrupt::Pause,
+    }
+}
+
+async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Failure> {
+    let submission = submit::prepare(&front.link, file, &mut front.signals).await?;
+    submit::submit(&front.link.fleet, &submission).await
+}
+
+/// Continues a sweep that is paused or running. An ended one is only shown.
+///
+/// # Errors
+/// The fleet's refusal.
+pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<Ending, Failure> {
+    if !matches!(row.state.as_str(), "running" | "paused") {
+        let document = documents::sweep(&front.link.fleet, &row.sweep).await?;
+        let why = EndReason::Ended;
+        return Ok(Ending { why, document });
+    }
+    match row.external {
+        true => front.share_external_trials(&row.sweep),
+        false => front.start_workers(Some(&row.sweep)).await?,
+    }
+    documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await?;
+    note(&format!("{} continues", row.sweep));
+    let interrupt = on_interrupt(row.external);
+    front.follow(&row.sweep, row.limit, interrupt).await
+}
+
+fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> String {
+    let flags = front.link.flags();
+    // The workers of a remote fleet continue the sweep without this command, so the spec is not needed.
+    if front.link.is_remote() {
+        return format!("bonfire sweep resume {}{flags}", document.sweep);
+    }
+    let sets = args
+        .spec
+        .overrides
+        .iter()
+        .map(|(path, value)| format!(" --set {}", text::quoted(&format!("{path}={value}"))));
+    format!(
+        "bonfire run {}{} --resume{flags}",
+        text::quoted(&args.spec.spec.to_string_lossy()),
+        sets.collect::<String>()
+    )
+}
+
+/// Prints the result of a sweep and returns its exit code. In JSON, only the document; otherwise the best trials and useful commands.
+///
+/// - `resume`: the command that resumes the sweep.
+pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
+    let (document, name) = (&ending.document, &ending.document.sweep);
+    let flags = front.link.flags();
+    let is_paused = document.state == "paused" || ending.why == EndReason::Paused;
+    let is_detached = ending.why == EndReason::Detached;
+    let follow_again = match front.is_local() {
+        true => resume.to_owned(),
+        // On a running fleet, `sweep resume` does not wait.
+        false => format!("bonfire sweep watch {name}{flags}"),
+    };
+    if is_json() {
+        json::print(document);
+        if is_paused {
+            note(&format!("{name} is paused; resume it with: {resume}"));
+        }
+        if is_detached {
+            note(&format!(
+                "{name} continues in the background; follow it again with: {follow_again}"
+            ));
+        }
+        return ending.exit();
+    }
+    print(&leaderboard(document, BEST_MAX));
+    // A program without a search has no objective, and so no table and no best trial.
+    let has_objective = !document.objective.metric.is_empty();
+    let program = document.trials.first().filter(|_| !has_objective);
+    if program.is_some()
+        && let Some(metrics) = last_metrics(front, name).await
+    {
+        print(&format!("\nlast metrics: {metrics}"));
+    }
+    if let Some(hint) = unfinished::hint(document, flags) {
+        print(&format!("\n{hint}"));
+    }
+    let mut commands = Vec::new();
+    if document.state == "failed" && has_remaining_trials(front, document).await {
+        let again = format!("bonfire sweep resume {name}{flags}");
+        let what = match has_files(&front.link, name).await {
+            true => "run the remaining trials with the same files",
+            false => "run the remaining trials",
+        };
+        commands.push((what, again));
+    }
+    if is_paused {
+        commands.push(("resume it", resume.to_owned()));
+    }
+    if is_detached {
+        commands.push(("follow it again", follow_again));
+    }
+    if let Some(best) = &document.best
+        && let Some(suffix) = export_suffix(front, &best.trial).await
+    {
+        commands.push((
+            "export the best model",
+            format!(
+                "bonfire checkpoint export {} {name}{suffix} --best{flags}",
+                best.trial
+            ),
+        ));
+    }
+    if let Some(program) = program
+        && let Ok(trial) = documents::trial(&front.link.fleet, &program.trial).await
+        && !trial.checkpoints.is_empty()
+    {
+        let export = format!(
+            "bonfire checkpoint export {} {name}-last{flags}",
+            program.trial
+        );
+        commands.push(("export the last checkpoint", export));
+    }
+    commands.push((
+        "export all trials",
+        format!("bonfire sweep export {name} {name}.csv{flags}"),
+    ));
+    commands.push((
+        "show this again",
+        format!("bonfire sweep show {name}{flags}"),
+    ));
+    print(&format!(
+        "\nThe results are in {}\n{}",
+        front.link.location(),
+        table::facts(&commands)
+    ));
+    ending.exit()
+}
+
+/// Whether `sweep resume` would run more trials of a failed sweep, because it ended early at `limit.failed_trials`.
+async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> bool {
+    let reason = document.reason.as_deref().unwrap_or_default();
+    if !reason.contains("limit.failed_trials") {
+        return false;
+    }
+    let mut trials = document.trials.iter();
+    let was_running = trials.any(|t| t.state == "cancelled" && t.reason.is_none());
+    let is_below_limit = |row: SweepRow| row.limit.is_none_or(|limit| row.trials < limit);
+    // A grid search may have tried all points.
+    let has_points = |next: SuggestionsDocument| !next.suggestions.is_empty();
+    let next_path = documents::next_path(&document.sweep, 1);
+    let (link, fleet) = (&front.link, &front.link.fleet);
+    was_running
+        || find(link, &document.sweep).await.is_ok_and(is_below_limit)
+            && documents::get(fleet, &next_path)
+                .await
+                .is_ok_and(has_points)
+}
+
+/// End of the file name for the best checkpoint of a trial; `None` if no checkpoint has a value, or the fleet does not answer.
+async fn export_suffix(front: &Foreground, trial: &str) -> Option<&'static str> {
+    let trial = documents::trial(&front.link.fleet, trial).await.ok()?;
+    let mut checkpoints = trial.checkpoints.iter();
+    let is_saved = checkpoints.any(|c| c.manifest.is_some() && c.value.is_some());
+    let is_program = trial.spec.get("command").is_some();
+    is_saved.then_some(if is_program { "-best" } else { ".safetensors" })
+}
+
+/// The last metrics of the first trial, such as `accuracy 0.93, loss 0.21`; `None` if there are none, or the fleet does not answer.
+async fn last_metrics(front: &Foreground, sweep: &str) -> Option<String> {
+    let trials = documents::last_values(&front.link.fleet, sweep).await;
+    let first = trials.ok()?.next().await.ok()??.into_iter().next()?;
+    let metrics = first.metrics.into_iter();
+    let metrics = metrics.map(|(name, value)| format!("{name} {}", text::optional(value)));
+    let metrics: Vec<String> = metrics.collect();
+    (!metrics.is_empty()).then(|| text::visible(&metrics.join(", ")))
+}

@@ -1,0 +1,464 @@
+//! Reads a spec file, checks it alone and against its data, and resolves its paths.
+
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
+use bonfire_domain::dataset::Column;
+use bonfire_domain::spec::{
+    ColumnKind, DataSpec, Problem, Spec, SpecText, TEXT_BYTES_MAX, check, place, render_problems,
+    warnings,
+};
+use bonfire_domain::validate::{Rows, complete, notices, validate, validate_validation_rows};
+
+use crate::args::SpecArgs;
+use crate::dataset::feature;
+use crate::dataset::name::dataset_name;
+use crate::output::errors::Failure;
+use crate::output::{note, text};
+use crate::sweep::files::Files;
+
+/// Fields for the training rows and the validation rows.
+pub const DATASET: &str = "data.dataset";
+pub const VALID: &str = "data.valid";
+
+/// A valid spec and the source of its rows.
+#[derive(Clone, Debug)]
+pub struct SpecFile {
+    pub path: PathBuf,
+    pub spec: Spec,
+    pub source: Source,
+    /// Separate validation rows, if there are any.
+    pub valid: Source,
+    text: Vec<u8>,
+    /// Settings of `--set`.
+    overrides: Vec<(String, String)>,
+}
+
+/// The source of a spec's rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The model needs no rows.
+    None,
+    /// A file, a folder or a pattern, relative to the working directory.
+    Files(PathBuf),
+    /// A dataset in the fleet.
+    Registered {
+        name: String,
+        version: Option<String>,
+    },
+}
+
+impl SpecFile {
+    /// Reads and checks a spec with its overrides.
+    ///
+    /// # Errors
+    /// The file cannot be read, or all problems with their positions.
+    pub fn read(args: &SpecArgs) -> Result<SpecFile, Failure> {
+        let path = args.spec.clone();
+        let text = read_bounded(&path)?;
+        let spec = check(&text, &args.overrides)
+            .map_err(|problems| problems_failure(&problems, &path, &text))?;
+        let data = spec.data.as_ref();
+        let find = |key: &str, written: Option<&String>| {
+            let source = written.map_or(Ok(Source::None), |written| find_source(&path, written));
+            source.map_err(|message| {
+                let problems = vec![Problem::at_path(key, message)];
+                data_problems(problems, &path, &text, &args.overrides)
+            })
+        };
+        let source = find(DATASET, data.map(|data| &data.dataset))?;
+        let valid = find(VALID, data.and_then(|data| data.valid.as_ref()))?;
+        Ok(SpecFile {
+            path,
+            spec,
+            source,
+            valid,
+            text,
+            overrides: args.overrides.clone(),
+        })
+    }
+
+    /// Reads the header and the first rows of the files, and checks the spec against them.
+    ///
+    /// # Errors
+    /// Files cannot be read, or all problems of the spec.
+    pub fn check_data(&self) -> Result<Option<Peek>, Failure> {
+        self.program_files()?;
+        let Source::Files(source) = &self.source else {
+            return Ok(None);
+        };
+        let peeked = bonfire_data::peek(source, &self.import_options());
+        let peeked = peeked.map_err(|e| self.data_failure(DATASET, e))?;
+        self.check_columns(&peeked.columns, rows_of(&peeked))?;
+        self.check_valid_data((&peeked.columns, peeked.rows))?;
+        Ok(Some(peeked))
+    }
+
+    /// The files that the command in the spec needs. Empty without a command.
+    ///
+    /// # Errors
+    /// Files cannot be read or are too large.
+    pub fn program_files(&self) -> Result<Files, Failure> {
+        let Some(program) = &self.spec.program else {
+            return Ok(Files::default());
+        };
+        let folder = self.path.parent().unwrap_or(Path::new(""));
+        Files::find(folder, &program.files).map_err(|(entry, message)| {
+            let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
+            self.problems(vec![Problem::at_path(&path, message)])
+        })
+    }
+
+    /// The data settings, if rows are joined with feature views.
+    pub fn join_settings(&self) -> Option<&DataSpec> {
+        self.spec.data.as_ref().filter(|data| !data.join.is_empty())
+    }
+
+    /// Name of the dataset that is trained on: that of the joined rows, if there are feature views.
+    pub fn training_dataset_name(&self) -> Option<String> {
+        let name = self.dataset_name()?;
+        Some(match self.join_settings() {
+            Some(_) => feature::joined_name(&name),
+            None => name,
+        })
+    }
+
+    /// Name of the dataset in the fleet with the rows of `data.dataset`; `None` if the model needs none.
+    pub fn dataset_name(&self) -> Option<String> {
+        match &self.source {
+            Source::None => None,
+            Source::Files(source) => {
+                let from_files = dataset_name(source);
+                Some(from_files.unwrap_or_else(|| self.spec.name.clone()))
+            }
+            Source::Registered { name, .. } => Some(name.clone()),
+        }
+    }
+
+    /// Which settings are written in the spec, and which are defaults.
+    pub fn written(&self) -> Option<SpecText> {
+        SpecText::of(&self.text, &self.overrides)
+    }
+
+    /// Warns about probable mistakes on stderr.
+    pub fn warn(&self) {
+        let mut problems = warnings(&self.spec);
+        place(&mut problems, &self.text);
+        let text = String::from_utf8_lossy(&self.text);
+        for problem in problems {
+            let rendered = problem.render(&self.path.display().to_string(), &text);
+            note(&format!("warning: {}", rendered.trim_end()));
+        }
+    }
+
+    /// Reads the first rows of the validation files, if there are any, and compares them with the columns of the dataset. Returns the
+    /// import options.
+    ///
+    /// - `dataset`: its columns, and the number of its rows.
+    ///
+    /// # Errors
+    /// As [`SpecFile::check_data`].
+    pub fn check_valid_data(&self, dataset: (&[Column], u64)) -> Result<ImportOptions, Failure> {
+        let mut options = self.import_options();
+        let Source::Files(source) = &self.valid else {
+            return Ok(options);
+        };
+        let peek = |options: &ImportOptions| {
+            let peeked = bonfire_data::peek(source, options);
+            peeked.map_err(|e| self.data_failure(VALID, e))
+        };
+        let mut peeked = peek(&options)?;
+        // Text columns that only have numbers or empty cells here are still read as texts.
+        let other_texts = dataset.0.iter().filter(|column| {
+            let is_text = matches!(column.kind, ColumnKind::Categorical | ColumnKind::Text);
+            let mut found = peeked.columns.iter().filter(|c| c.name == column.name);
+            is_text && found.next().is_some_and(|found| found.kind != column.kind)
+        });
+        let types: Vec<_> = other_texts.map(|c| (c.name.clone(), c.kind)).collect();
+        if !types.is_empty() {
+            options.types.extend(types);
+            peeked = peek(&options)?;
+        }
+        self.check_valid_columns(dataset, &peeked.columns, rows_of(&peeked))?;
+        Ok(options)
+    }
+
+    /// Checks the columns of the validation rows against those of the dataset.
+    ///
+    /// - `dataset`: its columns, and the number of its rows.
+    ///
+    /// # Errors
+    /// All problems, at the position of `data.valid`.
+    pub fn check_valid_columns(
+        &self,
+        (columns, dataset_rows): (&[Column], u64),
+        valid: &[Column],
+        rows: Rows,
+    ) -> Result<(), Failure> {
+        let spec = complete(&self.spec, columns, dataset_rows);
+        validate_validation_rows(&spec, columns, valid, rows)
+            .map_err(|problems| self.problems(problems))
+    }
+
+    /// Checks the spec against the columns of a dataset. With feature views, only the columns for the join are checked.
+    ///
+    /// # Errors
+    /// All problems with their positions.
+    pub fn check_columns(&self, columns: &[Column], rows: Rows) -> Result<(), Failure> {
+        let Some(data) = self.join_settings() else {
+            return self.check_joined_columns(columns, rows);
+        };
+        let needed = [("data.entity", &data.entity), ("data.time", &data.time)];
+        let is_missing = |(path, name): (&str, &Option<String>)| {
+            let name = name.as_ref()?;
+            let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+            let names_shown = text::cut(&names.join(", "), 200);
+            let message = format!("there is no column {name:?}; there are {names_shown}");
+            (!names.contains(&name.as_str())).then(|| Problem::at_path(path, message))
+        };
+        let problems: Vec<Problem> = needed.into_iter().filter_map(is_missing).collect();
+        match problems.is_empty() {
+            true => Ok(()),
+            false => Err(self.problems(problems)),
+        }
+    }
+
+    /// Checks the spec against all columns, including those of feature views.
+    ///
+    /// # Errors
+    /// As [`SpecFile::check_columns`].
+    pub fn check_joined_columns(&self, columns: &[Column], rows: Rows) -> Result<(), Failure> {
+        validate(&complete(&self.spec, columns, rows.count()), columns, rows)
+            .map_err(|problems| self.problems(problems))
+    }
+
+    /// Import options in the spec.
+    pub fn import_options(&self) -> ImportOptions {
+        let data = self.spec.data.as_ref();
+        data.map(ImportOptions::of).unwrap_or_default()
+    }
+
+    /// Assumptions about the data, one sentence each.
+    pub fn notices(&self, peeked: &Peek) -> Vec<String> {
+        let read = peeked.notices.iter().map(ToString::to_string);
+        let used = notices(&self.spec, &peeked.columns, peeked.rows);
+        read.chain(used).collect()
+    }
+
+    /// The error for problems that were found with the data. It shows their positions in the spec.
+    pub fn problems(&self, problems: Vec<Problem>) -> Failure {
+        data_problems(problems, &self.path, &self.text, &self.overrides)
+    }
+
+    /// Converts an error of the data for the field `key`. If the source is missing or unsuitable, the result shows the position of the
+    /// field in the spec. Other errors already say where in the data the problem is.
+    pub fn data_failure(&self, key: &str, error: DataError) -> Failure {
+        let key = match &error {
+            DataError::Read { source, .. } if source.kind() == ErrorKind::NotFound => key,
+            DataError::Source { .. } => key,
+            DataError::Types { .. } => "data.types",
+            _ => return error.into(),
+        };
+        self.problems(vec![Problem::at_path(key, error.to_string())])
+    }
+}
+
+/// The number of rows, and whether there may be more.
+pub fn rows_of(peeked: &Peek) -> Rows {
+    match peeked.is_all {
+        true => Rows::All(peeked.rows),
+        false => Rows::First(peeked.rows),
+    }
+}
+
+/// Describes problems that were found with the data, at the position of the field or with its `--set`.
+fn data_problems(
+    problems: Vec<Problem>,
+    path: &Path,
+    text: &[u8],
+    overrides: &[(String, String)],
+) -> Failure {
+    let override_of = |problem: &Problem| {
+        let is_for = |(path, _): &&(String, String)| {
+            let rest = problem.path.strip_prefix(path.as_str());
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+        };
+        overrides.iter().rfind(is_for)
+    };
+    let (mut overridden, mut in_file): (Vec<_>, Vec<_>) = problems
+        .into_iter()
+        .partition(|problem| override_of(problem).is_some());
+    for problem in &mut overridden {
+        if let Some((path, value)) = override_of(problem) {
+            problem.message = format!("--set {path}={value}: {}", problem.message);
+        }
+    }
+    place(&mut in_file, text);
+    in_file.append(&mut overridden);
+    problems_failure(&in_file, path, text)
+}
+
+fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Failure {
+    let file = path.display().to_string();
+    let count = text::count(problems.len() as u64, "problem");
+    Failure::invalid(format!("{count} in {file}")).details(render_problems(problems, &file, text))
+}
+
+/// Reads at most one byte more than the maximum size of a spec, so that huge files are refused quickly.
+fn read_bounded(path: &Path) -> Result<Vec<u8>, Failure> {
+    let failed =
+        |e: std::io::Error| Failure::invalid(format!("cannot read {}: {e}", path.display()));
+    let mut text = Vec::new();
+    let file = File::open(path).map_err(failed)?;
+    file.take(TEXT_BYTES_MAX as u64 + 1)
+        .read_to_end(&mut text)
+        .map_err(failed)?;
+    Ok(text)
+}
+
+/// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that is no file is a dataset in the fleet.
+fn find_source(spec: &Path, written: &str) -> Result<Source, String> {
+    if written.contains("://") {
+        return Err(format!(
+            "{written} is an address: add it with bonfire dataset add, and write the dataset's name here"
+        ));
+    }
+    let path = spec.parent().unwrap_or(Path::new("")).join(written);
+    // Removes a `.` from the middle of the path.
+    let path: PathBuf = path.components().collect();
+    let extension = Path::new(written)
+        .extension()
+        .and_then(|e| e.to_str())
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let looks_like_files = written.contains(['/', '*', '?', '['])
+        || written.starts_with('.')
+        || EXTENSIONS.contains(&extension.as_str())
+        || COMPRESSED.contains(&extension.as_str());
+    if looks_like_files || path.exists() {
+        return Ok(Source::Files(path));
+    }
+    let (name, version) = match written.split_once('@') {
+        Some((name, version)) => (name, Some(version.to_owned())),
+        None => (written, None),
+    };
+    Ok(Source::Registered {
+        name: name.to_owned(),
+        version,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[track_caller]
+    fn check_source(written: &str, expected: Result<Source, &str>) {
+        match (find_source(Path::new("configs/a.yaml"), written), expected) {
+            (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{written}"),
+            (Err(found), Err(part)) => assert!(found.contains(part), "{found}"),
+            (found, expected) => panic!("{found:?}, expected {expected:?}"),
+        }
+    }
+
+    #[test]
+    fn paths_and_names_of_datasets_are_distinguished() {
+        let files = |path: &str| Ok(Source::Files(PathBuf::from(path)));
+        let registered = |name: &str, version: Option<&str>| {
+            Ok(Source::Registered {
+                name: name.into(),
+                version: version.map(Into::into),
+            })
+        };
+        check_source("./data/d.csv", files("configs/data/d.csv"));
+        check_source("d.parquet", files("configs/d.parquet"));
+        check_source("*.csv", files("configs/*.csv"));
+        check_source("/data/d", files("/data/d"));
+        check_source("digits", registered("digits", None));
+        check_source(
+            "digits@0123456789ab",
+            registered("digits", Some("0123456789ab")),
+        );
+        check_source("https://a.b/c.csv", Err("add it with bonfire dataset add"));
+    }
+
+    #[test]
+    fn validation_rows_need_no_column_that_is_not_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let row = |i: u32| format!("{i},n{i},{}\n", i % 2);
+        let rows: String = (0..20).map(row).collect();
+        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata: { dataset: d.csv, valid: v.csv, label: y }\n";
+        for (name, content) in [
+            ("d.csv", format!("x,name,y\n{rows}")),
+            ("v.csv", "x,y\n3,0\n5,1\n".to_owned()),
+            ("a.yaml", text.to_owned()),
+        ] {
+            std::fs::write(dir.path().join(name), content).unwrap();
+        }
+        let args = SpecArgs {
+            spec: dir.path().join("a.yaml"),
+            overrides: vec![],
+        };
+        SpecFile::read(&args).unwrap().check_data().unwrap();
+    }
+
+    #[test]
+    fn validation_rows_are_checked_before_a_join() {
+        let dir = tempfile::tempdir().unwrap();
+        let row = |i: u32| format!("{i},2024-01-{},n{i},{}\n", i + 10, i % 2);
+        let rows: String = (0..20).map(row).collect();
+        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata: { dataset: d.csv, valid: v.csv, label: y, join: [f], entity: id, time: at }\n";
+        std::fs::write(dir.path().join("d.csv"), format!("id,at,name,y\n{rows}")).unwrap();
+        std::fs::write(dir.path().join("a.yaml"), text).unwrap();
+        let check = |valid: &str| {
+            std::fs::write(dir.path().join("v.csv"), valid).unwrap();
+            let args = SpecArgs {
+                spec: dir.path().join("a.yaml"),
+                overrides: vec![],
+            };
+            let checked = SpecFile::read(&args).unwrap().check_data();
+            checked.err().map_or_else(String::new, |e| e.to_string())
+        };
+        // The column `name` is not used, since it is different in each row.
+        assert_eq!(check("id,at,y\n3,2024-02-01,0\n5,2024-02-02,1\n"), "");
+        for (valid, missing) in [
+            ("id,y\n3,0\n5,1\n", "at"),
+            ("id,at\n3,2024-02-01\n5,2024-02-02\n", "y"),
+        ] {
+            let expected = format!("a.yaml:6:32: data.valid: has no column {missing:?}");
+            let found = check(valid);
+            assert!(found.contains(&expected), "{found}");
+        }
+    }
+
+    #[test]
+    fn problems_with_the_data_have_a_position_in_the_spec() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.yaml");
+        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata:\n  dataset: none.csv\n  label: y\n";
+        std::fs::write(&path, text).unwrap();
+        let args = SpecArgs {
+            spec: path.clone(),
+            overrides: vec![],
+        };
+        let found = SpecFile::read(&args)
+            .unwrap()
+            .check_data()
+            .unwrap_err()
+            .to_string();
+        assert!(
+            found.contains("a.yaml:7:12: data.dataset: cannot read"),
+            "{found}"
+        );
+        std::fs::write(dir.path().join("none.csv"), "x,z\n1,a\n2,b\n").unwrap();
+        let found = SpecFile::read(&args)
+            .unwrap()
+            .check_data()
+            .unwrap_err()
+            .to_string();
+        assert!(found.contains("a.yaml:8:10: data.label"), "{found}");
+    }
+}

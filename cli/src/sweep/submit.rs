@@ -1,0 +1,263 @@
+//! Submits a spec: imports and uploads its rows, then creates the sweep.
+
+use std::fs::File;
+use std::path::Path;
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::{BlobRef, DatasetManifest};
+use bonfire_domain::origin::Origin;
+use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::validate::{Rows, valid_notices};
+use bonfire_proto::client::Fleet;
+use bonfire_proto::wire::Submit;
+
+use crate::connect::signals::Signals;
+use crate::connect::{Link, documents};
+use crate::dataset::import::{Import, interrupted};
+use crate::dataset::name::{dataset_name, derived_name};
+use crate::dataset::{feature, not_from_files};
+use crate::output::errors::{Exit, Failure};
+use crate::output::notices;
+use crate::output::progress::Transfer;
+use crate::sweep::files::Files;
+use crate::sweep::origin;
+use crate::sweep::spec_file::{DATASET, Source, SpecFile, VALID};
+
+/// A spec whose rows are in the fleet.
+#[derive(Clone, Debug)]
+pub struct Submission {
+    pub spec: Spec,
+    pub dataset: Option<Digest>,
+    /// The validation rows as `NAME@VERSION`, without the features of `data.join`.
+    pub valid: Option<String>,
+    pub origin: Origin,
+}
+
+/// Uploads the rows of a spec, and adds the dataset version to it.
+///
+/// # Errors
+/// Rows cannot be read or do not match the spec, the fleet cannot store them, Ctrl-C.
+pub async fn prepare(
+    link: &Link,
+    file: &SpecFile,
+    signals: &mut Signals,
+) -> Result<Submission, Failure> {
+    let mut spec = file.spec.clone();
+    check_names(link, file).await?;
+    for view in file.join_settings().map_or(&[][..], |data| &data.join) {
+        feature::find(link, view)
+            .await
+            .map_err(|failure| match failure.exit {
+                Exit::NotFound => {
+                    let hint = failure
+                        .hint
+                        .map_or_else(String::new, |hint| format!("; {hint}"));
+                    let message = format!("{}{hint}", failure.text);
+                    file.problems(vec![Problem::at_path("data.join", message)])
+                }
+                _ => failure,
+            })?;
+    }
+    if let Some(program) = &mut spec.program {
+        let files = file.program_files()?;
+        if !files.is_empty() {
+            program.archive = Some(send_files(link, &files, signals).await?);
+        }
+    }
+    let origin = origin::of(&file.path);
+    let (mut name, mut manifest) = match &file.source {
+        Source::None => {
+            return Ok(Submission {
+                spec,
+                dataset: None,
+                valid: None,
+                origin,
+            });
+        }
+        Source::Files(source) => {
+            let name = file.dataset_name().unwrap_or_default();
+            let import = Import {
+                source,
+                display_name: None,
+                options: file.import_options(),
+                name: &name,
+            };
+            let manifest = import
+                .run(link, signals, |m| {
+                    file.check_columns(&m.columns, Rows::All(m.rows))
+                })
+                .await?;
+            (name, manifest)
+        }
+        Source::Registered { name, version } => {
+            let manifest =
+                dataset_manifest(&link.fleet, file, DATASET, name, version.as_deref()).await?;
+            file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
+            (name.clone(), manifest)
+        }
+    };
+    let valid = prepare_valid(link, file, (&name, &manifest), signals).await?;
+    if let Some(data) = &mut spec.data {
+        data.valid.clone_from(&valid);
+        if !data.join.is_empty() {
+            (name, manifest) = feature::join(link, &name, &manifest, data, signals).await?;
+            file.check_joined_columns(&manifest.columns, Rows::All(manifest.rows))?;
+        }
+        data.dataset = format!("{name}@{}", manifest.version.short());
+    }
+    let assumed = bonfire_domain::validate::notices(&spec, &manifest.columns, manifest.rows);
+    notices(&assumed);
+    let spec = bonfire_domain::validate::complete(&spec, &manifest.columns, manifest.rows);
+    Ok(Submission {
+        spec,
+        dataset: Some(manifest.version),
+        valid,
+        origin,
+    })
+}
+
+/// Checks that the files of a spec do not replace a feature view, or a dataset with its own source.
+async fn check_names(link: &Link, file: &SpecFile) -> Result<(), Failure> {
+    let dataset = file.dataset_name().unwrap_or_default();
+    let mut names = Vec::new();
+    if let Source::Files(_) = &file.source {
+        names.push((DATASET, dataset.clone()));
+    }
+    if let Source::Files(source) = &file.valid {
+        names.push((VALID, valid_name(source, &dataset)));
+    }
+    for (key, name) in names {
+        if let Some(problem) = not_from_files(link, &name).await? {
+            let message = format!(
+                "{problem}, which the rows of this file would replace; rename the file, or write {name} to use the existing rows"
+            );
+            return Err(file.problems(vec![Problem::at_path(key, message)]));
+        }
+    }
+    Ok(())
+}
+
+/// Name of the dataset with the validation rows of a file. It differs from that of the training dataset, whose newest version is used by
+/// default.
+fn valid_name(source: &Path, dataset: &str) -> String {
+    let name = dataset_name(source).filter(|name| name != dataset);
+    name.unwrap_or_else(|| derived_name(dataset, "-valid"))
+}
+
+/// Uploads the rows of `data.valid`. Returns the name and the full digest of their version.
+///
+/// - `dataset`: name and manifest of the training rows.
+async fn prepare_valid(
+    link: &Link,
+    file: &SpecFile,
+    dataset: (&str, &DatasetManifest),
+    signals: &mut Signals,
+) -> Result<Option<String>, Failure> {
+    let training = (&dataset.1.columns[..], dataset.1.rows);
+    let check =
+        |m: &DatasetManifest| file.check_valid_columns(training, &m.columns, Rows::All(m.rows));
+    let (name, valid) = match &file.valid {
+        Source::None => return Ok(None),
+        Source::Files(source) => {
+            let mut options = file.check_valid_data(training)?;
+            options.read_as_in(dataset.1);
+            let name = valid_name(source, dataset.0);
+            let import = Import {
+                source,
+                display_name: None,
+                options,
+                name: &name,
+            };
+            let manifest = import.run(link, signals, check).await?;
+            (name, manifest)
+        }
+        Source::Registered { name, version } => {
+            let manifest =
+                dataset_manifest(&link.fleet, file, VALID, name, version.as_deref()).await?;
+            check(&manifest)?;
+            (name.clone(), manifest)
+        }
+    };
+    notices(&valid_notices(&file.spec, dataset.1, &valid));
+    Ok(Some(format!("{name}@{}", valid.version.hex())))
+}
+
+/// Creates the sweep and returns its name.
+///
+/// # Errors
+/// The fleet's refusal.
+pub async fn submit(fleet: &Fleet, submission: &Submission) -> Result<String, Failure> {
+    let submit = Submit {
+        request_id: documents::random_id()?,
+        name: submission.spec.name.clone(),
+        spec: submission.spec.canonical(),
+        dataset: submission.dataset,
+        fixed_name: false,
+        origin: submission.origin.clone(),
+    };
+    Ok(fleet.submit(submit).await?)
+}
+
+/// The manifest of a dataset that a spec names in the field `key`. The name must be complete, because a prefix might match another dataset
+/// later.
+///
+/// # Errors
+/// If the dataset or version does not exist, the error has the position in the spec.
+pub async fn dataset_manifest(
+    fleet: &Fleet,
+    file: &SpecFile,
+    key: &str,
+    name: &str,
+    version: Option<&str>,
+) -> Result<DatasetManifest, Failure> {
+    let manifest = async {
+        let found = documents::dataset(fleet, name).await?.name;
+        if found != name {
+            let text = format!("no dataset is named {name} (did you mean {found}?)");
+            return Err(Failure::not_found(text));
+        }
+        documents::version_manifest(fleet, name, version).await
+    };
+    manifest.await.map_err(|failure| {
+        if failure.exit != Exit::NotFound {
+            return failure;
+        }
+        let text = failure.text;
+        let message = format!("{text}, and there is no such file next to the spec");
+        file.problems(vec![Problem::at_path(key, message)])
+    })
+}
+
+/// Uploads the files of a program as an archive.
+///
+/// # Errors
+/// Files cannot be read, the fleet cannot store them, Ctrl-C.
+async fn send_files(link: &Link, files: &Files, signals: &mut Signals) -> Result<BlobRef, Failure> {
+    let (folder, _lock) = link.scratch()?;
+    let path = folder.path().join("files.tar.zst");
+    let pack = || {
+        files.pack(File::create(&path)?)?;
+        bonfire_store::blob_of(File::open(&path)?)
+    };
+    let blob = pack()
+        .map_err(|e| Failure::failed(format!("cannot pack the files of the command: {e}")))?;
+    let mut transfer = Transfer::new("uploading the files of the command", "bytes");
+    let blobs = link.fleet.blobs();
+    tokio::select! {
+        uploaded = blobs.put_file(blob.digest, &path) => uploaded?,
+        () = signals.next() => return Err(interrupted()),
+    }
+    transfer.update(blob.bytes, Some(blob.bytes));
+    Ok(blob)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validation_rows_have_their_own_dataset() {
+        assert_eq!(valid_name(Path::new("b/new.csv"), "old"), "new");
+        assert_eq!(valid_name(Path::new("b/old.csv"), "old"), "old-valid");
+    }
+}

@@ -1,0 +1,108 @@
+//! `validate` and `schema`: checks a spec without running it.
+
+use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::spec::json_schema;
+use bonfire_domain::validate::Rows;
+
+use crate::args::{Global, Schema, SchemaKind, Validate};
+use crate::connect::{Link, Need};
+use crate::dataset::files::total_bytes;
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::{json, note, notices, print_result};
+use crate::sweep::spec_file::{DATASET, Source, SpecFile, VALID};
+use crate::sweep::submit;
+
+/// Checks a spec, alone and against its data.
+///
+/// # Errors
+/// All problems with their positions.
+pub async fn validate(global: &Global, args: &Validate) -> Outcome {
+    let file = SpecFile::read(&args.spec)?;
+    file.warn();
+    check_data(global, &file).await?;
+    print_result(&file.spec.resolved(), || match args.resolved {
+        true => file.spec.resolved_yaml(),
+        false => format!("{} is valid", file.path.display()),
+    })
+}
+
+/// The dataset of a spec.
+pub struct DatasetSummary {
+    pub columns: Vec<Column>,
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+/// Checks a spec against its data in files or in the fleet. `None` if there is no data, or no fleet to ask.
+///
+/// # Errors
+/// All problems.
+pub async fn check_data(
+    global: &Global,
+    file: &SpecFile,
+) -> Result<Option<DatasetSummary>, Failure> {
+    let summary = match file.check_data()? {
+        Some(summary) => {
+            notices(&file.notices(&summary));
+            DatasetSummary {
+                columns: summary.columns,
+                rows: summary.rows_expected,
+                bytes: summary.bytes,
+            }
+        }
+        None => {
+            let Some(manifest) = registered_manifest(global, file, DATASET).await? else {
+                return Ok(None);
+            };
+            file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
+            file.check_valid_data((&manifest.columns, manifest.rows))?;
+            DatasetSummary {
+                rows: manifest.rows,
+                bytes: total_bytes(&manifest),
+                columns: manifest.columns,
+            }
+        }
+    };
+    if let Some(valid) = registered_manifest(global, file, VALID).await? {
+        let dataset = (&summary.columns[..], summary.rows);
+        file.check_valid_columns(dataset, &valid.columns, Rows::All(valid.rows))?;
+    }
+    Ok(Some(summary))
+}
+
+/// A dataset in the fleet that the spec names at `key`, if there is a fleet.
+async fn registered_manifest(
+    global: &Global,
+    file: &SpecFile,
+    key: &str,
+) -> Result<Option<DatasetManifest>, Failure> {
+    let source = match key {
+        VALID => &file.valid,
+        _ => &file.source,
+    };
+    let Source::Registered { name, version } = source else {
+        return Ok(None);
+    };
+    let link = match Link::open(global, Need::Read).await {
+        Ok(link) => link,
+        Err(failure) => {
+            note(&format!("dataset {name} was not checked: {}", failure.text));
+            return Ok(None);
+        }
+    };
+    submit::dataset_manifest(&link.fleet, file, key, name, version.as_deref())
+        .await
+        .map(Some)
+}
+
+/// Prints the JSON schema for a kind of spec.
+///
+/// # Errors
+/// None for the kinds that the command accepts.
+pub fn schema(args: &Schema) -> Outcome {
+    let SchemaKind::Sweep = args.kind;
+    let schema =
+        json_schema("sweep").ok_or_else(|| Failure::failed("there is no schema for sweep"))?;
+    json::print(&schema);
+    Ok(Exit::Done)
+}

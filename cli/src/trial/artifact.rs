@@ -1,0 +1,128 @@
+//! The `trial artifact` commands: files of a trial.
+
+use std::path::Path;
+
+use bonfire_domain::Digest;
+use bonfire_domain::cluster::check_artifact_name;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::view::ArtifactDocument;
+use bonfire_proto::wire::AddArtifact;
+use bonfire_store::AtomicFile;
+use serde_json::json;
+
+use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
+use crate::connect::{Link, Need, documents};
+use crate::output::errors::{Failure, Outcome, cannot_write};
+use crate::output::table::{self, Left, Right};
+use crate::output::{print_result, text};
+
+pub async fn run(global: &Global, command: &ArtifactCommand) -> Outcome {
+    match command {
+        ArtifactCommand::Add(args) => add(global, args).await,
+        ArtifactCommand::List(args) => list(global, &args.trial).await,
+        ArtifactCommand::Get(args) => get(global, args).await,
+    }
+}
+
+async fn add(global: &Global, args: &AddFile) -> Outcome {
+    let name = match &args.name {
+        Some(name) => name.clone(),
+        None => file_name(&args.file)?,
+    };
+    check_artifact_name(&name).map_err(|problem| {
+        Failure::invalid(format!(
+            "{name:?} is not a valid name for an artifact: {problem}"
+        ))
+    })?;
+    let blob = digest_of(&args.file)?;
+    let link = Link::open(global, Need::Read).await?;
+    // Checked first, so that nothing is uploaded for a trial that does not exist.
+    let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
+    let uploaded = link.fleet.blobs().put_file(blob.digest, &args.file).await;
+    uploaded.map_err(|e| Failure::from(e).context(args.file.display()))?;
+    let add = AddArtifact {
+        trial,
+        name: name.clone(),
+        blob,
+    };
+    let trial = link.fleet.add_artifact(add).await?;
+    let document =
+        json!({ "trial": trial, "name": name, "bytes": blob.bytes, "digest": blob.digest.hex() });
+    print_result(&document, || {
+        format!(
+            "{name} ({}) is attached to {trial}",
+            text::bytes(blob.bytes)
+        )
+    })
+}
+
+fn file_name(file: &Path) -> Result<String, Failure> {
+    let name = file.file_name().and_then(|name| name.to_str());
+    let failure = || Failure::invalid(format!("{} gives no name for the artifact", file.display()));
+    name.map(str::to_owned)
+        .ok_or_else(|| failure().hint("set one with --name NAME"))
+}
+
+fn digest_of(file: &Path) -> Result<BlobRef, Failure> {
+    let failed =
+        |e: std::io::Error| Failure::invalid(format!("cannot read {}: {e}", file.display()));
+    let opened = std::fs::File::open(file).map_err(failed)?;
+    let metadata = opened.metadata().map_err(failed)?;
+    if !metadata.is_file() {
+        let failure = Failure::invalid(format!("{} is not a file", file.display()));
+        return Err(
+            failure.hint("attach the files of a folder one by one, with --name FOLDER/FILE")
+        );
+    }
+    bonfire_store::blob_of(opened).map_err(failed)
+}
+
+async fn list(global: &Global, selector: &str) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    let artifacts = documents::trial(&link.fleet, selector).await?.artifacts;
+    print_result(&artifacts, || match artifacts.is_empty() {
+        true => "no artifacts".to_owned(),
+        false => rows(&artifacts),
+    })
+}
+
+/// A table of artifacts.
+pub fn rows(artifacts: &[ArtifactDocument]) -> String {
+    table::of(
+        artifacts,
+        &[
+            ("artifact", Left, &|a| a.name.clone()),
+            ("size", Right, &|a| text::bytes(a.bytes)),
+            ("added", Left, &|a| table::short_time(&a.added)),
+        ],
+    )
+}
+
+async fn get(global: &Global, args: &GetFile) -> Outcome {
+    let link = Link::open(global, Need::Read).await?;
+    let document = documents::trial(&link.fleet, &args.trial).await?;
+    let (trial, artifacts) = (document.row.trial, document.artifacts);
+    let found = artifacts.into_iter().find(|a| a.name == args.name);
+    let artifact = found.ok_or_else(|| {
+        Failure::not_found(format!("{trial} has no artifact {}", args.name)).hint(format!(
+            "see bonfire trial artifact list {trial}{}",
+            link.flags()
+        ))
+    })?;
+    let digest = Digest::parse(&artifact.digest)
+        .ok_or_else(|| Failure::failed(format!("{} is not a digest", artifact.digest)))?;
+    let last = artifact.name.rsplit('/').next().unwrap_or(&artifact.name);
+    let file = args.file.clone().unwrap_or_else(|| last.into());
+    let (target, permissions) = AtomicFile::target(&file).map_err(cannot_write(&file))?;
+    // An incomplete download has the extension `part`. Without a name of its own, it could replace another file of the user.
+    let download = target.with_file_name(format!(".{}.download", digest.hex()));
+    let written = link.fleet.blobs().get_file(digest, &download).await;
+    written.map_err(|e| Failure::from(e).context(&artifact.name))?;
+    if let Some(permissions) = permissions {
+        std::fs::set_permissions(&download, permissions).map_err(cannot_write(&file))?;
+    }
+    std::fs::rename(&download, &target).map_err(cannot_write(&file))?;
+    let (name, file) = (&artifact.name, file.display().to_string());
+    let document = json!({ "name": name, "bytes": artifact.bytes, "file": file });
+    print_result(&document, || format!("{name} is written to {file}"))
+}
