@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::app::{App, AppError, SINGLE_NODE};
 use crate::clock::Clock;
-use crate::cluster::{Coordinators, Replicator};
 use crate::config::Limits;
 use crate::health::Health;
 use crate::http::serving::Http;
 use crate::metrics::{Levels, Metrics};
+use crate::peers::{Coordinators, Replicator};
 use crate::replicas::Replicas;
 use crate::runs::Runs;
 use crate::tracker::Tracker;
@@ -97,10 +97,10 @@ impl Context {
         let ready = self.health.is_ready();
         let uptime_seconds = self.clock.now().now.0 as f64 / 1e3;
         let since = self.milliseconds() - 3_600_000;
-        let drift = self.runs.read(move |db| bonfire_runs::drifts(db, since));
+        let drift = self.runs.read(move |db| bonfire_records::drifts(db, since));
         // If the database cannot be read, the other metrics are still useful.
         let drift = drift.await.unwrap_or_default();
-        let failed_checks = self.runs.read(bonfire_runs::failed_checks).await;
+        let failed_checks = self.runs.read(bonfire_records::failed_checks).await;
         let failed_checks = failed_checks.unwrap_or_default();
         let levels = self.app.read(move |view| {
             let cluster = view.cluster;

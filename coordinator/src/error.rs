@@ -46,7 +46,7 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("{0}")]
-    Runs(#[source] bonfire_runs::RunsError),
+    Runs(#[source] bonfire_records::RunsError),
     #[error(transparent)]
     Run(#[from] RunError),
 }

@@ -4,7 +4,7 @@
 use bonfire_domain::spec::{
     hidden_address, is_hidden_address, notify_address, with_notify_address,
 };
-use bonfire_runs::Deployment;
+use bonfire_records::Deployment;
 use serde_json::Value;
 
 use crate::context::Context;
@@ -50,7 +50,7 @@ async fn find(context: &Context, shown: &str) -> Result<String, UnknownAddress> 
     if !is_hidden_address(shown) {
         return Ok(shown.to_owned());
     }
-    let deployments = context.runs.read(bonfire_runs::deployments).await;
+    let deployments = context.runs.read(bonfire_records::deployments).await;
     let mut known: Vec<String> = deployments.iter().flatten().flat_map(addresses).collect();
     let cluster = context.app.snapshot().await;
     let sweeps = cluster.iter().flat_map(|cluster| cluster.sweeps());

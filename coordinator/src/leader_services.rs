@@ -19,12 +19,12 @@ use tokio_util::sync::CancellationToken;
 use crate::app::{App, AppError, Input, LoopMessage};
 use crate::auth::{AuthRules, guard};
 use crate::clock::Clock;
-use crate::cluster::{self, BlobStore, Coordinators, Replicator};
 use crate::config::Limits;
 use crate::context::{BlobChecks, Context};
 use crate::grpc::{self, Readiness};
 use crate::health::{Component, Health};
 use crate::metrics::Metrics;
+use crate::peers::{self, BlobStore, Coordinators, Replicator};
 use crate::replicas::Replicas;
 use crate::tokens::Tokens;
 use crate::tracker::{Index, Job, StoredSegment, Tracker, TrackerEnd, TrackerParts};
@@ -135,7 +135,7 @@ impl LeaderServices {
             tokio::spawn(log_segments(context.clone(), stored_segments)),
             tokio::spawn(time),
             tokio::spawn(notify::follow(context.clone())),
-            tokio::spawn(cluster::hand_over_when_full(context.clone())),
+            tokio::spawn(peers::hand_over_when_full(context.clone())),
             tokio::spawn(retrain::resume(context.clone())),
         ];
         Ok(LeaderServices {

@@ -8,7 +8,6 @@ mod app;
 mod asks;
 mod auth;
 mod clock;
-mod cluster;
 mod commands;
 mod config;
 mod context;
@@ -24,6 +23,7 @@ mod janitor;
 mod leader_services;
 mod metrics;
 mod notify;
+mod peers;
 mod permissions;
 mod replicas;
 mod retrain;
@@ -51,7 +51,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// The reports of model servers.
-pub use bonfire_runs::{Counts, Quality, Report};
+pub use bonfire_records::{Counts, Quality, Report};
 pub use config::{ConfigError, CoordinatorConfig, Limits, PORT};
 pub use data_dir::{ADDRESS, discover};
 pub use error::{RunError, StartError};
@@ -168,9 +168,9 @@ pub async fn start(
     shutdown: CancellationToken,
 ) -> Result<RunningCoordinator, StartError> {
     if !config.join.is_empty() {
-        return cluster::start(config, shutdown).await;
+        return peers::start(config, shutdown).await;
     }
-    if cluster::is_joined(&config.data) {
+    if peers::is_joined(&config.data) {
         return Err(StartError::Joined { data: config.data });
     }
     // For a new data directory, the port is opened first, so that no directory is created if the port is in use. For an existing one, the

@@ -44,7 +44,7 @@ pub(crate) fn start(context: &Context, deployment: &str) {
 
 /// Continues retraining that was interrupted by a restart of the coordinator.
 pub(crate) async fn resume(context: Context) {
-    let deployments = context.runs.read(bonfire_runs::deployments).await;
+    let deployments = context.runs.read(bonfire_records::deployments).await;
     for deployment in deployments.unwrap_or_default() {
         if !deployment.retraining.is_empty() {
             start(&context, &deployment.name);

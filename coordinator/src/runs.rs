@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bonfire_runs::{RunsError, Write, WriteResult};
+use bonfire_records::{RunsError, Write, WriteResult};
 use bonfire_store::{LocalBlobs, StoreError};
 use rusqlite::Connection;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -86,7 +86,7 @@ impl Runs {
     pub(crate) fn open(dir: &Path) -> Result<Runs, StartError> {
         std::fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
         let path = dir.join(DATABASE);
-        let connection = bonfire_runs::open(&path).map_err(StartError::Runs)?;
+        let connection = bonfire_records::open(&path).map_err(StartError::Runs)?;
         let files = LocalBlobs::open(&dir.join(FILES))?;
         let (jobs, queue) = mpsc::channel(WRITES_MAX);
         let (stored_sender, stored) = watch::channel(0);
@@ -178,7 +178,7 @@ impl Runs {
     pub(crate) async fn delete_unused_files(&self, age: Duration) {
         let files = self.files.clone();
         let deleted = self.read(move |db| {
-            let used: BTreeSet<String> = bonfire_runs::digests(db)?.into_iter().collect();
+            let used: BTreeSet<String> = bonfire_records::digests(db)?.into_iter().collect();
             let store_error = |error: StoreError| failed(error.to_string());
             for file in files.list().map_err(store_error)? {
                 let is_old = file.modified.elapsed().is_ok_and(|since| since >= age);
@@ -235,7 +235,7 @@ impl Runs {
             let free = readers.lock().unwrap_or_else(PoisonError::into_inner).pop();
             let connection = match free {
                 Some(connection) => connection,
-                None => bonfire_runs::open_reader(&path)?,
+                None => bonfire_records::open_reader(&path)?,
             };
             let result = read(&connection);
             let mut free = readers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -251,7 +251,7 @@ impl Runs {
 /// # Errors
 /// It cannot be read, or the copy cannot be written.
 pub fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
-    let reader = bonfire_runs::open_reader(&from.join(DATABASE))?;
+    let reader = bonfire_records::open_reader(&from.join(DATABASE))?;
     let to = to.join(DATABASE).display().to_string();
     reader.execute("VACUUM INTO ?1", [to])?;
     Ok(())
@@ -384,7 +384,7 @@ impl Writer {
             let _ = std::fs::remove_file(format!("{}{end}", self.path.display()));
         }
         std::fs::rename(with, &self.path).map_err(|e| failed(e.to_string()))?;
-        self.connection = bonfire_runs::open(&self.path)?;
+        self.connection = bonfire_records::open(&self.path)?;
         self.connection.execute_batch(CREATE_STORED)?;
         self.stored.send_replace(last_stored(&self.connection)?);
         Ok(WriteResult::Nothing)
@@ -441,7 +441,7 @@ mod tests {
         runs.replace(dir.path().join(DATABASE)).await.unwrap();
         finish.send(()).unwrap();
         reading.await.unwrap().unwrap();
-        let found = runs.read(|db| bonfire_runs::experiment_by_name(db, "new"));
+        let found = runs.read(|db| bonfire_records::experiment_by_name(db, "new"));
         assert!(found.await.is_ok());
     }
 }

@@ -4,10 +4,10 @@
 
 mod asks;
 mod blobs;
-mod cluster;
 mod edge;
 mod fleet;
 mod notifications;
+mod peers;
 mod permissions;
 mod reports;
 mod restart;

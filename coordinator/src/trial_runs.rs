@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bonfire_domain::cluster::{Cluster, Sweep, Trial, TrialState};
 use bonfire_domain::view::{parameters_json, run_id};
 use bonfire_domain::{TrialId, WallMs};
-use bonfire_runs::{Metric, Pair, RunsError, TrialRun, Write};
+use bonfire_records::{Metric, Pair, RunsError, TrialRun, Write};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 

@@ -24,9 +24,9 @@ use super::waiting_clients::WaitingClients;
 use super::{App, Attempts, INPUTS_MAX, LoopMessage};
 use crate::RunError;
 use crate::clock::{Clock, LoopTime};
-use crate::cluster::Peers;
 use crate::health::{Component, Health};
 use crate::metrics::Metrics;
+use crate::peers::Peers;
 
 /// The node id of a single coordinator.
 pub(crate) const SINGLE_NODE: u64 = 1;

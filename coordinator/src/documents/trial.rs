@@ -3,7 +3,7 @@
 use bonfire_domain::view::{self, ArtifactDocument};
 use bonfire_domain::{WallMs, select};
 use bonfire_proto::wire::Document;
-use bonfire_runs::{RunsError, files_of_run};
+use bonfire_records::{RunsError, files_of_run};
 
 use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::context::Context;

@@ -26,10 +26,10 @@ use tokio_stream::Stream;
 use tokio_util::io::ReaderStream;
 
 use crate::app::App;
-use crate::cluster::{BlobStore, Replicator};
 use crate::config::Limits;
 use crate::context::Context;
 use crate::metrics::Metrics;
+use crate::peers::{BlobStore, Replicator};
 
 /// Bodies up to this size are read into memory before they are written.
 const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;

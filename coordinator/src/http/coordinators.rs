@@ -7,15 +7,15 @@ use axum::routing::delete;
 use http::StatusCode;
 use serde_json::json;
 
-use crate::cluster;
 use crate::context::Context;
+use crate::peers;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new().route("/v1/coordinators/{address}", delete(remove))
 }
 
 async fn remove(State(context): State<Context>, Path(address): Path<String>) -> Response {
-    match cluster::remove(&context, &address).await {
+    match peers::remove(&context, &address).await {
         Ok(()) => StatusCode::ACCEPTED.into_response(),
         Err(reason) => (
             StatusCode::CONFLICT,

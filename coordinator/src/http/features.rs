@@ -3,7 +3,7 @@
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::routing::{get, put};
 use axum::{Json, Router};
-use bonfire_runs::{self as runs, Code, DataWrite, FeaturesWrite, Refusal, RunsError, Write};
+use bonfire_records::{self as runs, Code, DataWrite, FeaturesWrite, Refusal, RunsError, Write};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_proto::client::NO_LEADER;
-use bonfire_runs::{Code, RunsError};
+use bonfire_records::{Code, RunsError};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Uri, header};
 use serde_json::json;

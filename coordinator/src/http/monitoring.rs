@@ -4,7 +4,7 @@ use axum::extract::{Path, Query, State};
 use axum::routing::get;
 use axum::{Json, Router};
 use bonfire_domain::spec::Notify;
-use bonfire_runs::{
+use bonfire_records::{
     self as runs, Deployment, MonitorReport, Report, RunsError, ServingWrite, Write, WriteResult,
 };
 use serde::Deserialize;

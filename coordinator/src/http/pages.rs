@@ -6,7 +6,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use bonfire_domain::Digest;
-use bonfire_runs as runs;
+use bonfire_records as runs;
 use http::{HeaderMap, StatusCode, header};
 use serde_json::json;
 use tokio_util::io::ReaderStream;

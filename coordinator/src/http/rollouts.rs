@@ -4,7 +4,7 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use bonfire_runs::{self as runs, Counts, RolloutWrite, Write};
+use bonfire_records::{self as runs, Counts, RolloutWrite, Write};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

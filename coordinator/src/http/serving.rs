@@ -8,7 +8,7 @@ use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
-use bonfire_runs::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
+use bonfire_records::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};

@@ -3,7 +3,7 @@
 use axum::extract::{Path, State};
 use axum::routing::get;
 use axum::{Json, Router};
-use bonfire_runs::{self as runs, DataWrite, Write};
+use bonfire_records::{self as runs, DataWrite, Write};
 use serde_json::Value;
 
 use super::HttpError;

@@ -28,9 +28,9 @@ pub(crate) use merge::{merge, unsealed};
 pub(crate) use points::Points;
 pub(crate) use series::{LogEntry, Series};
 
-use crate::cluster::Replicator;
 use crate::health::Health;
 use crate::metrics::Metrics;
+use crate::peers::Replicator;
 use writer::Writer;
 
 /// Maximum number of jobs that wait for the thread.

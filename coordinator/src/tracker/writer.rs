@@ -11,9 +11,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::index::Reports;
 use super::{Index, Job, StoredSegment, TrackerParts};
-use crate::cluster::Replicator;
 use crate::health::{Component, Health};
 use crate::metrics::Metrics;
+use crate::peers::Replicator;
 
 /// Maximum number of jobs that are handled together.
 const BATCH_JOBS_MAX: usize = 64;

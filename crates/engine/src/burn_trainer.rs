@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use bonfire_spec::{Batch, BatchInput};
 use burn::tensor::{Device, Tensor};
 
-use crate::base::{Base, ModelInfo};
 use crate::blocks::{Block, SharedValues};
 use crate::codec;
 use crate::error::TrainError;
 use crate::flat::sum_of_squares;
 use crate::loss_function::LossFunction;
+use crate::model_step::{ModelInfo, ModelStep};
 use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::Optimizer;
@@ -25,7 +25,7 @@ pub(crate) const CLIP_EPSILON: f64 = 1e-6;
 
 /// A model, its optimiser, and the accumulated part of a step.
 pub(crate) struct BurnTrainer<N> {
-    base: Base<N>,
+    model_step: ModelStep<N>,
     /// The values of the parameters, in the layout's order. The model's tensors read the same memory.
     weights: Vec<Block>,
     optimizer: Optimizer,
@@ -44,12 +44,12 @@ impl<N: Net> BurnTrainer<N> {
         device: Device,
         init: impl FnOnce(&Device) -> N,
     ) -> Result<BurnTrainer<N>, TrainError> {
-        let (net, layout) = Base::init_net(config, &device, init);
+        let (net, layout) = ModelStep::init_net(config, &device, init);
         let (net, weights) = module::take_parameters(net)?;
-        let base = Base::new(config, loss_function, device, net, layout)?;
+        let model_step = ModelStep::new(config, loss_function, device, net, layout)?;
         Ok(BurnTrainer {
-            optimizer: base.new_optimizer(),
-            base,
+            optimizer: model_step.new_optimizer(),
+            model_step,
             weights,
             accumulated: ShardGradient::default(),
         })
@@ -57,12 +57,12 @@ impl<N: Net> BurnTrainer<N> {
 
     /// The learning rate of a step.
     pub fn learning_rate(&self, step: u64) -> f64 {
-        self.base.learning_rate(step)
+        self.model_step.learning_rate(step)
     }
 
     #[cfg(feature = "torch")]
-    pub fn base(&self) -> &Base<N> {
-        &self.base
+    pub fn model_step(&self) -> &ModelStep<N> {
+        &self.model_step
     }
 
     /// Number of steps taken.
@@ -82,7 +82,7 @@ impl<N: Net> BurnTrainer<N> {
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
     pub fn values(&self) -> Result<Vec<SharedValues>, TrainError> {
-        let buffers = module::read_buffers(self.base.net()?)?;
+        let buffers = module::read_buffers(self.model_step.net()?)?;
         let parameters = self.weights.iter().map(Block::share);
         Ok(parameters.chain(buffers.into_iter().flatten()).collect())
     }
@@ -103,15 +103,15 @@ impl<N: Net> BurnTrainer<N> {
     /// [`TrainError::Backend`] if the model was lost.
     pub fn restart(&mut self, values: &[f32]) -> Result<(), TrainError> {
         let (parameters, buffers) = values.split_at(self.parameters());
-        let net = self.base.take_net()?;
+        let net = self.model_step.take_net()?;
         let net = module::update_parameters(net, &mut self.weights, |range, values| {
             values.replace(&parameters[range]);
         });
         let net = module::update_buffers(net, |range, values| {
             values.copy_from_slice(&buffers[range]);
         });
-        self.base.put_net(net);
-        self.optimizer = self.base.new_optimizer();
+        self.model_step.put_net(net);
+        self.optimizer = self.model_step.new_optimizer();
         self.accumulated = ShardGradient::default();
         Ok(())
     }
@@ -121,9 +121,9 @@ impl<N: Net> BurnTrainer<N> {
         weights: BTreeMap<String, Vec<u8>>,
         optimizer: Optimizer,
     ) -> Result<(), TrainError> {
-        let net = self.base.take_net()?;
+        let net = self.model_step.take_net()?;
         let (net, weights) = module::take_parameters(module::replace_floats(net, weights))?;
-        self.base.put_net(net);
+        self.model_step.put_net(net);
         self.weights = weights;
         self.optimizer = optimizer;
         self.accumulated = ShardGradient::default();
@@ -149,7 +149,7 @@ impl<N: Net> BurnTrainer<N> {
 
 impl<N: Net> Trainer for BurnTrainer<N> {
     fn info(&self) -> &ModelInfo {
-        &self.base.info
+        &self.model_step.info
     }
 
     fn checksum(&self) -> u64 {
@@ -171,10 +171,15 @@ impl<N: Net> Trainer for BurnTrainer<N> {
         want_loss: bool,
     ) -> Result<(), TrainError> {
         let rows = batch.rows;
-        let (base, accumulated) = (&mut self.base, &mut self.accumulated);
-        let pass = base.backward(step, shard, batch, want_loss, accumulated)?;
-        let net = base.net()?;
-        module::add_gradients(net, pass.gradients, &base.info.layout, &mut accumulated.sum)?;
+        let (model_step, accumulated) = (&mut self.model_step, &mut self.accumulated);
+        let pass = model_step.backward(step, shard, batch, want_loss, accumulated)?;
+        let net = model_step.net()?;
+        module::add_gradients(
+            net,
+            pass.gradients,
+            &model_step.info.layout,
+            &mut accumulated.sum,
+        )?;
         self.add_statistics(pass.statistics, rows)
     }
 
@@ -189,7 +194,7 @@ impl<N: Net> Trainer for BurnTrainer<N> {
         reduced: &ShardGradient,
         report: bool,
     ) -> Result<StepReport, TrainError> {
-        reduced.check(step, &self.base.info)?;
+        reduced.check(step, &self.model_step.info)?;
         let not_finite = |what| TrainError::NonFinite { step, what };
         if report && !reduced.loss.is_finite() {
             return Err(not_finite("loss"));
@@ -198,15 +203,15 @@ impl<N: Net> Trainer for BurnTrainer<N> {
         if !grad_norm.is_finite() {
             return Err(not_finite("gradient"));
         }
-        let clip = match self.base.spec.optimizer.clip_norm {
+        let clip = match self.model_step.spec.optimizer.clip_norm {
             Some(max) => (max / (grad_norm + CLIP_EPSILON)).min(1.0),
             None => 1.0,
         };
         let scale = (clip / reduced.weight) as f32;
-        let lr = self.base.learning_rate(step);
+        let lr = self.model_step.learning_rate(step);
 
         let mut update = self.optimizer.begin(lr);
-        let net = self.base.take_net()?;
+        let net = self.model_step.take_net()?;
         let mut net = module::update_parameters(net, &mut self.weights, |range, values| {
             update.apply(values, &reduced.sum[range], scale);
         });
@@ -219,33 +224,33 @@ impl<N: Net> Trainer for BurnTrainer<N> {
                 }
             });
         }
-        self.base.put_net(net);
-        Ok(reduced.report(&self.base.info, report, grad_norm, lr))
+        self.model_step.put_net(net);
+        Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
-        self.base.predict(batch)
+        self.model_step.predict(batch)
     }
 
     fn outputs(&mut self, input: BatchInput, rows: usize) -> Result<Vec<f32>, TrainError> {
-        read_floats(self.base.outputs(input, rows)?)
+        read_floats(self.model_step.outputs(input, rows)?)
     }
 
     fn evaluate(
         &mut self,
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
-        self.base.evaluate(self.optimizer.steps_taken, next)
+        self.model_step.evaluate(self.optimizer.steps_taken, next)
     }
 
     fn snapshot(&mut self) -> Result<Snapshot, TrainError> {
-        let buffers = module::read_buffers(self.base.net()?)?;
+        let buffers = module::read_buffers(self.model_step.net()?)?;
         let weights: Vec<_> = self
             .weights
             .iter()
             .map(|block| vec![block.share()])
             .collect();
-        let layout = self.base.info.layout.clone();
+        let layout = self.model_step.info.layout.clone();
         if weights.len() != layout.parameters.len() || buffers.len() != layout.buffers.len() {
             return Err(TrainError::Backend(
                 "the model has other tensors than when it was built".to_owned(),
@@ -257,12 +262,15 @@ impl<N: Net> Trainer for BurnTrainer<N> {
 
     /// Loads weights and starts with a new optimiser.
     fn load_weights(&mut self, saved: &[u8]) -> Result<(), TrainError> {
-        let weights = codec::decode_weights(saved, &self.base.info.layout)?;
-        self.replace(weights, self.base.new_optimizer())
+        let weights = codec::decode_weights(saved, &self.model_step.info.layout)?;
+        self.replace(weights, self.model_step.new_optimizer())
     }
 
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
-        let (layout, optimizer) = (&self.base.info.layout, self.base.new_optimizer());
+        let (layout, optimizer) = (
+            &self.model_step.info.layout,
+            self.model_step.new_optimizer(),
+        );
         let weights = codec::decode_weights(&saved.weights, layout)?;
         let optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
         self.replace(weights, optimizer)

@@ -9,7 +9,6 @@
 //!
 //! burn has one random generator per process, so a process must train only one trial at a time.
 
-mod base;
 mod blocks;
 mod builtin;
 mod burn_trainer;
@@ -26,6 +25,7 @@ mod int8;
 mod local;
 mod loss_function;
 mod model;
+mod model_step;
 mod module;
 mod net;
 mod numerics;

@@ -12,13 +12,13 @@ use bonfire_collective::Part;
 use bonfire_spec::Batch;
 use bonfire_spec::spec::{Codec, LocalUpdates};
 
-use crate::base::ModelInfo;
 use crate::blocks::SharedValues;
 use crate::burn_trainer::BurnTrainer;
 use crate::codec;
 use crate::error::TrainError;
 use crate::flat::sum_of_squares;
 use crate::int8;
+use crate::model_step::ModelInfo;
 use crate::net::Net;
 use crate::trainer::{
     MetricName, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,

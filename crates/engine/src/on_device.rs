@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bonfire_spec::Batch;
 use burn::tensor::{Device, Tensor};
 
-use crate::base::{Base, ModelInfo};
 use crate::blocks::{Block, SharedValues};
 use crate::burn_trainer::{CLIP_EPSILON, STATISTICS_MOMENTUM};
 use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
 use crate::flat::Entry;
 use crate::loss_function::LossFunction;
+use crate::model_step::{ModelInfo, ModelStep};
 use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::{Rule, SharedState, state_names};
@@ -26,7 +26,7 @@ use crate::{codec, ordered};
 use flat::Kind;
 
 pub(crate) struct DeviceTrainer<N> {
-    base: Base<N>,
+    model_step: ModelStep<N>,
     /// The device without autodiff.
     device: Device,
     /// All parameters. The tensors of the model are parts of this vector.
@@ -44,14 +44,14 @@ impl<N: Net> DeviceTrainer<N> {
     /// Draws the weights on the CPU, so that they are the same for every device.
     ///
     /// # Errors
-    /// See [`Base::new`].
+    /// See [`ModelStep::new`].
     pub fn new(
         config: &TrainerConfig<'_>,
         loss_function: LossFunction,
         device: Device,
         init: impl FnOnce(&Device) -> N,
     ) -> Result<DeviceTrainer<N>, TrainError> {
-        let (net, layout) = Base::init_net(config, &Device::flex().autodiff(), init);
+        let (net, layout) = ModelStep::init_net(config, &Device::flex().autodiff(), init);
         let buffers = module::read_buffers(&net)?.into_iter().flatten();
         let buffers: Vec<f32> = buffers.flat_map(|values| values.to_vec()).collect();
         let (net, weights) = module::take_parameters(net)?;
@@ -60,7 +60,7 @@ impl<N: Net> DeviceTrainer<N> {
         let zeros = |_| weights.zeros_like();
         let net = flat::replace(net.fork(&device), Kind::Parameters, &weights);
         Ok(DeviceTrainer {
-            base: Base::new(config, loss_function, device, net, layout)?,
+            model_step: ModelStep::new(config, loss_function, device, net, layout)?,
             buffers: (!buffers.is_empty()).then(|| flat::upload(buffers, &inner)),
             states: state_names(&config.spec.optimizer).map(|name| name.map(zeros)),
             device: inner,
@@ -71,20 +71,20 @@ impl<N: Net> DeviceTrainer<N> {
     }
 
     fn set_weights(&mut self, weights: Tensor<1>) -> Result<(), TrainError> {
-        let net = flat::replace(self.base.take_net()?, Kind::Parameters, &weights);
-        self.base.put_net(net);
+        let net = flat::replace(self.model_step.take_net()?, Kind::Parameters, &weights);
+        self.model_step.put_net(net);
         self.weights = weights;
         end_fusion(&self.device);
         Ok(())
     }
 
     /// The model with its current running statistics.
-    fn for_predictions(&mut self) -> Result<&Base<N>, TrainError> {
+    fn for_predictions(&mut self) -> Result<&ModelStep<N>, TrainError> {
         if let Some(buffers) = &self.buffers {
-            let net = flat::replace(self.base.take_net()?, Kind::Buffers, buffers);
-            self.base.put_net(net);
+            let net = flat::replace(self.model_step.take_net()?, Kind::Buffers, buffers);
+            self.model_step.put_net(net);
         }
-        Ok(&self.base)
+        Ok(&self.model_step)
     }
 
     /// The sums of a step on the device. If other workers took part, they come from main memory.
@@ -100,7 +100,7 @@ impl<N: Net> DeviceTrainer<N> {
 
 impl<N: Net> Trainer for DeviceTrainer<N> {
     fn info(&self) -> &ModelInfo {
-        &self.base.info
+        &self.model_step.info
     }
 
     fn checksum(&self) -> u64 {
@@ -117,9 +117,11 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
     ) -> Result<(), TrainError> {
         let rows = batch.rows as f32;
         let counts = &mut self.accumulated;
-        let pass = self.base.backward(step, shard, batch, want_loss, counts)?;
+        let pass = self
+            .model_step
+            .backward(step, shard, batch, want_loss, counts)?;
         let new = DeviceSums {
-            gradient: flat::gradient(self.base.net()?, pass.gradients, &self.device),
+            gradient: flat::gradient(self.model_step.net()?, pass.gradients, &self.device),
             parameters: self.parameters(),
             statistics: (!pass.statistics.is_empty())
                 .then(|| Tensor::cat(pass.statistics, 0).mul_scalar(rows)),
@@ -143,14 +145,17 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
         reduced: &ShardGradient,
         report: bool,
     ) -> Result<StepReport, TrainError> {
-        reduced.check(step, &self.base.info)?;
+        reduced.check(step, &self.model_step.info)?;
         let not_finite = |what| TrainError::NonFinite { step, what };
         if report && !reduced.loss.is_finite() {
             return Err(not_finite("loss"));
         }
         let sums = self.on_device(reduced);
         end_fusion(&self.device);
-        let (spec, mean) = (&self.base.spec.optimizer, (1.0 / reduced.weight) as f32);
+        let (spec, mean) = (
+            &self.model_step.spec.optimizer,
+            (1.0 / reduced.weight) as f32,
+        );
         let norm = (report || spec.clip_norm.is_some()).then(|| {
             let rows = sums.gradient.clone().reshape([-1, flat::ROW as i32]);
             let rows = rows.mul_scalar(mean);
@@ -169,7 +174,7 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
             let scale = (norm + CLIP_EPSILON as f32).recip().mul_scalar(max as f32);
             gradient = gradient * scale.clamp(0.0, 1.0);
         }
-        let lr = self.base.learning_rate(step);
+        let lr = self.model_step.learning_rate(step);
         let rule = Rule::new(spec, lr, self.steps_taken + 1);
         let weights = rule.step(self.weights.clone(), gradient, &mut self.states);
         self.steps_taken += 1;
@@ -178,7 +183,7 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
             self.buffers = Some(old.mul_scalar(1.0 - STATISTICS_MOMENTUM) + sums.mul_scalar(share));
         }
         self.set_weights(weights)?;
-        Ok(reduced.report(&self.base.info, report, grad_norm, lr))
+        Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
@@ -194,14 +199,14 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
     }
 
     fn snapshot(&mut self) -> Result<Snapshot, TrainError> {
-        let layout = self.base.info.layout.clone();
+        let layout = self.model_step.info.layout.clone();
         let weights = read_entries(&self.weights, &layout.parameters)?;
         let buffers = match &self.buffers {
             Some(buffers) => read_entries(buffers, &layout.buffers)?,
             None => Vec::new(),
         };
         let mut states = Vec::new();
-        let names = state_names(&self.base.spec.optimizer);
+        let names = state_names(&self.model_step.spec.optimizer);
         for (name, state) in names.into_iter().zip(&self.states) {
             if let (Some(name), Some(state)) = (name, state) {
                 states.push((name, read_entries(state, &layout.parameters)?));
@@ -215,7 +220,10 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
     }
 
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
-        let (layout, optimizer) = (&self.base.info.layout, self.base.new_optimizer());
+        let (layout, optimizer) = (
+            &self.model_step.info.layout,
+            self.model_step.new_optimizer(),
+        );
         let tensors = codec::decode_weights(&saved.weights, layout)?;
         let optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
         let values_of = |entries: &[Entry]| -> Vec<f32> {

@@ -6,10 +6,10 @@ use bonfire_spec::{Batch, BatchTarget};
 use tch::{Kind, Reduction, Tensor};
 
 use self::net::TorchNet;
-use crate::base::ModelInfo;
 use crate::burn_trainer::BurnTrainer;
 use crate::error::TrainError;
 use crate::loss_function::LossFunction;
+use crate::model_step::ModelInfo;
 use crate::net::Net;
 use crate::trainer::{
     MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
@@ -62,18 +62,20 @@ impl<N: Net> Trainer for TorchTrainer<N> {
     ) -> Result<(), TrainError> {
         self.update_net()?;
         let (rows, batch_target) = (batch.rows, &batch.target);
-        let base = self.inner.base();
-        base.check(&batch)?;
-        tch::manual_seed(base.step_seed(step, shard) as i64);
+        let model_step = self.inner.model_step();
+        model_step.check(&batch)?;
+        tch::manual_seed(model_step.step_seed(step, shard) as i64);
         let mut statistics = Vec::new();
         let output = self.net.forward(&batch.input, rows, Some(&mut statistics));
-        let (loss_function, mut counts) = (&base.info.loss_function, ShardGradient::default());
+        let (loss_function, mut counts) =
+            (&model_step.info.loss_function, ShardGradient::default());
         let loss = loss(loss_function, &output, batch_target);
         if want_loss {
-            counts.tally = base.info.empty_tally();
+            counts.tally = model_step.info.empty_tally();
             let predictions =
                 tch::no_grad(|| read_predictions(loss_function, &output, batch_target));
-            base.info
+            model_step
+                .info
                 .count(&mut counts.tally, None, &predictions, batch_target);
             counts.loss = loss.double_value(&[]);
         }
@@ -113,12 +115,12 @@ impl<N: Net> Trainer for TorchTrainer<N> {
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
         self.update_net()?;
-        let base = self.inner.base();
-        base.check(batch)?;
+        let model_step = self.inner.model_step();
+        model_step.check(batch)?;
         let output = tch::no_grad(|| self.net.forward(&batch.input, batch.rows, None));
         batch.input = bonfire_spec::BatchInput::default();
         Ok(read_predictions(
-            &base.info.loss_function,
+            &model_step.info.loss_function,
             &output,
             &batch.target,
         ))
@@ -129,12 +131,12 @@ impl<N: Net> Trainer for TorchTrainer<N> {
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
         self.update_net()?;
-        let (base, net) = (self.inner.base(), &self.net);
-        base.evaluate_with(self.inner.steps_taken(), next, &mut |batch| {
-            base.check(batch)?;
+        let (model_step, net) = (self.inner.model_step(), &self.net);
+        model_step.evaluate_with(self.inner.steps_taken(), next, &mut |batch| {
+            model_step.check(batch)?;
             let output = tch::no_grad(|| net.forward(&batch.input, batch.rows, None));
             Ok(read_predictions(
-                &base.info.loss_function,
+                &model_step.info.loss_function,
                 &output,
                 &batch.target,
             ))

@@ -7,9 +7,9 @@ use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::spec::{DeviceSpec, Spec};
 use bonfire_spec::{Batch, BatchInput};
 
-use crate::base::ModelInfo;
 use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
+use crate::model_step::ModelInfo;
 
 /// The name of a metric without `train.` or `valid.`: `loss`, `accuracy`, `macro_f1`, `roc_auc`, `average_precision`, `rmse`, `mae`, `r2`,
 /// `perplexity`.

@@ -17,7 +17,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("bonfire-store", &["bonfire-domain"]),
     ("bonfire-data", &["bonfire-spec", "bonfire-store"]),
     ("bonfire-collective", &[]),
-    ("bonfire-runs", &["bonfire-spec"]),
+    ("bonfire-records", &["bonfire-spec"]),
     // The engine uses the summation tree of `collective` for groups of one.
     ("bonfire-engine", &["bonfire-spec", "bonfire-collective"]),
     (
@@ -28,7 +28,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-consensus",
             "bonfire-proto",
             "bonfire-store",
-            "bonfire-runs",
+            "bonfire-records",
         ],
     ),
     (

@@ -1,7 +1,7 @@
 //! The arguments of a call, from the query or the JSON body of a request.
 
 use axum::body::Bytes;
-use bonfire_runs::{LifecycleStage, Metric, Pair};
+use bonfire_records::{LifecycleStage, Metric, Pair};
 use http::{Method, Uri};
 use serde::Deserialize;
 use serde_json::{Map, Value};

@@ -1,7 +1,7 @@
 //! MLflow's calls for experiments and runs.
 
 use bonfire_domain::metric::Point;
-use bonfire_runs::{
+use bonfire_records::{
     self as runs, Code, Metric, NewRun, Page, RunsError, Search, Write, WriteResult,
 };
 use serde::Serialize;

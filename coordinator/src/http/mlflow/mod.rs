@@ -14,7 +14,7 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
-use bonfire_runs::{Code, RunsError, Write};
+use bonfire_records::{Code, RunsError, Write};
 use http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! MLflow's calls for logged and registered models.
 
-use bonfire_runs::{self as runs, ModelWrite, Version, Write, WriteResult};
+use bonfire_records::{self as runs, ModelWrite, Version, Write, WriteResult};
 use serde_json::json;
 
 use super::Failure;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bonfire_proto::Token;
 
 use super::bootstrap::get_json;
-use super::peers::PeerServer;
+use super::interface::PeerServer;
 use crate::tokens::merge;
 
 /// Time between two requests. They must be repeated, because `bonfire token` changes the file without telling the coordinator.

@@ -54,7 +54,7 @@ impl BlobStores {
         &self,
         cluster: Cluster,
     ) -> Result<[(BlobStore, MissingBlobs); 2], String> {
-        let referenced_digests = self.runs.read(bonfire_runs::digests).await;
+        let referenced_digests = self.runs.read(bonfire_records::digests).await;
         let referenced_digests = referenced_digests.map_err(|e| e.to_string())?;
         let (blobs, files) = (self.blobs.clone(), self.runs.files().clone());
         let result = tokio::task::spawn_blocking(move || {

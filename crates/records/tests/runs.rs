@@ -1,7 +1,7 @@
 //! Writes and reads runs and registered models.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_runs::*;
+use bonfire_records::*;
 use rusqlite::Connection;
 
 struct Log {
@@ -358,7 +358,7 @@ fn aliases_can_be_moved_and_keep_a_history() {
         time: 2,
     };
     model(archive).unwrap();
-    let newest = bonfire_runs::model(&log.db, "digits")
+    let newest = bonfire_records::model(&log.db, "digits")
         .unwrap()
         .latest_versions;
     assert_eq!(newest[0].version, "2");

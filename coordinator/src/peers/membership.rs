@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::bootstrap::{Coordinators, PeerStatus, get_json};
+use super::interface::PeerServer;
 use super::missing_blobs::{BlobStores, digests};
-use super::peers::PeerServer;
 use super::replicator::Replicator;
 use crate::app::{App, Input, MembershipChange};
 use crate::context::Context;

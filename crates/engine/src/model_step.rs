@@ -19,7 +19,7 @@ use crate::schedule::learning_rate;
 use crate::trainer::{MetricName, ShardGradient, TrainerConfig};
 
 /// A model, and what is needed to compute its gradients and predictions.
-pub(crate) struct Base<N> {
+pub(crate) struct ModelStep<N> {
     pub spec: Spec,
     total_steps: u64,
     steps_per_epoch: u64,
@@ -75,7 +75,7 @@ fn batch_error(rows: usize) -> impl Fn(String) -> TrainError {
     move |problem| TrainError::Batch { rows, problem }
 }
 
-impl<N: Net> Base<N> {
+impl<N: Net> ModelStep<N> {
     /// Builds the model and draws its initial weights with the spec's seed.
     pub fn init_net(
         config: &TrainerConfig<'_>,
@@ -94,7 +94,7 @@ impl<N: Net> Base<N> {
         device: Device,
         net: N,
         layout: Layout,
-    ) -> Result<Base<N>, TrainError> {
+    ) -> Result<ModelStep<N>, TrainError> {
         let half_format =
             half::format(config.spec.train.precision, &device).map_err(|problem| {
                 TrainError::Unsupported {
@@ -102,7 +102,7 @@ impl<N: Net> Base<N> {
                     problem,
                 }
             })?;
-        Ok(Base {
+        Ok(ModelStep {
             spec: config.spec.clone(),
             total_steps: config.total_steps,
             steps_per_epoch: config.steps_per_epoch,
@@ -124,10 +124,10 @@ impl<N: Net> Base<N> {
         self.net.as_ref().ok_or_else(model_lost)
     }
 
-    /// Takes the model out to change it. [`Base::put_net`] puts it back.
+    /// Takes the model out to change it. [`ModelStep::put_net`] puts it back.
     ///
     /// # Errors
-    /// See [`Base::net`].
+    /// See [`ModelStep::net`].
     pub fn take_net(&mut self) -> Result<N, TrainError> {
         self.net.take().ok_or_else(model_lost)
     }
@@ -267,7 +267,7 @@ impl<N: Net> Base<N> {
         })
     }
 
-    /// Like [`Base::pass`], in half precision.
+    /// Like [`ModelStep::pass`], in half precision.
     fn half_pass(
         &self,
         format: FloatDType,
@@ -386,7 +386,7 @@ impl<N: Net> Base<N> {
         self.evaluate_with(step, next, &mut |batch| self.predict(batch))
     }
 
-    /// Like [`Base::evaluate`], with predictions that `predict` computes.
+    /// Like [`ModelStep::evaluate`], with predictions that `predict` computes.
     pub fn evaluate_with(
         &self,
         step: u64,

@@ -1,7 +1,7 @@
 //! Changes of model versions that concern other versions, rollouts and deployments.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_runs::*;
+use bonfire_records::*;
 use rusqlite::Connection;
 
 fn change(db: &Connection, write: ModelWrite) -> Result<WriteResult, String> {

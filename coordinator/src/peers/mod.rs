@@ -8,9 +8,9 @@ mod first_snapshot;
 mod follower_journals;
 mod forwarding;
 mod full_disk;
+mod interface;
 mod membership;
 mod missing_blobs;
-mod peers;
 mod replicator;
 mod runs_follower;
 mod tokens;
@@ -42,10 +42,10 @@ use crate::{Disk, RunError, RunningCoordinator, StartError, bind, log_listening,
 pub(crate) use bootstrap::{Coordinators, is_joined};
 use forwarding::forward;
 pub(crate) use full_disk::hand_over_when_full;
+use interface::PeerServer;
+pub(crate) use interface::Peers;
 pub(crate) use membership::remove;
 use missing_blobs::{BlobStores, fetch_missing_regularly};
-use peers::PeerServer;
-pub(crate) use peers::Peers;
 pub(crate) use replicator::{BlobStore, Replicator};
 
 const REMOVED: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
@@ -86,7 +86,7 @@ pub(crate) async fn start(
     drop(bind(config.listen).await?);
     let metrics = Arc::new(Metrics::new());
     let peer_server = PeerServer::new(nodes, &config, &disk, metrics.clone());
-    let peers = peers::listen(
+    let peers = interface::listen(
         &peer_server,
         &config,
         &disk,

@@ -15,9 +15,9 @@ use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
 
 use super::first_snapshot::{enter_generation, has_log, replace_log};
+use super::interface::PeerServer;
 use super::membership::JoinRequest;
 use super::peer_address;
-use super::peers::PeerServer;
 use crate::config::CoordinatorConfig;
 use crate::data_dir::{TOKEN, create_private_dir, io_error, write_private};
 use crate::tls::{AUTHORITY, AUTHORITY_KEY};
