@@ -3,6 +3,7 @@
 
 mod deny;
 mod edges;
+mod folders;
 mod graph;
 mod invariants;
 mod licence;
