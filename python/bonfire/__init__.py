@@ -8,6 +8,8 @@
         bonfire.log(epoch=epoch, **{"valid.loss": loss})
 
 You can also start the script by hand: then it prints its metrics and saves nothing.
+
+`bonfire.run` starts a sweep from a script or notebook.
 """
 
 from __future__ import annotations
@@ -18,23 +20,29 @@ import shutil
 import signal
 import sys
 import threading
+import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
+
+from ._sweep import Result, run
 
 __all__ = [
+    "Result",
     "data",
     "epochs",
     "log",
     "params",
     "resume",
+    "run",
     "save",
     "serve",
     "should_stop",
 ]
 
 _FICLONE = 0x40049409  # ioctl of Linux: share a file's blocks until one of both changes
+_STOP_WAIT_SECONDS_MAX = 60
 
 
 class _Params(dict[str, Any]):
@@ -67,6 +75,7 @@ _terminated = threading.Event()
 _watched = False
 _count = 0
 _shards = 0
+_skipped: set[str] = set()
 
 params: dict[str, Any] = _Params(_plan.get("parameters", {}))
 """The parameters of this trial."""
@@ -92,14 +101,23 @@ def epochs(default: int | None = None) -> int:
 
 
 def log(*, epoch: float | None = None, step: int | None = None, **metrics: Any) -> None:
-    """Report metrics: numbers, or arrays and tensors of one number.
+    """Report metrics: numbers, or arrays and tensors of one number. Other values are skipped.
 
     Of several processes, as torchrun starts them, only the first one reports.
     """
     if not _is_first():
         return
     line = _position(epoch, step)
-    line.update((name, float(value)) for name, value in metrics.items())
+    for name, value in metrics.items():
+        try:
+            line[name] = float(value)
+        except (TypeError, ValueError, RuntimeError):  # the last one is PyTorch's
+            if value is not None and name not in _skipped:
+                _skipped.add(name)
+                print(
+                    f"bonfire.log: {name} is skipped, because it is not a single number",
+                    file=sys.stderr,
+                )
     _write(line)
 
 
@@ -149,11 +167,7 @@ def should_stop() -> bool:
     if not _watched and threading.current_thread() is threading.main_thread():
         _watched = True
         if _stop and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-            signal.signal(signal.SIGTERM, lambda *_: _terminated.set())
-            # multiprocessing.Pool ends its processes with SIGTERM.
-            os.register_at_fork(
-                after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL)
-            )
+            _handle_sigterm()
     return _terminated.is_set() or (_stop is not None and _stop.exists())
 
 
@@ -187,6 +201,28 @@ def serve(
         except Exception as error:  # noqa: BLE001, the next request may be fine
             traceback.print_exc()
             say({"error": f"{type(error).__name__}: {error}"})
+
+
+def _handle_sigterm() -> None:
+    """From now on, SIGTERM only makes `should_stop` true."""
+    if threading.current_thread() is not threading.main_thread():
+        return
+    signal.signal(signal.SIGTERM, lambda *_: _terminated.set())
+    # multiprocessing.Pool ends its processes with SIGTERM.
+    os.register_at_fork(
+        after_in_child=lambda: signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    )
+
+
+def _exit_stopped() -> NoReturn:
+    """End a script that has saved because one of its processes had to stop."""
+    # To a worker that has not asked for a stop yet, exit code 0 would mean a completed trial.
+    deadline = time.monotonic() + _STOP_WAIT_SECONDS_MAX
+    while not should_stop() and time.monotonic() < deadline:
+        time.sleep(0.05)
+    if _stop is not None and _stop.exists():
+        sys.exit(0)
+    sys.exit("stopped by a SIGTERM that did not come from bonfire")
 
 
 def _is_first() -> bool:

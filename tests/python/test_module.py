@@ -62,3 +62,26 @@ def test_only_the_first_of_several_processes_reports(tmp_path):
     script = "import bonfire; bonfire.log(loss=1); bonfire.save('none')"
     assert run(script, BONFIRE_METRICS=str(metrics), RANK="1") == ""
     assert not metrics.exists()
+
+
+def test_values_that_are_not_numbers_are_skipped(tmp_path):
+    metrics = tmp_path / "metrics"
+    script = """
+import numpy, sys, bonfire
+sys.stderr = sys.stdout
+for step in (1, 2):
+    bonfire.log(**{"stage": "warm-up", "loss": 0.5, "lr": None, "image": numpy.eye(2), "epoch": 1}, step=step)
+"""
+    notes = run(script, BONFIRE_METRICS=str(metrics)).splitlines()
+    assert notes == [
+        f"bonfire.log: {name} is skipped, because it is not a single number" for name in ("stage", "image")
+    ]
+    lines = [json.loads(line) for line in metrics.read_text().splitlines()]
+    assert lines == [{"epoch": 1, "step": step, "loss": 0.5} for step in (1, 2)]
+
+
+def test_a_callback_does_not_complete_a_trial_after_a_foreign_sigterm(tmp_path):
+    script = "import bonfire, signal; bonfire.should_stop(); signal.raise_signal(15); bonfire._exit_stopped()"
+    assert "did not come from bonfire" in run(script, BONFIRE_STOP=str(tmp_path / "stop"))
+    (tmp_path / "stop").touch()
+    assert run(script, BONFIRE_STOP=str(tmp_path / "stop")) == ""

@@ -5,7 +5,13 @@ use std::path::{Path, PathBuf};
 
 use super::variables::Variables;
 
-const MODULE: &str = include_str!("bonfire.py");
+/// Names and contents of the files in `python/bonfire`.
+const FILES: [(&str, &str); 4] = [
+    ("__init__.py", include_str!("module/__init__.py")),
+    ("_sweep.py", include_str!("module/_sweep.py")),
+    ("lightning.py", include_str!("module/lightning.py")),
+    ("transformers.py", include_str!("module/transformers.py")),
+];
 const PYTHONPATH: &str = "PYTHONPATH";
 
 /// The folder from which programs import the module. `worker_dir`: the data folder of the worker.
@@ -17,7 +23,10 @@ fn import_path(worker_dir: &Path) -> PathBuf {
 pub fn install(worker_dir: &Path) -> io::Result<()> {
     let package = import_path(worker_dir).join("bonfire");
     std::fs::create_dir_all(&package)?;
-    std::fs::write(package.join("__init__.py"), MODULE)
+    for (name, text) in FILES {
+        std::fs::write(package.join(name), text)?;
+    }
+    Ok(())
 }
 
 /// Lets a program import the module. A module of the program with the same name takes precedence.

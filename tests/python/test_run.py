@@ -1,0 +1,121 @@
+"""`bonfire.run` starts sweeps from Python."""
+
+import importlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import numpy
+import pandas
+import pytest
+
+from fleet import BONFIRE, fleet
+
+MODULE = Path(__file__).parents[2] / "python"
+SCRIPT = "import bonfire; x = bonfire.params['x']; bonfire.log(loss=(x - 2) ** 2, stage='end')"
+
+
+def spec(values=(1, 2, 4)):
+    search = {
+        "objective": {"metric": "loss", "goal": "minimize"},
+        "sampler": {"kind": "grid"},
+        "parameters": {"x": {"values": values}},
+    }
+    return {"kind": "sweep", "version": 1, "name": "square", "command": ["python3", "train.py"], "search": search}
+
+
+@pytest.fixture
+def bonfire(tmp_path, monkeypatch):
+    """The module, in the folder of a project."""
+    (tmp_path / "project").mkdir()
+    (tmp_path / "project" / "train.py").write_text(SCRIPT)
+    monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setenv("PATH", str(Path(BONFIRE).parent), prepend=os.pathsep)
+    monkeypatch.syspath_prepend(MODULE)
+    return importlib.import_module("bonfire")
+
+
+def test_a_dictionary_runs_on_this_machine(bonfire, capsys):
+    result = bonfire.run(spec(values=numpy.array([1, 2, 4])), slots=1)
+    assert (result.best["parameters"], result.best["value"]) == ({"x": 2}, 0)
+    table = pandas.json_normalize(result.trials)
+    assert dict(zip(table["parameters.x"], table["value"], strict=True)) == {1: 1, 2: 0, 4: 4}
+    assert result.sweep in capsys.readouterr().err
+    assert sorted(os.listdir()) == ["bonfire-data", "train.py"]
+
+
+def test_a_file_runs_on_a_fleet(bonfire, tmp_path, capsys):
+    Path("tune.yaml").write_text(json.dumps(spec()))
+    with fleet(tmp_path / "data", "--workers", "1") as running:
+        address = running.url.removeprefix("http://")
+        result = bonfire.run(Path("tune.yaml"), coordinator=address, token_file=running.data / "token", quiet=True)
+        assert result.trials == json.loads(running.run("trial", "list", result.sweep, "-o", "json"))
+    assert [trial["state"] for trial in result.trials] == ["completed"] * 3
+    assert capsys.readouterr().err == "" and not Path("bonfire-data").exists()
+
+
+def test_errors_say_why(bonfire):
+    with pytest.raises(RuntimeError, match="comand"):
+        bonfire.run({**spec(), "comand": ["true"]})
+    with pytest.raises(RuntimeError, match=r"cannot read -missing\.yaml"):
+        bonfire.run("-missing.yaml")
+    with pytest.raises(TypeError, match="a spec cannot contain"):
+        bonfire.run(spec(values=[print]))
+    Path("train.py").write_text("1 / 0")
+    with pytest.raises(RuntimeError, match=r"(?s)square-\w+ is failed.*ZeroDivisionError"):
+        bonfire.run(spec())
+
+
+def test_a_notebook_needs_nothing_on_path(bonfire, tmp_path):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "kernel"], check=True)
+    Path("train.py").write_text(f"import sys; assert sys.prefix == {str(tmp_path / 'kernel')!r}\n{SCRIPT}")
+    cell = f"import bonfire; print(bonfire.run({spec()!r}).best['parameters'])"
+
+    def run_cell():
+        environment = {"PYTHONPATH": str(MODULE), "PATH": str(tmp_path / "empty")}
+        command = [tmp_path / "kernel/bin/python", "-c", cell]
+        return subprocess.run(command, env=environment, capture_output=True, text=True)
+
+    assert "install the package bonfire-train" in run_cell().stderr
+    (tmp_path / "kernel/bin/bonfire").symlink_to(BONFIRE)
+    done = run_cell()
+    assert done.stdout == "{'x': 2}\n", done.stderr
+
+
+def test_an_interrupt_saves_and_resume_continues(bonfire, tmp_path):
+    started = tmp_path / "started"
+    Path("train.py").write_text(f"""
+import bonfire, time
+if bonfire.resume:
+    bonfire.log(epoch=2, loss=7)
+else:
+    bonfire.should_stop()
+    open({str(started)!r}, "w").close()
+    while not bonfire.should_stop():
+        time.sleep(0.05)
+    bonfire.save("train.py", epoch=1)
+""")
+    command = [sys.executable, "-c", f"import bonfire; bonfire.run({spec(values=[1])!r})"]
+    environment = {**os.environ, "PYTHONPATH": str(MODULE)}
+    with subprocess.Popen(command, env=environment, start_new_session=True, stderr=subprocess.PIPE, text=True) as cell:
+        while not started.exists():
+            assert cell.poll() is None, cell.stderr.read()
+            time.sleep(0.05)
+        os.killpg(cell.pid, signal.SIGINT)
+        assert cell.stderr.read().endswith("KeyboardInterrupt\n")
+    assert bonfire.run(spec(values=[1]), resume=True).best["value"] == 7
+
+
+def test_trials_get_every_file_of_the_module(bonfire):
+    files = {path.name: path.read_text() for path in (MODULE / "bonfire").glob("*.py")}
+    Path("files.json").write_text(json.dumps(files))
+    Path("train.py").write_text("""
+import bonfire, json, pathlib
+found = {path.name: path.read_text() for path in pathlib.Path(bonfire.__file__).parent.glob("*.py")}
+bonfire.log(loss=found != json.load(open("files.json")))
+""")
+    assert bonfire.run(spec(values=[1])).best["value"] == 0

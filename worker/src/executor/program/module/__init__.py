@@ -1,0 +1,1 @@
+../../../../../python/bonfire/__init__.py
