@@ -8,7 +8,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
 use crate::args::{Apply, Global, LocalArgs, SpecArgs, Submit};
-use crate::connect::Need;
+use crate::connect::IfMissing;
 use crate::dataset::source::{self, Remote};
 use crate::dataset::{self, feature};
 use crate::deployment::{self, invalid};
@@ -127,7 +127,7 @@ async fn sweep(global: &Global, path: &Path) -> Outcome {
         slots: None,
     };
     let file = SpecFile::read(&spec)?;
-    let existing = Foreground::with(global, Need::Write, local, async |front| {
+    let existing = Foreground::with(global, IfMissing::Create, local, async |front| {
         resume::find_exact(front, &file).await
     });
     if let Some(row) = existing.await? {

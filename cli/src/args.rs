@@ -5,6 +5,7 @@ mod dataset;
 mod deployment;
 mod feature;
 mod fleet;
+mod help;
 mod import;
 mod model;
 mod serve;
@@ -22,6 +23,7 @@ pub use dataset::{AddFiles, DatasetCommand, DiffDatasets};
 pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;
 pub use fleet::FleetCommand;
+pub use help::parse;
 pub use import::{ImportCommand, ImportMlflow};
 pub use model::{
     Deploy, Evaluate, ModelCommand, MonitorModel, Package, Predict, Register, RolloutCommand, Serve,
@@ -81,8 +83,7 @@ pub struct Global {
         help_heading = "Fleet"
     )]
     pub token_file: Option<PathBuf>,
-    /// Directory with data and results. Without --coordinator, commands use the coordinator that runs on this directory; if there is none,
-    /// they open the directory themselves [default: ./bonfire-data]
+    /// Directory with data and results, used when no coordinator is given [default: ./bonfire-data]
     #[arg(long, global = true, value_name = "DIR", help_heading = "Fleet")]
     pub data: Option<PathBuf>,
     /// Output format
@@ -181,15 +182,15 @@ pub enum Command {
     Import(ImportCommand),
     /// Predict the rows of a file
     #[command(
-        after_help = "Examples:\n  bonfire predict last new.csv predictions.csv\n  bonfire predict digits@production new.parquet predictions.parquet"
+        after_help = "Examples:\n  bonfire predict best new.csv predictions.csv\n  bonfire predict digits@production new.parquet predictions.parquet"
     )]
     Predict(Predict),
     /// Evaluate a model on a file with labelled rows
-    #[command(after_help = "Example:\n  bonfire evaluate last test.csv --html report.html")]
+    #[command(after_help = "Example:\n  bonfire evaluate best test.csv --html report.html")]
     Evaluate(Evaluate),
     /// Serve a model over HTTP
     #[command(
-        after_help = "Examples:\n  bonfire serve digits@production\n  bonfire serve last --listen 0.0.0.0:8000"
+        after_help = "Examples:\n  bonfire serve digits@production\n  bonfire serve best --listen 0.0.0.0:8000"
     )]
     Serve(Serve),
     /// Replace a served model by a new version, step by step (canary release)
@@ -213,7 +214,7 @@ pub enum Command {
     Package(Package),
     /// Register, describe and monitor models, and set aliases of their versions
     #[command(
-        after_help = "Example:\n  bonfire model register last digits --alias production",
+        after_help = "Example:\n  bonfire model register best digits --alias production",
         subcommand
     )]
     Model(ModelCommand),

@@ -19,8 +19,8 @@ use tokio::runtime::Handle;
 
 use crate::args::{DATA, Global};
 use crate::connect::local::{
-    LocalCoordinator, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers, has_workers,
-    is_listening, is_short_lived, is_sweep_locked, will_restart,
+    LocalCoordinator, Owner, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers, has_workers,
+    is_listening, is_sweep_locked,
 };
 use crate::connect::web::Api;
 use crate::output::errors::{Exit, Failure, START_MORE};
@@ -37,13 +37,11 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 /// Note before [`Link::wait_for_coordinator`].
 pub const RECONNECTING: &str = "the coordinator does not answer; trying to reconnect";
 
-/// What a command needs the fleet for.
+/// What a command does if the data directory does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
-    /// Only read. A missing data directory is not created.
-    Read,
-    /// Change something. A missing data directory is created.
-    Write,
+pub enum IfMissing {
+    Fail,
+    Create,
 }
 
 /// Where the fleet was found.
@@ -62,8 +60,8 @@ pub struct Link {
     /// Declared after `fleet`, so that the connections are closed before the coordinator stops.
     local: Local,
     origin: Origin,
-    /// Whether the data directory belonged to `up` or `coordinator` when this command connected. Then a restart is expected.
-    will_restart: bool,
+    /// To whom the coordinator belonged when this command connected.
+    owner: Owner,
     flags: String,
 }
 
@@ -87,11 +85,11 @@ impl Link {
     ///
     /// # Errors
     /// Exit 4 if it cannot be reached, 3 if there is no such data directory, 2 for a missing or wrong token.
-    pub async fn open(global: &Global, need: Need) -> Result<Link, Failure> {
+    pub async fn open(global: &Global, if_missing: IfMissing) -> Result<Link, Failure> {
         let (addresses, data) = (global.addresses(), global.data_dir());
         let (fleet, local, origin);
         if addresses.is_empty() {
-            if need == Need::Read && !data.join("format").exists() {
+            if if_missing == IfMissing::Fail && !data.join("format").exists() {
                 let text = format!("no fleet was ever started in {}", data.display());
                 return Err(Failure::not_found(text).hint("run a sweep first (bonfire run SPEC), or name another fleet with --data DIR or --coordinator ADDR"));
             }
@@ -115,7 +113,10 @@ impl Link {
         Ok(Link {
             fleet,
             local,
-            will_restart: matches!(&origin, Origin::Directory(data) if will_restart(data)),
+            owner: match &origin {
+                Origin::Remote { .. } => Owner::Fleet,
+                Origin::Directory(data) => Owner::of(data),
+            },
             origin,
             flags: flags(global),
         })
@@ -134,7 +135,7 @@ impl Link {
             Origin::Directory(_) if self.local().is_some() => {
                 return Err(Failure::failed("the coordinator in this process ended"));
             }
-            Origin::Directory(data) if may_open && !will_restart(data) => {
+            Origin::Directory(data) if may_open && Owner::of(data) != Owner::Fleet => {
                 (self.fleet, self.local) = connect_or_start(data).await?;
             }
             Origin::Directory(data) => {
@@ -162,7 +163,7 @@ impl Link {
     ) -> Result<(), Failure> {
         let began = Instant::now();
         loop {
-            let may_open = runs_sweep || !(self.will_restart || self.is_sweep_locked(sweep));
+            let may_open = runs_sweep || !self.runs_elsewhere(sweep);
             match self.reconnect(may_open).await {
                 Err(failure)
                     if failure.exit == Exit::Unreachable && began.elapsed() < RECONNECT_MAX => {}
@@ -227,14 +228,13 @@ impl Link {
         matches!(&self.origin, Origin::Directory(data) if is_sweep_locked(data, sweep))
     }
 
-    /// Whether the workers are those of a fleet, and not of a command such as `run`.
-    pub fn has_fleet(&self) -> bool {
-        self.will_restart || self.is_remote()
+    pub fn owner(&self) -> Owner {
+        self.owner
     }
 
     /// Whether a sweep continues without this command. The workers of another command, such as `run`, only stay until its own sweep ends.
     pub fn runs_elsewhere(&self, sweep: &str) -> bool {
-        self.has_fleet() || self.is_sweep_locked(sweep)
+        self.owner == Owner::Fleet || self.is_sweep_locked(sweep)
     }
 
     /// Whether the fleet was given by its address, and not by a data directory.
@@ -255,7 +255,7 @@ impl Link {
         }
     }
 
-    /// Creates a folder for temporary files and locks it, see [`import::scratch`]. With a data directory, the folder is on the same disk.
+    /// Creates a folder for temporary files and locks it, see [`scratch::create`]. With a data directory, the folder is on the same disk.
     pub fn scratch(&self) -> Result<(TempDir, File), Failure> {
         scratch::create(&match &self.origin {
             Origin::Remote { .. } => std::env::temp_dir(),
@@ -291,7 +291,7 @@ async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Failure> {
     let began = Instant::now();
     loop {
         let is_patient = began.elapsed() < SHORT_COMMAND_MAX;
-        if !(is_patient && is_short_lived(data))
+        if !(is_patient && Owner::of(data) == Owner::ShortCommand)
             && let Some(fleet) = connect_to_running(data).await
         {
             return Ok((fleet, Local(None)));

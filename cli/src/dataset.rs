@@ -33,7 +33,7 @@ use serde_json::json;
 
 use crate::args::{AddFiles, DatasetCommand, Global};
 use crate::connect::signals::Signals;
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::import::Import;
 use crate::dataset::lineage::Job;
 use crate::dataset::name::{NAME_MAX, dataset_name};
@@ -94,7 +94,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
     let name = choose_name(args.name.as_deref(), dataset_name(&args.source), &address)?;
     let mut signals = Signals::watch()?;
     let link = signals
-        .run_unless_stopped(Link::open(global, Need::Write))
+        .run_unless_stopped(Link::open(global, IfMissing::Create))
         .await?;
     if let Some(problem) = not_from_files(&link, &name).await? {
         let text = format!("{problem}, which these rows would replace");
@@ -137,7 +137,7 @@ pub async fn add_remote(
     let name = choose_name(name, remote.name(), &remote.display_name())?;
     let mut signals = Signals::watch()?;
     let link = signals
-        .run_unless_stopped(Link::open(global, Need::Write))
+        .run_unless_stopped(Link::open(global, IfMissing::Create))
         .await?;
     let job = Job::begin(&name);
     let ingested = ingest(&link, &name, source, all, &mut signals).await;
@@ -149,7 +149,7 @@ pub async fn add_remote(
 
 /// Reads a dataset again from its source.
 async fn update(global: &Global, name: &str, all: bool) -> Outcome {
-    let link = Link::open(global, Need::Write).await?;
+    let link = Link::open(global, IfMissing::Create).await?;
     let stored = stored_source(&link, name).await?;
     if let Some(view) = stored.as_ref().filter(|stored| feature::is_view(stored)) {
         return feature::update(&link, name, view).await;
@@ -265,7 +265,7 @@ fn parse_types(types: &[(String, String)]) -> Result<BTreeMap<String, ColumnKind
 }
 
 async fn list(global: &Global) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let rows: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
     print_result(&rows, || match rows.is_empty() {
         true => "no datasets yet".to_owned(),
@@ -274,7 +274,7 @@ async fn list(global: &Global) -> Outcome {
 }
 
 async fn show(global: &Global, name: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::dataset(&link.fleet, name).await?;
     // Read-only tokens may not see sources.
     let source = stored_source(&link, &document.name)
@@ -352,7 +352,7 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
 
 /// Downloads all files, which checks their digests.
 async fn verify(global: &Global, name: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let manifest = manifest_of(&link, name).await?;
     let scratch = tempfile::tempdir();
     let scratch = scratch.map_err(|e| Failure::failed(format!("no temporary folder: {e}")))?;

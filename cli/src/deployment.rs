@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::args::{DeploymentCommand, Global};
 use crate::connect::signals::Signals;
 use crate::connect::web::{Api, escape};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::model;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
@@ -43,7 +43,7 @@ pub fn invalid(path: &Path, problem: impl std::fmt::Display) -> Failure {
 /// Creates or updates the deployment that the file at `path` describes.
 pub async fn deploy(global: &Global, path: &Path, new: &Deployment) -> Outcome {
     check(new).map_err(|problem| invalid(path, problem))?;
-    let link = Link::open(global, Need::Write).await?;
+    let link = Link::open(global, IfMissing::Create).await?;
     if new.replicas > 0 {
         check_running(&link, "run the servers")?;
     }
@@ -254,7 +254,7 @@ async fn wait_for_servers(link: &Link, new: &Deployment, sweep: &str) -> Result<
 }
 
 pub async fn run(global: &Global, command: &DeploymentCommand) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     match command {
         DeploymentCommand::List => list(&link.api()).await,
         DeploymentCommand::Show { name } => show(&link.api(), name).await,

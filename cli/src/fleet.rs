@@ -16,7 +16,7 @@ use http::Method;
 use serde_json::json;
 
 use crate::args::{FleetCommand, Global};
-use crate::connect::{Link, Need, documents, web};
+use crate::connect::{IfMissing, Link, documents, web};
 use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
 use crate::output::{is_json, note, print, print_result};
@@ -60,7 +60,7 @@ fn export_certificate(global: &Global, file: Option<&Path>) -> Outcome {
 
 /// Shows the workers, and with `all` also the coordinators.
 async fn status(global: &Global, all: bool) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
     let workers = || match document.workers.is_empty() {
         true => "no workers\n".to_owned(),
@@ -116,7 +116,7 @@ async fn leave(global: &Global, address: &str) -> Outcome {
 
 /// Returns whether the coordinator is removed. If not, requests it.
 async fn try_leave(global: &Global, address: &str, was_requested: bool) -> Result<bool, Failure> {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let fleet = documents::get::<FleetDocument>(&link.fleet, documents::FLEET).await?;
     if was_requested && fleet.nodes.iter().all(|node| node.address != address) {
         return Ok(true);
@@ -130,7 +130,7 @@ async fn try_leave(global: &Global, address: &str, was_requested: bool) -> Resul
 }
 
 async fn admit(global: &Global, worker: &str, admission: Admission, done: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let worker = worker.to_owned();
     let name = link
         .fleet

@@ -21,7 +21,7 @@ pub use bonfire_worker::{About, InputShape, Model, NetInput, OwnMetric, Target, 
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use tracing_subscriber::EnvFilter;
 
 use args::{Cli, Command, CoordinatorCommand, ImportCommand, WorkerCommand};
@@ -39,7 +39,7 @@ pub fn main() -> ExitCode {
     {
         return bonfire_worker::executor_main();
     }
-    let cli = match Cli::try_parse() {
+    let cli = match args::parse() {
         Ok(cli) => cli,
         Err(error) => {
             // Printing help or the version is no error, and neither is a closed pipe.

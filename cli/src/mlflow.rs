@@ -17,7 +17,7 @@ use self::folder::Folder;
 use self::server::Server;
 use crate::args::{Global, ImportMlflow};
 use crate::connect::web::{self, Api};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::progress::Transfer;
 use crate::output::{is_json, note, password, print_result, say, text};
@@ -31,7 +31,7 @@ const PARAMETERS_MAX: usize = 100;
 pub type Content = BoxBody<Bytes, std::io::Error>;
 
 /// The source of runs. It returns data in the format of MLflow's REST API.
-enum Source {
+enum RunStore {
     Server(Box<Server>),
     Folder(Folder),
 }
@@ -41,10 +41,10 @@ pub struct Experiment {
     pub name: String,
 }
 
-impl Source {
-    fn open(source: &str) -> Result<Source, Failure> {
+impl RunStore {
+    fn open(source: &str) -> Result<RunStore, Failure> {
         if source.starts_with("http://") || source.starts_with("https://") {
-            return Server::new(source).map(|server| Source::Server(Box::new(server)));
+            return Server::new(source).map(|server| RunStore::Server(Box::new(server)));
         }
         let path = Path::new(source.strip_prefix("file://").unwrap_or(source));
         let database = match path.extension() {
@@ -60,13 +60,13 @@ impl Source {
                 "start it with: mlflow server --backend-store-uri sqlite:///{path} --port 5000; then: bonfire import mlflow http://127.0.0.1:5000"
             )));
         }
-        Folder::open(path).map(Source::Folder)
+        Folder::open(path).map(RunStore::Folder)
     }
 
     async fn experiments(&self, counts: &mut Counts) -> Result<Vec<Experiment>, Failure> {
         match self {
-            Source::Server(server) => server.experiments().await,
-            Source::Folder(folder) => folder.experiments(counts),
+            RunStore::Server(server) => server.experiments().await,
+            RunStore::Folder(folder) => folder.experiments(counts),
         }
     }
 
@@ -76,30 +76,30 @@ impl Source {
         counts: &mut Counts,
     ) -> Result<Vec<Value>, Failure> {
         match self {
-            Source::Server(server) => server.runs(experiment).await,
-            Source::Folder(folder) => folder.runs(experiment, counts),
+            RunStore::Server(server) => server.runs(experiment).await,
+            RunStore::Folder(folder) => folder.runs(experiment, counts),
         }
     }
 
     /// All points of a metric.
     async fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Failure> {
         match self {
-            Source::Server(server) => server.points(run, metric).await,
-            Source::Folder(folder) => folder.points(run, metric),
+            RunStore::Server(server) => server.points(run, metric).await,
+            RunStore::Folder(folder) => folder.points(run, metric),
         }
     }
 
     async fn files(&self, run: &Value) -> Result<Vec<String>, Failure> {
         match self {
-            Source::Server(server) => server.files(run).await,
-            Source::Folder(folder) => folder.files(run),
+            RunStore::Server(server) => server.files(run).await,
+            RunStore::Folder(folder) => folder.files(run),
         }
     }
 
     async fn read(&self, run: &Value, file: &str) -> Result<Content, Failure> {
         match self {
-            Source::Server(server) => server.read(run, file).await,
-            Source::Folder(folder) => folder.read(run, file).await,
+            RunStore::Server(server) => server.read(run, file).await,
+            RunStore::Folder(folder) => folder.read(run, file).await,
         }
     }
 }
@@ -135,7 +135,7 @@ impl Counts {
 }
 
 pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
-    let source = Source::open(&args.source)?;
+    let source = RunStore::open(&args.source)?;
     let mut counts = Counts::default();
     let mut experiments = source.experiments(&mut counts).await?;
     if let Some(unknown) = args
@@ -151,7 +151,7 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
     if !args.experiment.is_empty() {
         experiments.retain(|experiment| args.experiment.contains(&experiment.name));
     }
-    let link = Link::open(global, Need::Write).await?;
+    let link = Link::open(global, IfMissing::Create).await?;
     import_runs(&link.api(), &source, &experiments, &mut counts).await?;
     print_result(&counts, || {
         format!(
@@ -175,7 +175,7 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
 
 async fn import_runs(
     api: &Api,
-    source: &Source,
+    source: &RunStore,
     experiments: &[Experiment],
     counts: &mut Counts,
 ) -> Result<(), Failure> {
@@ -234,7 +234,7 @@ async fn find_or_create_experiment(api: &Api, name: &str) -> Result<String, Fail
 
 async fn import_run(
     api: &Api,
-    source: &Source,
+    source: &RunStore,
     experiment: &str,
     run: &Value,
     counts: &mut Counts,

@@ -41,7 +41,7 @@ use self::versions::Versions;
 use crate::args::{Global, Serve};
 use crate::connect::signals::Signals;
 use crate::connect::web::Api;
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::model::{TrainedModel, registered};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{note, print, say, text};
@@ -198,7 +198,7 @@ async fn find_model(
         let trained = registered(&api, name).await?;
         return Ok((trained, Some((api, None))));
     }
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let trained = TrainedModel::from_fleet(&link, name).await?;
     let fleet = trained.version.is_some().then(|| {
         link.share();

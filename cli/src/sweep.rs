@@ -27,7 +27,7 @@ use bonfire_domain::view::{SweepDocument, SweepRow, TrialRow};
 use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, rank, summary, test_metrics};
 use crate::output::{is_json, json, note, print, print_result, table, text};
@@ -79,7 +79,7 @@ pub async fn has_files(link: &Link, sweep: &str) -> bool {
 }
 
 async fn list(global: &Global, args: &ListSweeps) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let mut rows = documents::sweeps(&link.fleet).await?;
     let is_empty = rows.is_empty();
     filter_and_sort(&mut rows, args);
@@ -117,7 +117,7 @@ fn filter_and_sort(rows: &mut Vec<SweepRow>, args: &ListSweeps) {
 }
 
 async fn show(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::sweep(&link.fleet, selector).await?;
     if is_json() {
         json::print(&document);
@@ -194,7 +194,7 @@ fn revision(git: &GitRevision) -> String {
 }
 
 async fn top(global: &Global, args: &Top) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::sweep(&link.fleet, &args.sweep).await?;
     if args.pareto && document.objectives.is_empty() {
         let message = format!(
@@ -224,7 +224,7 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
         workers: None,
         slots: None,
     };
-    Foreground::with(global, Need::Read, local, async |front| {
+    Foreground::with(global, IfMissing::Fail, local, async |front| {
         let row = find(&front.link, selector).await?;
         let resume = format!("bonfire sweep resume {}{}", row.sweep, front.link.flags());
         let ending = match row.external && row.state == "running" && front.is_local() {
@@ -254,7 +254,7 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
 async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcome {
     let deletes = action == SweepAction::Delete;
     let cancels = matches!(action, SweepAction::Cancel { .. });
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let is_local = link.local().is_some();
     let row = find(&link, selector).await?;
     let (sweep, deployment) = (&row.sweep, row.tags.get(DEPLOYMENT));
@@ -323,7 +323,7 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Failure> {
 
 /// Resumes a sweep: in the foreground, unless a fleet or another command runs it.
 async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
-    Foreground::with(global, Need::Read, local, async |front| {
+    Foreground::with(global, IfMissing::Fail, local, async |front| {
         let mut row = find(&front.link, selector).await?;
         let runs_elsewhere = front.link.runs_elsewhere(&row.sweep);
         if !runs_elsewhere && row.state == "failed" {

@@ -12,7 +12,7 @@ use bonfire_proto::wire::{ControlTrial, Fork};
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
 use crate::connect::documents::{self, MetricPoint};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, LongTable, Right};
 use crate::output::{is_json, json, note, print, print_result, text, write};
@@ -39,7 +39,7 @@ pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
 }
 
 async fn list(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::sweep(&link.fleet, selector).await?;
     print_result(&document.trials, || match document.trials.is_empty() {
         true => "no trials yet".to_owned(),
@@ -48,7 +48,7 @@ async fn list(global: &Global, selector: &str) -> Outcome {
 }
 
 async fn show(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, selector).await?;
     print_result(&document, || describe(&document))
 }
@@ -128,7 +128,7 @@ fn describe(document: &TrialDocument) -> String {
 
 /// Prints points while they are read, since there may be millions.
 async fn metrics(global: &Global, args: &Metrics) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let mut points = documents::metrics(&link.fleet, &args.trial, &args.keys).await?;
     let header = ["metric", "step", "epoch", "value", "time"];
     let (mut list, mut table) = (json::List::default(), LongTable::new(&header, &[1, 2, 3]));
@@ -162,7 +162,7 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
 }
 
 async fn why(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let why = documents::why(&link.fleet, selector).await?;
     print_result(&why, || {
         let mut out = format!("{} is {}\n", why.trial, why.state);
@@ -182,7 +182,7 @@ async fn why(global: &Global, selector: &str) -> Outcome {
 }
 
 async fn stop(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = control(&link, selector, TrialAction::Stop).await?;
     print_result(&document, || format!("{} is stopping", document.row.trial))
 }
@@ -203,7 +203,7 @@ async fn control(
 }
 
 async fn resume(global: &Global, args: &ResumeTrial) -> Outcome {
-    Foreground::with(global, Need::Read, args.local, async |front| {
+    Foreground::with(global, IfMissing::Fail, args.local, async |front| {
         resume_in(front, &args.trial, args.epochs).await
     })
     .await
@@ -241,7 +241,7 @@ async fn resume_in(front: &mut Foreground, selector: &str, epochs: Option<u32>) 
 }
 
 async fn fork(global: &Global, args: &ForkTrial) -> Outcome {
-    Foreground::with(global, Need::Read, args.local, async |front| {
+    Foreground::with(global, IfMissing::Fail, args.local, async |front| {
         fork_in(front, args).await
     })
     .await

@@ -125,7 +125,7 @@ fn parse(path: &str) -> Result<Request, DocumentError> {
             key: query.strip_prefix("key=").map(decode),
         },
         ["sweeps", name, "importance"] => Request::SweepImportance((*name).to_owned()),
-        ["trials", "last"] => Request::Trial("last".to_owned()),
+        ["trials", name @ ("last" | "best")] => Request::Trial((*name).to_owned()),
         ["trials", name, number] => Request::Trial(trial(name, number)),
         ["trials", name, number, "metrics"] => {
             let keys = query

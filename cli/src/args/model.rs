@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Clone, Debug, Args)]
 pub struct Predict {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `last` is the newest sweep), a registered model (NAME, NAME@ALIAS or
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
     /// NAME@VERSION), or an exported file
     pub model: String,
     /// File with the rows, in any format that datasets support, such as CSV
@@ -20,7 +20,7 @@ pub struct Predict {
 
 #[derive(Clone, Debug, Args)]
 pub struct Evaluate {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `last` is the newest sweep), a registered model (NAME, NAME@ALIAS or
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
     /// NAME@VERSION), or an exported file
     pub model: String,
     /// File with labelled rows
@@ -32,7 +32,7 @@ pub struct Evaluate {
 
 #[derive(Clone, Debug, Args)]
 pub struct Serve {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `last` is the newest sweep), a registered model (NAME, NAME@ALIAS or
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
     /// NAME@VERSION), or an exported file
     pub model: String,
     /// Address to listen on
@@ -56,7 +56,7 @@ pub struct Serve {
 pub enum ModelCommand {
     /// Register a trained model as a new version of the registered model NAME
     #[command(
-        after_help = "Examples:\n  bonfire model register last digits --alias production\n  bonfire model register digits-k2f/17 digits"
+        after_help = "Examples:\n  bonfire model register best digits --alias production\n  bonfire model register digits-k2f/17 digits"
     )]
     Register(Register),
     /// List registered models
@@ -102,7 +102,7 @@ pub enum ModelCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct Register {
-    /// A trial, or a sweep (its best trial); `last` is the newest sweep
+    /// A trial, or a sweep (its best trial); `best` is that of the newest sweep
     pub trial: String,
     /// Name of the registered model; created if it does not exist
     pub name: String,
@@ -125,7 +125,7 @@ pub struct MonitorModel {
 
 #[derive(Clone, Debug, Args)]
 pub struct Package {
-    /// Model: a trial (its best checkpoint), a sweep (its best trial; `last` is the newest sweep), a registered model (NAME, NAME@ALIAS or
+    /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
     /// NAME@VERSION), or an exported file
     pub model: String,
     /// New folder for the image (OCI layout)

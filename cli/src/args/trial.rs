@@ -86,7 +86,7 @@ pub enum ArtifactCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct AddFile {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// File to attach
     pub file: PathBuf,
@@ -97,7 +97,7 @@ pub struct AddFile {
 
 #[derive(Clone, Debug, Args)]
 pub struct GetFile {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Name of the artifact
     pub name: String,
@@ -107,13 +107,13 @@ pub struct GetFile {
 
 #[derive(Clone, Debug, Args)]
 pub struct Named {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
 }
 
 #[derive(Clone, Debug, Args)]
 pub struct Logs {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Keep showing new lines until the trial ends or its sweep is paused
     #[arg(long, short)]
@@ -132,7 +132,7 @@ pub struct Ask {
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("result").required(true).args(["value", "failed"]))]
 pub struct Tell {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Attempt number from `trial ask`
     #[arg(long, value_name = "N")]
@@ -162,7 +162,7 @@ pub struct Tell {
 
 #[derive(Clone, Debug, Args)]
 pub struct Metrics {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Show only this metric; may be repeated
     #[arg(long = "key", value_name = "METRIC")]
@@ -171,7 +171,7 @@ pub struct Metrics {
 
 #[derive(Clone, Debug, Args)]
 pub struct ResumeTrial {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Total number of epochs to reach; needed for a completed trial
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -203,7 +203,7 @@ fn metric(text: &str) -> Result<(String, f64), String> {
 
 #[derive(Clone, Debug, Args)]
 pub struct PlotTrial {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Metric to plot; may be repeated [default: the losses]
     #[arg(long = "key", value_name = "METRIC")]
@@ -215,7 +215,7 @@ pub struct PlotTrial {
 
 #[derive(Clone, Debug, Args)]
 pub struct ExportTrial {
-    /// Trial: SWEEP/NUMBER, or `last` for the newest one
+    /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
     /// Folder to write to
     pub folder: PathBuf,

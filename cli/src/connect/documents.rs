@@ -93,7 +93,7 @@ pub fn next_path(sweep: &str, count: u32) -> String {
     format!("{}/next?count={count}", sweep_path(sweep))
 }
 
-/// Path of a trial: `SWEEP/NUMBER`, or `last`.
+/// Path of a trial: `SWEEP/NUMBER`, `last` or `best`.
 ///
 /// # Errors
 /// Exit 2 for any other text.
@@ -101,7 +101,7 @@ pub fn trial_path(trial: &str) -> Result<String, Failure> {
     let is_numbered = trial.rsplit_once('/').is_some_and(|(name, number)| {
         !name.is_empty() && !name.contains('/') && number.parse::<u32>().is_ok()
     });
-    if trial == "last" || is_numbered {
+    if is_short_name(trial) || is_numbered {
         let parts: Vec<String> = trial.split('/').map(escape).collect();
         return Ok(format!("/v1/trials/{}", parts.join("/")));
     }
@@ -109,6 +109,11 @@ pub fn trial_path(trial: &str) -> Result<String, Failure> {
         text: trial.to_owned(),
     };
     Err(Failure::invalid(error.to_string()).hint("see bonfire trial list last"))
+}
+
+/// Whether a text is `last` or `best`, which stand for trials of the newest sweep.
+fn is_short_name(trial: &str) -> bool {
+    matches!(trial, "last" | "best")
 }
 
 /// Path of a checkpoint: `SWEEP/NUMBER@STEP`, or the latest or best one of a trial.
@@ -320,7 +325,7 @@ pub async fn checkpoint(
     checkpoint: &str,
     best: bool,
 ) -> Result<CheckpointDocument, Failure> {
-    if best && !checkpoint.contains(['/', '@']) {
+    if best && checkpoint != "best" && !checkpoint.contains(['/', '@']) {
         let sweep = sweep(fleet, checkpoint).await?;
         let trial = match (&sweep.best, sweep.trials.first()) {
             (Some(best), _) => &best.trial,
@@ -330,12 +335,8 @@ pub async fn checkpoint(
         };
         return get(fleet, &checkpoint_path(trial, best)?).await;
     }
-    let text = match checkpoint.strip_prefix("last") {
-        Some(step) if step.is_empty() || step.starts_with('@') => {
-            format!("{}{step}", resolve_trial(fleet, "last").await?)
-        }
-        _ => checkpoint.to_owned(),
-    };
+    let (trial, step) = checkpoint.split_at(checkpoint.find('@').unwrap_or(checkpoint.len()));
+    let text = format!("{}{step}", resolve_trial(fleet, trial).await?);
     get(fleet, &checkpoint_path(&text, best)?).await
 }
 
@@ -351,9 +352,9 @@ fn without_best(sweep: &SweepDocument) -> String {
     format!("no trial of {} {lacks}{yet}", sweep.sweep)
 }
 
-/// Replaces `last` by the name of the newest trial.
+/// Replaces `last` and `best` by the name of the trial.
 async fn resolve_trial(fleet: &Fleet, selector: &str) -> Result<String, Failure> {
-    if selector != "last" {
+    if !is_short_name(selector) {
         return Ok(selector.to_owned());
     }
     Ok(trial(fleet, selector).await?.row.trial)
@@ -418,6 +419,7 @@ mod tests {
         check_trial("a-k2f/17", Some("/v1/trials/a-k2f/17"));
         check_trial("last/3", Some("/v1/trials/last/3"));
         check_trial("last", Some("/v1/trials/last"));
+        check_trial("best", Some("/v1/trials/best"));
         check_trial("a-k2f", None);
         check_trial("a/b/3", None);
         check_trial("a/x", None);

@@ -50,14 +50,28 @@ const DELETIONS_MAX: Duration = Duration::from_secs(5);
 /// Folder with the data of the local workers.
 const WORKERS: &str = "workers";
 
-/// Whether the coordinator of a data directory is expected to be restarted.
-pub fn will_restart(data: &Path) -> bool {
-    data.join(WILL_RESTART).exists()
+/// The kind of command to which a coordinator belongs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// `up` or `coordinator`. It has its own workers, and is expected to be restarted after a crash.
+    Fleet,
+    /// A command such as `run` or `serve`. Other commands may use its coordinator, which ends with it.
+    LongCommand,
+    /// Any other command. Other commands wait for its end.
+    ShortCommand,
 }
 
-/// Whether the coordinator of a data directory runs for a single short command.
-pub fn is_short_lived(data: &Path) -> bool {
-    data.join(SHORT_LIVED).exists()
+impl Owner {
+    /// The owner of a data directory. It may have ended.
+    pub fn of(data: &Path) -> Owner {
+        if data.join(SHORT_LIVED).exists() {
+            Owner::ShortCommand
+        } else if data.join(WILL_RESTART).exists() {
+            Owner::Fleet
+        } else {
+            Owner::LongCommand
+        }
+    }
 }
 
 /// Whether a process has locked a file. `None`: there is no such file.
@@ -79,7 +93,7 @@ pub fn is_sweep_locked(data: &Path, sweep: &str) -> bool {
 
 /// Whether a data directory belongs to a fleet, or a command has workers there.
 pub fn has_workers(data: &Path) -> bool {
-    will_restart(data) || has_local_workers(data) == Some(true)
+    Owner::of(data) == Owner::Fleet || has_local_workers(data) == Some(true)
 }
 
 /// Whether something listens at the address in a data directory.
@@ -92,11 +106,11 @@ pub async fn is_listening(data: &Path) -> bool {
 }
 
 /// How long to wait for a directory that is in use.
-fn max_wait(short_lived: bool, is_listening: bool) -> Duration {
-    match (short_lived, is_listening) {
-        (true, _) => SHORT_COMMAND_MAX,
-        (false, false) => LOCK_RELEASE_MAX,
-        (false, true) => Duration::ZERO,
+fn max_wait(owner: Owner, is_listening: bool) -> Duration {
+    match (owner, is_listening) {
+        (Owner::ShortCommand, _) => SHORT_COMMAND_MAX,
+        (_, false) => LOCK_RELEASE_MAX,
+        (_, true) => Duration::ZERO,
     }
 }
 
@@ -142,9 +156,9 @@ impl LocalCoordinator {
                 let _ = std::fs::remove_file(data.join(LOCAL_WORKERS));
                 return Ok(coordinator);
             }
-            let short_lived = is_short_lived(data);
-            let is_listening = !short_lived && is_listening(data).await;
-            if began.elapsed() >= max_wait(short_lived, is_listening) {
+            let owner = Owner::of(data);
+            let is_listening = owner != Owner::ShortCommand && is_listening(data).await;
+            if began.elapsed() >= max_wait(owner, is_listening) {
                 let at = discover(data)
                     .map_or_else(String::new, |(address, _)| format!(" at {address}"));
                 let text = format!("{} is in use by a running coordinator{at}", data.display());
@@ -410,8 +424,8 @@ mod tests {
 
     #[test]
     fn commands_do_not_wait_for_a_coordinator_that_listens() {
-        assert_eq!(max_wait(false, true), Duration::ZERO);
-        assert_eq!(max_wait(false, false), LOCK_RELEASE_MAX);
-        assert_eq!(max_wait(true, false), SHORT_COMMAND_MAX);
+        assert_eq!(max_wait(Owner::Fleet, true), Duration::ZERO);
+        assert_eq!(max_wait(Owner::Fleet, false), LOCK_RELEASE_MAX);
+        assert_eq!(max_wait(Owner::ShortCommand, false), SHORT_COMMAND_MAX);
     }
 }

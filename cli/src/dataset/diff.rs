@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 
 use super::manifest_of;
 use crate::args::{DiffDatasets, Global};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::{drift, print_result, save_report};
 
 pub async fn diff(global: &Global, args: &DiffDatasets) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let before = manifest_of(&link, &args.before).await?;
     let after = manifest_of(&link, &args.after).await?;
     show(

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::manifest_of;
 use crate::args::Global;
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::dataset::files;
 use crate::output::errors::Outcome;
 use crate::output::{note, print_result, text};
@@ -16,7 +16,7 @@ use crate::output::{note, print_result, text};
 pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
     // Checks the output file before anything is read.
     let writer = TableWriter::create(file)?;
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
     let dataset = manifest_of(&link, name).await?;

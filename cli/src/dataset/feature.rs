@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::args::{FeatureCommand, Global};
 use crate::connect::signals::Signals;
 use crate::connect::web::Api;
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::{manifest_of, show_diff};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left};
@@ -101,7 +101,7 @@ pub async fn apply(global: &Global, view: &View) -> Outcome {
         );
         return Err(Failure::invalid(text));
     }
-    let link = Link::open(global, Need::Write).await?;
+    let link = Link::open(global, IfMissing::Create).await?;
     refresh(&link, view).await
 }
 
@@ -168,7 +168,7 @@ async fn all(api: &Api) -> Result<BTreeMap<String, StoredView>, Failure> {
 }
 
 pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     match command {
         FeatureCommand::List => {
             let all = all(&link.api()).await?;

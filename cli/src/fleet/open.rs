@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use crate::args::{Global, Open};
 use crate::connect::signals::Signals;
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::{note, print};
 
@@ -13,7 +13,7 @@ const OPENERS: [&str; 2] = ["xdg-open", "open"];
 
 pub async fn run(global: &Global, args: &Open) -> Outcome {
     let mut signals = Signals::watch()?;
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (address, token) = (link.fleet.address(), link.fleet.token());
     let scheme = match token.authority() {
         Some(_) => "https",

@@ -6,7 +6,7 @@ use bonfire_proto::wire::DeleteCheckpoint;
 use serde_json::json;
 
 use crate::args::{CheckpointCommand, Global};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::model::checkpoint_data::{self, manifest, metrics};
 use crate::model::weights;
 use crate::output::errors::{Failure, Outcome};
@@ -24,7 +24,7 @@ pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
 }
 
 async fn list(global: &Global, of: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let trials = match of.contains('/') {
         true => vec![of.to_owned()],
         false => {
@@ -43,7 +43,7 @@ async fn list(global: &Global, of: &str) -> Outcome {
 }
 
 async fn show(global: &Global, checkpoint: &str, best: bool) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (document, manifest) = find(&link, checkpoint, best).await?;
     let mut with_contents = serde_json::to_value(&document).unwrap_or_default();
     with_contents["contents"] = json!(manifest);
@@ -100,7 +100,7 @@ async fn find(
 
 /// Reads all parts, which checks the digest of each chunk.
 async fn verify(global: &Global, checkpoint: &str, best: bool) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (found, manifest) = find(&link, checkpoint, best).await?;
     let (name, mut bytes) = (&found.checkpoint, 0);
     for part in manifest.iter().flat_map(|m| &m.parts) {
@@ -123,7 +123,7 @@ async fn delete(global: &Global, checkpoint: &str) -> Outcome {
         ));
         return Err(failure.hint("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));
     }
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::checkpoint(&link.fleet, checkpoint, false).await?;
     let (name, trial, step) = (document.checkpoint, document.trial, document.step);
     let delete = DeleteCheckpoint { trial, step };

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{find_version, registered, registry};
 use crate::args::{Deploy, Global, RolloutCommand};
 use crate::connect::web::{Api, escape};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{note, print_result, text};
 
@@ -33,7 +33,7 @@ pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
             args.model
         )));
     };
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let rollout = start_rollout(&link.api(), model, version, args).await?;
     print_result(&rollout, || describe(&rollout))?;
     note(&format!(
@@ -102,7 +102,7 @@ pub async fn control_rollout(global: &Global, command: &RolloutCommand) -> Outco
         RolloutCommand::Promote { model } => (model, change("promote")),
         RolloutCommand::Abort { model } => (model, change("abort")),
     };
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let rollout = call(&link.api(), method, model, body).await?;
     print_result(&rollout, || describe(&rollout))
 }

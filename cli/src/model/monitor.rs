@@ -7,14 +7,14 @@ use serde_json::Value;
 use crate::args::{Global, MonitorModel};
 use crate::connect::documents::now;
 use crate::connect::web::{Api, escape};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{drift, print_result, save_report, text};
 
 pub async fn show(global: &Global, args: &MonitorModel) -> Outcome {
     let (name, version) = args.model.split_once('@').unwrap_or((&args.model, ""));
     let since = now().0.saturating_sub(args.since.as_millis() as u64);
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = find(&link.api(), name, version, since).await?;
     if let Some(file) = &args.html {
         let legend = "Grey: in training. Blue: now.";

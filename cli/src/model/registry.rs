@@ -11,14 +11,14 @@ use super::trained::{
 };
 use crate::args::{Global, Register};
 use crate::connect::web::escape;
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::mlflow::artifact_path;
 use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{self, print_result};
 
 pub async fn register(global: &Global, args: &Register) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let name = &args.name;
     let version = add_version(&link, &args.trial, name).await?;
     let number = text(&version["version"]);
@@ -90,7 +90,7 @@ async fn get(link: &Link, path: &str) -> Result<Value, Failure> {
 }
 
 pub async fn list(global: &Global) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let found = get(&link, "registered-models/search?max_results=50000").await?;
     let models = found["registered_models"].as_array();
     let models = models.map_or(&[][..], Vec::as_slice);
@@ -128,7 +128,7 @@ fn aliases(model: &Value) -> String {
 }
 
 pub async fn show(global: &Global, name: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let path = format!("registered-models/get?name={}", escape(name));
     let mut model = get(&link, &path).await?["registered_model"].take();
     let filter = escape(&format!("name = \"{name}\""));
@@ -189,7 +189,7 @@ async fn set_alias(
 }
 
 pub async fn alias(global: &Global, model: &str, alias: &str, expected: Option<i64>) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (name, version) = parse_version(model)?;
     set_alias(&link, name, version, alias, expected).await?;
     let document = json!({ "name": name, "alias": alias, "version": version });
@@ -199,7 +199,7 @@ pub async fn alias(global: &Global, model: &str, alias: &str, expected: Option<i
 }
 
 pub async fn history(global: &Global, name: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let path = format!("registered-models/history?name={}", escape(name));
     let changes = get(&link, &path).await?["changes"].take();
     let version = |change: &Value| match change["version"].as_i64() {
@@ -220,7 +220,7 @@ pub async fn history(global: &Global, name: &str) -> Outcome {
 }
 
 pub async fn delete(global: &Global, model: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (path, body) = match parse_version(model) {
         Ok((name, version)) => (
             "model-versions/delete",

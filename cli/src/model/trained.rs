@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::{checkpoint_data, weights};
 use crate::args::Global;
 use crate::connect::web::{self, Api};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::feature;
 use crate::output::errors::{Exit, Failure};
 use crate::output::text::exact;
@@ -57,7 +57,7 @@ impl TrainedModel {
         if let Some(trained) = TrainedModel::from_files(name)? {
             return Ok(trained);
         }
-        let link = Link::open(global, Need::Read).await?;
+        let link = Link::open(global, IfMissing::Fail).await?;
         TrainedModel::from_fleet(&link, name).await
     }
 
@@ -104,6 +104,8 @@ impl TrainedModel {
         if !is_trial && let Some(trained) = find_registered(&link.api(), name).await? {
             return Ok(trained);
         }
+        // For models, both mean the best trial of the newest sweep.
+        let name = if name == "best" { "last" } else { name };
         let unknown = || {
             Failure::not_found(format!(
                 "{name} is not a registered model, sweep, trial or exported file"
@@ -253,7 +255,7 @@ impl TrainedModel {
         data.types.retain(|name, _| has(name));
         let folder = tempfile::tempdir()
             .map_err(|e| Failure::failed(format!("cannot create a temporary folder: {e}")))?;
-        let link = Link::open(global, Need::Read).await?;
+        let link = Link::open(global, IfMissing::Fail).await?;
         let options = ImportOptions {
             default_decimal: columns.default_decimal.clone(),
             ..ImportOptions::of(&data)

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::args::{ExportWeights, Global, WeightsFormat};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::model::checkpoint_data::{self, manifest, read_part};
 use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
@@ -32,7 +32,7 @@ const WEIGHTS: &str = "weights";
 /// # Errors
 /// There is no such checkpoint, it has no weights or is damaged, or the file cannot be written.
 pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
     let manifest = manifest(&link, &document).await?;
     let description = match checkpoint_data::files_part(&manifest) {
@@ -145,7 +145,7 @@ pub fn weights_part<'a>(
 /// # Errors
 /// As [`export`].
 pub async fn diff(global: &Global, a: &str, b: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let ((a, a_bytes), (b, b_bytes)) = (load(&link, a).await?, load(&link, b).await?);
     let rows = compare(&a_bytes, &b_bytes)
         .map_err(|e| Failure::failed(format!("weights cannot be read: {e}")))?;

@@ -27,7 +27,7 @@ const PREDICT_TIMEOUT: Duration = Duration::from_secs(30);
 pub type Rows = Vec<Map<String, Value>>;
 
 /// What is known about a model, without its weights.
-pub struct Model {
+pub struct ModelMetadata {
     pub columns: ModelColumns,
     /// `1` if the model is not registered.
     pub version: String,
@@ -40,7 +40,7 @@ pub struct Model {
     pub encoder: Option<RequestEncoder>,
 }
 
-impl Model {
+impl ModelMetadata {
     /// Predictions as JSON, one for each row.
     pub fn predictions(&self, values: &[f32]) -> Vec<Value> {
         let OutputShape::Classes { names, .. } = &self.columns.output else {
@@ -100,7 +100,7 @@ pub struct ServedModel {
     jobs: mpsc::Sender<Job>,
     /// Predicts a few rows without the thread.
     quick: Option<Arc<FastPredictor>>,
-    pub model: Arc<Model>,
+    pub model: Arc<ModelMetadata>,
 }
 
 impl ServedModel {
@@ -118,7 +118,7 @@ impl ServedModel {
         let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
         // The spec of a program may not be readable, because its command contains names of parameters.
         let data = trained.spec().ok().and_then(|spec| spec.data);
-        let model = Arc::new(Model {
+        let model = Arc::new(ModelMetadata {
             joined: data.as_ref().and_then(JoinedViews::of),
             monitor: Monitor::new(&trained.description["statistics"], &columns),
             classes: match &columns.output {

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::{OnceCell, watch};
 
 use super::Problem;
-use super::batches::{Model, Rows};
+use super::batches::{ModelMetadata, Rows};
 use crate::connect::web::Api;
 use crate::dataset::feature::{self, View};
 use crate::output::errors::Failure;
@@ -21,7 +21,7 @@ use crate::output::errors::Failure;
 /// The features cannot be looked up.
 pub async fn fill(
     fleet: Option<&watch::Receiver<Api>>,
-    model: &Model,
+    model: &ModelMetadata,
     rows: &mut Rows,
 ) -> Result<(), Problem> {
     let (Some(fleet), Some(joined)) = (fleet, &model.joined) else {

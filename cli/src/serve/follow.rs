@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
-use super::batches::{BatchLimits, Model, ServedModel};
+use super::batches::{BatchLimits, ModelMetadata, ServedModel};
 use super::versions::{self, Candidate, Versions};
 use crate::connect::Link;
 use crate::connect::web::{Api, escape};
@@ -35,7 +35,7 @@ pub struct Follower {
     pub alias: String,
     pub versions: Arc<RwLock<Versions>>,
     /// The versions whose counts are reported. Labels may arrive after a version was replaced.
-    pub models: Vec<Arc<Model>>,
+    pub models: Vec<Arc<ModelMetadata>>,
     pub limits: BatchLimits,
     /// The deployment of this server, and how the server describes itself.
     pub deployment: Option<(String, Value)>,

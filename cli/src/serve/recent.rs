@@ -8,7 +8,7 @@ use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::meaning::beginning;
 use serde_json::Value;
 
-use super::batches::Model;
+use super::batches::ModelMetadata;
 use crate::model::predict::best_class;
 use crate::output::text::exact;
 
@@ -17,7 +17,7 @@ pub const ROWS_MAX: usize = 1_000_000;
 
 struct Entry {
     /// `None` once the rows have labels.
-    model: Option<Arc<Model>>,
+    model: Option<Arc<ModelMetadata>>,
     /// The predicted class or value of each row.
     rows: Vec<f32>,
 }
@@ -33,7 +33,7 @@ struct Entries {
 pub struct Recent(Mutex<Entries>);
 
 impl Recent {
-    pub fn put(&self, request: &str, model: &Arc<Model>, predictions: &[f32]) {
+    pub fn put(&self, request: &str, model: &Arc<ModelMetadata>, predictions: &[f32]) {
         let rows = match &model.columns.output {
             OutputShape::Classes { names, .. } => {
                 let rows = predictions.chunks(names.len().max(1));

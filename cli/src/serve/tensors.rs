@@ -12,7 +12,7 @@ use bonfire_domain::spec::ColumnKind;
 use serde_json::{Map, Value, json};
 
 use self::read::size;
-use super::batches::Model;
+use super::batches::ModelMetadata;
 use super::versions::Prediction;
 use crate::model::predict::{best_class, width};
 
@@ -44,7 +44,7 @@ impl InferRequest {
     ///
     /// # Errors
     /// A tensor is missing, or has a wrong number of values or a wrong data type.
-    pub fn rows(&self, model: &Model) -> Result<Vec<Map<String, Value>>, String> {
+    pub fn rows(&self, model: &ModelMetadata) -> Result<Vec<Map<String, Value>>, String> {
         let mut rows: Option<Vec<Map<String, Value>>> = None;
         for (name, kind) in model.columns.columns() {
             let input = self.inputs.iter().find(|input| input.name == name);
@@ -94,7 +94,7 @@ impl InferRequest {
     /// The model does not have one of them.
     pub fn outputs(
         &self,
-        model: &Model,
+        model: &ModelMetadata,
         predictions: &[f32],
     ) -> Result<Vec<(Tensor, bool)>, String> {
         let all = output_tensors(model, predictions);
@@ -172,7 +172,7 @@ pub fn encode(tensor: &Tensor) -> Vec<u8> {
 }
 
 /// The predictions as tensors: `class` and `probabilities`, or `value`.
-pub fn output_tensors(model: &Model, predictions: &[f32]) -> Vec<Tensor> {
+pub fn output_tensors(model: &ModelMetadata, predictions: &[f32]) -> Vec<Tensor> {
     let rows = predictions.len() / width(&model.columns.output).max(1);
     let tensor = |name: &str, datatype: &str, shape: Vec<usize>, data: Vec<Value>| Tensor {
         name: name.to_owned(),
@@ -207,7 +207,7 @@ fn describe(columns: &ModelColumns, kind: ColumnKind) -> (&'static str, Vec<i64>
 }
 
 /// The response to `GET /v2/models/NAME`.
-pub fn metadata(name: &str, model: &Model) -> Value {
+pub fn metadata(name: &str, model: &ModelMetadata) -> Value {
     let input = |(name, kind): (&str, ColumnKind)| {
         let (datatype, shape) = describe(&model.columns, kind);
         json!({ "name": name, "datatype": datatype, "shape": shape })

@@ -9,7 +9,7 @@ use bonfire_domain::dataset::OutputShape;
 use serde_json::{Map, Value};
 
 use super::Problem;
-use super::batches::{Model, ServedModel};
+use super::batches::{ModelMetadata, ServedModel};
 use super::limits::check_rows;
 use crate::model::predict::best_class;
 
@@ -27,7 +27,7 @@ pub struct Versions {
 
 /// The predictions of one version.
 pub struct Prediction {
-    pub model: Arc<Model>,
+    pub model: Arc<ModelMetadata>,
     pub values: Vec<f32>,
     /// About columns whose values are unknown, far out or missing.
     pub notes: Vec<String>,

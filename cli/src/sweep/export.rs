@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::args::{ExportFormat, ExportSweep, Global};
 use crate::connect::documents::{self, LastValues};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::progress::Transfer;
 use crate::output::{print_result, text};
@@ -19,7 +19,7 @@ type Finals = Vec<BTreeMap<String, f64>>;
 
 pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
     let format = choose_format(&args.file, args.format)?;
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let (name, columns, unit) = if args.curves {
         let (name, columns) = curves(&link, &args.sweep).await?;
         (name, columns, "point")

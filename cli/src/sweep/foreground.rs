@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use crate::args::{Global, LocalArgs};
-use crate::connect::local::{RETRY_PAUSE, Workers, worker_failure};
+use crate::connect::local::{Owner, RETRY_PAUSE, Workers, worker_failure};
 use crate::connect::signals::{Signals, stop_now};
-use crate::connect::{Link, Need, RECONNECTING, documents, is_unreachable};
+use crate::connect::{IfMissing, Link, RECONNECTING, documents, is_unreachable};
 use crate::output::errors::{Exit, Failure};
 use crate::output::note;
 use crate::output::progress::{Display, SweepProgress};
@@ -100,21 +100,23 @@ impl Foreground {
     /// As [`Link::open`], local workers were requested although a fleet is running, or those of `work`.
     pub async fn with<T>(
         global: &Global,
-        need: Need,
+        if_missing: IfMissing,
         local: LocalArgs,
         work: impl AsyncFnOnce(&mut Foreground) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let mut signals = Signals::watch()?;
-        let link = signals.run_unless_stopped(Link::open(global, need)).await?;
+        let link = signals
+            .run_unless_stopped(Link::open(global, if_missing))
+            .await?;
         let has_flags = local.workers.is_some() || local.slots.is_some();
         if has_flags && !link.lacks_workers().await? {
             let text = format!(
                 "a fleet is already running for {}: --workers and --slots only apply to workers that this command starts",
                 link.location()
             );
-            let hint = match link.has_fleet() {
-                true => "leave them out, or add a worker to the fleet with bonfire worker",
-                false => "leave them out, or wait until the other command has ended",
+            let hint = match link.owner() {
+                Owner::Fleet => "leave them out, or add a worker to the fleet with bonfire worker",
+                _ => "leave them out, or wait until the other command has ended",
             };
             return Err(Failure::invalid(text).hint(hint));
         }

@@ -6,7 +6,7 @@ use bonfire_domain::importance::{ImportanceResult, importance};
 use bonfire_domain::search::{Importance, ImportanceError, PairImportance};
 
 use crate::args::{Global, ImportanceArgs};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::progress::Transfer;
 use crate::output::table::{self, Left, Right};
@@ -16,7 +16,7 @@ use crate::output::{note, print_result, text};
 const UPDATE_EVERY: Duration = Duration::from_millis(200);
 
 pub async fn run(global: &Global, args: &ImportanceArgs) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let result = compute(&link, &args.sweep).await?;
     if let Some(at) = result.at {
         let trials = text::count(result.trials.into(), "trial");

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::args::{Global, Logs};
 use crate::connect::documents::{self, LogEntry};
-use crate::connect::{Link, Need, RECONNECTING};
+use crate::connect::{IfMissing, Link, RECONNECTING};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{is_json, json, note, print_result, table, text, write};
 
@@ -18,7 +18,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 const QUEUE_LINES: usize = 1_000;
 
 pub async fn logs(global: &Global, args: &Logs) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     if args.follow {
         return follow(link, &args.trial).await;
     }

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::args::{Global, PlotSweep, PlotTrial};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
 use crate::output::leaderboard::rank;
 use crate::output::{print, print_result};
@@ -103,7 +103,7 @@ struct Curve {
 }
 
 pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::sweep(&link.fleet, &args.sweep).await?;
     let curves: Curves =
         documents::curves(&link.fleet, &document.sweep, args.key.as_deref()).await?;
@@ -137,7 +137,7 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
 }
 
 pub async fn trial(global: &Global, args: &PlotTrial) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let mut points = documents::metrics(&link.fleet, &trial, &args.keys).await?;
     let mut lines: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();

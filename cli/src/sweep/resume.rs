@@ -15,7 +15,7 @@ use crate::dataset::feature;
 use crate::output::errors::Failure;
 use crate::output::note;
 use crate::sweep::foreground::{Ending, Foreground};
-use crate::sweep::spec_file::{DATASET, Source, SpecFile, VALID};
+use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use crate::sweep::{self, run, submit};
 
 /// A sweep with the same spec, except for some limits.
@@ -171,15 +171,15 @@ async fn source_of(
     fleet: &Fleet,
     file: &SpecFile,
     key: &str,
-    source: &Source,
+    source: &SpecRows,
 ) -> Result<Option<(Digest, Option<Digest>)>, Failure> {
     Ok(match source {
-        Source::None => None,
-        Source::Files(path) => {
+        SpecRows::None => None,
+        SpecRows::Files(path) => {
             let digest = bonfire_data::source_digest(path);
             Some((digest.map_err(|e| file.data_failure(key, e))?, None))
         }
-        Source::Registered { name, version } => {
+        SpecRows::Registered { name, version } => {
             let version = version.as_deref();
             let manifest = submit::dataset_manifest(fleet, file, key, name, version).await?;
             Some((manifest.source_digest, Some(manifest.version)))

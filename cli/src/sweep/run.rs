@@ -4,7 +4,7 @@ use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
 
 use crate::args::{Global, Run, Submit};
-use crate::connect::{Need, documents};
+use crate::connect::{IfMissing, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::{is_json, json, note, print, table, text};
@@ -22,8 +22,11 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
     if !args.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
     }
-    let need = if args.resume { Need::Read } else { Need::Write };
-    Foreground::with(global, need, args.local, async |front| {
+    let if_missing = match args.resume {
+        true => IfMissing::Fail,
+        false => IfMissing::Create,
+    };
+    Foreground::with(global, if_missing, args.local, async |front| {
         let ending = match args.resume {
             true => resume::resume(front, &file).await?,
             false => start(front, &file).await?,
@@ -55,7 +58,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
     let file = SpecFile::read(&args.spec)?;
     file.warn();
     file.check_data()?;
-    Foreground::with(global, Need::Write, args.local, async |front| {
+    Foreground::with(global, IfMissing::Create, args.local, async |front| {
         front.check_fit(&file.spec).await?;
         let name = create(front, &file).await?;
         if is_json() {

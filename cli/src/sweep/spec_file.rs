@@ -28,9 +28,9 @@ pub const VALID: &str = "data.valid";
 pub struct SpecFile {
     pub path: PathBuf,
     pub spec: Spec,
-    pub source: Source,
+    pub source: SpecRows,
     /// Separate validation rows, if there are any.
-    pub valid: Source,
+    pub valid: SpecRows,
     text: Vec<u8>,
     /// Settings of `--set`.
     overrides: Vec<(String, String)>,
@@ -38,7 +38,7 @@ pub struct SpecFile {
 
 /// The source of a spec's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum SpecRows {
     /// The model needs no rows.
     None,
     /// A file, a folder or a pattern, relative to the working directory.
@@ -62,7 +62,7 @@ impl SpecFile {
             .map_err(|problems| problems_failure(&problems, &path, &text))?;
         let data = spec.data.as_ref();
         let find = |key: &str, written: Option<&String>| {
-            let source = written.map_or(Ok(Source::None), |written| find_source(&path, written));
+            let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));
             source.map_err(|message| {
                 let problems = vec![Problem::at_path(key, message)];
                 data_problems(problems, &path, &text, &args.overrides)
@@ -86,7 +86,7 @@ impl SpecFile {
     /// Files cannot be read, or all problems of the spec.
     pub fn check_data(&self) -> Result<Option<Peek>, Failure> {
         self.program_files()?;
-        let Source::Files(source) = &self.source else {
+        let SpecRows::Files(source) = &self.source else {
             return Ok(None);
         };
         let peeked = bonfire_data::peek(source, &self.import_options());
@@ -128,12 +128,12 @@ impl SpecFile {
     /// Name of the dataset in the fleet with the rows of `data.dataset`; `None` if the model needs none.
     pub fn dataset_name(&self) -> Option<String> {
         match &self.source {
-            Source::None => None,
-            Source::Files(source) => {
+            SpecRows::None => None,
+            SpecRows::Files(source) => {
                 let from_files = dataset_name(source);
                 Some(from_files.unwrap_or_else(|| self.spec.name.clone()))
             }
-            Source::Registered { name, .. } => Some(name.clone()),
+            SpecRows::Registered { name, .. } => Some(name.clone()),
         }
     }
 
@@ -162,7 +162,7 @@ impl SpecFile {
     /// As [`SpecFile::check_data`].
     pub fn check_valid_data(&self, dataset: (&[Column], u64)) -> Result<ImportOptions, Failure> {
         let mut options = self.import_options();
-        let Source::Files(source) = &self.valid else {
+        let SpecRows::Files(source) = &self.valid else {
             return Ok(options);
         };
         let peek = |options: &ImportOptions| {
@@ -319,7 +319,7 @@ fn read_bounded(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that is no file is a dataset in the fleet.
-fn find_source(spec: &Path, written: &str) -> Result<Source, String> {
+fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
     if written.contains("://") {
         return Err(format!(
             "{written} is an address: add it with bonfire dataset add, and write the dataset's name here"
@@ -338,13 +338,13 @@ fn find_source(spec: &Path, written: &str) -> Result<Source, String> {
         || EXTENSIONS.contains(&extension.as_str())
         || COMPRESSED.contains(&extension.as_str());
     if looks_like_files || path.exists() {
-        return Ok(Source::Files(path));
+        return Ok(SpecRows::Files(path));
     }
     let (name, version) = match written.split_once('@') {
         Some((name, version)) => (name, Some(version.to_owned())),
         None => (written, None),
     };
-    Ok(Source::Registered {
+    Ok(SpecRows::Registered {
         name: name.to_owned(),
         version,
     })
@@ -356,7 +356,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check_source(written: &str, expected: Result<Source, &str>) {
+    fn check_source(written: &str, expected: Result<SpecRows, &str>) {
         match (find_source(Path::new("configs/a.yaml"), written), expected) {
             (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{written}"),
             (Err(found), Err(part)) => assert!(found.contains(part), "{found}"),
@@ -366,9 +366,9 @@ mod tests {
 
     #[test]
     fn paths_and_names_of_datasets_are_distinguished() {
-        let files = |path: &str| Ok(Source::Files(PathBuf::from(path)));
+        let files = |path: &str| Ok(SpecRows::Files(PathBuf::from(path)));
         let registered = |name: &str, version: Option<&str>| {
-            Ok(Source::Registered {
+            Ok(SpecRows::Registered {
                 name: name.into(),
                 version: version.map(Into::into),
             })

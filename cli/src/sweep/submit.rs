@@ -21,7 +21,7 @@ use crate::output::notices;
 use crate::output::progress::Transfer;
 use crate::sweep::files::Files;
 use crate::sweep::origin;
-use crate::sweep::spec_file::{DATASET, Source, SpecFile, VALID};
+use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 
 /// A spec whose rows are in the fleet.
 #[derive(Clone, Debug)]
@@ -66,7 +66,7 @@ pub async fn prepare(
     }
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
-        Source::None => {
+        SpecRows::None => {
             return Ok(Submission {
                 spec,
                 dataset: None,
@@ -74,7 +74,7 @@ pub async fn prepare(
                 origin,
             });
         }
-        Source::Files(source) => {
+        SpecRows::Files(source) => {
             let name = file.dataset_name().unwrap_or_default();
             let import = Import {
                 source,
@@ -89,7 +89,7 @@ pub async fn prepare(
                 .await?;
             (name, manifest)
         }
-        Source::Registered { name, version } => {
+        SpecRows::Registered { name, version } => {
             let manifest =
                 dataset_manifest(&link.fleet, file, DATASET, name, version.as_deref()).await?;
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
@@ -120,10 +120,10 @@ pub async fn prepare(
 async fn check_names(link: &Link, file: &SpecFile) -> Result<(), Failure> {
     let dataset = file.dataset_name().unwrap_or_default();
     let mut names = Vec::new();
-    if let Source::Files(_) = &file.source {
+    if let SpecRows::Files(_) = &file.source {
         names.push((DATASET, dataset.clone()));
     }
-    if let Source::Files(source) = &file.valid {
+    if let SpecRows::Files(source) = &file.valid {
         names.push((VALID, valid_name(source, &dataset)));
     }
     for (key, name) in names {
@@ -157,8 +157,8 @@ async fn prepare_valid(
     let check =
         |m: &DatasetManifest| file.check_valid_columns(training, &m.columns, Rows::All(m.rows));
     let (name, valid) = match &file.valid {
-        Source::None => return Ok(None),
-        Source::Files(source) => {
+        SpecRows::None => return Ok(None),
+        SpecRows::Files(source) => {
             let mut options = file.check_valid_data(training)?;
             options.read_as_in(dataset.1);
             let name = valid_name(source, dataset.0);
@@ -171,7 +171,7 @@ async fn prepare_valid(
             let manifest = import.run(link, signals, check).await?;
             (name, manifest)
         }
-        Source::Registered { name, version } => {
+        SpecRows::Registered { name, version } => {
             let manifest =
                 dataset_manifest(&link.fleet, file, VALID, name, version.as_deref()).await?;
             check(&manifest)?;

@@ -4,12 +4,12 @@ use bonfire_domain::search::{Expected, Method};
 use bonfire_domain::view::{SuggestionDocument, SuggestionsDocument};
 
 use crate::args::{Global, Suggest};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::{is_json, json, note, print, text};
 
 pub async fn run(global: &Global, args: &Suggest) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let path = documents::next_path(&args.sweep, args.number);
     let document: SuggestionsDocument = documents::get(&link.fleet, &path).await?;
     if is_json() {

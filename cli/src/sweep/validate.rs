@@ -5,11 +5,11 @@ use bonfire_domain::spec::json_schema;
 use bonfire_domain::validate::Rows;
 
 use crate::args::{Global, Schema, SchemaKind, Validate};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::dataset::files::total_bytes;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{json, note, notices, print_result};
-use crate::sweep::spec_file::{DATASET, Source, SpecFile, VALID};
+use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use crate::sweep::submit;
 
 /// Checks a spec, alone and against its data.
@@ -80,10 +80,10 @@ async fn registered_manifest(
         VALID => &file.valid,
         _ => &file.source,
     };
-    let Source::Registered { name, version } = source else {
+    let SpecRows::Registered { name, version } = source else {
         return Ok(None);
     };
-    let link = match Link::open(global, Need::Read).await {
+    let link = match Link::open(global, IfMissing::Fail).await {
         Ok(link) => link,
         Err(failure) => {
             note(&format!("dataset {name} was not checked: {}", failure.text));

@@ -11,7 +11,7 @@ use bonfire_store::AtomicFile;
 use serde_json::json;
 
 use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
 use crate::output::{print_result, text};
@@ -35,7 +35,7 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
         ))
     })?;
     let blob = digest_of(&args.file)?;
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     // Checked first, so that nothing is uploaded for a trial that does not exist.
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let uploaded = link.fleet.blobs().put_file(blob.digest, &args.file).await;
@@ -78,7 +78,7 @@ fn digest_of(file: &Path) -> Result<BlobRef, Failure> {
 }
 
 async fn list(global: &Global, selector: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let artifacts = documents::trial(&link.fleet, selector).await?.artifacts;
     print_result(&artifacts, || match artifacts.is_empty() {
         true => "no artifacts".to_owned(),
@@ -99,7 +99,7 @@ pub fn rows(artifacts: &[ArtifactDocument]) -> String {
 }
 
 async fn get(global: &Global, args: &GetFile) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, &args.trial).await?;
     let (trial, artifacts) = (document.row.trial, document.artifacts);
     let found = artifacts.into_iter().find(|a| a.name == args.name);

@@ -7,7 +7,7 @@ use bonfire_domain::view::{AskDocument, TellDocument};
 use bonfire_proto::wire;
 
 use crate::args::{Ask, Global, Tell};
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{is_json, json, note, print, print_result, table, text};
 
@@ -20,7 +20,7 @@ pub async fn ask(global: &Global, args: &Ask) -> Outcome {
         Some(request) => request,
         None => documents::random_id()?,
     };
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let ask = wire::Ask {
         request_id: Some(request),
         sweep: args.sweep.clone(),
@@ -86,7 +86,7 @@ pub async fn tell(global: &Global, args: &Tell) -> Outcome {
     }
     let tell = tell.and_then(|tell| tell.with_metrics(metrics));
     let tell = tell.map_err(|e| Failure::invalid(e.to_string()))?;
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let response = link.fleet.tell(tell).await;
     let response = response.map_err(|e| Failure::from(e).context(&args.trial))?;
     let document: TellDocument = documents::read(&response.json)?;

@@ -6,7 +6,7 @@ use bonfire_domain::metric::{ROWS_COMPLETE, ROWS_COUNTED};
 use serde::Serialize;
 
 use crate::args::Global;
-use crate::connect::{Link, Need, documents};
+use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{print_result, text};
@@ -20,7 +20,7 @@ struct Epoch {
 }
 
 pub async fn run(global: &Global, trial: &str) -> Outcome {
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let epochs = read(&link, trial).await?;
     if epochs.is_empty() {
         let text = format!(

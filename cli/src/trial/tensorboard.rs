@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::args::{ExportTrial, Global, TrialFormat};
 use crate::connect::documents::{self, MetricPoint};
-use crate::connect::{Link, Need};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{is_json, note, print_result, text};
 
@@ -23,7 +23,7 @@ const FILE: &str = "events.out.tfevents.0.bonfire";
 
 pub async fn export(global: &Global, args: &ExportTrial) -> Outcome {
     let TrialFormat::Tensorboard = args.format;
-    let link = Link::open(global, Need::Read).await?;
+    let link = Link::open(global, IfMissing::Fail).await?;
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let (mut events, mut count) = (Vec::new(), 0);
     record(&mut events, &version_event());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
-use bonfire_domain::cluster::{Cluster, Source, Sweep};
+use bonfire_domain::cluster::{Cluster, EarlierSweep, Sweep};
 use bonfire_domain::leader;
 use bonfire_domain::search::Event;
 use bonfire_domain::spec::Spec;
@@ -22,7 +22,7 @@ const PANIC_REASON: &str = "its sampler panicked, which is a bug: see the coordi
 /// How a sampler is created.
 enum Start {
     /// For a new sweep.
-    Fresh(Arc<Spec>, Arc<[Source]>),
+    Fresh(Arc<Spec>, Arc<[EarlierSweep]>),
     /// From the replicated state, which includes all events up to its last applied index.
     Rebuilt(Arc<Cluster>),
 }

@@ -16,6 +16,7 @@ use crate::asks;
 use crate::commands::{self, CommandError};
 use crate::context::Context;
 
+use super::error_response;
 use super::tell_body::{TellBody, ValidTell, quote_non_finite};
 
 /// Maximum size of a body.
@@ -65,18 +66,14 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
         }
         None => {
             let text = format!("POST is not supported at {}", uri.path());
-            return error_response(StatusCode::NOT_FOUND, &text);
+            return error_response(StatusCode::NOT_FOUND, text);
         }
     };
-    answer.unwrap_or_else(|error| error_response(status_code(&error), &error.to_string()))
+    answer.unwrap_or_else(|error| error_response(status_code(&error), error))
 }
 
 fn json_response(answer: impl Serialize) -> Response {
     axum::Json(answer).into_response()
-}
-
-fn error_response(status_code: StatusCode, text: &str) -> Response {
-    (status_code, axum::Json(json!({ "error": text }))).into_response()
 }
 
 async fn ask(

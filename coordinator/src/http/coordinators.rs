@@ -5,8 +5,8 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::delete;
 use http::StatusCode;
-use serde_json::json;
 
+use super::error_response;
 use crate::context::Context;
 use crate::peers;
 
@@ -17,10 +17,6 @@ pub(super) fn routes() -> Router<Context> {
 async fn remove(State(context): State<Context>, Path(address): Path<String>) -> Response {
     match peers::remove(&context, &address).await {
         Ok(()) => StatusCode::ACCEPTED.into_response(),
-        Err(reason) => (
-            StatusCode::CONFLICT,
-            axum::Json(json!({ "message": reason })),
-        )
-            .into_response(),
+        Err(reason) => error_response(StatusCode::CONFLICT, reason),
     }
 }

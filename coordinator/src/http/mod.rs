@@ -71,6 +71,12 @@ pub(crate) fn without_leader(request: &Request) -> Option<Response> {
     }
 }
 
+/// An error as JSON. Clients of some routes read `error`, and those of others `message`, so both have the text.
+fn error_response(code: StatusCode, text: impl ToString) -> Response {
+    let text = text.to_string();
+    (code, Json(json!({ "error": text, "message": text }))).into_response()
+}
+
 /// An error of the database of runs, as an HTTP response.
 struct HttpError(RunsError);
 
@@ -87,7 +93,7 @@ impl IntoResponse for HttpError {
             RunsError::Refused(_) => StatusCode::BAD_REQUEST,
             RunsError::Database(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        (code, Json(json!({ "message": self.0.to_string() }))).into_response()
+        error_response(code, self.0)
     }
 }
 
@@ -125,7 +131,7 @@ async fn document(State(context): State<Context>, uri: Uri) -> Response {
                 DocumentError::App(AppError::Busy) => StatusCode::TOO_MANY_REQUESTS,
                 DocumentError::App(_) => StatusCode::SERVICE_UNAVAILABLE,
             };
-            (code, Json(json!({ "error": error.to_string() }))).into_response()
+            error_response(code, error)
         }
     }
 }

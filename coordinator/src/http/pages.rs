@@ -12,6 +12,7 @@ use serde_json::json;
 use tokio_util::io::ReaderStream;
 
 use super::blobs::READ_BYTES;
+use super::error_response;
 use crate::auth::{cookie_name, secret};
 use crate::context::Context;
 
@@ -168,7 +169,7 @@ async fn files_of_run(State(context): State<Context>, Path(id): Path<String>) ->
                 runs::RunsError::Refused(_) => StatusCode::NOT_FOUND,
                 runs::RunsError::Database(_) => StatusCode::SERVICE_UNAVAILABLE,
             };
-            (code, axum::Json(json!({ "error": error.to_string() }))).into_response()
+            error_response(code, error)
         }
     }
 }

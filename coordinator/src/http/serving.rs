@@ -17,7 +17,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 
-use super::HttpError;
+use super::{HttpError, error_response};
 use crate::auth::require;
 use crate::context::Context;
 use crate::hidden_addresses;
@@ -124,10 +124,6 @@ async fn register(
     let now = context.clock.now().now.0;
     context.replicas.update(&name, replica, now);
     Json(json!({}))
-}
-
-fn error_response(status: StatusCode, text: String) -> Response {
-    (status, Json(json!({ "error": text }))).into_response()
 }
 
 /// Forwards a request to one server after the other, until one responds. This is safe, because requests change nothing.

@@ -29,7 +29,7 @@ struct Ancestor {
     last_step: Option<u64>,
 }
 
-enum Source {
+enum Storage {
     Sealed(SegmentReader, TrialId),
     Unsealed(Arc<TrialReports>),
 }
@@ -37,7 +37,7 @@ enum Source {
 struct Part {
     /// Position in `Points::ancestors`.
     ancestor: usize,
-    source: Source,
+    source: Storage,
     /// First step of each metric.
     first_steps: BTreeMap<String, u64>,
 }
@@ -90,8 +90,8 @@ impl Points {
             });
             let Some(trial) = series.trial else { continue };
             let sealed = series.segments.into_iter();
-            let sealed = sealed.map(|segment| Source::Sealed(segment, trial));
-            let unsealed = series.unsealed.into_iter().map(Source::Unsealed);
+            let sealed = sealed.map(|segment| Storage::Sealed(segment, trial));
+            let unsealed = series.unsealed.into_iter().map(Storage::Unsealed);
             for source in sealed.chain(unsealed) {
                 points.parts.push(Part {
                     ancestor,
@@ -214,8 +214,8 @@ impl Points {
         }
         self.read = None; // frees the memory before the next part is read
         let reports = match &self.parts[part].source {
-            Source::Sealed(segment, trial) => Arc::new(segment.trial(*trial)?.unwrap_or_default()),
-            Source::Unsealed(reports) => reports.clone(),
+            Storage::Sealed(segment, trial) => Arc::new(segment.trial(*trial)?.unwrap_or_default()),
+            Storage::Unsealed(reports) => reports.clone(),
         };
         self.read = Some((part, reports.clone()));
         Ok(reports)

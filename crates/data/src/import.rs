@@ -15,7 +15,7 @@ use crate::convert::{Schema, SchemaInference};
 use crate::error::{DataError, SkippedRow};
 use crate::notice::Notice;
 use crate::options::ImportOptions;
-use crate::source::{Format, RawChunk, Source};
+use crate::source::{Format, RawChunk, SourceReader};
 use crate::stats::DatasetStatistics;
 
 /// Progress of a job. The callback that receives it returns false to cancel the job.
@@ -56,7 +56,7 @@ fn import_into(
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<Imported, DataError> {
     drop(out()?); // reports an unwritable folder before anything is read
-    let mut rows = Source::open(source, options)?;
+    let mut rows = SourceReader::open(source, options)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let inference = infer_from_block(&rows, &mut block)?;
     let is_all = row_count(&block) < BLOCK_ROWS;
@@ -71,10 +71,10 @@ fn import_into(
             result => return result,
         }
     }
-    let mut rows = Source::open(source, options)?;
+    let mut rows = SourceReader::open(source, options)?;
     let schema = infer_from_all(&mut rows, progress)?.finish(&rows, options)?;
     let notices = rows.log().notices();
-    let mut rows = Source::open(source, options)?;
+    let mut rows = SourceReader::open(source, options)?;
     let block = rows.read_block(BLOCK_ROWS as usize)?;
     let (manifest, _, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
     Ok((manifest, notices, skipped))
@@ -105,7 +105,7 @@ fn check_skipped(
 ///
 /// - `is_final`: whether the column kinds were inferred from all rows. Then a value that does not fit is an error, or its row is skipped.
 fn write(
-    mut rows: Source,
+    mut rows: SourceReader,
     schema: &Schema,
     mut block: Vec<RawChunk>,
     is_final: bool,
@@ -142,12 +142,15 @@ fn write(
     Ok((manifest, log.notices(), skipped))
 }
 
-fn unreadable(source: &Source, rows: Vec<SkippedRow>) -> DataError {
+fn unreadable(source: &SourceReader, rows: Vec<SkippedRow>) -> DataError {
     let path = source.first_file().to_owned();
     DataError::Unreadable { path, rows }
 }
 
-fn report(rows: &Source, progress: &mut dyn FnMut(Progress) -> bool) -> Result<(), DataError> {
+fn report(
+    rows: &SourceReader,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<(), DataError> {
     let (done, total) = (rows.log().bytes(), Some(rows.bytes_total));
     match progress(Progress::Bytes { done, total }) {
         true => Ok(()),
@@ -159,7 +162,10 @@ fn row_count(block: &[RawChunk]) -> u64 {
     block.iter().map(|chunk| chunk.rows as u64).sum()
 }
 
-fn infer_from_block(rows: &Source, block: &mut [RawChunk]) -> Result<SchemaInference, DataError> {
+fn infer_from_block(
+    rows: &SourceReader,
+    block: &mut [RawChunk],
+) -> Result<SchemaInference, DataError> {
     if block.is_empty() {
         let skipped = rows.log().take_skipped();
         if !skipped.is_empty() {
@@ -178,7 +184,7 @@ fn infer_from_block(rows: &Source, block: &mut [RawChunk]) -> Result<SchemaInfer
 
 /// Reads all rows of a source to infer its columns.
 pub(crate) fn infer_from_all(
-    rows: &mut Source,
+    rows: &mut SourceReader,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<SchemaInference, DataError> {
     let mut inference = SchemaInference::new(rows);
@@ -214,7 +220,7 @@ pub struct Peek {
 /// # Errors
 /// See [`import`], for the rows read.
 pub fn peek(source: &Path, options: &ImportOptions) -> Result<Peek, DataError> {
-    let mut rows = Source::open(source, options)?;
+    let mut rows = SourceReader::open(source, options)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let schema = infer_from_block(&rows, &mut block)?.finish(&rows, options)?;
     let batch = schema.convert(block, Some(rows.log()))?;

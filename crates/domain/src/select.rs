@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Sweep};
 use crate::id::{SweepId, TrialId, WorkerId};
 
 /// Why a name matches nothing, or more than one.
@@ -27,6 +27,8 @@ pub enum SelectError {
     },
     #[error("{sweep} has no trials yet: bonfire sweep show {sweep} says why")]
     NoTrials { sweep: String },
+    #[error("the newest sweep has no best trial: bonfire sweep show last says why")]
+    NoBest,
     #[error("{text} is not a trial: write SWEEP/NUMBER, such as digits-k2f/17")]
     NotATrial { text: String },
     #[error("{text} is not a checkpoint: write SWEEP/NUMBER@STEP, such as digits-k2f/17@1200")]
@@ -38,7 +40,7 @@ impl SelectError {
     pub fn is_wrong_request(&self) -> bool {
         !matches!(
             self,
-            SelectError::None { .. } | SelectError::NoTrials { .. }
+            SelectError::None { .. } | SelectError::NoTrials { .. } | SelectError::NoBest
         )
     }
 }
@@ -103,7 +105,7 @@ pub fn dataset<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a str, SelectEr
     }
 }
 
-/// Finds a trial as `SWEEP/NUMBER`. `last` is the newest trial of the newest sweep.
+/// Finds a trial as `SWEEP/NUMBER`. `last` is the newest trial of the newest sweep, and `best` its best one.
 pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
     let missing = |id| match cluster.sweep(id).filter(|sweep| sweep.next == 0) {
         Some(sweep) => SelectError::NoTrials {
@@ -120,6 +122,15 @@ pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
         let number = next.checked_sub(1).ok_or_else(|| missing(id))?;
         return Ok(TrialId { sweep: id, number });
     }
+    if text == "best" {
+        let id = sweep(cluster, "last")?;
+        let number = cluster.sweep(id).and_then(best_trial);
+        let number = number.ok_or_else(|| match missing(id) {
+            SelectError::None { .. } => SelectError::NoBest,
+            error => error,
+        })?;
+        return Ok(TrialId { sweep: id, number });
+    }
     let not_a_trial = || SelectError::NotATrial {
         text: text.to_owned(),
     };
@@ -131,6 +142,13 @@ pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
     };
     let found = cluster.trial(id).map(|_| id);
     found.ok_or_else(|| missing(id.sweep))
+}
+
+/// The number of the best trial. A program without an objective has only one.
+fn best_trial(sweep: &Sweep) -> Option<u32> {
+    let is_only = sweep.spec.objective.metric.is_empty() && sweep.next > 0;
+    let best = sweep.best_trial().map(|(_, number)| number);
+    best.or(is_only.then_some(0))
 }
 
 /// Finds a checkpoint as `SWEEP/NUMBER@STEP`, or the latest one of a trial. With `best`, the best one. Returns the trial and the step.
@@ -211,6 +229,7 @@ mod tests {
         cluster.apply(LogIndex(1), command);
         for (selector, expected) in [
             ("last", "new has no trials yet"),
+            ("best", "new has no trials yet"),
             ("new/0", "new has no trials yet"),
             ("old/0", "no sweep is named old"),
             ("new", "new is not a trial"),

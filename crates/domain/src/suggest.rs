@@ -52,7 +52,7 @@ impl Suggester {
     }
 
     /// Creates the sampler of a sweep, unless there is one. `prior`: trials of earlier sweeps, from which the sampler learns.
-    pub fn add_sweep(&mut self, sweep: SweepId, spec: &Spec, prior: &[cluster::Source]) {
+    pub fn add_sweep(&mut self, sweep: SweepId, spec: &Spec, prior: &[cluster::EarlierSweep]) {
         let source = match &spec.search {
             None => Some(TrialSource::Single),
             Some(_) => spec.sampler().map(|sampler| {

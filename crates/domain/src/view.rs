@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Act, Cluster, Source, Sweep, Trial, WorkerState};
+use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, WorkerState};
 use crate::command::Admission;
 use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs, WorkerId};
 use crate::leader::Leader;
@@ -343,7 +343,7 @@ fn act(act: &Act) -> ActDocument {
     }
 }
 
-fn source(source: &Source) -> SourceDocument {
+fn source(source: &EarlierSweep) -> SourceDocument {
     SourceDocument {
         sweep: source.sweep.clone(),
         trials: source.trials.len() as u32,

@@ -120,19 +120,18 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError>
 /// Whether LibTorch computes the gradients. If the spec leaves it open, it does where it is faster (docs/performance.md).
 #[cfg(feature = "torch")]
 fn uses_torch(spec: &Spec) -> bool {
-    let is_faster = matches!(
-        spec.model,
-        ModelSpec::Cnn { .. } | ModelSpec::Transformer { .. }
-    );
+    let is_faster = match spec.model {
+        ModelSpec::Cnn { .. } | ModelSpec::Transformer { .. } => true,
+        ModelSpec::Linear | ModelSpec::Mlp { .. } => false,
+        // `torch/net.rs` does not have these.
+        ModelSpec::Custom { .. } | ModelSpec::Noop { .. } => return false,
+    };
     let is_preferred = match spec.train.engine {
         EngineSpec::Auto => is_faster,
         engine => engine == EngineSpec::Torch,
     };
     let is_f32 = spec.train.precision == Precision::F32;
-    is_preferred
-        && is_f32
-        && spec.train.strategy.is_none()
-        && !matches!(spec.model, ModelSpec::Custom { .. })
+    is_preferred && is_f32 && spec.train.strategy.is_none()
 }
 
 /// Builds the model with `init`, and the trainer that fits the device and the spec.
@@ -200,25 +199,30 @@ fn check_dropout(dropout: f64) -> Result<(), String> {
 
 /// Checks the sizes of the layers.
 fn check_layers(model: &ModelSpec, input: &InputShape, outputs: usize) -> Result<(), String> {
-    let widths: Vec<u32> = match model {
-        ModelSpec::Linear | ModelSpec::Custom { .. } | ModelSpec::Noop { .. } => vec![],
-        ModelSpec::Mlp { hidden, .. } => hidden.clone(),
+    let (widths, problem) = match model {
+        ModelSpec::Linear | ModelSpec::Custom { .. } | ModelSpec::Noop { .. } => (vec![], None),
+        ModelSpec::Mlp { hidden, .. } => (hidden.clone(), None),
         ModelSpec::Cnn {
-            channels, hidden, ..
-        } => [&channels[..], &[*hidden]].concat(),
-        ModelSpec::Transformer { width, .. } => vec![*width],
+            channels,
+            kernel,
+            hidden,
+            ..
+        } => {
+            let problem = kernel
+                .is_multiple_of(2)
+                .then(|| format!("kernel {kernel} is not odd"));
+            ([&channels[..], &[*hidden]].concat(), problem)
+        }
+        ModelSpec::Transformer { heads, width, .. } => {
+            let problem = || format!("width {width} is not a multiple of {heads} heads");
+            (vec![*width], (!width.is_multiple_of(*heads)).then(problem))
+        }
     };
     if widths.contains(&0) {
         return Err("a layer has width 0".to_owned());
     }
-    match model {
-        ModelSpec::Cnn { kernel, .. } if kernel.is_multiple_of(2) => {
-            return Err(format!("kernel {kernel} is not odd"));
-        }
-        ModelSpec::Transformer { heads, width, .. } if !width.is_multiple_of(*heads) => {
-            return Err(format!("width {width} is not a multiple of {heads} heads"));
-        }
-        _ => {}
+    if let Some(problem) = problem {
+        return Err(problem);
     }
     match layer_problem(model, input, outputs as u64) {
         Some(problem) => Err(format!("too large: {}", problem.message)),

@@ -17,12 +17,12 @@ const STEPS: u64 = 4;
 /// Floating-point operations per second of one thread that trains the default model of the spec's kind. Takes about a tenth of a second.
 ///
 /// # Errors
-/// [`TrainError::Unsupported`] if this kind has no default.
+/// [`TrainError::Unsupported`] if the model accepts none of the inputs.
 pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
-    let (kind, input, rows) = match spec.model {
-        ModelSpec::Transformer { .. } => ("transformer", InputShape::Bytes { context: 128 }, 4),
-        ModelSpec::Cnn { .. } => ("cnn", InputShape::Image([1, 28, 28]), 32),
-        _ => ("mlp", InputShape::Features(784), 128),
+    let kind = match &spec.model {
+        // These have no default that is large enough.
+        ModelSpec::Linear | ModelSpec::Custom { .. } | ModelSpec::Noop { .. } => "mlp",
+        model => model.kind(),
     };
     let mut spec = spec.clone();
     spec.model = ModelSpec::of_kind(kind).unwrap_or(ModelSpec::Linear);
@@ -39,8 +39,14 @@ pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
     }
     let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();
     let pool = pool.map_err(|error| TrainError::Backend(error.to_string()))?;
-    let seconds = pool.install(|| seconds_per_step(&spec, &input, rows))?;
-    Ok(training_operations(&spec.model, &input, 1) * rows as f64 / seconds)
+    let measure = |input: InputShape, rows: usize| -> Result<f64, TrainError> {
+        let seconds = pool.install(|| seconds_per_step(&spec, &input, rows))?;
+        Ok(training_operations(&spec.model, &input, 1) * rows as f64 / seconds)
+    };
+    // The first input that the model accepts.
+    measure(InputShape::Features(784), 128)
+        .or_else(|_| measure(InputShape::Image([1, 28, 28]), 32))
+        .or_else(|_| measure(InputShape::Bytes { context: 128 }, 4))
 }
 
 fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64, TrainError> {

@@ -32,7 +32,9 @@ pub use read::{
     Experiment, FileEntry, LoggedFile, Metric, Page, Pair, Run, RunData, RunInfo, digests,
     experiment, experiment_by_name, file, files, files_of_run, history, run, run_info,
 };
-pub use registry::{AliasChange, Model, ModelWrite, Version, alias_history, model, resolve_source};
+pub use registry::{
+    AliasChange, ModelWrite, RegisteredModel, Version, alias_history, model, resolve_source,
+};
 pub use rollout::{Counts, Rollout, RolloutWrite, rollout};
 pub use schema::{open, open_reader};
 pub use search::{LifecycleStage, Search, experiments, logged_models, models, runs, versions};

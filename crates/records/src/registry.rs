@@ -19,7 +19,7 @@ pub struct Alias {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Model {
+pub struct RegisteredModel {
     pub name: String,
     pub description: String,
     pub creation_timestamp: i64,
@@ -117,7 +117,7 @@ pub enum ModelWrite {
 
 /// # Errors
 /// [`RunsError::Refused`]: it does not exist.
-pub fn model(connection: &Connection, name: impl ToSql) -> Result<Model, RunsError> {
+pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredModel, RunsError> {
     let sql = "SELECT name, description, created, updated FROM models WHERE name = ?1";
     let found = query_one(connection, sql, [name], |row| {
         let name: String = row.get(0)?;
@@ -129,7 +129,7 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<Model, RunsErr
                 version: row.get::<_, i64>(1)?.to_string(),
             })
         })?;
-        Ok(Model {
+        Ok(RegisteredModel {
             description: row.get(1)?,
             creation_timestamp: row.get(2)?,
             last_updated_timestamp: row.get(3)?,

@@ -7,7 +7,7 @@ use crate::error::{RunsError, invalid};
 use crate::filter::{self, Clause, Entity, Field, Order, Value};
 use crate::logged::{LoggedModel, logged_model};
 use crate::read::{self, Experiment, Page, Run};
-use crate::registry::{self, Model, Version};
+use crate::registry::{self, RegisteredModel, Version};
 
 /// Maximum number of entries in a page.
 const RESULTS_MAX: usize = 50_000;
@@ -453,7 +453,10 @@ pub fn experiments(
 
 /// # Errors
 /// As [`runs`].
-pub fn models(connection: &Connection, search: &Search) -> Result<Page<Model>, RunsError> {
+pub fn models(
+    connection: &Connection,
+    search: &Search,
+) -> Result<Page<RegisteredModel>, RunsError> {
     Query::new(&MODELS).page(connection, search, |name| registry::model(connection, name))
 }
 

@@ -13,7 +13,7 @@ use crate::notice::Notice;
 use crate::nulls::NullValues;
 use crate::number::{Decimal, parse};
 use crate::options::ImportOptions;
-use crate::source::{Format, RawChunk, RawRows, Source, check_column_count};
+use crate::source::{Format, RawChunk, RawRows, SourceReader, check_column_count};
 
 /// Collects the columns of a source, each with a profile of its values.
 pub(crate) struct SchemaInference {
@@ -23,7 +23,7 @@ pub(crate) struct SchemaInference {
 }
 
 impl SchemaInference {
-    pub fn new(source: &Source) -> SchemaInference {
+    pub fn new(source: &SourceReader) -> SchemaInference {
         let mut inference = SchemaInference {
             names: Vec::new(),
             columns: Vec::new(),
@@ -45,7 +45,7 @@ impl SchemaInference {
     }
 
     /// Adds a block. Its JSON objects are converted to columns in place.
-    pub fn add(&mut self, source: &Source, block: &mut [RawChunk]) -> Result<(), DataError> {
+    pub fn add(&mut self, source: &SourceReader, block: &mut [RawChunk]) -> Result<(), DataError> {
         for key in ordered_keys(block) {
             self.add_column(key);
         }
@@ -76,7 +76,7 @@ impl SchemaInference {
     }
 
     /// Whether later rows may show how to read a column: it has no values yet, or its dates may begin with the day or the month.
-    pub fn is_unclear(&self, source: &Source, name: &str) -> bool {
+    pub fn is_unclear(&self, source: &SourceReader, name: &str) -> bool {
         self.indices.get(name).is_some_and(|index| {
             let column = &self.columns[*index];
             let date = column.date_formats.choose(source.reading().day_first);
@@ -89,7 +89,11 @@ impl SchemaInference {
     ///
     /// # Errors
     /// The user chose a kind for a column that does not exist, a numeric column contains a text, or an image is too large.
-    pub fn finish(self, source: &Source, options: &ImportOptions) -> Result<Schema, DataError> {
+    pub fn finish(
+        self,
+        source: &SourceReader,
+        options: &ImportOptions,
+    ) -> Result<Schema, DataError> {
         let path = source.first_file();
         if self.names.is_empty() {
             return Err(DataError::source(path, "empty: there are no columns"));
@@ -140,7 +144,7 @@ impl SchemaInference {
     }
 
     /// The decimal separator for columns in which both are possible: `7,380` may be 7380 or 7.38. Other columns decide.
-    fn decimal(&self, source: &Source, options: &ImportOptions) -> Decimal {
+    fn decimal(&self, source: &SourceReader, options: &ImportOptions) -> Decimal {
         if let Some(given) = source.reading().decimal {
             return given;
         }
@@ -186,7 +190,7 @@ fn ordered_keys(block: &[RawChunk]) -> Vec<&str> {
 }
 
 struct ColumnPlanner<'a> {
-    source: &'a Source,
+    source: &'a SourceReader,
     options: &'a ImportOptions,
     decimal: Decimal,
     nulls: Arc<NullValues>,

@@ -19,7 +19,7 @@ use crate::import::infer_from_all;
 use crate::nulls::NullValues;
 use crate::number;
 use crate::options::ImportOptions;
-use crate::source::{RawChunk, RawRows, Source};
+use crate::source::{RawChunk, RawRows, SourceReader};
 
 /// Maximum size in bytes of the rows that are encoded at a time, and of their predictions, unless a single row has more.
 const BATCH_BYTES_MAX: usize = 64 << 20;
@@ -38,7 +38,7 @@ fn label_kind(output: &OutputShape) -> ColumnKind {
 /// Reads a file block by block, and encodes its rows for a model.
 pub struct EncodedRows {
     model: ModelColumns,
-    rows: Source,
+    rows: SourceReader,
     schema: Schema,
     /// The next rows.
     block: Vec<RawChunk>,
@@ -94,7 +94,7 @@ impl EncodedRows {
         };
         let row_bytes = encoder.bytes.max(4 * outputs).max(1);
         let rows_max = (BATCH_BYTES_MAX / row_bytes).clamp(1, BLOCK_ROWS as usize);
-        let mut rows = Source::open(source, &options)?;
+        let mut rows = SourceReader::open(source, &options)?;
         let mut block = rows.read_block(rows_max)?;
         if block.is_empty() {
             return Err(DataError::source(
@@ -112,8 +112,8 @@ impl EncodedRows {
             return Err(DataError::source(rows.first_file(), problem));
         }
         if used.any(|name| inference.is_unclear(&rows, name)) {
-            inference = infer_from_all(&mut Source::open(source, &options)?, &mut |_| true)?;
-            rows = Source::open(source, &options)?;
+            inference = infer_from_all(&mut SourceReader::open(source, &options)?, &mut |_| true)?;
+            rows = SourceReader::open(source, &options)?;
             block = rows.read_block(rows_max)?;
         }
         let mut plans = inference.finish(&rows, &options)?.plans;

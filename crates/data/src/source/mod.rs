@@ -132,7 +132,7 @@ trait RowReader {
 }
 
 /// Reads all files of a source, one after the other.
-pub(crate) struct Source {
+pub(crate) struct SourceReader {
     format: Format,
     /// The path or pattern that the user gave.
     path: PathBuf,
@@ -158,12 +158,12 @@ struct OpenFile {
     partitions: Vec<(String, Option<String>)>,
 }
 
-impl Source {
+impl SourceReader {
     /// Finds the files of `source` and opens the first.
     ///
     /// # Errors
     /// Nothing is found, there is more than one format, or a file cannot be read.
-    pub fn open(source: &Path, options: &ImportOptions) -> Result<Source, DataError> {
+    pub fn open(source: &Path, options: &ImportOptions) -> Result<SourceReader, DataError> {
         let (format, files) = files::find_files(source)?;
         let mut bytes_total = 0;
         for file in &files {
@@ -171,7 +171,7 @@ impl Source {
                 .map_err(|e| DataError::read(file, e))?
                 .len();
         }
-        let mut source = Source {
+        let mut source = SourceReader {
             format,
             path: source.to_owned(),
             file_count: files.len(),

@@ -42,7 +42,7 @@ pub use group::MEMBERS_MAX;
 pub use library::Library;
 pub use population::Move;
 pub use snapshot::SnapshotError;
-pub use source::{SOURCE_TRIALS_MAX, Source};
+pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};
 pub use trial::{ATTEMPTS_KEPT, AttemptRecord, Observation, StopRequest, Trial, TrialState};
 pub use trial_metrics::{Metrics, TrialMetrics};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Cluster, Source, Sweep, TrialMetrics};
+use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
 use crate::WallMs;
 use crate::id::{SweepId, TrialId};
 
@@ -17,7 +17,7 @@ const WITHOUT_ACTS: u16 = 6;
 type LaterFields = (
     SweepId,
     BTreeMap<u32, TrialMetrics>,
-    Vec<Source>,
+    Vec<EarlierSweep>,
     BTreeSet<u32>,
     BTreeMap<u32, Arc<Vec<(u64, WallMs)>>>,
 );

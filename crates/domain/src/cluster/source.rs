@@ -20,7 +20,7 @@ pub const SOURCE_TRIALS_MAX: usize = 128;
 
 /// The trials that were taken from one sweep.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Source {
+pub struct EarlierSweep {
     /// Name of the earlier sweep.
     pub sweep: String,
     /// Trials up to this log index were considered.
@@ -31,12 +31,12 @@ pub struct Source {
 
 impl Cluster {
     /// Collects the trials that a new sweep takes over.
-    pub(super) fn sources(&self, spec: &Spec) -> Result<Vec<Source>, Refusal> {
+    pub(super) fn sources(&self, spec: &Spec) -> Result<Vec<EarlierSweep>, Refusal> {
         let names = spec.search.iter().flat_map(|search| &search.from);
         names.map(|name| self.source_of(spec, name)).collect()
     }
 
-    fn source_of(&self, spec: &Spec, name: &str) -> Result<Source, Refusal> {
+    fn source_of(&self, spec: &Spec, name: &str) -> Result<EarlierSweep, Refusal> {
         let found = self.sweep_named(name).and_then(|id| self.sweep(id));
         let Some(sweep) = found else {
             return Err(Refusal::NoSuchSource {
@@ -65,7 +65,7 @@ impl Cluster {
                     .to_owned(),
             ));
         }
-        Ok(Source {
+        Ok(EarlierSweep {
             sweep: name.to_owned(),
             upto: self.applied(),
             trials,

@@ -8,7 +8,7 @@ use bonfire_search::{Scheduler, SchedulerKind};
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, PACKED_TRIALS, PackedTrials};
-use super::source::Source;
+use super::source::EarlierSweep;
 use super::trial::{Trial, TrialState};
 use super::trial_metrics::TrialMetrics;
 use super::{Cluster, Outcome};
@@ -102,7 +102,7 @@ pub struct Sweep {
     pub(crate) metrics: BTreeMap<u32, TrialMetrics>,
     /// Trials from earlier sweeps. Stored in the same way.
     #[serde(skip)]
-    pub(crate) sources: Arc<[Source]>,
+    pub(crate) sources: Arc<[EarlierSweep]>,
     /// Trials that train ahead of their promotion. Stored in the same way.
     #[serde(skip)]
     pub(crate) promoted_early: BTreeSet<u32>,
@@ -194,7 +194,7 @@ impl Sweep {
     }
 
     /// The trials that were taken over from earlier sweeps.
-    pub fn sources(&self) -> &Arc<[Source]> {
+    pub fn sources(&self) -> &Arc<[EarlierSweep]> {
         &self.sources
     }
 

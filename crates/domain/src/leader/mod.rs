@@ -5,6 +5,7 @@
 
 mod asks;
 mod early;
+mod fill;
 mod finish;
 mod groups;
 mod input;

@@ -1,19 +1,16 @@
-//! Fills free slots: with waiting trials first, then promotions and forks, then new trials.
+//! Decides which sweep gets free slots, and asks samplers for the trials that can start.
 
 use bonfire_search::SchedulerKind;
 
-use super::servers::{hold_slots, keeps_slot, started_servers};
-use super::slots::{is_empty, take_slots};
+use super::fill::Round;
+use super::servers::started_servers;
+use super::slots::is_empty;
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{
-    AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep, SweepState, WorkerState,
-};
+use crate::cluster::{Cluster, Sweep, SweepState, WorkerState};
 use crate::command::Command;
-use crate::id::{Attempt, AttemptId, SlotId, SweepId, TrialId, WallMs, WorkerId};
+use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::Order;
-use crate::placement::{
-    Load, Skip, add_load, check_fit, decide_starts, is_server, reserve, takes_several,
-};
+use crate::placement::{Load, Skip, add_load, check_fit, decide_starts, is_server, takes_several};
 
 /// Time after which a trial that waits behind another one may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
@@ -55,13 +52,14 @@ impl Leader {
             if sweep.spec.is_external() {
                 actions.extend(self.assign_trials(time, sweep));
             } else {
-                actions.extend(self.fill_slots(time, cluster, sweep, share, true, &mut load));
+                let round = Round::First { share };
+                actions.extend(self.fill_slots(time, cluster, sweep, round, &mut load));
             }
         }
         // Slots that are left after the fair shares go to any sweep that can use them.
         for (sweep, share) in open.iter().zip(shares) {
             if share.is_some() {
-                actions.extend(self.fill_slots(time, cluster, sweep, None, false, &mut load));
+                actions.extend(self.fill_slots(time, cluster, sweep, Round::Leftover, &mut load));
             }
         }
         actions.extend(self.use_idle_slots(time, cluster, &open, &load));
@@ -97,7 +95,7 @@ impl Leader {
 
     /// Whether trials of this sweep may be queued behind running ones. Only if its sampler does not use results, and no scheduler pauses or
     /// stops trials.
-    fn may_queue(&self, sweep: &Sweep) -> bool {
+    pub(super) fn may_queue(&self, sweep: &Sweep) -> bool {
         match &sweep.spec.search {
             None => false,
             Some(_) if self.is_contended || takes_several(&sweep.spec) => false,
@@ -128,150 +126,8 @@ impl Leader {
         decide_starts(cluster, &sweep.spec, load, self.may_queue(sweep), reachable)
     }
 
-    /// Starts trials of a sweep on free slots, and asks its sampler for more.
-    ///
-    /// - `share`: its [`fair_share`], if that limits it.
-    /// - `may_reserve`: whether to keep slots for its next trials, and to take some from sweeps with lower priority.
-    fn fill_slots(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        share: Option<usize>,
-        may_reserve: bool,
-        load: &mut Load,
-    ) -> Vec<Action> {
-        let starts_max = share.map_or(usize::MAX, |share| self.starts_left(sweep, share));
-        if starts_max == 0 {
-            return vec![];
-        }
-        let mut free = match self.free_slots(cluster, sweep, load) {
-            Ok(free) => free,
-            Err(skip) => {
-                let can_wait = matches!(skip, Skip::AllBusy { .. } | Skip::TooFew { .. });
-                if !may_reserve || !can_wait || !needs_slots(sweep) {
-                    return vec![];
-                }
-                let can_start = !takes_several(&sweep.spec) || reserve(cluster, &sweep.spec, load);
-                let order = can_start.then(|| self.remove_member(time, cluster, sweep));
-                return order.flatten().into_iter().collect();
-            }
-        };
-        if self.may_queue(sweep) {
-            // An empty slot can take two trials at once: one to run, and one to queue.
-            let empty = free.iter().filter(|slots| is_empty(load, slots));
-            let empty: Vec<Vec<SlotId>> = empty.cloned().collect();
-            free.extend(empty);
-        }
-        // Each trial gets the best of all free slots, but this many slots are left to other sweeps.
-        let kept = free.len().saturating_sub(starts_max);
-        let capacity = free.len() - kept;
-        let mut free = free.into_iter();
-        let mut commands = Vec::new();
-        let mut pending = Pending::default();
-        let proposed: std::collections::BTreeSet<TrialId> = self
-            .pending
-            .values()
-            .flat_map(|p| {
-                p.starts
-                    .iter()
-                    .map(|s| s.0)
-                    .chain(p.promotes.iter().copied())
-            })
-            .collect();
-        let mut waiting = 0;
-        let is_regular = |number: &u32| !sweep.promoted_early().contains(number);
-        let has_regular = sweep.waiting().iter().any(is_regular);
-        for number in sweep.waiting() {
-            let id = sweep.id_of(*number);
-            if proposed.contains(&id) || (has_regular && !is_regular(number)) {
-                continue;
-            }
-            waiting += 1;
-            let start = self.not_before.get(&id).filter(|t| **t > time.now);
-            if start.is_some_and(|start| !may_reserve || !keeps_slot(sweep, time, *start)) {
-                continue;
-            }
-            let Some(trial) = sweep.live_trial(*number) else {
-                continue;
-            };
-            let Some(slots) =
-                take_slots(cluster, &sweep.spec, load, &mut free, kept, &trial.history)
-            else {
-                break;
-            };
-            if start.is_some() {
-                hold_slots(cluster, sweep, load, slots);
-                continue;
-            }
-            let (trial, attempt) = (id, trial.attempt.next());
-            let id = AttemptId { trial, attempt };
-            commands.push(start_on(
-                cluster,
-                sweep,
-                load,
-                &mut pending,
-                id,
-                slots,
-                time,
-            ));
-        }
-        // One promotion at a time: the next one depends on it.
-        let is_promoting = proposed.iter().any(|t| t.sweep == sweep.id)
-            && self.pending.values().any(|p| !p.promotes.is_empty());
-        // A population also compares results that are proposed but not applied yet.
-        let has_population = sweep.scheduler().kind().population().is_some();
-        let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
-        let awaits_results = has_population && self.pending.values().any(has_end);
-        let mut promoted = false;
-        if !is_promoting
-            && !awaits_results
-            && let Some(next) = sweep.next_move()
-            && let Some(slots) = take_slots(
-                cluster,
-                &sweep.spec,
-                load,
-                &mut free,
-                kept,
-                history(sweep, &next),
-            )
-        {
-            let (command, trial, start) = move_command(time, sweep, next);
-            pending.promotes.push(trial);
-            commands.push(command);
-            commands.push(start_on(
-                cluster,
-                sweep,
-                load,
-                &mut pending,
-                start,
-                slots,
-                time,
-            ));
-            promoted = true;
-        }
-        let left = free.len() - kept;
-        let mut actions = Vec::new();
-        if !commands.is_empty() {
-            actions.push(self.propose(commands, pending));
-        } else if waiting == 0 {
-            actions.extend(self.take_back(time, cluster, sweep, load));
-        }
-        if !promoted && !is_promoting {
-            actions.extend(self.ask_sampler(sweep, left, capacity, waiting));
-        }
-        if may_reserve && takes_several(&sweep.spec) && sweep.trials_left() > 0 {
-            reserve(cluster, &sweep.spec, load); // for the next trial of the sampler
-        } else if may_reserve {
-            // Reserves free slots, up to its share, for the next trials of the sampler.
-            let next = free.take(left.min(sweep.trials_left() as usize));
-            load.extend(next.flatten().map(|slot| (slot, QUEUE_PER_SLOT)));
-        }
-        actions
-    }
-
     /// How many attempts of a sweep may start before it has used its share.
-    fn starts_left(&self, sweep: &Sweep, share: usize) -> usize {
+    pub(super) fn starts_left(&self, sweep: &Sweep, share: usize) -> usize {
         let starts = self.pending.values().flat_map(|pending| &pending.starts);
         let starting = starts.filter(|(trial, _)| trial.sweep == sweep.id).count();
         let members = usize::from(sweep.spec.resources.workers);
@@ -288,7 +144,7 @@ impl Leader {
     }
 
     /// Moves trials that wait behind a long one to idle slots that nothing else needs.
-    fn take_back(
+    pub(super) fn take_back(
         &mut self,
         time: Time,
         cluster: &Cluster,
@@ -328,7 +184,7 @@ impl Leader {
     }
 
     /// Asks the sampler for as many trials as can start now. If trials may queue, it is asked for more in advance.
-    fn ask_sampler(
+    pub(super) fn ask_sampler(
         &mut self,
         sweep: &Sweep,
         free: usize,
@@ -402,69 +258,6 @@ fn fair_share(cluster: &Cluster, sweep: &Sweep, open: &[&Sweep]) -> Option<usize
 fn sampler_uses_results(sweep: &Sweep) -> bool {
     let sampler = sweep.spec.sampler();
     sampler.is_some_and(|sampler| sampler.uses_results())
-}
-
-/// The attempts of the trial from whose checkpoint this move continues.
-fn history<'a>(sweep: &'a Sweep, next: &Move) -> &'a [AttemptRecord] {
-    let number = match next {
-        Move::Promote(promotion) => promotion.number,
-        Move::Exploit { parent, .. } => *parent,
-    };
-    let trial = sweep.live_trial(number);
-    trial.map_or(&[], |trial| trial.history.as_slice())
-}
-
-/// The command for a move, the trial that it promotes or replaces, and the attempt that follows.
-fn move_command(time: Time, sweep: &Sweep, next: Move) -> (Command, TrialId, AttemptId) {
-    let at = time.wall;
-    match next {
-        Move::Promote(promotion) => {
-            let trial = sweep.id_of(promotion.number);
-            let promoted = sweep.live_trial(promotion.number);
-            // A promoted trial always continues with a new attempt, which does not count against `retry`.
-            let attempt = promoted.map_or(Attempt::NONE, |trial| trial.attempt).next();
-            let id = AttemptId { trial, attempt };
-            (Command::Promote { trial, at }, trial, id)
-        }
-        Move::Exploit {
-            number: replaced,
-            parent,
-            step,
-            parameters,
-        } => {
-            let (trial, number) = (sweep.id_of(replaced), sweep.next);
-            let command = Command::Exploit {
-                trial,
-                number,
-                parent,
-                step,
-                parameters,
-                at,
-            };
-            let id = AttemptId {
-                trial: sweep.id_of(number),
-                attempt: Attempt::NONE.next(),
-            };
-            (command, trial, id)
-        }
-    }
-}
-
-/// The command that starts an attempt on these slots, which are added to the load.
-fn start_on(
-    cluster: &Cluster,
-    sweep: &Sweep,
-    load: &mut Load,
-    pending: &mut Pending,
-    start: AttemptId,
-    slots: Vec<SlotId>,
-    time: Time,
-) -> Command {
-    for slot in &slots {
-        add_load(load, &sweep.spec, cluster.worker(slot.worker), *slot);
-        pending.starts.push((start.trial, *slot));
-    }
-    start_command(start, slots, time)
 }
 
 pub(super) fn start_command(id: AttemptId, slots: Vec<SlotId>, time: Time) -> Command {

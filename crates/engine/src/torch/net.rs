@@ -115,10 +115,10 @@ impl TorchNet {
                 let image = Tensor::from_slice(values).view([rows, channels, height, width]);
                 self.cnn(image, training)
             }
-            (_, BatchInput::Values(values)) => {
+            (ModelSpec::Linear | ModelSpec::Mlp { .. }, BatchInput::Values(values)) => {
                 self.mlp(Tensor::from_slice(values).view([rows, -1]), training)
             }
-            _ => Tensor::new(),
+            _ => Tensor::new(), // `uses_torch` and the checks of the spec exclude all others
         }
     }
 

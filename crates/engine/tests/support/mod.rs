@@ -6,7 +6,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bonfire_engine::{Saved, StepReport, Trainer, TrainerConfig, build, step::train_step};
 use bonfire_spec::dataset::{InputShape, OutputShape};
-use bonfire_spec::search::Goal;
 use bonfire_spec::spec::*;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
@@ -194,82 +193,26 @@ pub fn every_model() -> Vec<Toy> {
 }
 
 pub fn spec(model: ModelSpec, task: Task) -> Spec {
-    Spec {
-        name: "toy".into(),
-        trials: Trials::Fleet,
-        program: None,
-        data: None,
-        task: Some(task),
-        model,
-        loss: LossSpec {
-            label_smoothing: 0.1,
-            class_weights: ClassWeights::Balanced,
-        },
-        optimizer: OptimizerSpec {
-            kind: OptimizerKind::Adamw,
-            lr: 0.02,
-            weight_decay: 0.01,
-            clip_norm: Some(0.5),
-            momentum: 0.9,
-            nesterov: true,
-            betas: [0.9, 0.999],
-            eps: 1e-8,
-        },
-        schedule: ScheduleSpec {
-            kind: ScheduleKind::Cosine,
-            warmup: 0.2,
-            every: 1,
-            factor: 0.5,
-        },
-        train: TrainSpec {
-            epochs: 3,
-            seed: 7,
-            device: DeviceSpec::Auto,
-            engine: EngineSpec::Auto,
-            precision: Precision::F32,
-            virtual_shards: 0,
-            evaluate: Period::Epochs(1),
-            log_every: 1,
-            strategy: None,
-        },
-        objective: Objective {
-            metric: "valid.loss".into(),
-            goal: Goal::Minimize,
-            stop_at: None,
-        },
-        search: None,
-        resources: Resources {
-            workers: 1,
-            workers_min: 0,
-            slots: 1,
-            gpu: 0.0,
-            priority: 0,
-            memory: None,
-            labels: BTreeMap::new(),
-        },
-        limits: AttemptLimits {
-            time: None,
-            no_progress: None,
-        },
-        checkpoint: CheckpointSpec {
-            every: Period::Never,
-            keep_last: 1,
-            keep_best: 1,
-        },
-        retry: RetrySpec {
-            attempts: 3,
-            lost: 100,
-        },
-        tracking: TrackingSpec {
-            experiment: String::new(),
-            tags: BTreeMap::new(),
-            description: String::new(),
-            notify: Notify::default(),
-        },
-    }
+    let text = "kind: sweep\nversion: 1\nname: toy\nmodel: { kind: noop }\n";
+    let mut spec = check(text.as_bytes(), &[]).unwrap();
+    (spec.model, spec.task) = (model, Some(task));
+    let Spec {
+        loss,
+        optimizer,
+        schedule,
+        train,
+        ..
+    } = &mut spec;
+    (loss.label_smoothing, loss.class_weights) = (0.1, ClassWeights::Balanced);
+    (optimizer.kind, optimizer.lr) = (OptimizerKind::Adamw, 0.02);
+    (optimizer.weight_decay, optimizer.clip_norm) = (0.01, Some(0.5));
+    (optimizer.momentum, optimizer.nesterov) = (0.9, true);
+    (schedule.kind, schedule.warmup) = (ScheduleKind::Cosine, 0.2);
+    (schedule.every, schedule.factor) = (1, 0.5);
+    (train.epochs, train.seed, train.log_every) = (3, 7, 1);
+    spec
 }
 
-/// The encoded state of a trainer.
 pub fn saved(trainer: &mut dyn Trainer) -> Saved {
     trainer.save().unwrap()
 }

@@ -1,0 +1,62 @@
+//! Keeps the general options out of the help of single commands.
+
+use clap::{Arg, Command, CommandFactory, FromArgMatches};
+
+use super::Cli;
+
+const GENERAL_OPTIONS: &str =
+    "For general options, such as --data, --coordinator and -o json, see bonfire --help";
+
+/// Parses the arguments of this process.
+///
+/// # Errors
+/// They are invalid, or ask for the help or the version.
+pub fn parse() -> Result<Cli, clap::Error> {
+    Cli::from_arg_matches(&command().try_get_matches()?)
+}
+
+/// Each command has hidden copies of the general options, which clap uses instead of the visible ones.
+fn command() -> Command {
+    let command = Cli::command();
+    let general = command.get_arguments().filter(|arg| arg.is_global_set());
+    let hidden: Vec<Arg> = general.map(|arg| arg.clone().hide(true)).collect();
+    command.mut_subcommands(|inner| with_pointer(inner).args(&hidden))
+}
+
+fn with_pointer(command: Command) -> Command {
+    let examples = command.get_after_help().map(ToString::to_string);
+    let text = format!("{}\n\n{GENERAL_OPTIONS}", examples.unwrap_or_default());
+    command.after_help(text).mut_subcommands(with_pointer)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn general_options_work_everywhere_and_are_shown_once() {
+        command().debug_assert();
+        let matches = |line: &str| command().try_get_matches_from(line.split(' '));
+        for line in [
+            "bonfire --data d -o json trial artifact list a/1",
+            "bonfire trial --data d artifact -o json list a/1",
+            "bonfire trial artifact list a/1 --data d -o json",
+        ] {
+            let global = Cli::from_arg_matches(&matches(line).unwrap())
+                .unwrap()
+                .global;
+            assert_eq!(global.data_dir().to_str(), Some("d"), "{line}");
+            assert_eq!(global.output, crate::args::OutputForm::Json, "{line}");
+        }
+        let help = |line: &str| matches(line).unwrap_err().to_string();
+        assert!(help("bonfire --help").contains("--quiet"));
+        for line in ["bonfire init --help", "bonfire trial artifact list --help"] {
+            let help = help(line);
+            assert!(
+                !help.contains("--quiet") && help.contains(GENERAL_OPTIONS),
+                "{help}"
+            );
+        }
+    }
+}

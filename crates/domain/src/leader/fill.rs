@@ -1,0 +1,275 @@
+//! Fills free slots with the trials of one sweep: waiting trials first, then a promotion or fork, then new trials.
+
+use std::collections::BTreeSet;
+use std::vec::IntoIter;
+
+use super::place::{needs_slots, start_command};
+use super::servers::{hold_slots, keeps_slot};
+use super::slots::{is_empty, take_slots};
+use super::{Action, Leader, Pending, Time};
+use crate::cluster::{AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep};
+use crate::command::Command;
+use crate::id::{Attempt, AttemptId, SlotId, TrialId};
+use crate::placement::{Load, Skip, add_load, reserve, takes_several};
+
+/// Slots are given out in two rounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Round {
+    /// Each sweep gets up to its fair share, if that limits it. It may also reserve slots, and take some from sweeps with lower priority.
+    First { share: Option<usize> },
+    /// Sweeps get the slots that nobody has taken or reserved.
+    Leftover,
+}
+
+/// The attempts of a sweep that are about to be proposed, and the slots that are still free.
+struct Starts<'a> {
+    time: Time,
+    cluster: &'a Cluster,
+    sweep: &'a Sweep,
+    load: &'a mut Load,
+    /// Groups of slots, each enough for one attempt.
+    free: IntoIter<Vec<SlotId>>,
+    /// Each trial gets the best of all free groups, but this many are left to other sweeps.
+    kept: usize,
+    commands: Vec<Command>,
+    pending: Pending,
+}
+
+impl Leader {
+    /// Starts trials of a sweep on free slots, and asks its sampler for more.
+    pub(super) fn fill_slots(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        round: Round,
+        load: &mut Load,
+    ) -> Vec<Action> {
+        let starts_max = match round {
+            Round::First { share: Some(share) } => self.starts_left(sweep, share),
+            _ => usize::MAX,
+        };
+        if starts_max == 0 {
+            return vec![];
+        }
+        let free = match self.find_slots(cluster, sweep, load) {
+            Ok(free) => free,
+            Err(Skip::AllBusy { .. } | Skip::TooFew { .. }) if round != Round::Leftover => {
+                return Vec::from_iter(self.make_room(time, cluster, sweep, load));
+            }
+            Err(_) => return vec![],
+        };
+        let capacity = free.len().min(starts_max);
+        let mut starts = Starts {
+            time,
+            cluster,
+            sweep,
+            load,
+            kept: free.len() - capacity,
+            free: free.into_iter(),
+            commands: Vec::new(),
+            pending: Pending::default(),
+        };
+        let proposed = self.proposed_trials();
+        let waiting = self.start_waiting(&mut starts, &proposed, round);
+        let is_promoting = self.promote_next(&mut starts, &proposed);
+        let left = starts.free.len() - starts.kept;
+        let mut actions = Vec::new();
+        if !starts.commands.is_empty() {
+            actions.push(self.propose(starts.commands, starts.pending));
+        } else if waiting == 0 {
+            actions.extend(self.take_back(time, cluster, sweep, starts.load));
+        }
+        if !is_promoting {
+            actions.extend(self.ask_sampler(sweep, left, capacity, waiting));
+        }
+        if round != Round::Leftover {
+            reserve_for_sampler(cluster, sweep, starts.load, starts.free.take(left));
+        }
+        actions
+    }
+
+    /// The free slots, grouped by attempt. If trials may queue, an empty slot takes two at once: one to run, and one to queue.
+    fn find_slots(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &Load,
+    ) -> Result<Vec<Vec<SlotId>>, Skip> {
+        let mut free = self.free_slots(cluster, sweep, load)?;
+        if self.may_queue(sweep) {
+            let empty = free.iter().filter(|slots| is_empty(load, slots));
+            let empty: Vec<Vec<SlotId>> = empty.cloned().collect();
+            free.extend(empty);
+        }
+        Ok(free)
+    }
+
+    /// Reserves busy slots for a sweep that waits, and takes one back from a sweep with lower priority.
+    fn make_room(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &mut Load,
+    ) -> Option<Action> {
+        let can_start = needs_slots(sweep)
+            && (!takes_several(&sweep.spec) || reserve(cluster, &sweep.spec, load));
+        match can_start {
+            true => self.remove_member(time, cluster, sweep),
+            false => None,
+        }
+    }
+
+    /// The trials whose start or promotion is proposed, but not applied yet.
+    fn proposed_trials(&self) -> BTreeSet<TrialId> {
+        let mut trials = BTreeSet::new();
+        for pending in self.pending.values() {
+            trials.extend(pending.starts.iter().map(|(trial, _)| *trial));
+            trials.extend(&pending.promotes);
+        }
+        trials
+    }
+
+    /// Starts waiting trials until one finds no slots. Returns the number of trials that it has looked at.
+    fn start_waiting(
+        &self,
+        starts: &mut Starts<'_>,
+        proposed: &BTreeSet<TrialId>,
+        round: Round,
+    ) -> u32 {
+        let (time, sweep) = (starts.time, starts.sweep);
+        let mut waiting = 0;
+        let is_regular = |number: &u32| !sweep.promoted_early().contains(number);
+        let has_regular = sweep.waiting().iter().any(is_regular);
+        for number in sweep.waiting() {
+            let id = sweep.id_of(*number);
+            if proposed.contains(&id) || (has_regular && !is_regular(number)) {
+                continue;
+            }
+            waiting += 1;
+            let later = self.not_before.get(&id).filter(|t| **t > time.now);
+            if later.is_some_and(|at| round == Round::Leftover || !keeps_slot(sweep, time, *at)) {
+                continue;
+            }
+            let Some(trial) = sweep.live_trial(*number) else {
+                continue;
+            };
+            let Some(slots) = starts.take(&trial.history) else {
+                break;
+            };
+            let (trial, attempt) = (id, trial.attempt.next());
+            match later {
+                Some(_) => hold_slots(starts.cluster, sweep, starts.load, slots),
+                None => starts.add(AttemptId { trial, attempt }, slots),
+            }
+        }
+        waiting
+    }
+
+    /// Promotes or forks one trial; the next move depends on it. Returns whether this or an earlier move is not applied yet.
+    fn promote_next(&self, starts: &mut Starts<'_>, proposed: &BTreeSet<TrialId>) -> bool {
+        let sweep = starts.sweep;
+        if proposed.iter().any(|t| t.sweep == sweep.id)
+            && self.pending.values().any(|p| !p.promotes.is_empty())
+        {
+            return true;
+        }
+        // A population also compares results that are proposed but not applied yet.
+        let has_population = sweep.scheduler().kind().population().is_some();
+        let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
+        if has_population && self.pending.values().any(has_end) {
+            return false;
+        }
+        let Some(next) = sweep.next_move() else {
+            return false;
+        };
+        let Some(slots) = starts.take(history(sweep, &next)) else {
+            return false;
+        };
+        let (command, trial, attempt) = move_command(starts.time, sweep, next);
+        starts.pending.promotes.push(trial);
+        starts.commands.push(command);
+        starts.add(attempt, slots);
+        true
+    }
+}
+
+impl Starts<'_> {
+    /// Takes the best free slots for a trial with these earlier attempts.
+    fn take(&mut self, history: &[AttemptRecord]) -> Option<Vec<SlotId>> {
+        let (cluster, spec) = (self.cluster, &self.sweep.spec);
+        take_slots(cluster, spec, self.load, &mut self.free, self.kept, history)
+    }
+
+    /// Starts an attempt on these slots, which are added to the load.
+    fn add(&mut self, id: AttemptId, slots: Vec<SlotId>) {
+        for slot in &slots {
+            let worker = self.cluster.worker(slot.worker);
+            add_load(self.load, &self.sweep.spec, worker, *slot);
+            self.pending.starts.push((id.trial, *slot));
+        }
+        self.commands.push(start_command(id, slots, self.time));
+    }
+}
+
+/// Reserves slots for the next trials of the sampler. `free`: those that are left of the sweep's share.
+fn reserve_for_sampler(
+    cluster: &Cluster,
+    sweep: &Sweep,
+    load: &mut Load,
+    free: impl Iterator<Item = Vec<SlotId>>,
+) {
+    if takes_several(&sweep.spec) && sweep.trials_left() > 0 {
+        reserve(cluster, &sweep.spec, load);
+    } else {
+        let next = free.take(sweep.trials_left() as usize);
+        load.extend(next.flatten().map(|slot| (slot, QUEUE_PER_SLOT)));
+    }
+}
+
+/// The attempts of the trial from whose checkpoint this move continues.
+fn history<'a>(sweep: &'a Sweep, next: &Move) -> &'a [AttemptRecord] {
+    let number = match next {
+        Move::Promote(promotion) => promotion.number,
+        Move::Exploit { parent, .. } => *parent,
+    };
+    let trial = sweep.live_trial(number);
+    trial.map_or(&[], |trial| trial.history.as_slice())
+}
+
+/// The command for a move, the trial that it promotes or replaces, and the attempt that follows.
+fn move_command(time: Time, sweep: &Sweep, next: Move) -> (Command, TrialId, AttemptId) {
+    let at = time.wall;
+    match next {
+        Move::Promote(promotion) => {
+            let trial = sweep.id_of(promotion.number);
+            let promoted = sweep.live_trial(promotion.number);
+            // A promoted trial always continues with a new attempt, which does not count against `retry`.
+            let attempt = promoted.map_or(Attempt::NONE, |trial| trial.attempt).next();
+            let id = AttemptId { trial, attempt };
+            (Command::Promote { trial, at }, trial, id)
+        }
+        Move::Exploit {
+            number: replaced,
+            parent,
+            step,
+            parameters,
+        } => {
+            let (trial, number) = (sweep.id_of(replaced), sweep.next);
+            let command = Command::Exploit {
+                trial,
+                number,
+                parent,
+                step,
+                parameters,
+                at,
+            };
+            let id = AttemptId {
+                trial: sweep.id_of(number),
+                attempt: Attempt::NONE.next(),
+            };
+            (command, trial, id)
+        }
+    }
+}
