@@ -6,4 +6,4 @@ export PATH="$PWD/tests/gpu/stand_in:$PATH" # the build must not depend on the m
 cargo build "${gpu_build[@]}" --bin bonfire >&2
 export BONFIRE_BIN="$CARGO_TARGET_DIR/gpu/bonfire"
 # scripts/python.sh then uses an environment with NVIDIA's compiler.
-export BONFIRE_PYTHON_TESTS=gpu
+export BONFIRE_PYTHON=tests/gpu

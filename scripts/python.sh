@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# Runs Python with the packages of tests/python/requirements.txt, which it installs first if they are not there. BONFIRE_PYTHON_TESTS names
-# another folder in tests.
+# Runs Python with the packages of tests/python/requirements.txt, which it installs first if they are not there. BONFIRE_PYTHON names
+# another folder of the repository with a requirements.txt.
 set -euo pipefail
 here="$(dirname "$0")/.."
-tests="${BONFIRE_PYTHON_TESTS:-python}"
-requirements="$here/tests/$tests/requirements.txt"
-home="${CARGO_TARGET_DIR:-$here/target}/python${BONFIRE_PYTHON_TESTS:+-$tests}"
+requirements="$here/${BONFIRE_PYTHON:-tests/python}/requirements.txt"
+home="${CARGO_TARGET_DIR:-$here/target}/python${BONFIRE_PYTHON:+-${BONFIRE_PYTHON##*/}}"
 if ! cmp -s "$requirements" "$home/requirements.txt"; then
   rm -rf "$home"
   python3 -m venv "$home"

@@ -1,14 +1,11 @@
 #!/usr/bin/env bash
-# Everything that must pass: format, lints, build, tests. One build profile for the tests and for the binary they spawn.
+# Builds and runs all tests; scripts/lint.sh has the other checks. One build profile for the tests and for the binary they spawn.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 export BONFIRE_BIN="$CARGO_TARGET_DIR/debug/bonfire"
 
 command -v cargo-nextest >/dev/null || cargo install cargo-nextest --locked
-cargo fmt --all --check
-rustfmt --check --edition 2024 patches/*/src/lib.rs
-cargo clippy --workspace --all-targets --locked -- -D warnings
 # All commands select the same packages. With others, Cargo would enable other features and build the tensor crates again.
 cargo build --workspace --all-targets --locked
 cargo nextest run --workspace --locked "$@"
@@ -34,13 +31,4 @@ if [ ! -d "$azurite" ] && command -v npm >/dev/null; then
   npm install --silent --prefix "$azurite" azurite@3.35.0 >/dev/null || echo "azurite cannot be installed" >&2
 fi
 
-scripts/python.sh -m ruff format --check tests/python tests/gpu
-scripts/python.sh -m ruff check tests/python tests/gpu
-own=(python examples/pytorch examples/scikit-learn)
-scripts/python.sh -m ruff format --check "${own[@]}"
-scripts/python.sh -m ruff check "${own[@]}"
-scripts/python.sh -m mypy --strict python/bonfire
-scripts/python.sh -m ruff format --check --config tests/python/ruff.toml bench/gpu_calls.py
-scripts/python.sh -m ruff check --config tests/python/ruff.toml bench/gpu_calls.py
-MYPYPATH=tests/gpu scripts/python.sh -m mypy --strict bench/gpu_calls.py
 scripts/python.sh -m pytest --quiet tests/python

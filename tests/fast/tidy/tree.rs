@@ -26,6 +26,7 @@ impl SourceFile {
 const SKIPPED: &[&str] = &[
     ".git",
     "target",
+    "dist",
     "bonfire-data",
     ".out",
     "configs/data",
