@@ -31,8 +31,8 @@ pub use model::{
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
 pub use sim::Sim;
 pub use sweep::{
-    Cancel, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep, SortSweeps, Submit,
-    Suggest, SweepCommand, Top,
+    Cancel, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep, RetrySweep,
+    SortSweeps, Submit, Suggest, SweepCommand, Top,
 };
 pub use token::{TokenCommand, TokenRole};
 pub use trial::{

@@ -55,7 +55,7 @@ pub fn main() -> ExitCode {
         }
     };
     output::configure(&cli.global);
-    start_logging(&cli.command, cli.global.quiet);
+    start_logging(&cli.command);
     let outcome = run_command(&cli).and_then(|exit| output::check_written().map(|()| exit));
     match outcome {
         Ok(exit) => ExitCode::from(exit as u8),
@@ -67,16 +67,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Logs go to stderr; `BONFIRE_LOG` sets the level. By default, servers log what they do, and other commands only log warnings, or errors
-/// with `--quiet`.
-fn start_logging(command: &Command, quiet: bool) {
+/// Logs go to stderr; `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their own messages, so the
+/// coordinator and the workers in their process only log errors.
+fn start_logging(command: &Command) {
     let default = match command {
-        Command::Up(_) | Command::Coordinator(_) | Command::Worker(_) | Command::Serve(_) => {
-            "warn,bonfire=info"
-        }
-        _ if quiet => "error",
-        // If the coordinator does not answer, `run` itself prints this, so warnings of its workers would only repeat it.
-        _ => "warn,bonfire_worker::link=error",
+        Command::Up(_) | Command::Coordinator(_) | Command::Worker(_) => "warn,bonfire=info",
+        Command::Serve(_) => "error,bonfire::serve=info",
+        _ => "error",
     };
     let filter = EnvFilter::try_from_env("BONFIRE_LOG").unwrap_or_else(|_| EnvFilter::new(default));
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());

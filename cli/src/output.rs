@@ -8,6 +8,7 @@ pub mod password;
 pub mod progress;
 pub mod table;
 pub mod text;
+pub mod usage;
 
 use std::io::{self, Write};
 use std::path::Path;

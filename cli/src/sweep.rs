@@ -5,11 +5,14 @@ pub mod files;
 pub mod foreground;
 pub mod importance;
 pub mod init;
+pub mod left_out;
 pub mod logs;
 pub mod origin;
 pub mod plot;
 pub mod preview;
+pub mod program;
 pub mod resume;
+pub mod retry;
 pub mod run;
 pub mod sim;
 pub mod spec_file;
@@ -30,7 +33,7 @@ use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepComman
 use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, rank, summary, test_metrics};
-use crate::output::{is_json, json, note, print, print_result, table, text};
+use crate::output::{is_json, json, note, print, print_result, table, text, usage};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 
 /// Maximum number of trials in `sweep show`.
@@ -50,6 +53,7 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
         SweepCommand::Importance(args) => importance::run(global, args).await,
         SweepCommand::Pause(args) => control(global, &args.sweep, SweepAction::Pause).await,
         SweepCommand::Resume(args) => resume(global, &args.sweep, args.local).await,
+        SweepCommand::Retry(args) => retry::retry(global, args).await,
         SweepCommand::Cancel(Cancel { sweep, save }) => {
             control(global, sweep, SweepAction::Cancel { save: *save }).await
         }
@@ -76,6 +80,22 @@ pub async fn has_files(link: &Link, sweep: &str) -> bool {
     let spec = documents::spec(&link.fleet, sweep).await;
     let program = spec.ok().and_then(|spec| spec.program);
     program.is_some_and(|program| program.archive.is_some())
+}
+
+/// Says that the GPUs of a sweep were mostly idle. `None` if they were not, or the fleet does not answer.
+pub async fn idle_gpus(link: &Link, sweep: &str) -> Option<String> {
+    // All metrics of the trials must be read for it.
+    if documents::spec(&link.fleet, sweep)
+        .await
+        .ok()?
+        .resources
+        .gpu
+        == 0.0
+    {
+        return None;
+    }
+    let path = format!("{}/system", documents::sweep_path(sweep));
+    usage::idle_gpus(&documents::get(&link.fleet, &path).await.ok()?)
 }
 
 async fn list(global: &Global, args: &ListSweeps) -> Outcome {
@@ -154,6 +174,9 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         table::trials(trials, &metrics)
     ));
     if let Some(hint) = unfinished::hint(&document, link.flags()) {
+        print(&format!("\n{hint}"));
+    }
+    if let Some(hint) = idle_gpus(&link, &document.sweep).await {
         print(&format!("\n{hint}"));
     }
     if document.trials.len() > trials.len() {

@@ -3,21 +3,36 @@
 pub mod artifact;
 pub mod ask;
 pub mod audit;
+pub mod stacks;
 pub mod tensorboard;
 
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
 use bonfire_proto::wire::{ControlTrial, Fork};
+use serde::Serialize;
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
 use crate::connect::documents::{self, MetricPoint};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, LongTable, Right};
+use crate::output::usage::{self, SystemUsage};
 use crate::output::{is_json, json, note, print, print_result, text, write};
 use crate::sweep::foreground::{Foreground, Interrupt};
 use crate::sweep::{self, logs, plot};
+
+/// Maximum number of artifacts in `trial show`.
+const ARTIFACTS_MAX: usize = 20;
+
+/// `trial show ID -o json`.
+#[derive(Serialize)]
+struct Shown {
+    #[serde(flatten)]
+    document: TrialDocument,
+    #[serde(skip_serializing_if = "SystemUsage::is_empty")]
+    system: SystemUsage,
+}
 
 pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
     match command {
@@ -35,6 +50,7 @@ pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
         TrialCommand::Artifact(command) => artifact::run(global, command).await,
         TrialCommand::Audit(args) => audit::run(global, &args.trial).await,
         TrialCommand::Why(args) => why(global, &args.trial).await,
+        TrialCommand::Stacks(args) => stacks::run(global, &args.trial).await,
     }
 }
 
@@ -50,7 +66,20 @@ async fn list(global: &Global, selector: &str) -> Outcome {
 async fn show(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, selector).await?;
-    print_result(&document, || describe(&document))
+    // Old coordinators lack this document, and the rest is useful without it.
+    let system = documents::of_trial(&link.fleet, &document.row.trial, "system").await;
+    let shown = Shown {
+        document,
+        system: system.unwrap_or_default(),
+    };
+    print_result(&shown, || match shown.system.is_empty() {
+        true => describe(&shown.document),
+        false => format!(
+            "{}\n{}",
+            describe(&shown.document),
+            usage::rows(&shown.system)
+        ),
+    })
 }
 
 fn describe(document: &TrialDocument) -> String {
@@ -72,6 +101,7 @@ fn describe(document: &TrialDocument) -> String {
     if let Some(files) = &document.files {
         facts.push(("files", files.chars().take(12).collect()));
     }
+    facts.extend(document.image.clone().map(|digest| ("image", digest)));
     if let Some(feasible) = row.feasible {
         let violation = text::optional(row.violation);
         facts.push((
@@ -121,7 +151,16 @@ fn describe(document: &TrialDocument) -> String {
     }
     if !document.artifacts.is_empty() {
         out.push('\n');
-        out.push_str(&artifact::rows(&document.artifacts));
+        let count = document.artifacts.len();
+        out.push_str(&artifact::rows(
+            &document.artifacts[..count.min(ARTIFACTS_MAX)],
+        ));
+        if count > ARTIFACTS_MAX {
+            out.push_str(&format!(
+                "all {count}: bonfire trial artifact list {}\n",
+                row.trial
+            ));
+        }
     }
     out
 }

@@ -19,6 +19,7 @@ use crate::metrics::{Levels, Metrics};
 use crate::peers::{Coordinators, Replicator};
 use crate::replicas::Replicas;
 use crate::runs::Runs;
+use crate::stacks::StackRequests;
 use crate::tracker::Tracker;
 use crate::trial_runs::TrialRuns;
 
@@ -51,6 +52,7 @@ pub(crate) struct Context {
     pub(crate) runs: Runs,
     pub(crate) trial_runs: TrialRuns,
     pub(crate) blob_checks: BlobChecks,
+    pub(crate) stack_requests: StackRequests,
     /// Running servers of deployed models, and an HTTP client for them.
     pub(crate) replicas: Replicas,
     pub(crate) http: Http,

@@ -10,7 +10,8 @@
 //! | `/v1/sweeps/NAME/metrics` | a list with the last value of each metric, for each trial |
 //! | `/v1/sweeps/NAME/curves` | a metric of all trials with fewer points; `?key=NAME`, by default the objective |
 //! | `/v1/sweeps/NAME/importance` | how much each parameter matters |
-//! | `/v1/trials/NAME/17` | a trial; also `/logs`, `/why`, `/checkpoints` |
+//! | `/v1/trials/NAME/17` | a trial; also `/logs`, `/why`, `/checkpoints`, `/stacks` |
+//! | `/v1/trials/NAME/17/system`, `/v1/sweeps/NAME/system` | mean and peak of each `system.` metric |
 //! | `/v1/trials/NAME/17/metrics` | a list of the points of its metrics; only some metrics with `?key=NAME&key=NAME` |
 //! | `/v1/checkpoints/NAME/17@1200` | a checkpoint; without `@STEP` the latest, with `?best` the best |
 //! | `/v1/datasets`, `/v1/datasets/NAME[@VERSION]` | datasets; also `/manifest`, `/sweeps` |
@@ -20,6 +21,7 @@
 
 mod curves;
 mod pieces;
+mod system;
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,10 +84,13 @@ enum Request {
     SweepMetrics(String),
     SweepCurves { name: String, key: Option<String> },
     SweepImportance(String),
+    SweepSystem(String),
     Trial(String),
     TrialMetrics { trial: String, keys: Vec<String> },
     TrialLogs { trial: String, from: usize },
     TrialWhy(String),
+    TrialStacks(String),
+    TrialSystem(String),
     TrialCheckpoints(String),
     Checkpoint { text: String, best: bool },
     Datasets,
@@ -125,6 +130,7 @@ fn parse(path: &str) -> Result<Request, DocumentError> {
             key: query.strip_prefix("key=").map(decode),
         },
         ["sweeps", name, "importance"] => Request::SweepImportance((*name).to_owned()),
+        ["sweeps", name, "system"] => Request::SweepSystem((*name).to_owned()),
         ["trials", name @ ("last" | "best")] => Request::Trial((*name).to_owned()),
         ["trials", name, number] => Request::Trial(trial(name, number)),
         ["trials", name, number, "metrics"] => {
@@ -140,6 +146,8 @@ fn parse(path: &str) -> Result<Request, DocumentError> {
             from: parse_line(query)?,
         },
         ["trials", name, number, "why"] => Request::TrialWhy(trial(name, number)),
+        ["trials", name, number, "stacks"] => Request::TrialStacks(trial(name, number)),
+        ["trials", name, number, "system"] => Request::TrialSystem(trial(name, number)),
         ["trials", name, number, "checkpoints"] => Request::TrialCheckpoints(trial(name, number)),
         ["checkpoints", name, number] => Request::Checkpoint {
             text: trial(name, number),
@@ -205,6 +213,12 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
         Request::Fleet => fleet(context).await,
         Request::Trial(text) => trial::trial(context, text).await,
         Request::TrialWhy(text) => why(context, text).await,
+        Request::TrialStacks(text) => {
+            let (document, revision) = crate::stacks::collect(context, text).await?;
+            encode(&document).map(|json| Document { json, revision })
+        }
+        Request::TrialSystem(text) => system::of_trial(context, text).await,
+        Request::SweepSystem(name) => system::of_sweep(context, name).await,
         Request::TrialLogs { trial, from } => logs(context, &trial, from).await,
         Request::SweepCurves { name, key } => curves::curves(context, name, key).await,
         Request::SweepImportance(name) => curves::importances(context, name).await,
@@ -337,6 +351,9 @@ fn create_from_state(
         | Request::TrialMetrics { .. }
         | Request::TrialLogs { .. }
         | Request::TrialWhy(_)
+        | Request::TrialStacks(_)
+        | Request::TrialSystem(_)
+        | Request::SweepSystem(_)
         | Request::Fleet => Err(DocumentError::Failed(
             "this document needs more than the replicated state".to_owned(),
         )),
@@ -396,7 +413,7 @@ async fn fleet(context: &Context) -> Result<Document, DocumentError> {
             leader: is_leading.then_some(own_id),
             term: view.term,
             nodes: nodes.into_iter().map(node).collect(),
-            workers: view::workers(view.cluster, |worker| view.is_connected(worker)),
+            workers: view::workers(view.cluster, view.leader),
         };
         (document, view.cluster.applied().0)
     });

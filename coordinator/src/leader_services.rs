@@ -26,6 +26,7 @@ use crate::health::{Component, Health};
 use crate::metrics::Metrics;
 use crate::peers::{self, BlobStore, Coordinators, Replicator};
 use crate::replicas::Replicas;
+use crate::stacks::StackRequests;
 use crate::tokens::Tokens;
 use crate::tracker::{Index, Job, StoredSegment, Tracker, TrackerEnd, TrackerParts};
 use crate::trial_runs::TrialRuns;
@@ -91,6 +92,7 @@ impl LeaderServices {
         let stop = CancellationToken::new();
         let context = Context {
             blob_checks: BlobChecks::default(),
+            stack_requests: StackRequests::default(),
             replicas: Replicas::default(),
             http: http::serving::client(),
             is_full: Arc::default(),

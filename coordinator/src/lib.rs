@@ -28,6 +28,7 @@ mod permissions;
 mod replicas;
 mod retrain;
 mod runs;
+mod stacks;
 mod tls;
 mod tokens;
 mod tracker;

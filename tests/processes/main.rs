@@ -14,6 +14,7 @@ mod models;
 mod more;
 mod points;
 mod programs;
+mod projects;
 mod refusals;
 mod run;
 mod rungs;

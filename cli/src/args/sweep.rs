@@ -47,6 +47,11 @@ pub enum SweepCommand {
     /// Resume a paused sweep, or a sweep that ended because too many trials failed
     #[command(after_help = "Example:\n  bonfire sweep resume digits-k2f")]
     Resume(ResumeSweep),
+    /// Run the failed trials again, with the current command and files; completed trials stay
+    #[command(
+        after_help = "Examples:\n  bonfire sweep retry last\n  bonfire sweep retry finetune-k2f configs/tune.yaml"
+    )]
+    Retry(RetrySweep),
     /// Cancel a sweep; it cannot be resumed
     #[command(after_help = "Example:\n  bonfire sweep cancel digits-k2f --save")]
     Cancel(Cancel),
@@ -120,6 +125,19 @@ pub struct Submit {
 pub struct ResumeSweep {
     /// Name of the sweep, a unique prefix of it, or `last`
     pub sweep: String,
+    #[command(flatten)]
+    pub local: LocalArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct RetrySweep {
+    /// Name of the sweep, a unique prefix of it, or `last`
+    pub sweep: String,
+    /// Spec with the corrected command [default: the one with the sweep's name in or below the current folder]
+    pub spec: Option<PathBuf>,
+    /// Override a setting of that spec, as for `run`; may be repeated
+    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = super::parse_override)]
+    pub overrides: Vec<(String, String)>,
     #[command(flatten)]
     pub local: LocalArgs,
 }

@@ -65,6 +65,9 @@ pub enum TrialCommand {
     /// Explain the state of a trial: what happened and what it is waiting for
     #[command(after_help = "Example:\n  bonfire trial why digits-k2f/17")]
     Why(Named),
+    /// Show where each Python process of a running trial is, without stopping it
+    #[command(after_help = "Example:\n  bonfire trial stacks finetune-k2f/3")]
+    Stacks(Named),
 }
 
 #[derive(Debug, Subcommand)]
@@ -74,7 +77,7 @@ pub enum ArtifactCommand {
         after_help = "Examples:\n  bonfire trial artifact add digits-k2f/17 confusion.png\n  bonfire trial artifact add last/0 out.csv --name reports/out.csv"
     )]
     Add(AddFile),
-    /// List attached files, and files that the trial has logged through MLflow's client
+    /// List the files that the trial's program wrote or logged through MLflow's client, and attached files
     #[command(after_help = "Example:\n  bonfire trial artifact list digits-k2f/17 -o json")]
     List(Named),
     /// Download a file of a trial
@@ -164,7 +167,7 @@ pub struct Tell {
 pub struct Metrics {
     /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
-    /// Show only this metric; may be repeated
+    /// Show only this metric; may be repeated [default: all except system.*]
     #[arg(long = "key", value_name = "METRIC")]
     pub keys: Vec<String>,
 }

@@ -265,6 +265,16 @@ pub async fn last_values(fleet: &Fleet, sweep: &str) -> Result<Pieces<LastValues
     Pieces::open(fleet, &format!("{}/metrics", sweep_path(sweep))).await
 }
 
+/// A document below a trial, such as `stacks`.
+pub async fn of_trial<T: DeserializeOwned>(
+    fleet: &Fleet,
+    trial: &str,
+    part: &str,
+) -> Result<T, Failure> {
+    let path = trial_path(&resolve_trial(fleet, trial).await?)?;
+    get(fleet, &format!("{path}/{part}")).await
+}
+
 /// A metric of all trials of a sweep, reduced to the points that a plot needs. If `key` is `None`, the objective.
 pub async fn curves<T: DeserializeOwned>(
     fleet: &Fleet,
@@ -300,11 +310,7 @@ pub async fn logs(fleet: &Fleet, trial: &str, from: usize) -> Result<Vec<LogEntr
 /// # Errors
 /// Exit 3 if there is no such trial. If its sweep has no trials yet, the error says what the sweep waits for.
 pub async fn why(fleet: &Fleet, trial: &str) -> Result<WhyDocument, Failure> {
-    let found = async {
-        let path = trial_path(&resolve_trial(fleet, trial).await?)?;
-        get(fleet, &format!("{path}/why")).await
-    };
-    let found = found.await;
+    let found = of_trial::<WhyDocument>(fleet, trial, "why").await;
     if found.as_ref().is_err_and(|e| e.exit == Exit::NotFound)
         && let Ok(sweep) = sweep(fleet, trial.split('/').next().unwrap_or(trial)).await
         && sweep.trials.is_empty()

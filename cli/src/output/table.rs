@@ -297,7 +297,7 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             ("worker", Left, &name),
             ("state", Left, &|w| w.state.clone()),
             ("slots", Right, &slots),
-            ("gpus", Right, &|w| gpus(w).len().to_string()),
+            ("gpus", Right, &gpu_loads),
             ("running", Left, &|w| first_trials(&w.running)),
             ("memory", Right, &|w| text::bytes(w.memory)),
             ("labels", Left, &labels),
@@ -316,6 +316,19 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
         }
     }
     lines
+}
+
+/// The number of GPUs, and the load of each, such as `2 (93% 0%)`. A load that cannot be read is `?`.
+fn gpu_loads(worker: &WorkerDocument) -> String {
+    let load = |device: &&str| match worker.gpus.iter().find(|gpu| gpu.device == *device) {
+        Some(gpu) => format!("{}%", gpu.load_percent),
+        None => "?".to_owned(),
+    };
+    let loads: Vec<String> = gpus(worker).iter().map(load).collect();
+    match worker.gpus.is_empty() {
+        true => loads.len().to_string(),
+        false => format!("{} ({})", loads.len(), loads.join(" ")),
+    }
 }
 
 /// The GPUs of a worker. `devices` has an entry for each slot, and a GPU may have several slots.

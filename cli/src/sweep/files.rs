@@ -6,7 +6,8 @@ use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
 
 use bonfire_domain::dataset::BlobRef;
-use ignore::{DirEntry, WalkBuilder};
+use bonfire_domain::spec::Program;
+use ignore::WalkBuilder;
 
 use crate::output::text;
 
@@ -17,50 +18,89 @@ const FILES_MAX: usize = 100_000;
 const FOLDERS_MAX: usize = 3;
 /// Names of files and folders that are never included.
 const EXCLUDED: [&str; 3] = [".git", "__pycache__", ".env"];
-const IGNORE_FILE: &str = ".bonfireignore";
+pub const IGNORE_FILE: &str = ".bonfireignore";
 /// All files get this time (the year 2000), so that equal files give equal archives. Zip files cannot store times before 1980.
 const MODIFIED: u64 = 946_684_800;
 const COMPRESSION: i32 = 3;
 
-/// Files by their path in the archive, with their path on disk and size.
+/// The files of a program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Files(BTreeMap<PathBuf, (PathBuf, u64)>);
+pub struct Files {
+    /// The folder that becomes the working directory of the program.
+    root: PathBuf,
+    /// The paths of the spec's entries in the archive.
+    listed: Vec<PathBuf>,
+    /// Files by their path in the archive, with their path on disk and size.
+    all: BTreeMap<PathBuf, (PathBuf, u64)>,
+}
+
+/// The folder that becomes the working directory of a program: that of the spec, or the highest one above it in `files`, such as `..`.
+///
+/// Earlier releases put such a folder below the working directory. That stays for programs that name it, as in `project/train.py`.
+pub fn root_of(folder: &Path, program: &Program) -> PathBuf {
+    let folder = canonical(folder);
+    let words = program.command.iter().chain(&program.serve);
+    let words = words.chain(&program.setup).chain(program.env.values());
+    let words: Vec<&str> = words
+        .flat_map(|text| text.split([' ', '=', ':', ';', '"', '\'']))
+        .collect();
+    let is_named = |above: &Path| {
+        let name = above.file_name().unwrap_or_default();
+        let starts_with_name =
+            |word: &&str| Path::new(word.trim_start_matches("./")).starts_with(name);
+        !above.join(name).exists() && words.iter().any(starts_with_name)
+    };
+    let listed = program
+        .files
+        .iter()
+        .map(|entry| canonical(&folder.join(entry)));
+    let above = listed.filter(|path| folder.starts_with(path) && !is_named(path));
+    let highest = above.min_by_key(|path| path.components().count());
+    highest.unwrap_or(folder)
+}
+
+/// The absolute path without links, if it exists.
+fn canonical(path: &Path) -> PathBuf {
+    let path = Path::new(".").join(path);
+    path.canonicalize().unwrap_or(path)
+}
 
 impl Files {
-    /// Finds the files that a spec lists, without ignored ones.
+    /// Finds the files that a program lists, without ignored ones and its image.
     ///
-    /// - `folder`: the folder of the spec. `entries` are relative to it.
+    /// - `folder`: the folder of the spec. The entries of `files` are relative to it.
     ///
     /// # Errors
     /// The number of the invalid entry and the reason. `None` instead of a number if all files together are too large.
-    pub fn find(folder: &Path, entries: &[String]) -> Result<Files, (Option<usize>, String)> {
-        let mut files = Files::default();
-        for (i, entry) in entries.iter().enumerate() {
-            files.add(folder, entry).map_err(|text| (Some(i), text))?;
+    pub fn find(folder: &Path, program: &Program) -> Result<Files, (Option<usize>, String)> {
+        let (root, folder) = (root_of(folder, program), canonical(folder));
+        let listed = program
+            .files
+            .iter()
+            .map(|entry| target_of(&root, &folder, entry));
+        let mut files = Files {
+            listed: listed.collect(),
+            root,
+            all: BTreeMap::new(),
+        };
+        for (i, entry) in program.files.iter().enumerate() {
+            files
+                .add(&folder.join(entry), i)
+                .map_err(|text| (Some(i), text))?;
+        }
+        if let Some(image) = program.local_image() {
+            files.all.remove(&target_of(&files.root, &folder, image));
         }
         files.check_size().map_err(|text| (None, text))?;
         Ok(files)
     }
 
-    fn add(&mut self, folder: &Path, entry: &str) -> Result<(), String> {
-        let root = folder.join(entry);
-        if !root.exists() {
+    /// Adds the entry with this number. `top`: its path on disk.
+    fn add(&mut self, top: &Path, number: usize) -> Result<(), String> {
+        if !top.exists() {
             return Err("there is no such file or folder".to_owned());
         }
-        // Paths inside the folder are kept. Others are reduced to their last part.
-        let is_within = Path::new(entry)
-            .components()
-            .all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
-        let target: PathBuf = match is_within {
-            true => Path::new(entry)
-                .components()
-                .filter(|c| *c != Component::CurDir)
-                .collect(),
-            false => {
-                let full = root.canonicalize().unwrap_or_default();
-                full.file_name().map(PathBuf::from).unwrap_or_default()
-            }
-        };
+        let target = self.listed[number].clone();
         if let Some(name) = target.file_name().and_then(|name| name.to_str())
             && EXCLUDED.contains(&name)
         {
@@ -68,23 +108,22 @@ impl Files {
                 "{name} is never uploaded; list environment variables in secrets: instead"
             ));
         }
-        let top = if root.as_os_str().is_empty() {
-            Path::new(".")
-        } else {
-            &root
-        };
-        let full = top.canonicalize().unwrap_or_default();
+        // Such an entry would add nothing else, so it stands for ignored files.
+        let mut others = self.listed.iter().enumerate();
+        let is_inside_another = others.any(|(i, other)| i != number && target.starts_with(other));
+        let full = canonical(top);
         let is_in_repository = full.ancestors().any(|folder| folder.join(".git").exists());
         let mut walk = WalkBuilder::new(top);
         walk.hidden(false)
             .ignore(false)
             .git_global(false)
+            .git_ignore(!is_inside_another)
             .git_exclude(false)
             // In a repository, `.gitignore` files above it do not count, such as one of a home folder that excludes everything.
             .require_git(is_in_repository)
             .add_custom_ignore_filename(IGNORE_FILE)
             .follow_links(true)
-            .filter_entry(|entry| entry.depth() == 0 || !is_excluded(entry));
+            .filter_entry(|entry| entry.depth() == 0 || !is_excluded(entry.path()));
         for file in walk.build() {
             let file = match file {
                 Ok(file) => file,
@@ -98,21 +137,21 @@ impl Files {
             let metadata = file
                 .metadata()
                 .map_err(|e| format!("cannot read the files: {e}"))?;
-            let inner = file.path().strip_prefix(&root).unwrap_or(file.path());
+            let inner = file.path().strip_prefix(top).unwrap_or(file.path());
             let inner = inner.strip_prefix("./").unwrap_or(inner);
             let path = match inner.as_os_str().is_empty() {
                 true => target.clone(),
                 false => target.join(inner),
             };
-            self.0
+            self.all
                 .insert(path, (file.path().to_owned(), metadata.len()));
         }
         Ok(())
     }
 
     fn check_size(&self) -> Result<(), String> {
-        let bytes: u64 = self.0.values().map(|(_, bytes)| bytes).sum();
-        if bytes <= BYTES_MAX && self.0.len() <= FILES_MAX {
+        let bytes: u64 = self.all.values().map(|(_, bytes)| bytes).sum();
+        if bytes <= BYTES_MAX && self.all.len() <= FILES_MAX {
             return Ok(());
         }
         let excess = match bytes > BYTES_MAX {
@@ -123,7 +162,7 @@ impl Files {
             ),
             false => format!(
                 "{} files, but at most {FILES_MAX} can be uploaded",
-                self.0.len()
+                self.all.len()
             ),
         };
         let largest: Vec<String> = self
@@ -140,7 +179,7 @@ impl Files {
     /// The largest folders. If one subfolder has nearly everything, it is named instead.
     fn largest(&self) -> Vec<(PathBuf, u64)> {
         let mut sizes: BTreeMap<&Path, u64> = BTreeMap::new();
-        for (path, (_, bytes)) in &self.0 {
+        for (path, (_, bytes)) in &self.all {
             for folder in path.ancestors() {
                 *sizes.entry(folder).or_default() += bytes;
             }
@@ -168,7 +207,27 @@ impl Files {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.all.is_empty()
+    }
+
+    /// The folder on disk that becomes the working directory of the program.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Whether a path in the archive is an entry of `files`, or inside one.
+    pub fn is_listed(&self, path: &Path) -> bool {
+        self.listed.iter().any(|entry| path.starts_with(entry))
+    }
+
+    pub fn contains(&self, path: &Path) -> bool {
+        self.all.contains_key(path)
+    }
+
+    /// For each file its path in the archive, its path on disk, and its size.
+    pub fn iter(&self) -> impl Iterator<Item = (&Path, &Path, u64)> {
+        let all = self.all.iter();
+        all.map(|(path, (source, bytes))| (path.as_path(), source.as_path(), *bytes))
     }
 
     /// Digest and size of the archive.
@@ -183,7 +242,7 @@ impl Files {
     pub fn pack(&self, into: File) -> io::Result<()> {
         let mut archive =
             tar::Builder::new(zstd::Encoder::new(io::BufWriter::new(into), COMPRESSION)?);
-        for (path, (source, _)) in &self.0 {
+        for (path, (source, _)) in &self.all {
             let named =
                 |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", source.display()));
             let content = fs::read(source).map_err(named)?;
@@ -197,22 +256,44 @@ impl Files {
     }
 }
 
+/// The path of an entry of `files` in the archive. Paths inside the root are kept. Others are reduced to their last part.
+fn target_of(root: &Path, folder: &Path, entry: &str) -> PathBuf {
+    let mut path = folder.to_owned();
+    for part in Path::new(entry).components() {
+        match part {
+            Component::ParentDir => _ = path.pop(),
+            part => path.push(part),
+        }
+    }
+    let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+    let keeps_path = root != folder || Path::new(entry).components().all(is_plain);
+    match path.strip_prefix(root) {
+        Ok(inner) if keeps_path => inner.components().collect(),
+        _ => PathBuf::from(
+            canonical(&folder.join(entry))
+                .file_name()
+                .unwrap_or_default(),
+        ),
+    }
+}
+
 fn is_executable(file: &Path) -> io::Result<bool> {
     use std::os::unix::fs::PermissionsExt;
     Ok(fs::metadata(file)?.permissions().mode() & 0o111 != 0)
 }
 
-/// Whether an entry is a repository, a cache, a secret, a virtual environment or a results folder.
-fn is_excluded(entry: &DirEntry) -> bool {
-    let path = entry.path();
-    let is_listed = entry
-        .file_name()
-        .to_str()
-        .is_some_and(|name| EXCLUDED.contains(&name));
+/// Whether a path is a repository, a cache, a secret, a virtual environment or a results folder.
+pub fn is_excluded(path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str());
+    let is_listed = name.is_some_and(|name| EXCLUDED.contains(&name));
     let is_results =
         || fs::read(path.join("format")).is_ok_and(|text| text.starts_with(b"bonfire-data "));
-    let is_environment = || path.join("pyvenv.cfg").exists() || path.join("conda-meta").is_dir();
-    is_listed || (path.is_dir() && (is_environment() || is_results()))
+    is_listed || (path.is_dir() && (is_environment(path) || is_results()))
+}
+
+/// Whether a folder is a virtual environment of Python or conda.
+pub fn is_environment(folder: &Path) -> bool {
+    folder.join("pyvenv.cfg").exists() || folder.join("conda-meta").is_dir()
 }
 
 /// Whether the error comes from a link to a missing file. Some editors create such links next to open files.
@@ -239,8 +320,47 @@ mod tests {
         fs::write(project.join("src/a.py"), "").unwrap();
         fs::write(project.join("src/a.log"), "").unwrap();
         std::os::unix::fs::symlink(project.join("src"), project.join("src/again")).unwrap();
-        let files = Files::find(&project, &["src".to_owned()]).unwrap();
-        let found: Vec<&Path> = files.0.keys().map(PathBuf::as_path).collect();
-        assert_eq!(found, [Path::new("src/a.py")]);
+        assert_eq!(find(&project, &["src"], "python"), "src/a.py");
+    }
+
+    /// The paths in the archive.
+    fn find(folder: &Path, entries: &[&str], command: &str) -> String {
+        let program = Program {
+            files: entries.iter().map(|entry| (*entry).to_owned()).collect(),
+            command: command.split(' ').map(str::to_owned).collect(),
+            ..Program::default()
+        };
+        let files = Files::find(folder, &program).unwrap();
+        let paths = files.iter().map(|(path, ..)| path.to_str().unwrap());
+        paths.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_folder_above_the_spec_is_the_root_and_listing_again_includes_ignored_files() {
+        let home = tempfile::tempdir().unwrap();
+        let project = home.path().join("shop");
+        for (path, text) in [
+            (".gitignore", "*.csv\n"),
+            ("configs/a.yaml", ""),
+            ("data/raw/x.csv", ""),
+            ("src/a.py", ""),
+        ] {
+            fs::create_dir_all(project.join(path).parent().unwrap()).unwrap();
+            fs::write(project.join(path), text).unwrap();
+        }
+        let find = |entries: &[&str], command| find(&project.join("configs"), entries, command);
+        assert_eq!(find(&[".", "../src"], "python"), "a.yaml src/a.py");
+        assert_eq!(
+            find(&[".."], "python src/a.py"),
+            ".gitignore configs/a.yaml src/a.py"
+        );
+        assert_eq!(
+            find(&["..", "../data/raw"], "python"),
+            ".gitignore configs/a.yaml data/raw/x.csv src/a.py"
+        );
+        assert_eq!(
+            find(&[".."], "python shop/src/a.py"),
+            "shop/.gitignore shop/configs/a.yaml shop/src/a.py"
+        );
     }
 }

@@ -242,6 +242,10 @@ impl Foreground {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
+            let wanted = usize::from(resources.min_workers());
+            if possible >= wanted {
+                return Ok(());
+            }
             if possible > 0 {
                 let text = format!(
                     "resources.workers: a trial needs {wanted} workers at once, but there is only room for {possible}"

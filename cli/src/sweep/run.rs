@@ -10,7 +10,7 @@ use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::{is_json, json, note, print, table, text};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{find, has_files, resume, submit, unfinished};
+use crate::sweep::{find, has_files, idle_gpus, resume, submit, unfinished};
 
 /// Runs a sweep to its end.
 ///
@@ -188,6 +188,9 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     if let Some(hint) = unfinished::hint(document, flags) {
         print(&format!("\n{hint}"));
     }
+    if let Some(hint) = idle_gpus(&front.link, name).await {
+        print(&format!("\n{hint}"));
+    }
     let mut commands = Vec::new();
     if document.state == "failed" && has_remaining_trials(front, document).await {
         let again = format!("bonfire sweep resume {name}{flags}");
@@ -196,6 +199,12 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
             false => "run the remaining trials",
         };
         commands.push((what, again));
+    }
+    if document.trials.iter().any(|trial| trial.state == "failed")
+        && has_files(&front.link, name).await
+    {
+        let retry = format!("bonfire sweep retry {name}{flags}");
+        commands.push(("retry with corrected files", retry));
     }
     if is_paused {
         commands.push(("resume it", resume.to_owned()));
@@ -223,6 +232,15 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
             program.trial
         );
         commands.push(("export the last checkpoint", export));
+    }
+    let best = document.best.as_ref().map(|best| &best.trial);
+    if let Some(trial) = best.or(program.map(|only| &only.trial))
+        && documents::trial(&front.link.fleet, trial)
+            .await
+            .is_ok_and(|trial| !trial.artifacts.is_empty())
+    {
+        let list = format!("bonfire trial artifact list {trial}{flags}");
+        commands.push(("list the kept files", list));
     }
     commands.push((
         "export all trials",

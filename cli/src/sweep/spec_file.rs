@@ -18,6 +18,7 @@ use crate::dataset::name::dataset_name;
 use crate::output::errors::Failure;
 use crate::output::{note, text};
 use crate::sweep::files::Files;
+use crate::sweep::program;
 
 /// Fields for the training rows and the validation rows.
 pub const DATASET: &str = "data.dataset";
@@ -31,6 +32,8 @@ pub struct SpecFile {
     pub source: SpecRows,
     /// Separate validation rows, if there are any.
     pub valid: SpecRows,
+    /// The virtual environment on this machine that the command uses.
+    pub environment: Option<PathBuf>,
     text: Vec<u8>,
     /// Settings of `--set`.
     overrides: Vec<(String, String)>,
@@ -58,8 +61,13 @@ impl SpecFile {
     pub fn read(args: &SpecArgs) -> Result<SpecFile, Failure> {
         let path = args.spec.clone();
         let text = read_bounded(&path)?;
-        let spec = check(&text, &args.overrides)
+        let mut spec = check(&text, &args.overrides)
             .map_err(|problems| problems_failure(&problems, &path, &text))?;
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let environment = spec
+            .program
+            .as_mut()
+            .and_then(|found| program::use_environment(folder, found));
         let data = spec.data.as_ref();
         let find = |key: &str, written: Option<&String>| {
             let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));
@@ -75,6 +83,7 @@ impl SpecFile {
             spec,
             source,
             valid,
+            environment,
             text,
             overrides: args.overrides.clone(),
         })
@@ -85,7 +94,7 @@ impl SpecFile {
     /// # Errors
     /// Files cannot be read, or all problems of the spec.
     pub fn check_data(&self) -> Result<Option<Peek>, Failure> {
-        self.program_files()?;
+        program::check(self)?;
         let SpecRows::Files(source) = &self.source else {
             return Ok(None);
         };
@@ -104,11 +113,15 @@ impl SpecFile {
         let Some(program) = &self.spec.program else {
             return Ok(Files::default());
         };
-        let folder = self.path.parent().unwrap_or(Path::new(""));
-        Files::find(folder, &program.files).map_err(|(entry, message)| {
+        Files::find(self.folder(), program).map_err(|(entry, message)| {
             let path = entry.map_or_else(|| "files".to_owned(), |i| format!("files[{i}]"));
             self.problems(vec![Problem::at_path(&path, message)])
         })
+    }
+
+    /// The folder to which paths in the spec are relative.
+    pub fn folder(&self) -> &Path {
+        self.path.parent().unwrap_or(Path::new(""))
     }
 
     /// The data settings, if rows are joined with feature views.
@@ -150,6 +163,9 @@ impl SpecFile {
         for problem in problems {
             let rendered = problem.render(&self.path.display().to_string(), &text);
             note(&format!("warning: {}", rendered.trim_end()));
+        }
+        for warning in program::warnings(self) {
+            note(&format!("warning: {}", text::visible(&warning)));
         }
     }
 

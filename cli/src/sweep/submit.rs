@@ -1,10 +1,9 @@
 //! Submits a spec: imports and uploads its rows, then creates the sweep.
 
-use std::fs::File;
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::{BlobRef, DatasetManifest};
+use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::origin::Origin;
 use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::validate::{Rows, valid_notices};
@@ -13,15 +12,13 @@ use bonfire_proto::wire::Submit;
 
 use crate::connect::signals::Signals;
 use crate::connect::{Link, documents};
-use crate::dataset::import::{Import, interrupted};
+use crate::dataset::import::Import;
 use crate::dataset::name::{dataset_name, derived_name};
 use crate::dataset::{feature, not_from_files};
 use crate::output::errors::{Exit, Failure};
 use crate::output::notices;
-use crate::output::progress::Transfer;
-use crate::sweep::files::Files;
-use crate::sweep::origin;
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
+use crate::sweep::{origin, program};
 
 /// A spec whose rows are in the fleet.
 #[derive(Clone, Debug)]
@@ -58,12 +55,7 @@ pub async fn prepare(
                 _ => failure,
             })?;
     }
-    if let Some(program) = &mut spec.program {
-        let files = file.program_files()?;
-        if !files.is_empty() {
-            program.archive = Some(send_files(link, &files, signals).await?);
-        }
-    }
+    spec.program = program::upload(link, file, signals).await?;
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
         SpecRows::None => {
@@ -226,29 +218,6 @@ pub async fn dataset_manifest(
         let message = format!("{text}, and there is no such file next to the spec");
         file.problems(vec![Problem::at_path(key, message)])
     })
-}
-
-/// Uploads the files of a program as an archive.
-///
-/// # Errors
-/// Files cannot be read, the fleet cannot store them, Ctrl-C.
-async fn send_files(link: &Link, files: &Files, signals: &mut Signals) -> Result<BlobRef, Failure> {
-    let (folder, _lock) = link.scratch()?;
-    let path = folder.path().join("files.tar.zst");
-    let pack = || {
-        files.pack(File::create(&path)?)?;
-        bonfire_store::blob_of(File::open(&path)?)
-    };
-    let blob = pack()
-        .map_err(|e| Failure::failed(format!("cannot pack the files of the command: {e}")))?;
-    let mut transfer = Transfer::new("uploading the files of the command", "bytes");
-    let blobs = link.fleet.blobs();
-    tokio::select! {
-        uploaded = blobs.put_file(blob.digest, &path) => uploaded?,
-        () = signals.next() => return Err(interrupted()),
-    }
-    transfer.update(blob.bytes, Some(blob.bytes));
-    Ok(blob)
 }
 
 #[cfg(test)]

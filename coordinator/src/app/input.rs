@@ -5,7 +5,7 @@ use bonfire_consensus::LogDone;
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::leader::{self, Leader, Time};
-use bonfire_domain::order::{WorkerInfo, WorkerStatus};
+use bonfire_domain::order::{Order, WorkerInfo, WorkerStatus};
 use bonfire_domain::{SweepId, WorkerId};
 use bonfire_proto::ToWorker;
 use tokio::sync::{mpsc, oneshot};
@@ -33,6 +33,11 @@ pub(crate) enum Input {
         worker: WorkerId,
         stream: u64,
         message: leader::Input,
+    },
+    /// Send an order that changes no state. It is lost if the worker is not connected.
+    Order {
+        worker: WorkerId,
+        order: Order,
     },
     /// Add an entry to the log: an encoded command of a client, or a special entry.
     Propose {

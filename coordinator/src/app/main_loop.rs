@@ -254,6 +254,9 @@ impl MainLoop {
                 .queued
                 .push(HostInput::SnapshotEncoded { index, bytes }),
             Input::Leader(input) => self.step_leader(time, input),
+            Input::Order { worker, order } => {
+                self.start_actions(vec![leader::Action::Order { worker, order }]);
+            }
             Input::Connected {
                 info,
                 status,

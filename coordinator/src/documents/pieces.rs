@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bonfire_domain::cluster::Cluster;
-use bonfire_domain::metric::Point;
+use bonfire_domain::metric::{Point, is_system};
 use bonfire_domain::{SweepId, TrialId, select, view};
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
@@ -272,7 +272,7 @@ fn open_points(
     let mut points = Points::open(chain).map_err(failed)?;
     let available: Vec<&str> = points.keys().collect();
     let unknown = keys.iter().find(|key| !available.contains(&key.as_str()));
-    if let Some(key) = unknown.filter(|_| !available.is_empty()) {
+    if let Some(key) = unknown.filter(|_| !available.iter().all(|key| is_system(key))) {
         let text = format!(
             "{name} has no metric {key}; it has {}",
             available.join(", ")

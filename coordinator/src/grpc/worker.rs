@@ -245,6 +245,7 @@ impl Session {
                     let (_guard, events) = self.keep_alive_during(check).await;
                     self.pass_on(leader::Input::Events { worker, events });
                 }
+                Ok(FromWorker::Stacks(reply)) => self.context.stack_requests.answer(worker, reply),
                 Ok(FromWorker::Goodbye) => break,
                 Ok(FromWorker::Hello { .. }) => {
                     tracing::warn!(worker = %self.worker, "ignoring a second hello on a control stream")
@@ -292,12 +293,14 @@ impl Session {
 
     /// Checks the blobs to which events refer. Events about checkpoints with missing blobs are removed: the worker is told to upload the
     /// blobs again, and repeats the event later. Events about prepared data with missing blobs remain, but without the manifest: they are
-    /// acknowledged, and the data will be prepared again.
+    /// acknowledged, and the data will be prepared again. Kept files without a blob are left out.
     async fn check_blobs(&self, events: Vec<(u64, WorkerEvent)>) -> Vec<(u64, WorkerEvent)> {
         let has_blobs = |(_, event): &(u64, WorkerEvent)| {
             matches!(
                 event,
-                WorkerEvent::Checkpointed { .. } | WorkerEvent::Prepared { .. }
+                WorkerEvent::Checkpointed { .. }
+                    | WorkerEvent::Prepared { .. }
+                    | WorkerEvent::Kept { .. }
             )
         };
         if !events.iter().any(has_blobs) {
@@ -342,6 +345,13 @@ fn separate_incomplete(
                 });
                 let manifest = if is_complete { manifest } else { String::new() };
                 complete.push((sequence, WorkerEvent::Prepared { key, manifest }));
+            }
+            WorkerEvent::Kept { id, mut files } => {
+                let missing = blobs.missing(files.iter().map(|(_, blob)| blob));
+                for (name, _) in files.extract_if(.., |(_, blob)| missing.contains(&blob.digest)) {
+                    tracing::warn!(trial = ?id.trial, name, "a file of a trial is missing and is not kept");
+                }
+                complete.push((sequence, WorkerEvent::Kept { id, files }));
             }
             other => complete.push((sequence, other)),
         }

@@ -41,6 +41,19 @@ function logView(path) {
   return { element: h("div", {}, field, box), refresh };
 }
 
+/** Mean and peak of processors, memory and GPUs. It is empty until the first measurement. */
+function usageView(path) {
+  const element = h("div");
+  const refresh = async () => {
+    const rows = Object.entries(await call(`${path}/system`)).map(([key, { mean, peak }]) => {
+      const show = key.endsWith("_bytes") ? bytes : number;
+      return [key, `mean ${show(mean)}, peak ${show(peak)}`];
+    });
+    if (rows.length > 0) element.replaceChildren(h("h2", {}, "Resources"), facts(rows));
+  };
+  return { element, refresh };
+}
+
 function repeatHelp(trial) {
   const spec = JSON.stringify(trial.spec, null, 2);
   const name = `${trial.trial.replace("/", "-")}.yaml`;
@@ -57,6 +70,7 @@ export async function trialPage(sweep, wanted) {
   const files = fileList(() => trial.artifacts);
   await files.refresh();
   const log = logView(path);
+  const usage = usageView(path);
   const [head, about, plots, controls] = [h("div", { class: "row" }), h("div"), h("div", { class: "grid" }), h("div", { class: "row" })];
   const charts = new Map();
   const draw = () => {
@@ -99,9 +113,11 @@ export async function trialPage(sweep, wanted) {
     attempts.update(trial.attempt_history);
     await files.refresh();
     await log.refresh();
+    await usage.refresh();
     return !hadEnded;
   };
   log.refresh().catch(() => {});
+  usage.refresh().catch(() => {});
   const checkpoints = table(
     [
       { name: "Checkpoint", get: (one) => one.checkpoint },
@@ -128,6 +144,7 @@ export async function trialPage(sweep, wanted) {
     about,
     controls,
     plots,
+    usage.element,
     h("h2", {}, "Log"),
     log.element,
     h("h2", {}, "Files"),

@@ -3,12 +3,14 @@
 //!
 //! The reports of a trial consist of parts: one for each journal or segment. A first pass finds the metrics in each part and their first
 //! steps. Then the points of one metric after the other are read, part by part.
+//!
+//! `system.` metrics are only returned if they are selected.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use bonfire_domain::metric::{Point, is_valid_point};
+use bonfire_domain::metric::{Point, Usage, is_system, is_valid_point};
 use bonfire_domain::{Attempt, TrialId, WallMs};
 use bonfire_store::{SegmentReader, StoreError, TrialReports};
 
@@ -56,6 +58,8 @@ pub(crate) struct Points {
     parts: Vec<Part>,
     /// The last point of each metric: its step, rank and value.
     last: BTreeMap<String, (u64, Rank, f64)>,
+    /// A summary of each `system.` metric.
+    usage: BTreeMap<String, Usage>,
     /// Metrics that are still to be read.
     keys: VecDeque<String>,
     /// The metric that is being read.
@@ -101,7 +105,8 @@ impl Points {
                 points.find_metrics(points.parts.len() - 1)?;
             }
         }
-        points.keys = points.last.keys().cloned().collect();
+        let keys = points.last.keys().filter(|key| !is_system(key));
+        points.keys = keys.cloned().collect();
         Ok(points)
     }
 
@@ -112,12 +117,18 @@ impl Points {
 
     /// Restricts the following pieces to these metrics.
     pub(crate) fn select(&mut self, keys: &[String]) {
-        self.keys.retain(|key| keys.contains(key));
+        let selected = self.last.keys().filter(|key| keys.contains(key));
+        self.keys = selected.cloned().collect();
+    }
+
+    /// Mean and peak of each `system.` metric.
+    pub(crate) fn usage(&self) -> &BTreeMap<String, Usage> {
+        &self.usage
     }
 
     /// The value of each metric at its last step.
     pub(crate) fn last_values(&self) -> BTreeMap<&str, f64> {
-        let last = self.last.iter();
+        let last = self.last.iter().filter(|(key, _)| !is_system(key));
         last.map(|(key, (_, _, value))| (key.as_str(), *value))
             .collect()
     }
@@ -167,6 +178,10 @@ impl Points {
             ..
         } = &mut self.parts[part];
         for (attempt, point) in valid_points(&self.ancestors[*ancestor], &reports) {
+            if is_system(&point.key) && point.value.is_finite() {
+                let usage = self.usage.entry(point.key.clone()).or_default();
+                usage.add(Usage::of(point.value));
+            }
             match first_steps.get_mut(&point.key) {
                 Some(first) => *first = point.step.min(*first),
                 None => _ = first_steps.insert(point.key.clone(), point.step),
@@ -234,6 +249,10 @@ fn valid_points<'a>(
         };
     let points = reports.iter().flat_map(of_attempt);
     points.filter(|(attempt, point)| {
+        // These are never repeated, and a fork does not inherit them.
+        if is_system(&point.key) {
+            return ancestor.last_step.is_none();
+        }
         ancestor
             .last_step
             .is_none_or(|last_step| point.step <= last_step)
@@ -361,6 +380,30 @@ mod tests {
         assert!(found.iter().map(|(step, _)| *step).eq(0..steps));
         assert!(lengths.iter().all(|length| *length <= PIECE_POINTS));
         assert_eq!(lengths.len(), 7);
+    }
+
+    #[test]
+    fn system_metrics_of_all_attempts_are_summarized_and_only_returned_on_request() {
+        let part = |attempt: u32, second: u64| {
+            let mut part = reports(attempt, [second]);
+            part.get_mut(&Attempt(attempt)).unwrap().points[1].key = "system.x".into();
+            part
+        };
+        let own = series(&[(1, 0), (3, 0)], vec![part(1, 1_000), part(3, 1_015)]);
+        let parent = series(&[(9, 0)], vec![part(9, 900)]);
+        let open = || Points::open([(own.clone(), None), (parent.clone(), Some(950))]).unwrap();
+        let expected = Usage {
+            mean: 2.0,
+            peak: 3.0,
+            samples: 2,
+        };
+        assert_eq!(open().usage()["system.x"], expected);
+        assert_eq!(open().last_values().into_keys().collect::<Vec<_>>(), ["a"]);
+        assert!(open().next_piece().unwrap().iter().all(|p| p.key == "a"));
+        let mut points = open();
+        points.select(&["system.x".to_owned()]);
+        let steps = points.next_piece().unwrap().into_iter().map(|p| p.step);
+        assert_eq!(steps.collect::<Vec<_>>(), [1_000, 1_015]);
     }
 
     #[test]

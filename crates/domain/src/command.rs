@@ -180,6 +180,8 @@ pub enum Command {
     },
     /// A command of a caller with a named token. `who`: the name of the token.
     By { who: String, command: Box<Command> },
+    /// Tells a program to save and end, so that it starts again with another number of members.
+    Resize { id: AttemptId },
 }
 
 /// A report of a client about its external trial. Values must be finite.
@@ -224,6 +226,10 @@ pub enum SweepAction {
     /// Raises the given limits. A sweep that has ended continues; one that has failed also if no limits are given.
     Extend {
         limits: Limits,
+    },
+    /// Runs the failed trials again. `spec`: a canonical spec whose program replaces that of the sweep.
+    Retry {
+        spec: Option<String>,
     },
 }
 

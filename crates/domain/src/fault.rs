@@ -71,13 +71,19 @@ pub enum Failure {
     /// A built-in model does not fit into the free memory of its GPU.
     #[error("out of GPU memory")]
     OutOfGpuMemory,
+    /// The user's program ended without an error, but never reported the objective.
+    #[error("it ended without a value of the objective")]
+    NoObjective,
 }
 
 impl Failure {
     /// Who can do something about it, and whether a retry may help.
     pub fn fault(&self) -> Fault {
         match self {
-            Failure::Unusable | Failure::NonFinite { .. } | Failure::ReportedByClient => Fault {
+            Failure::Unusable
+            | Failure::NonFinite { .. }
+            | Failure::ReportedByClient
+            | Failure::NoObjective => Fault {
                 blame: Blame::User,
                 retry: Retry::Never,
             },

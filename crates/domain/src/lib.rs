@@ -16,6 +16,7 @@ pub mod origin;
 pub mod placement;
 pub mod select;
 pub mod session;
+pub mod stacks;
 pub mod suggest;
 pub mod view;
 

@@ -6,6 +6,8 @@ use crate::id::{Attempt, TrialId, WallMs};
 
 /// Prefix of metrics on the test rows. No decision of a search may depend on them.
 pub const TEST_PREFIX: &str = "test.";
+/// Prefix of metrics about processors, memory and GPUs. They are measured by the clock, so their step is the time in seconds since 1970.
+pub const SYSTEM_PREFIX: &str = "system.";
 
 /// Number of training rows that were used in an epoch.
 pub const ROWS_COUNTED: &str = "rows.counted";
@@ -22,6 +24,31 @@ pub struct Point {
     pub epoch: f64,
     pub value: f64,
     pub time: WallMs,
+}
+
+/// A summary of the values of a `system.` metric.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Usage {
+    pub mean: f64,
+    pub peak: f64,
+    pub samples: u64,
+}
+
+impl Usage {
+    pub fn of(value: f64) -> Usage {
+        Usage {
+            mean: value,
+            peak: value,
+            samples: 1,
+        }
+    }
+
+    /// Includes the samples of another summary. No value is negative.
+    pub fn add(&mut self, other: Usage) {
+        self.samples += other.samples;
+        self.mean += (other.mean - self.mean) * other.samples as f64 / self.samples.max(1) as f64;
+        self.peak = self.peak.max(other.peak);
+    }
 }
 
 /// A log line of an executor.
@@ -51,12 +78,18 @@ pub const REPORT_POINTS_MAX: usize = 10_000;
 /// Longest log line, in bytes. The rest is cut off.
 pub const LOG_LINE_BYTES_MAX: usize = 4_096;
 
+/// Whether a worker records this metric by itself, see [`SYSTEM_PREFIX`].
+pub fn is_system(key: &str) -> bool {
+    key.starts_with(SYSTEM_PREFIX)
+}
+
 /// Whether a metric measures time or memory. Only these may differ between an interrupted and an uninterrupted run.
 pub fn measures_time(key: &str) -> bool {
-    matches!(
-        key.rsplit('.').next(),
-        Some("samples_per_second" | "seconds" | "memory_bytes")
-    )
+    is_system(key)
+        || matches!(
+            key.rsplit('.').next(),
+            Some("samples_per_second" | "seconds" | "memory_bytes")
+        )
 }
 
 /// Whether a point is valid. It is not if a later attempt started before its step. `starts`: the first step of each attempt.

@@ -7,6 +7,7 @@ use bonfire_search::Assignment;
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::Checkpoint;
+use crate::dataset::BlobRef;
 use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, Slot, SlotId, WorkerId};
 
@@ -94,6 +95,11 @@ pub enum Order {
         id: AttemptId,
         peers: Vec<Peer>,
     },
+    /// Send the stacks of the attempt's Python processes, with the number of this request.
+    Stacks {
+        id: AttemptId,
+        request: u64,
+    },
 }
 
 /// A member of an attempt, and how the others connect to it.
@@ -136,6 +142,16 @@ pub enum WorkerEvent {
         value: f64,
         metrics: BTreeMap<String, f64>,
     },
+    /// Files that a program has written, by their paths. They are uploaded, and become artifacts of the trial.
+    Kept {
+        id: AttemptId,
+        files: Vec<(String, BlobRef)>,
+    },
+    /// The digest of the container image in which the program starts, such as `sha256:1f3c…`.
+    ImageResolved {
+        id: AttemptId,
+        digest: String,
+    },
 }
 
 impl WorkerEvent {
@@ -145,7 +161,9 @@ impl WorkerEvent {
             WorkerEvent::Observed { id, .. }
             | WorkerEvent::Checkpointed { id, .. }
             | WorkerEvent::Ended { id, .. }
-            | WorkerEvent::Measured { id, .. } => Some(*id),
+            | WorkerEvent::Measured { id, .. }
+            | WorkerEvent::Kept { id, .. }
+            | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
         }
     }
@@ -192,6 +210,18 @@ pub struct WorkerStatus {
     pub disk_full: bool,
     /// Members on this worker that are ready, and to which the other members can connect.
     pub listening: Vec<Listening>,
+    /// The GPUs whose load can be read.
+    pub gpus: Vec<GpuLoad>,
+}
+
+/// How busy a GPU is, with all processes that use it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GpuLoad {
+    /// As in [`SlotInfo`].
+    pub device: String,
+    pub load_percent: u32,
+    pub memory_used_bytes: u64,
+    pub memory_bytes: u64,
 }
 
 /// A member of an attempt that is ready to start.

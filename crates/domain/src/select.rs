@@ -29,6 +29,10 @@ pub enum SelectError {
     NoTrials { sweep: String },
     #[error("the newest sweep has no best trial: bonfire sweep show last says why")]
     NoBest,
+    #[error(
+        "{trial} has saved no checkpoint: a program saves one with bonfire.save(PATH); other files that it wrote are listed by bonfire trial artifact list {trial}"
+    )]
+    NothingSaved { trial: String },
     #[error("{text} is not a trial: write SWEEP/NUMBER, such as digits-k2f/17")]
     NotATrial { text: String },
     #[error("{text} is not a checkpoint: write SWEEP/NUMBER@STEP, such as digits-k2f/17@1200")]
@@ -40,7 +44,10 @@ impl SelectError {
     pub fn is_wrong_request(&self) -> bool {
         !matches!(
             self,
-            SelectError::None { .. } | SelectError::NoTrials { .. } | SelectError::NoBest
+            SelectError::None { .. }
+                | SelectError::NoTrials { .. }
+                | SelectError::NoBest
+                | SelectError::NothingSaved { .. }
         )
     }
 }
@@ -173,6 +180,11 @@ pub fn checkpoint(
     let id = trial(cluster, name)?;
     let trial = cluster.trial(id).ok_or_else(missing)?;
     let sweep = cluster.sweep(id.sweep);
+    if let Some(sweep) = sweep.filter(|s| s.spec.program.is_some() && trial.checkpoints.is_empty())
+    {
+        let trial = sweep.label_of(id.number);
+        return Err(SelectError::NothingSaved { trial });
+    }
     // Without an objective, the latest checkpoint of a program counts as its best one.
     let has_objective = sweep.is_some_and(|s| !s.spec.objective.metric.is_empty());
     let mut steps = trial.checkpoints.iter().map(|c| c.step);

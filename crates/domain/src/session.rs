@@ -121,6 +121,7 @@ impl Session {
             preparing: Vec::new(),
             disk_full: false,
             listening: Vec::new(),
+            gpus: Vec::new(),
         }
     }
 
@@ -159,6 +160,10 @@ impl Session {
             Order::Leave => vec![],
             Order::Meet { id, peers } => match self.find_running(id) {
                 Some((slot, _)) => vec![SessionAction::Meet { slot, id, peers }],
+                None => vec![],
+            },
+            Order::Stacks { id, request } => match self.find_running(id) {
+                Some((slot, _)) => vec![SessionAction::CollectStacks { slot, id, request }],
                 None => vec![],
             },
             Order::TakeBack { id } => match self.remove_queued(id) {

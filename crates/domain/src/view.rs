@@ -3,6 +3,7 @@
 mod artifacts;
 mod attempts;
 mod datasets;
+mod fleet;
 mod reported;
 mod row;
 mod suggestions;
@@ -13,9 +14,8 @@ use std::collections::BTreeMap;
 use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, WorkerState};
-use crate::command::Admission;
-use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs, WorkerId};
+use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial};
+use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs};
 use crate::leader::Leader;
 use crate::origin::Origin;
 use crate::spec::Objective;
@@ -24,6 +24,7 @@ pub use crate::spec::{parameters_json, value_from_json, value_json};
 pub use artifacts::ArtifactDocument;
 pub use attempts::AttemptDocument;
 pub use datasets::{DatasetDocument, dataset, datasets};
+pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, workers};
 pub use reported::reported_values;
 pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
@@ -172,6 +173,9 @@ pub struct TrialDocument {
     /// Digest of the archive of the files that the trial's program was run with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
+    /// Digest of the container image of the trial's program.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
     /// Attached files by name.
     #[serde(default)]
     pub artifacts: Vec<ArtifactDocument>,
@@ -211,39 +215,6 @@ pub struct TellDocument {
     /// Whether to continue with the trial. False if it has ended or waits at a rung.
     #[serde(rename = "continue")]
     pub proceed: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct WorkerDocument {
-    pub worker: String,
-    pub id: String,
-    pub state: String,
-    pub reason: Option<String>,
-    pub slots: u32,
-    #[serde(default)]
-    pub used: u32,
-    pub running: Vec<String>,
-    pub labels: BTreeMap<String, String>,
-    pub memory: u64,
-    pub version: String,
-    pub numerics: String,
-    pub devices: Vec<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeDocument {
-    pub node: u64,
-    pub address: String,
-    pub role: String,
-}
-
-/// `fleet status -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct FleetDocument {
-    pub leader: Option<u64>,
-    pub term: u64,
-    pub nodes: Vec<NodeDocument>,
-    pub workers: Vec<WorkerDocument>,
 }
 
 fn objective(objective: &Objective) -> ObjectiveDocument {
@@ -428,6 +399,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         }),
         dataset: sweep.dataset.map(|d| d.hex()),
         files: archive.map(|archive| archive.digest.hex()),
+        image: program.and_then(|program| program.image_digest.clone()),
         artifacts: artifacts::of_trial(cluster, id),
     })
 }
@@ -443,37 +415,4 @@ pub fn ask_document(cluster: &Cluster, leader: &Leader, id: AttemptId) -> Option
         parameters: parameters_json(&trial.parameters),
         deadline: leader.deadline(sweep, trial).map(time_text),
     })
-}
-
-/// The workers. `connected` says whether a worker is connected.
-pub fn workers(cluster: &Cluster, connected: impl Fn(WorkerId) -> bool) -> Vec<WorkerDocument> {
-    let row = |w: &WorkerState| {
-        let (state, reason) = match &w.admission {
-            Admission::Quarantined { reason } => ("quarantined", Some(reason.clone())),
-            Admission::Draining => ("draining", None),
-            Admission::Open if connected(w.id()) => ("ready", None),
-            Admission::Open => ("unreachable", None),
-        };
-        let running = w.attempts().filter_map(|(_, id)| {
-            let sweep = cluster.sweep(id.trial.sweep)?;
-            Some(sweep.label_of(id.trial.number))
-        });
-        let mut running: Vec<String> = running.collect();
-        running.dedup(); // an attempt may have several members here
-        WorkerDocument {
-            worker: w.info.name.clone(),
-            id: w.id().to_string(),
-            state: state.to_owned(),
-            reason,
-            slots: w.info.slots.len() as u32,
-            used: crate::placement::used_slots(cluster, w) as u32,
-            running,
-            labels: w.info.labels.clone(),
-            memory: w.info.memory,
-            version: w.info.version.clone(),
-            numerics: w.info.numerics.clone(),
-            devices: w.info.slots.iter().map(|s| s.device.clone()).collect(),
-        }
-    };
-    cluster.workers().map(row).collect()
 }

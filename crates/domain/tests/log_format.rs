@@ -363,6 +363,31 @@ fn examples() -> Vec<(&'static str, Command)> {
                 }),
             },
         ),
+        ("resize", Command::Resize { id }),
+        (
+            "control-sweep-retry",
+            Command::ControlSweep {
+                sweep,
+                action: SweepAction::Retry {
+                    spec: Some("{}".to_owned()),
+                },
+                at,
+            },
+        ),
+        (
+            "report-kept",
+            report(WorkerEvent::Kept {
+                id,
+                files: vec![("runs/last.pt".to_owned(), blob)],
+            }),
+        ),
+        (
+            "report-image-resolved",
+            report(WorkerEvent::ImageResolved {
+                id,
+                digest: "sha256:1f".to_owned(),
+            }),
+        ),
         (
             "add-artifact",
             Command::AddArtifact {

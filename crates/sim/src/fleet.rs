@@ -407,6 +407,7 @@ impl TableFleet {
                     SessionAction::Heartbeat(_)
                     | SessionAction::Kill { .. }
                     | SessionAction::Meet { .. }
+                    | SessionAction::CollectStacks { .. }
                     | SessionAction::UploadAgain { .. }
                     | SessionAction::Exit => {}
                 }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_domain::cluster::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX};
+use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::order::WorkerEvent;
 
 use super::{
-    DETAIL_BYTES_MAX, MANIFEST_BYTES_MAX, WireError, attempt_id, cut, digest, digest_bytes,
-    required, text,
+    DETAIL_BYTES_MAX, MANIFEST_BYTES_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, cut,
+    digest, digest_bytes, required, text,
 };
 use crate::pb;
 use pb::attempt_end::{self, Plain, failed};
@@ -53,6 +55,20 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 key: digest_bytes(key),
                 manifest_json: manifest,
             }),
+            WorkerEvent::Kept { id, files } => {
+                let file = |(name, blob): (String, BlobRef)| pb::kept::File {
+                    name,
+                    blob: Some(blob.into()),
+                };
+                Event::Kept(pb::Kept {
+                    attempt: Some(id.into()),
+                    files: files.into_iter().map(file).collect(),
+                })
+            }
+            WorkerEvent::ImageResolved { id, digest } => Event::ImageResolved(pb::ImageResolved {
+                attempt: Some(id.into()),
+                digest,
+            }),
         };
         pb::NumberedEvent {
             sequence,
@@ -93,9 +109,29 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                     MANIFEST_BYTES_MAX,
                 )?,
             },
+            Event::Kept(m) => {
+                check_max("kept.files", m.files.len(), ARTIFACTS_MAX)?;
+                WorkerEvent::Kept {
+                    id: attempt_id("kept.attempt", m.attempt)?,
+                    files: m
+                        .files
+                        .into_iter()
+                        .map(kept_file)
+                        .collect::<Result<_, _>>()?,
+                }
+            }
+            Event::ImageResolved(m) => WorkerEvent::ImageResolved {
+                id: attempt_id("image_resolved.attempt", m.attempt)?,
+                digest: text("image_resolved.digest", m.digest, NAME_BYTES_MAX)?,
+            },
         };
         Ok((message.sequence, event))
     }
+}
+
+fn kept_file(m: pb::kept::File) -> Result<(String, BlobRef), WireError> {
+    let name = text("kept.name", m.name, ARTIFACT_NAME_BYTES_MAX)?;
+    Ok((name, required("kept.blob", m.blob)?.try_into()?))
 }
 
 impl From<AttemptEnd> for pb::AttemptEnd {
@@ -163,6 +199,7 @@ impl From<Failure> for failed::Failure {
             Failure::DamagedData => failed::Failure::DamagedData(Plain {}),
             Failure::Command => failed::Failure::Command(Plain {}),
             Failure::OutOfGpuMemory => failed::Failure::OutOfGpuMemory(Plain {}),
+            Failure::NoObjective => failed::Failure::NoObjective(Plain {}),
         }
     }
 }
@@ -184,6 +221,7 @@ impl From<failed::Failure> for Failure {
             failed::Failure::DamagedData(_) => Failure::DamagedData,
             failed::Failure::Command(_) => Failure::Command,
             failed::Failure::OutOfGpuMemory(_) => Failure::OutOfGpuMemory,
+            failed::Failure::NoObjective(_) => Failure::NoObjective,
         }
     }
 }
@@ -236,7 +274,7 @@ mod tests {
                 epoch: 2,
                 attempt: ID.attempt,
                 manifest: None,
-                chunks: vec![bonfire_domain::dataset::BlobRef {
+                chunks: vec![BlobRef {
                     digest: Digest([1; 32]),
                     bytes: 12,
                 }],
@@ -244,6 +282,14 @@ mod tests {
                 written: WallMs(77),
             }),
         });
+        let blob = BlobRef {
+            digest: Digest([2; 32]),
+            bytes: 3,
+        };
+        let files = vec![("runs/last.pt".to_owned(), blob)];
+        check_round_trip(WorkerEvent::Kept { id: ID, files });
+        let digest = "sha256:1f".to_owned();
+        check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
         let failures = [
             Failure::Unusable,
             Failure::NonFinite { step: 4 },
@@ -259,6 +305,7 @@ mod tests {
             Failure::DamagedData,
             Failure::Command,
             Failure::OutOfGpuMemory,
+            Failure::NoObjective,
         ];
         let failed = failures.map(|failure| AttemptEnd::Failed {
             failure,

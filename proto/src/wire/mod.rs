@@ -8,6 +8,7 @@ mod limits;
 mod order;
 mod report;
 mod session;
+mod stacks;
 
 pub use ask::{Ask, INTERMEDIATE_AT_MAX, Tell};
 pub use control::{

@@ -1,7 +1,8 @@
 //! Orders to workers, and how workers describe themselves and what they run.
 
 use bonfire_domain::order::{
-    Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder, WorkerInfo, WorkerStatus,
+    GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder, WorkerInfo,
+    WorkerStatus,
 };
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
@@ -32,6 +33,10 @@ impl From<Order> for Message {
                 peers: peers.into_iter().map(Into::into).collect(),
             }),
             Order::TakeBack { id } => Message::TakeBack(id.into()),
+            Order::Stacks { id, request } => Message::CollectStacks(pb::CollectStacks {
+                attempt: Some(id.into()),
+                request,
+            }),
         }
     }
 }
@@ -202,6 +207,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
             preparing: status.preparing.into_iter().map(Into::into).collect(),
             disk_full: status.disk_full,
             listening: status.listening.into_iter().map(Into::into).collect(),
+            gpus: status.gpus.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -212,6 +218,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.attempts", m.attempts.len(), RUNNING_MAX)?;
         check_max("status.preparing", m.preparing.len(), RUNNING_MAX)?;
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
+        check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
         let attempts = m
             .attempts
             .into_iter()
@@ -232,6 +239,34 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, _>>()?,
+            gpus: m
+                .gpus
+                .into_iter()
+                .map(TryInto::try_into)
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl From<GpuLoad> for pb::GpuLoad {
+    fn from(gpu: GpuLoad) -> pb::GpuLoad {
+        pb::GpuLoad {
+            device: gpu.device,
+            load_percent: gpu.load_percent,
+            memory_used_bytes: gpu.memory_used_bytes,
+            memory_bytes: gpu.memory_bytes,
+        }
+    }
+}
+
+impl TryFrom<pb::GpuLoad> for GpuLoad {
+    type Error = WireError;
+    fn try_from(m: pb::GpuLoad) -> Result<GpuLoad, WireError> {
+        Ok(GpuLoad {
+            device: text("gpu.device", m.device, NAME_BYTES_MAX)?,
+            load_percent: m.load_percent,
+            memory_used_bytes: m.memory_used_bytes,
+            memory_bytes: m.memory_bytes,
         })
     }
 }
@@ -322,6 +357,7 @@ mod tests {
         });
         check_round_trip(Order::Leave);
         check_round_trip(Order::TakeBack { id: ID });
+        check_round_trip(Order::Stacks { id: ID, request: 9 });
         let parameters = [
             ("optimizer.lr".to_owned(), Value::Real(0.1)),
             ("a".to_owned(), Value::Int(-3)),

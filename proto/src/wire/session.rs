@@ -1,6 +1,7 @@
 //! Messages on the control stream of a worker.
 
 use bonfire_domain::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::stacks::StacksReply;
 
 use super::{
     DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, order,
@@ -21,6 +22,8 @@ pub enum FromWorker {
     Events(Vec<(u64, WorkerEvent)>),
     /// The worker leaves on purpose, so the coordinator does not wait for it to reconnect.
     Goodbye,
+    /// The answer to [`Order::Stacks`].
+    Stacks(StacksReply),
 }
 
 /// Messages to a worker.
@@ -59,6 +62,7 @@ impl From<FromWorker> for pb::FromWorker {
                     events: events.into_iter().map(Into::into).collect(),
                 }),
                 FromWorker::Goodbye => Message::Goodbye(pb::Goodbye {}),
+                FromWorker::Stacks(reply) => Message::Stacks(reply.into()),
             }),
         }
     }
@@ -76,6 +80,7 @@ impl TryFrom<pb::FromWorker> for FromWorker {
             Message::Heartbeat(m) => FromWorker::Heartbeat(m.try_into()?),
             Message::Events(m) => FromWorker::Events(events(m)?),
             Message::Goodbye(_) => FromWorker::Goodbye,
+            Message::Stacks(m) => FromWorker::Stacks(m.try_into()?),
         })
     }
 }
@@ -130,6 +135,10 @@ impl TryFrom<pb::ToWorker> for ToWorker {
                 let id = attempt_id("take_back", Some(m))?;
                 ToWorker::Order(Order::TakeBack { id })
             }
+            Message::CollectStacks(m) => ToWorker::Order(Order::Stacks {
+                id: attempt_id("collect_stacks.attempt", m.attempt)?,
+                request: m.request,
+            }),
             Message::Farewell(m) => ToWorker::Farewell {
                 reason: text("farewell.reason", m.reason, DETAIL_BYTES_MAX)?,
             },
@@ -141,7 +150,8 @@ impl TryFrom<pb::ToWorker> for ToWorker {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use bonfire_domain::order::{Listening, Preparing, SlotInfo};
+    use bonfire_domain::order::{GpuLoad, Listening, Preparing, SlotInfo};
+    use bonfire_domain::stacks::ProcessStack;
     use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId, WorkerId};
 
     const ID: AttemptId = AttemptId {
@@ -178,6 +188,12 @@ mod tests {
                 address: "10.0.0.2:4000".into(),
                 known_members: vec![0, 2],
             }],
+            gpus: vec![GpuLoad {
+                device: "cuda:0".into(),
+                load_percent: 93,
+                memory_used_bytes: 1 << 30,
+                memory_bytes: 1 << 34,
+            }],
         };
         let info = WorkerInfo {
             worker: WorkerId(u64::MAX),
@@ -196,6 +212,16 @@ mod tests {
         });
         check_round_trip(FromWorker::Heartbeat(status));
         check_round_trip(FromWorker::Goodbye);
+        check_round_trip(FromWorker::Stacks(StacksReply {
+            id: ID,
+            request: 4,
+            processes: vec![ProcessStack {
+                pid: 7,
+                rank: Some(0),
+                command: "python train.py".into(),
+                stack: "main (train.py:3)".into(),
+            }],
+        }));
     }
 
     #[test]

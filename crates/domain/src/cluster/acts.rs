@@ -31,6 +31,7 @@ pub fn act_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
                 SweepAction::Resume => "resumed",
                 SweepAction::Cancel { .. } => "cancelled",
                 SweepAction::Extend { .. } => "raised the limits",
+                SweepAction::Retry { .. } => "retried the failed trials",
                 SweepAction::Stop { .. } | SweepAction::Delete => return None,
             };
             (Some(*sweep), text(what), *at)

@@ -308,7 +308,9 @@ impl Cluster {
         let finished = sweep.next.saturating_sub(unfinished);
         let limit = sweep.spec.search.as_ref().map(|search| search.limit);
         if sweep.state == SweepState::Running
-            && let Some(reason) = limit.and_then(|limit| limit.failed_reason(failed, finished))
+            && let Some(reason) = sweep
+                .misspelt_objective(id.number)
+                .or_else(|| limit?.failed_reason(failed, finished))
         {
             return self.stop_sweep(id.sweep, StopRequest::Limit, true, reason, at);
         }

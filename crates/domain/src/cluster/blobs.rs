@@ -58,12 +58,13 @@ impl Blobs {
         }
     }
 
-    /// Adds a reference to a blob, unless it is condemned.
-    pub(super) fn add_reference(&mut self, digest: Digest) -> Result<(), Refusal> {
-        if self.is_condemned(&digest) {
-            return Err(Refusal::BeingDeleted { chunks: 1 });
+    /// Adds references to blobs, unless one of them is condemned.
+    pub(super) fn try_add_references(&mut self, digests: &[Digest]) -> Result<(), Refusal> {
+        let chunks = self.condemned_among(digests).len() as u32;
+        if chunks > 0 {
+            return Err(Refusal::BeingDeleted { chunks });
         }
-        self.add_references(&[digest]);
+        self.add_references(digests);
         Ok(())
     }
 

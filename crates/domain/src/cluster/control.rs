@@ -5,7 +5,7 @@ use bonfire_search::{Assignment, Ending, Event};
 use super::early::NOT_ITS_TURN;
 use super::sweep::{Sweep, SweepState};
 use super::trial::{StopRequest, TrialState};
-use super::{Cluster, Outcome};
+use super::{Cluster, Outcome, program_blobs};
 use crate::command::{SweepAction, SweepEnding, TrialAction};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs};
@@ -58,6 +58,7 @@ impl Cluster {
             }
             (SweepAction::Delete, state) if state.is_terminal() => Ok(self.delete_sweep(id)),
             (SweepAction::Extend { limits }, _) => self.extend(id, limits, at),
+            (SweepAction::Retry { spec }, _) => self.retry(id, spec.as_deref(), at),
             (SweepAction::Pause | SweepAction::SetAside, state) => refuse("pause", state),
             (SweepAction::Resume, state) => refuse("resume", state),
             (SweepAction::Cancel { .. }, state) => refuse("cancel", state),
@@ -172,10 +173,7 @@ impl Cluster {
             self.release_checkpoints(&trial.checkpoints);
         }
         self.library.remove_artifacts(id);
-        let program = sweep.spec.program.as_ref();
-        if let Some(archive) = program.and_then(|program| program.archive) {
-            self.library.blobs.release(&[archive.digest]);
-        }
+        self.library.blobs.release(&program_blobs(&sweep.spec));
         vec![Effect::SweepDeleted { sweep: id }]
     }
 

@@ -132,13 +132,13 @@ impl Trial {
 }
 
 impl Sweep {
-    fn set_spec(&mut self, spec: Spec) {
+    pub(super) fn set_spec(&mut self, spec: Spec) {
         self.spec_text = spec.canonical().into();
         self.spec = Arc::new(spec);
     }
 
     /// Lets an ended sweep run again. `forgive`: earlier failures do not count towards the limit of failures any more.
-    fn restart(&mut self, forgive: bool, at: WallMs) -> Result<(), Refusal> {
+    pub(super) fn restart(&mut self, forgive: bool, at: WallMs) -> Result<(), Refusal> {
         let failed = self.count(TrialState::Failed);
         let mut spec = Spec::clone(&self.spec);
         if let Some(search) = &mut spec.search {
@@ -169,7 +169,7 @@ impl Sweep {
 
     /// Creates the scheduler again for the new limits, and reopens the trials that ended with the sweep if there is something left for them
     /// to do.
-    fn reopen_trials(&mut self) -> Result<Vec<Effect>, Refusal> {
+    pub(super) fn reopen_trials(&mut self) -> Result<Vec<Effect>, Refusal> {
         // With the wilcoxon scheduler, the result of a trial is the mean over folds or seeds. The sampler has already learnt it, so these
         // trials cannot continue.
         if self.spec.is_mean_over_instances() {

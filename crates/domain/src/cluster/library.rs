@@ -148,7 +148,7 @@ impl Library {
 
     pub(super) fn add_segment(&mut self, journal: u64, blob: BlobRef) -> Outcome {
         if !self.segments.contains_key(&journal) {
-            self.blobs.add_reference(blob.digest)?;
+            self.blobs.try_add_references(&[blob.digest])?;
             self.segments.insert(journal, blob);
         }
         Ok(vec![])

@@ -20,7 +20,9 @@ mod group;
 mod history;
 mod library;
 mod population;
+mod program;
 mod report;
+mod retry;
 mod snapshot;
 mod source;
 mod sweep;
@@ -41,6 +43,7 @@ pub use fork::check_program_parameters;
 pub use group::MEMBERS_MAX;
 pub use library::Library;
 pub use population::Move;
+pub(crate) use program::program_blobs;
 pub use snapshot::SnapshotError;
 pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};
@@ -135,6 +138,7 @@ impl Cluster {
             Command::StartGroup { id, slots, at } => self.start_attempt(id, &slots, at),
             Command::By { command, .. } => Ok(self.apply_one(index, *command)),
             Command::JoinAttempt { id, slot, .. } => self.join_attempt(id, slot),
+            Command::Resize { id } => Ok(self.resize(id)),
             Command::Report {
                 worker,
                 sequence,

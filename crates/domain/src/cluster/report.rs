@@ -63,6 +63,14 @@ impl Cluster {
                 }
             }
             WorkerEvent::Ended { id, end } => self.end_member(worker, id, end, at),
+            WorkerEvent::Kept { id, files } => {
+                self.keep_files(id, files, at);
+                vec![]
+            }
+            WorkerEvent::ImageResolved { id, digest } => {
+                self.pin_image(id, digest);
+                vec![]
+            }
             WorkerEvent::Prepared { key, manifest } => {
                 self.library.add_prepared(key, &manifest);
                 vec![]

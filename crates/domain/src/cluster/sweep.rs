@@ -11,7 +11,7 @@ use super::history::{History, PACKED_TRIALS, PackedTrials};
 use super::source::EarlierSweep;
 use super::trial::{Trial, TrialState};
 use super::trial_metrics::TrialMetrics;
-use super::{Cluster, Outcome};
+use super::{Cluster, Outcome, program_blobs};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, Digest, LogIndex, SweepId, TrialId, WallMs};
 use crate::origin::Origin;
@@ -386,9 +386,9 @@ impl Cluster {
         let scheduler = Scheduler::new(kind, spec.objective.goal, spec.budget())
             .map_err(|e| unreadable(e.to_string()))?;
         let sources = self.sources(&spec)?;
-        if let Some(archive) = spec.program.as_ref().and_then(|program| program.archive) {
-            self.library.blobs.add_reference(archive.digest)?;
-        }
+        self.library
+            .blobs
+            .try_add_references(&program_blobs(&spec))?;
         let id = SweepId(self.sweeps.next);
         self.sweeps.next += 1;
         let sweep = Sweep {

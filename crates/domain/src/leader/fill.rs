@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::vec::IntoIter;
 
+use super::groups::awaits_old_members;
 use super::place::{needs_slots, start_command};
 use super::servers::{hold_slots, keeps_slot};
 use super::slots::{is_empty, take_slots};
@@ -155,6 +156,9 @@ impl Leader {
             let Some(trial) = sweep.live_trial(*number) else {
                 continue;
             };
+            if awaits_old_members(starts.cluster, sweep, trial) {
+                continue;
+            }
             let Some(slots) = starts.take(&trial.history) else {
                 break;
             };

@@ -1,10 +1,12 @@
 //! Attempts on several workers: tells the members each other's addresses, adds members on idle slots, and takes such slots back.
+//!
+//! Built-in models change their members while they train. A program starts again from its checkpoint.
 
 use std::collections::BTreeSet;
 
 use super::place::needs_slots;
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{Cluster, MEMBERS_MAX, Sweep, WorkerState};
+use crate::cluster::{Cluster, MEMBERS_MAX, Sweep, Trial, WorkerState};
 use crate::command::Command;
 use crate::id::{AttemptId, SlotId, WorkerId};
 use crate::order::{Listening, Order, Peer, WorkerStatus};
@@ -109,9 +111,17 @@ impl Leader {
                 if trial.stop_request.is_some() || trial.epochs() >= trial.target_epoch {
                     continue;
                 }
+                if !can_resize(sweep, trial) {
+                    continue;
+                }
                 let reachable = |worker: &WorkerState| self.is_reachable(worker.id());
                 let free = decide_joins(cluster, &sweep.spec, load, *first, reachable);
                 if let Some(slot) = free.into_iter().find(|slot| !is_needed(slot)) {
+                    if sweep.spec.program.is_some() {
+                        return Some(
+                            self.propose(vec![Command::Resize { id }], Pending::default()),
+                        );
+                    }
                     let at = time.wall;
                     let command = Command::JoinAttempt { id, slot, at };
                     let pending = Pending {
@@ -140,7 +150,8 @@ impl Leader {
         for other in cluster.sweeps().filter(can_shrink) {
             let members_min = usize::from(other.spec.resources.min_workers());
             for number in other.running() {
-                let id = other.attempt_of(other.live_trial(*number)?);
+                let trial = other.live_trial(*number)?;
+                let id = other.attempt_of(trial);
                 let members = cluster.fleet().members(id);
                 let last = members
                     .iter()
@@ -148,10 +159,17 @@ impl Leader {
                 let Some((last, slot)) = last.filter(|_| members.len() > members_min) else {
                     continue;
                 };
-                if self.is_taken_back(time, *last) {
+                let is_program = other.spec.program.is_some();
+                if self.is_taken_back(time, *last) || (is_program && trial.stop_request.is_some()) {
                     return None; // a slot will soon be free
                 }
+                if !can_resize(other, trial) {
+                    continue;
+                }
                 self.taken_back.insert(*last, time.now);
+                if is_program {
+                    return Some(self.propose(vec![Command::Resize { id }], Pending::default()));
+                }
                 let (id, save) = (*last, false);
                 return Some(Action::Order {
                     worker: slot.worker,
@@ -161,4 +179,19 @@ impl Leader {
         }
         None
     }
+}
+
+/// Whether the number of members may change now. A program must have saved a checkpoint since its start, so that it gets further between
+/// two restarts, and one that never saves is not restarted.
+fn can_resize(sweep: &Sweep, trial: &Trial) -> bool {
+    let last = trial.last_checkpoint();
+    sweep.spec.program.is_none() || last.is_some_and(|saved| saved.attempt == trial.attempt)
+}
+
+/// Whether a program with a variable number of members should wait for the slots of its last attempt. Otherwise it would start with fewer.
+pub(super) fn awaits_old_members(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> bool {
+    let resources = &sweep.spec.resources;
+    sweep.spec.program.is_some()
+        && resources.min_workers() < resources.workers
+        && !cluster.fleet().members(sweep.attempt_of(trial)).is_empty()
 }

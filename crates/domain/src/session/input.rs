@@ -93,6 +93,12 @@ pub enum SessionAction {
         id: AttemptId,
         peers: Vec<Peer>,
     },
+    /// Collect the stacks of the attempt's Python processes, and send them as the answer to this request.
+    CollectStacks {
+        slot: Slot,
+        id: AttemptId,
+        request: u64,
+    },
     /// Blobs of a checkpoint were being deleted: upload them again.
     UploadAgain {
         id: AttemptId,

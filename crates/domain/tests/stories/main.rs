@@ -10,6 +10,7 @@ mod external;
 mod gpus;
 mod groups;
 mod population;
+mod programs;
 mod story;
 mod workers;
 

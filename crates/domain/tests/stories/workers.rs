@@ -212,7 +212,7 @@ fn a_trial_on_several_slots_does_not_starve() {
             running(&story, 0).is_empty(),
             "the large trial uses both slots"
         );
-        let workers = bonfire_domain::view::workers(&story.cluster, |_| true);
+        let workers = bonfire_domain::view::workers(&story.cluster, Some(&story.leader));
         assert_eq!((workers[0].used, workers[0].slots), (2, 2));
     }
 }

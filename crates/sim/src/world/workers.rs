@@ -51,7 +51,7 @@ impl World<'_> {
                 }
                 SessionAction::Kill { slot, .. } => self.kill_executor(worker_index, slot)?,
                 // Simulated members exchange nothing, so they do not need each other's addresses.
-                SessionAction::Meet { .. } => {}
+                SessionAction::Meet { .. } | SessionAction::CollectStacks { .. } => {}
                 SessionAction::UploadAgain { id, .. } => self.upload_again(worker_index, id),
                 SessionAction::Exit => {}
             }

@@ -1,0 +1,244 @@
+//! Takes what a user's program needs from this machine: its files, its image, its virtual environment and variables of the shell.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::spec::{Problem, Program};
+
+use crate::connect::Link;
+use crate::connect::signals::Signals;
+use crate::dataset::import::interrupted;
+use crate::output::errors::Failure;
+use crate::output::progress::Transfer;
+use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
+use crate::sweep::left_out::{self, relative_path, words};
+use crate::sweep::spec_file::SpecFile;
+
+/// Maximum number of warnings about files that are left out.
+const WARNINGS_MAX: usize = 5;
+/// How many folders above the spec a script is looked for.
+const LEVELS_MAX: usize = 3;
+
+/// Makes paths in a virtual environment of the project absolute, since it is not uploaded. Returns its folder. A `setup` command or an
+/// image provides its own.
+pub fn use_environment(folder: &Path, program: &mut Program) -> Option<PathBuf> {
+    if program.setup.is_some() || program.image.is_some() {
+        return None;
+    }
+    let root = root_of(folder, program);
+    let mut found = None;
+    for argument in program.command.iter_mut().chain(&mut program.serve) {
+        let environment_of = |word: &str| {
+            // The program itself is often a link, which must not be resolved.
+            let path = Path::new(word);
+            let bin = path
+                .parent()
+                .filter(|bin| bin.ends_with("bin") && path.is_relative())?;
+            let environment = root.join(bin.parent()?).canonicalize().ok()?;
+            let absolute = environment.join("bin").join(path.file_name()?);
+            is_environment(&environment).then_some((environment, absolute))
+        };
+        if let Some((environment, absolute)) = environment_of(argument.as_str()) {
+            *argument = absolute.display().to_string();
+            found = Some(environment);
+        }
+    }
+    found
+}
+
+/// Checks that the files can be uploaded, and contain the script that the command starts.
+///
+/// # Errors
+/// What is missing, at its position in the spec.
+pub fn check(file: &SpecFile) -> Result<(), Failure> {
+    let files = file.program_files()?;
+    let Some(program) = &file.spec.program else {
+        return Ok(());
+    };
+    let problem = |key, message| Err(file.problems(vec![Problem::at_path(key, message)]));
+    if let Some(image) = image_to_upload(file).filter(|image| !image.is_file()) {
+        return problem("image", format!("there is no file {}", image.display()));
+    }
+    // `setup` may create the script.
+    let Some(script) = script_of(&program.command)
+        .filter(|script| program.setup.is_none() && !files.contains(script))
+    else {
+        return Ok(());
+    };
+    let folder = Path::new(".")
+        .join(file.folder())
+        .canonicalize()
+        .unwrap_or_default();
+    let mut above = folder.ancestors().take(LEVELS_MAX + 1).enumerate();
+    let Some((levels, found)) = above.find(|(_, above)| above.join(&script).is_file()) else {
+        return Ok(()); // it may be in the PATH, or be written by the command
+    };
+    let shown = script.display();
+    let message = if script
+        .ancestors()
+        .skip(1)
+        .any(|part| is_environment(&found.join(part)))
+    {
+        format!(
+            "{shown} is in a virtual environment, which is not uploaded: write its absolute path, or install the packages with setup:"
+        )
+    } else if found == files.root() {
+        format!(
+            "{shown} is not uploaded, {}",
+            why_and_how(file, &files, &script)
+        )
+    } else if levels == 0 {
+        let root = files.root().display();
+        format!(
+            "{shown} is not found, because the command runs in a copy of {root}: write its path from there"
+        )
+    } else {
+        let up = vec![".."; levels].join("/");
+        format!(
+            "{shown} is above the folder of the spec: to run the command in a copy of {}, write files: [{up}]",
+            found.display()
+        )
+    };
+    problem("command", message)
+}
+
+/// The relative path of the script or program that a command starts.
+fn script_of(command: &[String]) -> Option<PathBuf> {
+    let words: Vec<&str> = command
+        .iter()
+        .flat_map(|argument| words(argument))
+        .collect();
+    // The paths after it are relative to another folder.
+    if words.contains(&"cd") {
+        return None;
+    }
+    let is_script = |word: &&&str| {
+        [".py", ".sh", ".R", ".jl"]
+            .iter()
+            .any(|end| word.ends_with(end))
+    };
+    let first = words.iter().find(|word| !word.is_empty());
+    let program = first.filter(|word| word.contains('/') && !word.starts_with('/'));
+    let word = program.or_else(|| words.iter().find(is_script))?;
+    relative_path(word).filter(|_| !word.contains('{'))
+}
+
+/// Why a path is not uploaded, and how to change that.
+fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
+    let why = match files.is_listed(path) {
+        true => ".gitignore excludes it",
+        false => "files does not list it",
+    };
+    let folder = Path::new(".")
+        .join(file.folder())
+        .canonicalize()
+        .unwrap_or_default();
+    let below_root = folder.strip_prefix(files.root()).unwrap_or(Path::new(""));
+    let up = "../".repeat(below_root.components().count());
+    let entries = file.spec.program.iter().flat_map(|program| &program.files);
+    let entries: Vec<String> = entries
+        .cloned()
+        .chain([format!("{up}{}", path.display())])
+        .collect();
+    format!(
+        "because {why}: to include it, write files: [{}]",
+        entries.join(", ")
+    )
+}
+
+/// What the program may miss on a worker.
+pub fn warnings(file: &SpecFile) -> Vec<String> {
+    let (Some(program), Ok(files)) = (&file.spec.program, file.program_files()) else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::from_iter(file.environment.iter().map(|folder| {
+        format!(
+            "the virtual environment {} is not uploaded, so workers need it at this path; for other machines, install the packages with setup:",
+            folder.display()
+        )
+    }));
+    let left_out = left_out::find(&files, &program.command);
+    for (path, source) in left_out.iter().take(WARNINGS_MAX) {
+        let source = source
+            .as_deref()
+            .unwrap_or(Path::new("the command"))
+            .display();
+        warnings.push(format!(
+            "{source} names {}, which is not uploaded, {}; if trials do not read it, list it in {IGNORE_FILE}",
+            path.display(),
+            why_and_how(file, &files, path)
+        ));
+    }
+    if left_out.len() > WARNINGS_MAX {
+        let more = left_out.len() - WARNINGS_MAX;
+        warnings.push(format!("and {more} more that the program names"));
+    }
+    warnings
+}
+
+/// The program of a spec, with the values of this shell's variables, and with its files and image in the fleet.
+///
+/// # Errors
+/// A variable is not set, files cannot be read, the fleet cannot store them, Ctrl-C.
+pub async fn upload(
+    link: &Link,
+    file: &SpecFile,
+    signals: &mut Signals,
+) -> Result<Option<Box<Program>>, Failure> {
+    let Some(mut program) = file.spec.program.clone() else {
+        return Ok(None);
+    };
+    let mut problems = Vec::new();
+    for name in program.env_names.clone() {
+        match std::env::var(&name) {
+            Ok(value) => _ = program.env.insert(name, value),
+            Err(_) => {
+                let message =
+                    format!("{name} is not set in this shell: export it, or write {name}=VALUE");
+                problems.push(Problem::at_path("env", message));
+            }
+        }
+    }
+    if !problems.is_empty() {
+        return Err(file.problems(problems));
+    }
+    let files = file.program_files()?;
+    if !files.is_empty() {
+        let (folder, _lock) = link.scratch()?;
+        let path = folder.path().join("files.tar.zst");
+        File::create(&path)
+            .and_then(|archive| files.pack(archive))
+            .map_err(|e| Failure::failed(format!("cannot pack the files of the command: {e}")))?;
+        let title = "uploading the files of the command";
+        program.archive = Some(send(link, &path, title, signals).await?);
+    }
+    if let Some(image) = image_to_upload(file) {
+        program.image_file = Some(send(link, &image, "uploading the image", signals).await?);
+    }
+    Ok(Some(program))
+}
+
+/// The file of the image, unless workers get it from a registry, or from an absolute path on a shared disk.
+fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
+    let image = Path::new(file.spec.program.as_ref()?.local_image()?);
+    image.is_relative().then(|| file.folder().join(image))
+}
+
+async fn send(
+    link: &Link,
+    path: &Path,
+    title: &'static str,
+    signals: &mut Signals,
+) -> Result<BlobRef, Failure> {
+    let blob = File::open(path).and_then(bonfire_store::blob_of);
+    let blob = blob.map_err(|e| Failure::failed(format!("cannot read {}: {e}", path.display())))?;
+    let mut transfer = Transfer::new(title, "bytes");
+    let blobs = link.fleet.blobs();
+    tokio::select! {
+        uploaded = blobs.put_file(blob.digest, path) => uploaded?,
+        () = signals.next() => return Err(interrupted()),
+    }
+    transfer.update(blob.bytes, Some(blob.bytes));
+    Ok(blob)
+}

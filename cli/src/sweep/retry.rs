@@ -1,0 +1,170 @@
+//! `sweep retry`: runs the failed trials of a sweep again, with the command and files as they are now.
+
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::command::SweepAction;
+use bonfire_domain::spec::{Program, Spec};
+use ignore::WalkBuilder;
+
+use crate::args::{Global, RetrySweep, SpecArgs};
+use crate::connect::{IfMissing, documents};
+use crate::output::errors::{Failure, Outcome};
+use crate::output::{note, print_result, text};
+use crate::sweep::foreground::Foreground;
+use crate::sweep::spec_file::SpecFile;
+use crate::sweep::{find, program, run};
+
+/// How deep below the current folder a spec is looked for, and among how many files and folders.
+const DEPTH_MAX: usize = 3;
+const ENTRIES_MAX: usize = 100_000;
+
+/// Retries the failed trials: in the foreground, unless a fleet or another command runs the sweep.
+///
+/// # Errors
+/// No trial has failed, the spec is not found or describes another search, or the fleet's refusal.
+pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
+    Foreground::with(global, IfMissing::Fail, args.local, async |front| {
+        let row = find(&front.link, &args.sweep).await?;
+        let (name, flags) = (row.sweep, front.link.flags().to_owned());
+        let failed = row.counts.get("failed").copied().unwrap_or(0);
+        if failed == 0 {
+            return Err(Failure::failed(format!("no trial of {name} has failed")));
+        }
+        let spec = corrected_spec(front, &name, args).await?;
+        let retried =
+            documents::control(&front.link.fleet, &name, SweepAction::Retry { spec }).await;
+        retried.map_err(|error| Failure::from(error).context(&name))?;
+        let started = format!(
+            "{name} retries {}",
+            text::count(failed.into(), "failed trial")
+        );
+        let row = find(&front.link, &name).await?;
+        if row.external || front.link.runs_elsewhere(&name) {
+            if row.state == "paused" {
+                documents::control(&front.link.fleet, &name, SweepAction::Resume).await?;
+            }
+            let document = documents::sweep(&front.link.fleet, &name).await?;
+            return print_result(&document, || started.clone());
+        }
+        note(&started);
+        let ending = run::continue_sweep(front, &row).await?;
+        let resume = format!("bonfire sweep resume {name}{flags}");
+        Ok(run::report(front, &ending, &resume).await)
+    })
+    .await
+}
+
+/// Uploads the current files, and returns the canonical spec with them. `None` if the sweep has nothing to replace.
+async fn corrected_spec(
+    front: &mut Foreground,
+    sweep: &str,
+    args: &RetrySweep,
+) -> Result<Option<String>, Failure> {
+    let mut stored = documents::spec(&front.link.fleet, sweep).await?;
+    let is_given = args.spec.is_some() || !args.overrides.is_empty();
+    let old = match stored.program.take() {
+        Some(old) if is_given || old.archive.is_some() => old,
+        None if is_given => {
+            let text = format!("{sweep} runs no command, so a spec cannot correct it");
+            return Err(Failure::invalid(text)
+                .hint("leave out the spec, or start a new sweep with bonfire run"));
+        }
+        _ => return Ok(None),
+    };
+    let read = |spec| {
+        SpecFile::read(&SpecArgs {
+            spec,
+            overrides: args.overrides.clone(),
+        })
+    };
+    let file = match &args.spec {
+        Some(path) => read(path.clone())?,
+        None => {
+            let files = yaml_files(Path::new(".")).filter_map(|path| read(path).ok());
+            let named =
+                files.filter(|file| file.spec.name == stored.name && file.spec.program.is_some());
+            only_spec(named.collect(), sweep, &stored.name)?
+        }
+    };
+    let path = file.path.display();
+    if let Some(key) = other_search(&stored, &file.spec) {
+        let text = format!("{key} of {path} differs from that of {sweep}");
+        return Err(Failure::invalid(text)
+            .hint("repeat the --set options of the sweep, or start a new one with bonfire run"));
+    }
+    file.warn();
+    program::check(&file)?;
+    let new = program::upload(&front.link, &file, &mut front.signals).await?;
+    if let Some(new) = &new {
+        note(&match changes(&old, new).as_slice() {
+            [] => format!("the command and the files of {path} have not changed"),
+            keys => format!("from {path}: new {}", keys.join(", ")),
+        });
+    }
+    stored.program = new;
+    Ok(Some(stored.canonical()))
+}
+
+fn yaml_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let mut walk = WalkBuilder::new(folder);
+    walk.max_depth(Some(DEPTH_MAX))
+        .filter_entry(|entry| entry.depth() == 0 || !super::files::is_excluded(entry.path()));
+    let entries = walk.build().take(ENTRIES_MAX).filter_map(Result::ok);
+    let paths = entries.map(|entry| {
+        entry
+            .path()
+            .strip_prefix(".")
+            .unwrap_or(entry.path())
+            .to_owned()
+    });
+    paths.filter(|path| {
+        path.extension().is_some_and(|e| e == "yaml" || e == "yml") && path.is_file()
+    })
+}
+
+fn only_spec(mut found: Vec<SpecFile>, sweep: &str, name: &str) -> Result<SpecFile, Failure> {
+    if found.len() == 1 {
+        return Ok(found.remove(0));
+    }
+    let paths: Vec<String> = found
+        .iter()
+        .map(|file| file.path.display().to_string())
+        .collect();
+    let text = match paths.is_empty() {
+        true => format!("there is no valid spec with the name {name} in or below this folder"),
+        false => format!("several specs have the name {name}: {}", paths.join(", ")),
+    };
+    Err(Failure::invalid(text).hint(format!("name the spec: bonfire sweep retry {sweep} SPEC")))
+}
+
+/// A key whose change would make new results incomparable with the completed ones.
+fn other_search(old: &Spec, new: &Spec) -> Option<&'static str> {
+    let space = |spec: &Spec| spec.search.as_ref().map(|search| search.space.clone());
+    if new.program.is_none() {
+        Some("command")
+    } else if space(old) != space(new) {
+        Some("search.parameters")
+    } else {
+        (old.objective != new.objective).then_some("search.objective")
+    }
+}
+
+/// The keys that differ.
+fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
+    let keys = [
+        ("files", old.archive != new.archive),
+        ("command", old.command != new.command),
+        ("setup", old.setup != new.setup),
+        ("env", old.env != new.env),
+        ("secrets", old.secrets != new.secrets),
+        ("keep", old.keep != new.keep),
+        ("metrics", old.metrics != new.metrics),
+        ("serve", old.serve != new.serve),
+        (
+            "image",
+            (&old.image, old.image_file) != (&new.image, new.image_file),
+        ),
+    ];
+    let changed = keys.into_iter().filter(|(_, has_changed)| *has_changed);
+    changed.map(|(key, _)| key).collect()
+}

@@ -1,0 +1,79 @@
+//! Runs the failed trials of a sweep again, possibly with a corrected program.
+
+use super::sweep::SweepState;
+use super::trial::TrialState;
+use super::{Cluster, Outcome, program_blobs};
+use crate::command::TrialAction;
+use crate::effect::{Effect, Refusal};
+use crate::id::{SweepId, TrialId, WallMs};
+use crate::spec::Spec;
+
+impl Cluster {
+    /// Resumes all failed trials. A sweep that had given up because of them also runs its remaining trials.
+    ///
+    /// - `corrected`: a canonical spec with the program for all attempts that start from now on.
+    pub(super) fn retry(&mut self, id: SweepId, corrected: Option<&str>, at: WallMs) -> Outcome {
+        let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
+        let trials = sweep.trials().into_iter();
+        let failed = trials.filter(|trial| trial.state == TrialState::Failed);
+        let failed: Vec<TrialId> = failed.map(|trial| sweep.id_of(trial.number)).collect();
+        if matches!(sweep.state, SweepState::Stopping { .. }) {
+            return Err(refused("it is ending: try again when it has ended"));
+        }
+        if failed.is_empty() {
+            return Err(refused("none of its trials has failed"));
+        }
+        let old_blobs = program_blobs(&sweep.spec);
+        let mut spec = Spec::clone(&sweep.spec);
+        if let Some(corrected) = corrected {
+            replace_program(&mut spec, corrected)?;
+        }
+        if let Some(search) = &mut spec.search {
+            search.limit.forgiven = 0; // no failed trial is left
+        }
+        self.library
+            .blobs
+            .try_add_references(&program_blobs(&spec))?;
+        self.library.blobs.release(&old_blobs);
+        let sweep = self.sweep_mut(id)?;
+        sweep.set_spec(spec);
+        let mut effects = Vec::new();
+        if sweep.state == SweepState::Failed && sweep.scheduler.kind().population().is_none() {
+            // If that is refused, for example because its time is used up, only the failed trials run.
+            let mut restarted = sweep.clone();
+            if restarted.restart(false, at).is_ok()
+                && let Ok(reopened) = restarted.reopen_trials()
+            {
+                *sweep = restarted;
+                effects = reopened;
+                effects.push(Effect::SweepExtended { sweep: id });
+            }
+        }
+        for trial in failed {
+            let action = self.action_on_trial(trial, TrialAction::Resume);
+            effects.extend(self.control_trial(trial, action, at).unwrap_or_default());
+        }
+        Ok(effects)
+    }
+}
+
+fn refused(problem: &str) -> Refusal {
+    let problem = problem.to_owned();
+    Refusal::NotExtended { problem }
+}
+
+/// Takes the program of a canonical spec, except for what the scheduler depends on.
+fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
+    let corrected = Spec::from_canonical(corrected).map_err(|error| Refusal::SpecUnreadable {
+        problem: error.to_string(),
+    })?;
+    let (Some(old), Some(mut new)) = (&mut spec.program, corrected.program) else {
+        return Err(refused("only a command and its files can be replaced"));
+    };
+    (new.by_steps, new.pauses) = (old.by_steps, old.pauses);
+    if (&new.image, new.image_file) == (&old.image, old.image_file) {
+        new.image_digest = old.image_digest.take();
+    }
+    *old = new;
+    Ok(())
+}
