@@ -1,5 +1,9 @@
 //! `command:`: users' own programs as trials.
 
+mod elastic;
+mod habits;
+mod watched;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,6 +34,21 @@ pub fn log_of(fleet: &Fleet, trial: &str) -> Vec<String> {
         .json();
     let text = |line: &Value| line["text"].as_str().unwrap().to_owned();
     lines.as_array().unwrap().iter().map(text).collect()
+}
+
+/// Returns the name of the sweep.
+fn submit(fleet: &Fleet, spec: &str) -> String {
+    let name = fleet.run(["sweep", "submit", spec]).exits(0).stdout;
+    name.trim().to_owned()
+}
+
+/// Waits until the log of the first trial has a line that ends like this.
+#[track_caller]
+fn wait_for_line(fleet: &Fleet, sweep: &str, end: &str) {
+    wait_for(end, Duration::from_secs(120), || {
+        let log = fleet.run(["trial", "logs", &format!("{sweep}/0")]).stdout;
+        log.lines().any(|line| line.ends_with(end)).then_some(())
+    });
 }
 
 fn reason_of(document: &Value) -> &str {
@@ -233,7 +252,7 @@ fn failures_have_clear_reasons() {
         check_failure(
             ONE_TRIAL,
             &[("a.py", &script)],
-            &["of the objective loss", part],
+            &["of the objective: loss", part],
         );
     }
 }

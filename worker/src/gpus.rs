@@ -4,6 +4,7 @@
 mod amd;
 pub mod check;
 mod job;
+mod monitor;
 mod nvidia;
 mod probe;
 mod toolkit;
@@ -18,6 +19,7 @@ use crate::executor::frame::LocalGpu;
 use probe::Probe;
 
 pub use job::{JOB_ARGUMENT, job_main};
+pub use monitor::{GpuMonitor, Reading};
 
 /// A GPU is offered as several slots, so that programs can share it.
 const SLOTS_PER_GPU: usize = 4;

@@ -14,6 +14,7 @@ mod event_queue;
 pub mod executor;
 mod fetcher;
 mod gpus;
+mod keep;
 mod link;
 mod load;
 mod machine;

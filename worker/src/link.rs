@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bonfire_domain::AttemptId;
 use bonfire_domain::metric::ReportBatch;
 use bonfire_domain::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
+use bonfire_domain::stacks::StacksReply;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::{
     self, ClientError, Fleet, ReportReceiver, ReportSender, SessionReceiver, SessionSender,
@@ -107,6 +108,13 @@ impl Link {
     pub fn send_heartbeat(&self, status: WorkerStatus) {
         // If there is no room, the next heartbeat follows soon.
         let _ = self.outgoing.try_send(FromWorker::Heartbeat(status));
+    }
+
+    /// Sends the stacks of an attempt as soon as they are collected.
+    pub fn send_stacks(&self, reply: impl Future<Output = StacksReply> + Send + 'static) {
+        let outgoing = self.outgoing.clone();
+        // If this fails, the user is told that the worker has not answered.
+        tokio::spawn(async move { outgoing.send(FromWorker::Stacks(reply.await)).await.is_ok() });
     }
 
     /// Tells the coordinator that the worker is leaving.

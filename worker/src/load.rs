@@ -1,5 +1,6 @@
 //! Downloads everything that an attempt needs before its executor begins.
 
+mod program;
 mod resources;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,16 +14,13 @@ use bonfire_domain::dataset::{
 };
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{SlotInfo, StartOrder};
-use bonfire_domain::spec::{Program, Spec};
+use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, Slot, WorkerId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::AddressFinder;
 use crate::cache::Pin;
-use crate::executor::frame::{
-    Begin, LocalBlob, LocalCheckpoint, LocalData, LocalProgram, PrepareJob,
-};
-use crate::executor::metrics_file;
+use crate::executor::frame::{Begin, LocalBlob, LocalCheckpoint, LocalData, PrepareJob};
 use crate::fetcher::{BlobFetcher, FetchError};
 use crate::gpus::Gpu;
 use crate::mlflow::MlflowProxy;
@@ -163,63 +161,6 @@ impl Loader {
                 program,
             }),
             pins,
-        })
-    }
-
-    /// Downloads the files of a program and of its dataset.
-    async fn load_program(
-        &self,
-        order: &StartOrder,
-        program: &Program,
-        pins: &mut Vec<Pin>,
-    ) -> Result<LocalProgram, AttemptEnd> {
-        if !self.host.runs_programs {
-            let text = "this worker runs only built-in models: it was started with --no-programs or `programs = false`";
-            return Err(failed(Failure::Unusable, text));
-        }
-        let archive = match program.archive {
-            Some(blob) => {
-                pins.push(self.fetcher.cache.pin([blob.digest]));
-                self.fetcher
-                    .fetch(blob, false)
-                    .await
-                    .map_err(|e| failed(Failure::Io, e))?;
-                Some(self.local_blob(blob))
-            }
-            None => None,
-        };
-        let data = match order.dataset {
-            Some(version) => {
-                let (_, files) = self.dataset(version).await?;
-                self.fetch_files(files, pins)
-                    .await
-                    .map_err(from_data_error)?
-            }
-            None => Vec::new(),
-        };
-        let metrics_file = metrics_file(&self.spool_of(order));
-        let from = order.from.as_ref();
-        let add = |proxy: &MlflowProxy| {
-            proxy.add_trial(
-                &order.label,
-                (self.host.worker, order.id),
-                from,
-                metrics_file,
-            )
-        };
-        let variables = self.host.mlflow.as_ref().map(add).transpose();
-        let mut mlflow_variables = variables
-            .map_err(|e| failed(Failure::Io, e))?
-            .unwrap_or_default();
-        let host = self.host.address.for_coordinator().await;
-        mlflow_variables.push(("BONFIRE_HOST".to_owned(), host));
-        let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
-        Ok(LocalProgram {
-            archive,
-            data,
-            worker_dir,
-            mlflow_variables,
-            ..LocalProgram::default()
         })
     }
 

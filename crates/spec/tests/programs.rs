@@ -1,8 +1,8 @@
 //! Specs with users' programs.
 #![allow(clippy::unwrap_used)]
 
-use bonfire_spec::search::Goal;
-use bonfire_spec::spec::{Spec, check, render_problems};
+use bonfire_spec::search::{Goal, SchedulerKind};
+use bonfire_spec::spec::{PrintedMetrics, Spec, SpecText, check, render_problems};
 
 #[track_caller]
 fn read(text: &[u8]) -> Spec {
@@ -93,6 +93,12 @@ fn options_of_torchrun_must_fit_the_spec() {
             Some("command[1]: torchrun's --nnodes differs from resources.workers, which is 1"),
         ),
         ("'--nnodes=1:2'", "workers: 2", Some("--nnodes differs")),
+        ("'--nnodes=1:2'", "workers: { min: 1, max: 2 }", None),
+        (
+            "--nnodes=2",
+            "workers: { min: 1, max: 2 }",
+            Some("which is 1 to 2"),
+        ),
         (
             "--standalone",
             "workers: 2",
@@ -151,4 +157,111 @@ fn options_of_torchrun_must_fit_the_spec() {
         "",
         &["gives all trials the same port"],
     );
+}
+
+const HEAD: &str = "kind: sweep\nversion: 1\nname: own\ncommand: [a]\n";
+
+#[test]
+fn further_keys_can_be_written_and_read_again() {
+    let text = format!(
+        "{HEAD}env: [DATA_DIR, MODE=a=b, EMPTY=]\nkeep: []\nmetrics: {{ loss: 'loss (\\S+)' }}\nimage: ghcr.io/a/b:1\n\
+         resources: {{ workers: {{ min: 1, max: 4 }} }}\n"
+    );
+    let spec = read(text.as_bytes());
+    check_round_trip(&spec);
+    assert_eq!(spec.resources.min_workers(), 1);
+    let program = spec.program.unwrap();
+    assert_eq!(program.env_names, ["DATA_DIR"]);
+    assert_eq!((&*program.env["MODE"], &*program.env["EMPTY"]), ("a=b", ""));
+    assert_eq!(
+        (program.local_image(), &program.keep),
+        (None, &Some(vec![]))
+    );
+}
+
+/// Checkpoints contain the digest of the canonical text.
+#[test]
+fn keys_that_are_not_set_are_not_in_the_canonical_text() {
+    let program = r#""program":{"command":["a"],"files":["."],"archive":null,"setup":null,"env":{},"secrets":[],"serve":[],"by_steps":false,"pauses":false}"#;
+    let canonical = read(HEAD.as_bytes()).canonical();
+    assert!(canonical.contains(program), "{canonical}");
+}
+
+#[test]
+fn invalid_keys_of_programs_are_refused() {
+    for (keys, expected) in [
+        ("env: [A, A=1]", "env.A: is listed twice"),
+        ("env: [BONFIRE_STOP]", "is set by bonfire"),
+        ("env: [=1]", "cannot be the name"),
+        ("env: A", "or a list"),
+        ("keep: [../runs]", "outside the working directory"),
+        ("keep: [/tmp/runs]", "outside the working directory"),
+        (
+            "metrics: { a: 'a: [0-9]+' }",
+            "metrics.a: needs parentheses",
+        ),
+        ("metrics: { a: '(a' }", "regular expression: unclosed group"),
+        ("metrics: { a: '(\\w{999}){999}' }", "size limit"),
+        ("metrics: { checkpoint: '(a)' }", "cannot be the name"),
+        ("image: docker://a", "without docker://"),
+        ("image: --privileged", "must be a name"),
+        ("image: a.sif\nsetup: make", "setup: cannot be combined"),
+    ] {
+        let problems = check(format!("{HEAD}{keys}\n").as_bytes(), &[]).unwrap_err();
+        let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
+        assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
+    }
+}
+
+#[test]
+fn printed_metrics_are_the_last_match_of_each_expression() {
+    let text = format!("{HEAD}metrics: {{ a: 'a=(\\d+)', b: 'b (\\d+)|(\\d+) b', c: '(c)' }}\n");
+    let program = read(text.as_bytes()).program.unwrap();
+    let metrics = PrintedMetrics::new(&program.metrics).unwrap();
+    let found: Vec<_> = metrics.find("a=1, 7 b, a=2").collect();
+    assert_eq!(found, [("a", "2"), ("b", "7")]);
+}
+
+#[test]
+fn a_sweep_continues_with_its_own_variables_and_image() {
+    let text = format!("{HEAD}env: [DATA_DIR]\nimage: train:1\n");
+    let spec = read(text.as_bytes());
+    let mut stored = spec.clone();
+    let program = stored.program.as_mut().unwrap();
+    program.env.insert("DATA_DIR".into(), "/data".into());
+    program.image_digest = Some("sha256:1f".into());
+    let written = SpecText::of(text.as_bytes(), &[]).unwrap();
+    assert!(written.continues(&stored.canonical(), &spec).is_some());
+}
+
+fn with_scheduler(trials: &str, search: &str, set: &[(&str, &str)]) -> Result<Spec, String> {
+    let text = format!(
+        "kind: sweep\nversion: 1\nname: own\n{trials}\nsearch:\n  objective: {{ metric: valid.loss }}\n  {search}\n  \
+         parameters: {{ optimizer.lr: {{ min: 0.1, max: 0.2 }} }}\n"
+    );
+    let path = |key: &str| format!("search.scheduler.{key}");
+    let set: Vec<_> = set.iter().map(|(k, v)| (path(k), v.to_string())).collect();
+    check(text.as_bytes(), &set).map_err(|problems| problems[0].to_string())
+}
+
+#[test]
+fn the_scheduler_can_be_turned_off_whatever_its_settings_are() {
+    let off = [("kind", "none")];
+    let asha = "limit: { trials: 3 }\n  scheduler: { kind: asha, min: 2, max: 27, eta: 4 }";
+    for trials in ["command: [a]", "model: { kind: noop }"] {
+        let spec = with_scheduler(trials, asha, &off).unwrap();
+        assert_eq!(spec.train.epochs, 27);
+        assert_eq!(spec.search.unwrap().scheduler, SchedulerKind::None);
+    }
+    with_scheduler("trials: external", asha, &off).unwrap();
+    for (settings, trials) in [(", population: 4, unit: step", 4), ("", 16)] {
+        let pbt = format!("scheduler: {{ kind: pbt, pause: true{settings} }}");
+        let spec = with_scheduler("command: [a]", &pbt, &off).unwrap();
+        assert_eq!(spec.search.unwrap().limit.trials, Some(trials));
+    }
+    let median = with_scheduler("command: [a]", asha, &[("kind", "median")]).unwrap();
+    assert_eq!(median.search.unwrap().scheduler.min(), Some(2));
+    // What is set on the command line is never dropped.
+    let refused = with_scheduler("command: [a]", asha, &[("kind", "none"), ("eta", "2")]);
+    assert!(refused.unwrap_err().contains("eta: is only for"));
 }

@@ -17,6 +17,7 @@ use crate::cache::Pin;
 use crate::executor::Limits;
 use crate::executor::frame::WrittenCheckpoint;
 use crate::fetcher::FetchError;
+use crate::keep::KeepJob;
 
 /// Retention for an attempt without a valid spec, which writes no checkpoints.
 pub(super) const NO_CHECKPOINTS: (CheckpointSpec, Goal) = (
@@ -43,6 +44,14 @@ pub(super) struct ActiveAttempt {
     /// Checkpoints that wait for their upload.
     pub(super) uploads: VecDeque<WrittenCheckpoint>,
     pub(super) uploading: Option<AbortOnDropHandle<()>>,
+    /// The files that its program writes. Set until their upload starts.
+    pub(super) keep: Option<KeepJob>,
+    /// The task that uploads them.
+    pub(super) keeping: Option<AbortOnDropHandle<()>>,
+    /// Its GPUs, such as `cuda:0`.
+    pub(super) devices: Vec<String>,
+    /// The epoch of its last metric.
+    pub(super) epoch: f64,
     /// Checkpoints that were uploaded.
     pub(super) published: Vec<Checkpoint>,
     /// Values of the objective that a program has reported only after it saved the checkpoint, by the step of the checkpoint.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bonfire_domain::order::{SlotInfo, WorkerEvent};
 use bonfire_domain::session::{Session, SessionAction, SessionConfig, SessionInput};
+use bonfire_domain::stacks::StacksReply;
 use bonfire_domain::{Slot, WorkerId};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -27,7 +28,7 @@ use crate::config::WorkerConfig;
 use crate::event_queue::EventQueue;
 use crate::executor::{Launch, SlotConfig, SlotEvents, Spawner, install_module, run_slot};
 use crate::fetcher::BlobFetcher;
-use crate::gpus::{self, Gpu};
+use crate::gpus::{self, Gpu, GpuMonitor};
 use crate::link::{Link, LinkEvent, SharedReports};
 use crate::load::{Host, Loader, LoaderRequest};
 use crate::machine;
@@ -171,6 +172,7 @@ impl Agent {
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
         let cores = config.executor.cores.unwrap_or_else(machine::cores);
+        let gpu_monitor = GpuMonitor::start(gpus.clone()).map_err(WorkerError::Start)?;
         let host = Host {
             spool,
             slots: Arc::clone(&slots),
@@ -220,6 +222,7 @@ impl Agent {
                 loader,
                 reports.clone(),
                 result_sender,
+                gpu_monitor,
             ),
             reports,
             event_queue: EventQueue::default(),
@@ -342,6 +345,7 @@ impl Agent {
                     status.preparing = self.supervisors.preparing();
                     status.disk_full = self.supervisors.is_disk_full();
                     status.listening = self.supervisors.listening();
+                    status.gpus = self.supervisors.gpus.loads();
                     self.link.send_heartbeat(status);
                     vec![]
                 }
@@ -350,6 +354,18 @@ impl Agent {
                 SessionAction::Kill { slot, id } => self.supervisors.kill(slot, id),
                 SessionAction::Meet { slot, id, peers } => {
                     self.supervisors.meet(slot, id, peers);
+                    vec![]
+                }
+                SessionAction::CollectStacks { slot, id, request } => {
+                    let stacks = self.supervisors.stacks(slot, id);
+                    self.link.send_stacks(async move {
+                        let processes = stacks.await.unwrap_or_default();
+                        StacksReply {
+                            id,
+                            request,
+                            processes,
+                        }
+                    });
                     vec![]
                 }
                 SessionAction::UploadAgain { id, chunks } => {

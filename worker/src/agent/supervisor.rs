@@ -2,7 +2,9 @@
 //! state machine.
 
 mod events;
+mod keep;
 mod reupload;
+mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,8 +18,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::cache::Pin;
 use crate::executor::frame::{Begin, ExecutorOrder};
-use crate::executor::{Limits, SlotOrder};
+use crate::executor::{Limits, SlotOrder, secrets_of};
 use crate::fetcher::FetchError;
+use crate::gpus::GpuMonitor;
+use crate::keep::{KeepJob, KeptFiles};
 use crate::link::SharedReports;
 use crate::load::{Loaded, Loader, LoaderRequest, remove};
 use crate::publish;
@@ -42,6 +46,11 @@ pub(super) enum TaskResult {
         id: AttemptId,
         checkpoints: Vec<Checkpoint>,
     },
+    Kept {
+        slot: Slot,
+        id: AttemptId,
+        kept: KeptFiles,
+    },
     /// Neither this worker nor the coordinator has this blob of a checkpoint any more.
     BlobLost(Digest),
 }
@@ -53,6 +62,7 @@ pub(super) struct SlotSupervisors {
     reports: SharedReports,
     results: mpsc::Sender<TaskResult>,
     specs: SpecCache,
+    pub(super) gpus: GpuMonitor,
 }
 
 struct SlotSupervisor {
@@ -68,6 +78,7 @@ impl SlotSupervisors {
         loader: Loader,
         reports: SharedReports,
         results: mpsc::Sender<TaskResult>,
+        gpus: GpuMonitor,
     ) -> SlotSupervisors {
         let supervisor = |orders| SlotSupervisor {
             orders,
@@ -80,6 +91,7 @@ impl SlotSupervisors {
             reports,
             results,
             specs: SpecCache::default(),
+            gpus,
         }
     }
 
@@ -106,6 +118,10 @@ impl SlotSupervisors {
             pins: Vec::new(),
             uploads: VecDeque::new(),
             uploading: None,
+            keep: None,
+            keeping: None,
+            devices: Vec::new(),
+            epoch: from.map_or(0.0, |from| from.epoch as f64),
             published: Vec::new(),
             late_values: BTreeMap::new(),
             listening: None,
@@ -124,6 +140,16 @@ impl SlotSupervisors {
             }
         };
         attempt.limits = limits(&spec);
+        attempt.devices = self.loader.gpus_of(&order, &spec);
+        attempt.keep = spec.program.as_ref().map(|program| KeepJob {
+            spool: self.loader.spool_of(&order),
+            patterns: program.keep.clone(),
+            prefix: match id.attempt.member() {
+                0 => String::new(),
+                member => format!("member-{member}/"),
+            },
+            secrets: secrets_of(&program.secrets),
+        });
         let has_checkpoint_files = order
             .from
             .as_ref()
@@ -291,6 +317,7 @@ impl SlotSupervisors {
                 };
                 checkpoints.into_iter().map(event).collect()
             }
+            TaskResult::Kept { slot, id, kept } => self.report_kept(slot, id, kept),
             TaskResult::BlobLost(digest) => vec![SessionInput::BlobLost { digest }],
         }
     }
@@ -333,6 +360,7 @@ impl SlotSupervisors {
 
     /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended, reports the end.
     fn advance(&mut self, slot: Slot) -> Vec<SessionInput> {
+        self.keep_files(slot);
         let mut inputs = Vec::new();
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return inputs;
@@ -361,6 +389,7 @@ impl SlotSupervisors {
         }
         if attempt.uploading.is_none()
             && attempt.loading.is_none()
+            && attempt.keeping.is_none()
             && let Some(end) = attempt.end.take()
         {
             let id = attempt.id;

@@ -87,6 +87,22 @@ pub struct LocalProgram {
     pub gpu_variables: Vec<(String, String)>,
     /// Environment variables for MLflow's client.
     pub mlflow_variables: Vec<(String, String)>,
+    /// Its GPUs, such as `cuda:0`.
+    pub gpus: Vec<String>,
+    /// Names of the variables with secrets.
+    pub secrets: Vec<String>,
+    /// What runs its container, if it has an image.
+    pub runtime: Option<Runtime>,
+    /// The image, if it was uploaded.
+    pub image: Option<LocalBlob>,
+}
+
+/// A program that runs containers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Runtime {
+    Apptainer,
+    Podman,
+    Docker,
 }
 
 /// Which of the attempt's members this one is. Ranks count from 0.
@@ -171,6 +187,10 @@ pub enum ExecutorMessage {
     CheckpointValue {
         step: u64,
         value: f64,
+    },
+    /// The program starts in the image with this digest.
+    ImageResolved {
+        digest: String,
     },
     /// The attempt has ended, and the executor can run another one.
     Ended(AttemptEnd),

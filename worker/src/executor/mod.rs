@@ -23,9 +23,13 @@ mod spawn;
 mod train;
 mod training_group;
 mod trial;
+mod usage;
 
 pub use main::executor_main;
 pub(crate) use main::panic_text;
-pub use program::{install as install_module, kill_leftovers, metrics_file};
+pub use program::{
+    has_secret, install as install_module, kill_leftovers, metrics_file, secrets_of, work_folder,
+};
 pub use slot::{Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, run_slot};
 pub use spawn::{Launch, Spawner};
+pub use usage::Usage;

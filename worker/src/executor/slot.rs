@@ -5,22 +5,24 @@
 
 #[cfg(test)]
 mod tests;
+mod watch;
 
-use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::LogLine;
+use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Digest, Slot};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
+use self::watch::RunningProgram;
 use super::cause::{Evidence, KillReason, decide_end};
 use super::frame::{Begin, ExecutorMessage, ExecutorOrder};
-use super::memory;
 use super::process::{Process, ProcessOutput};
 use super::program::kill_leftovers;
 use super::spawn::{Launch, Spawner};
+use super::usage::{Usage, UsageMeter};
 use crate::clock;
 
 /// Time between two checks of memory and time limits.
@@ -61,6 +63,8 @@ pub enum SlotOrder {
     },
     /// Kills the process of the attempt.
     Kill,
+    /// Collects the stacks of the attempt's Python processes.
+    Stacks(oneshot::Sender<Vec<ProcessStack>>),
     /// Any other order for the executor.
     Executor(ExecutorOrder),
 }
@@ -71,6 +75,7 @@ pub enum SlotEvent {
     Executor(ExecutorMessage),
     /// A log line of the attempt.
     Log(LogLine),
+    Usage(Usage),
     /// The process has ended during the attempt. It is replaced.
     Died(AttemptEnd),
 }
@@ -85,8 +90,12 @@ struct CurrentAttempt {
     last_progress: Instant,
     /// Set if the attempt was told to end: whether it may write a checkpoint first.
     requested_end: Option<bool>,
-    /// Folder of the attempt, if it runs a program.
-    program_dir: Option<PathBuf>,
+    /// When a member that need not print anything last used the processor.
+    last_busy: Instant,
+    /// Whether several workers run the attempt.
+    has_others: bool,
+    usage: UsageMeter,
+    program: Option<RunningProgram>,
     /// Environment variables of its process, if it trains on a GPU.
     gpu_variables: Option<Vec<(String, String)>>,
 }
@@ -138,7 +147,11 @@ pub async fn run_slot(
         let output = tokio::select! {
             biased;
             order = orders.recv() => match order {
-                Some(order) => { state.handle_order(order); None }
+                Some(order) => {
+                    state.log_stacks_before(&order).await;
+                    state.handle_order(order);
+                    None
+                }
                 None => break,
             },
             permit = events.reserve(), if is_agent_busy => match permit {
@@ -163,7 +176,7 @@ pub async fn run_slot(
                 start_at = tokio::time::Instant::now() + pause;
                 None
             }
-            _ = check.tick(), if has_process => { state.check_limits(is_agent_busy); None }
+            _ = check.tick(), if has_process => { state.check_limits(is_agent_busy).await; None }
         };
         if let Some(output) = output {
             state.handle_output(output);
@@ -266,7 +279,10 @@ impl SlotState {
                     started: now,
                     last_progress: now,
                     requested_end: None,
-                    program_dir: begin.program.is_some().then(|| begin.spool.clone()),
+                    last_busy: now,
+                    has_others: begin.order.members.len() > 1,
+                    usage: UsageMeter::default(),
+                    program: RunningProgram::of(&begin),
                     gpu_variables: begin.gpu.as_ref().map(|gpu| gpu.variables.clone()),
                 });
                 if let Some(process) = &mut self.process {
@@ -279,6 +295,11 @@ impl SlotState {
                     let save = current.requested_end.unwrap_or(false);
                     self.kill(KillReason::DidNotEnd { save });
                 }
+                return;
+            }
+            SlotOrder::Stacks(reply) => {
+                let stacks = self.stacks();
+                tokio::spawn(async move { reply.send(stacks.await) });
                 return;
             }
             SlotOrder::Executor(order) => order,
@@ -306,38 +327,6 @@ impl SlotState {
         }
     }
 
-    /// Measures memory, and kills the process if its attempt has reached a limit.
-    fn check_limits(&mut self, is_agent_busy: bool) {
-        let Some(bytes) = self.process.as_ref().and_then(|p| memory::used(p.pid)) else {
-            return;
-        };
-        self.memory = bytes;
-        let now = Instant::now();
-        let Some(current) = &mut self.current else {
-            return;
-        };
-        let mut bytes = bytes;
-        if let (Some(_), Some(process)) = (&current.program_dir, &self.process) {
-            bytes += memory::used_by_descendants(process.pid, current.limits.memory);
-            self.memory = bytes;
-        }
-        if is_agent_busy {
-            current.last_progress = now; // its reports of progress are not read at the moment
-        }
-        let is_over =
-            |limit: Option<Duration>, since: Instant| limit.is_some_and(|l| now - since > l);
-        let reason = if current.limits.memory.is_some_and(|limit| bytes > limit) {
-            KillReason::Memory
-        } else if is_over(current.limits.time, current.started) {
-            KillReason::TimeLimit
-        } else if is_over(current.limits.no_progress, current.last_progress) {
-            KillReason::NoProgress
-        } else {
-            return;
-        };
-        self.kill(reason);
-    }
-
     fn handle_output(&mut self, output: ProcessOutput) {
         if let Some(current) = &mut self.current {
             if !output.messages.is_empty() {
@@ -362,8 +351,8 @@ impl SlotState {
             && let Some(process) = self.process.take()
         {
             let attempt = self.current.as_ref();
-            if let Some(folder) = attempt.and_then(|attempt| attempt.program_dir.as_deref()) {
-                kill_leftovers(folder);
+            if let Some(program) = attempt.and_then(|attempt| attempt.program.as_ref()) {
+                kill_leftovers(&program.spool);
             }
             let end = self.decide_end(status, process.kernel_oom(), &process.lines.last());
             tracing::warn!(slot = self.slot.0, ?status, %end, "an executor has ended");
@@ -388,7 +377,7 @@ impl SlotState {
                 let Some(current) = self.current.take() else {
                     return;
                 };
-                let is_program = current.program_dir.is_some();
+                let is_program = current.program.is_some();
                 let is_normal = matches!(
                     end,
                     AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped

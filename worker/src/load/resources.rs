@@ -59,6 +59,22 @@ impl Loader {
         local
     }
 
+    /// An attempt gets adjacent slots. The order only contains the first one.
+    fn slots_from(&self, slot: Slot, spec: &Spec) -> &[SlotInfo] {
+        let (slots, first) = (&self.host.slots, usize::from(slot.0));
+        let count = slots_needed(spec, slots, first).unwrap_or(1);
+        slots.get(first..first + count).unwrap_or_default()
+    }
+
+    /// The GPUs of an attempt, or of one of its members, such as `cuda:0`.
+    pub fn gpus_of(&self, order: &StartOrder, spec: &Spec) -> Vec<String> {
+        let slots = self.slots_from(order.slot, spec).iter();
+        let mut devices: Vec<String> = slots.map(|slot| slot.device.clone()).collect();
+        devices.retain(|device| self.host.gpus.iter().any(|gpu| gpu.device == *device));
+        devices.dedup();
+        devices
+    }
+
     /// Assigns cores and GPUs to a program.
     pub(super) fn assign_resources(
         &self,
@@ -67,12 +83,8 @@ impl Loader {
         local: &mut LocalProgram,
     ) {
         let host = &self.host;
-        // An attempt gets adjacent slots. The order only contains the first one.
-        let slots_from = |slot: Slot| {
-            let first = usize::from(slot.0);
-            let count = slots_needed(spec, &host.slots, first).unwrap_or(1);
-            host.slots.get(first..first + count).unwrap_or_default()
-        };
+        let slots_from = |slot: Slot| self.slots_from(slot, spec);
+        local.gpus = self.gpus_of(order, spec);
         local.threads = machine::threads(host.cores, &host.slots, slots_from(order.slot));
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
         let members = self.local_members(order).into_iter();

@@ -162,6 +162,7 @@ impl Rig {
             match self.next().1 {
                 SlotEvent::Executor(ExecutorMessage::Started { .. }) => return,
                 SlotEvent::Log(line) => eprintln!("executor: {}", line.text),
+                SlotEvent::Usage(_) => {}
                 other => panic!("{other:?} instead of started"),
             }
         }
@@ -178,6 +179,7 @@ impl Rig {
                 SlotEvent::Executor(message) => events.add(message),
                 SlotEvent::Died(end) => (events.died, events.end) = (true, Some(end)),
                 SlotEvent::Log(line) => eprintln!("executor: {}", line.text),
+                SlotEvent::Usage(_) => {}
             }
         }
         events

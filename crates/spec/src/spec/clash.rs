@@ -233,8 +233,8 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         push(&["resources.slots"], message);
     }
     let (workers, shards) = (spec.resources.workers, spec.virtual_shards());
-    if spec.resources.min_workers() != workers && (is_program || spec.data.is_none()) {
-        let message = "must be a single number: only built-in models with data can continue with fewer workers";
+    if spec.resources.min_workers() != workers && !is_program && spec.data.is_none() {
+        let message = "must be a single number for the noop model";
         push(&["resources.workers"], message.to_owned());
     }
     if !is_program && spec.data.is_some() && u32::from(workers) > shards {

@@ -55,7 +55,7 @@ impl SpecText {
             }
         }
         if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program) {
-            new.archive = old.archive; // a sweep keeps the files with which it was submitted
+            new.complete_from(old);
         }
         let url = &mut wanted.tracking.notify.url;
         if hidden_address(url) == stored.tracking.notify.url {

@@ -12,6 +12,9 @@ use super::{
     Task, TextColumn, TrackingSpec, TrainSpec, Trials,
 };
 
+/// Default of `search.scheduler.population`.
+pub(super) const POPULATION: u32 = 16;
+
 /// The metric with the number of a model's weights. It has a single value for each trial, and no history.
 pub const MODEL_PARAMETERS: &str = "model.parameters";
 

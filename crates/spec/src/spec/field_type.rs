@@ -60,6 +60,11 @@ pub(super) enum FieldType {
     Map {
         of: &'static FieldType,
     },
+    /// A map with these values, or this list.
+    MapOrList {
+        values: &'static FieldType,
+        list: &'static FieldType,
+    },
     /// An integer, or a range: `{ min: 2, max: 8 }`.
     IntOrRange {
         min: i64,
@@ -159,6 +164,9 @@ impl FieldType {
             FieldType::Scalar | FieldType::AnyScalarAsText => "a number, text, true or false".into(),
             FieldType::Any => "a number, text, true, false, null or a list of these".into(),
             FieldType::Choice { words, .. } if words.len() == 1 => words[0].into(),
+            FieldType::Choice { words, .. } if words.contains(&",") => {
+                format!("one of `{}`", words.join("`, `"))
+            }
             FieldType::Choice { words, .. } => format!("one of {}", words.join(", ")),
             FieldType::Duration { min_ms } if *min_ms > 0 => {
                 let min = Millis(*min_ms);
@@ -180,6 +188,9 @@ impl FieldType {
                 }
             }
             FieldType::Map { of } => format!("a map, each value {}", of.expected()),
+            FieldType::MapOrList { values, list } => {
+                format!("a map, each value {}; or {}", values.expected(), list.expected())
+            }
             FieldType::IntOrRange { min, max } => {
                 format!("a whole number from {min} to {max}, or a range such as {{ min: 2, max: 8 }}")
             }
@@ -209,7 +220,13 @@ impl FieldType {
             (FieldType::Any, Content::List(items)) if items.len() <= ITEMS_MAX => {
                 return read_items(self, items, path, sink);
             }
-            (FieldType::Map { of }, Content::Map(entries)) => {
+            (FieldType::MapOrList { list, .. }, Content::List(_)) => {
+                return list.read(node, path, sink);
+            }
+            (
+                FieldType::Map { of } | FieldType::MapOrList { values: of, .. },
+                Content::Map(entries),
+            ) => {
                 let read = entries.iter().map(|entry| {
                     let path = format!("{path}.{}", entry.key);
                     Some((entry.key.clone(), of.read(&entry.value, &path, sink)?))

@@ -104,7 +104,7 @@ fn mentions(text: &str, name: &str) -> bool {
     })
 }
 
-fn find_mut<'a>(node: &'a mut Node, path: &[&str]) -> Option<&'a mut Node> {
+pub(super) fn find_mut<'a>(node: &'a mut Node, path: &[&str]) -> Option<&'a mut Node> {
     let Some((key, rest)) = path.split_first() else {
         return Some(node);
     };

@@ -60,7 +60,7 @@ pub use notify::{hidden_address, is_hidden_address, notify_address, with_notify_
 pub use objectives::warnings;
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
-pub use program::{Piece, Program, parameter_names, pieces};
+pub use program::{Piece, PrintedMetrics, Program, parameter_names, pieces};
 pub use schema::json_schema;
 pub(crate) use space::value_text;
 pub use split::{Shares, Split, SplitBy};
@@ -294,7 +294,7 @@ pub struct Resources {
     /// Number of processes that train a trial together. Each gets the slots and GPUs below.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub workers: u16,
-    /// Minimum number of workers with which a built-in model continues; 0: `workers`.
+    /// Minimum number of workers with which a trial runs; 0: `workers`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub workers_min: u16,
     /// Slots of each process.

@@ -1,5 +1,7 @@
 //! `--set path=value`: sets values before the spec is checked.
 
+mod scheduler;
+
 use super::fixed;
 use super::problem::{Pos, Sink};
 use super::tree::{self, Content, Entry, Node};
@@ -7,6 +9,7 @@ use super::tree::{self, Content, Entry, Node};
 /// Sets each value at its path. Later ones replace earlier ones. Values are YAML, including lists and maps. They have no position, since
 /// they are not in the file.
 pub(super) fn apply(root: &mut Node, overrides: &[(String, String)], sink: &mut Sink) {
+    let scheduler_kind = scheduler::kind_of(root);
     for (path, value) in overrides {
         if value.trim().is_empty() {
             sink.push(Pos::default(), path.clone(), "--set: no value after the =");
@@ -33,6 +36,9 @@ pub(super) fn apply(root: &mut Node, overrides: &[(String, String)], sink: &mut 
         if let Err(message) = result {
             sink.push(Pos::default(), path.clone(), format!("--set: {message}"));
         }
+    }
+    if let Some(old_kind) = scheduler_kind {
+        scheduler::adapt(root, &old_kind);
     }
 }
 

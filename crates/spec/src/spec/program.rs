@@ -1,5 +1,8 @@
 //! `command`: trials run a user's program. Keys for built-in models are refused, and parameters may have any names.
 
+mod env;
+mod printed;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -8,6 +11,8 @@ use super::problem::Sink;
 use super::tree::{Content, Node};
 use super::{Spec, defaults, external, suggest};
 use crate::dataset::BlobRef;
+
+pub use printed::PrintedMetrics;
 
 /// The program of a trial.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,10 +34,50 @@ pub struct Program {
     pub by_steps: bool,
     /// Whether a trial pauses at a rung and continues later from its checkpoint. Otherwise it keeps running while it is compared.
     pub pauses: bool,
+    /// Variables whose values come from the shell that submits the spec. The client adds the values to `env`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub env_names: Vec<String>,
+    /// Patterns for the written files that become artifacts. `None`: all of them, up to a smaller size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep: Option<Vec<String>>,
+    /// For each metric, a regular expression that finds it in the output.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub metrics: BTreeMap<String, String>,
+    /// The container image in which the program runs: its name in a registry, or a file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// The uploaded file, if `image` is a relative path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_file: Option<BlobRef>,
+    /// The digest of the image in which the first trial ran. All later attempts use the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image_digest: Option<String>,
+}
+
+impl Program {
+    /// The path of the image, if it is a file.
+    pub fn local_image(&self) -> Option<&str> {
+        self.image.as_deref().filter(|image| {
+            image.starts_with(['/', '.']) || image.ends_with(".sif") || image.ends_with(".tar")
+        })
+    }
+
+    /// Takes what was added to the program of a sweep when it was submitted, or later.
+    pub(super) fn complete_from(&mut self, stored: &Program) {
+        self.archive = stored.archive;
+        self.image_file = stored.image_file;
+        self.image_digest.clone_from(&stored.image_digest);
+        for name in &self.env_names {
+            match stored.env.get(name) {
+                Some(value) => self.env.insert(name.clone(), value.clone()),
+                None => self.env.remove(name),
+            };
+        }
+    }
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 19] = [
+pub(super) const KEYS: [&str; 22] = [
     "kind",
     "version",
     "name",
@@ -41,6 +86,9 @@ pub(super) const KEYS: [&str; 19] = [
     "setup",
     "env",
     "secrets",
+    "keep",
+    "metrics",
+    "image",
     "serve",
     "data.dataset",
     "search",
@@ -52,14 +100,6 @@ pub(super) const KEYS: [&str; 19] = [
     "tracking",
     "description",
     "notify",
-];
-
-/// Environment variables that the worker always sets for a program.
-const SET_BY_WORKER: [&str; 4] = [
-    "BONFIRE_PARAMS",
-    "BONFIRE_METRICS",
-    "BONFIRE_STOP",
-    "BONFIRE_SAVES",
 ];
 
 /// Whether trials run a user's program.
@@ -110,7 +150,12 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             }
         }
     }
-    check_env(root, sink);
+    env::check(root, sink);
+    printed::check(root, sink);
+    if let Some(program) = &spec.program {
+        check_keep(root, program, sink);
+        check_image(root, program, sink);
+    }
     let mut secrets = spec.program.iter().flat_map(|program| &program.secrets);
     if secrets.any(|name| name.contains('=')) {
         let message = "must contain only names: set the values in the environment of the workers";
@@ -118,19 +163,32 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     }
 }
 
-/// Reports environment variables that cannot be set.
-fn check_env(root: &Node, sink: &mut Sink) {
-    for entry in root.find("env").into_iter().flat_map(Node::entries) {
-        let name = entry.key.as_str();
-        if name.is_empty() || name.contains(['=', '\0']) {
+/// Reports patterns for files outside the working directory.
+fn check_keep(root: &Node, program: &Program, sink: &mut Sink) {
+    for pattern in program.keep.iter().flatten() {
+        if pattern.starts_with(['/', '~']) || pattern.split('/').any(|part| part == "..") {
             let message = format!(
-                "{name:?} cannot be the name of an environment variable: it must not be empty or contain = or a NUL character"
+                "{pattern:?} is outside the working directory of the program; only files in it can be kept"
             );
-            sink.push(entry.at, "env", message);
-        } else if SET_BY_WORKER.contains(&name) {
-            let message = "is set by bonfire for each trial; remove it";
-            sink.push(entry.at, format!("env.{name}"), message);
+            sink.push(root.position_of("keep"), "keep", message);
         }
+    }
+}
+
+/// Reports an image that cannot be used.
+fn check_image(root: &Node, program: &Program, sink: &mut Sink) {
+    let Some(image) = &program.image else {
+        return;
+    };
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-/:@".contains(c);
+    let is_name = !image.starts_with('-') && image.chars().all(is_allowed);
+    if image.contains("://") || !(is_name || program.local_image().is_some()) {
+        let message = "must be a name such as ghcr.io/owner/train:1, without docker:// or the like, or a file that ends in .sif or .tar";
+        sink.push(root.position_of("image"), "image", message);
+    }
+    if program.setup.is_some() {
+        let message = "cannot be combined with image: install the packages in the image";
+        sink.push(root.position_of("setup"), "setup", message);
     }
 }
 

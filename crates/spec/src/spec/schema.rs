@@ -161,6 +161,9 @@ fn type_json(ty: &FieldType) -> Json {
             json!({ "type": "array", "items": type_json(of), "minItems": min, "maxItems": max })
         }
         FieldType::Map { of } => json!({ "type": "object", "additionalProperties": type_json(of) }),
+        FieldType::MapOrList { values, list } => {
+            json!({ "anyOf": [type_json(&FieldType::Map { of: values }), type_json(list)] })
+        }
         FieldType::IntOrRange { min, max } => {
             let one = json!({ "type": "integer", "minimum": min, "maximum": max });
             let both = json!({

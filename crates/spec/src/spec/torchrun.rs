@@ -102,6 +102,12 @@ impl<'a> Torchrun<'a> {
         port.map_or(0..0, |port| port.arguments.clone())
     }
 
+    /// The arguments that set `--nnodes`. The worker leaves them out if the number of workers varies.
+    pub fn nodes_arguments(&self) -> Range<usize> {
+        let nodes = self.option("nnodes").filter(|_| !self.is_in_shell);
+        nodes.map_or(0..0, |nodes| nodes.arguments.clone())
+    }
+
     fn option(&self, name: &str) -> Option<&LaunchOption<'a>> {
         let mut options = self.options.iter().rev();
         options.find(|option| option.name.len() > 3 && name.starts_with(&option.name))
@@ -117,12 +123,26 @@ impl<'a> Torchrun<'a> {
                 .filter(|option| option.is_fixed() && is_wrong(option.value));
             found.extend(option.map(|option| (option, format!("torchrun's --{name} {why}"))));
         };
-        let is_not_workers =
-            |nodes: &str| nodes.split(':').any(|count| count.parse() != Ok(workers));
+        let min = spec.resources.min_workers();
+        let is_not_workers = |nodes: &str| {
+            let (from, to) = nodes.split_once(':').unwrap_or((nodes, nodes));
+            (from.parse(), to.parse()) != (Ok(min), Ok(workers))
+        };
+        let range = match min == workers {
+            true => workers.to_string(),
+            false => format!("{min} to {workers}"),
+        };
         let why = format!(
-            "differs from resources.workers, which is {workers}: remove it, and set the number of nodes in resources.workers"
+            "differs from resources.workers, which is {range}: remove it, and set the number of nodes in resources.workers"
         );
         refuse("nnodes", &is_not_workers, &why);
+        let why = "is set by bonfire for each start of the program; remove it";
+        let cannot_be_left_out = self.is_in_shell && min < workers;
+        refuse(
+            "nnodes",
+            &|nodes| cannot_be_left_out && !is_not_workers(nodes),
+            why,
+        );
         let why = "is set by bonfire for each worker; remove it";
         refuse("node-rank", &|rank| workers > 1 || rank != "0", why);
         if workers > 1 {

@@ -24,6 +24,7 @@ impl SlotSupervisors {
                 }
                 self.reports.with(|reports| reports.add_log(id, line));
             }
+            (SlotEvent::Usage(usage), Some(id)) => self.report_usage(slot, id, usage),
             (SlotEvent::Died(end), Some(id)) => {
                 if let Some(attempt) = self.attempt(slot, id) {
                     attempt.end = Some(end);
@@ -76,7 +77,13 @@ impl SlotSupervisors {
                     return vec![SessionInput::Changed];
                 }
             }
+            (ExecutorMessage::ImageResolved { digest }, Some(id)) => {
+                return vec![event_input(slot, WorkerEvent::ImageResolved { id, digest })];
+            }
             (ExecutorMessage::Points(points), Some(id)) => {
+                if let Some((attempt, last)) = self.attempt(slot, id).zip(points.last()) {
+                    attempt.epoch = last.epoch;
+                }
                 self.reports.with(|reports| reports.add_points(id, points));
             }
             (

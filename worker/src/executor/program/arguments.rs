@@ -18,6 +18,11 @@ pub fn command_of(program: &Program, spec: &Spec, parameters: &Assignment) -> Ve
         eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
         command.drain(port);
     }
+    if spec.resources.min_workers() < spec.resources.workers {
+        // With a range, torchrun would wait for more nodes by itself. It gets their number from a variable.
+        let nodes = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.nodes_arguments());
+        command.drain(nodes);
+    }
     command
 }
 

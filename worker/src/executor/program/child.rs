@@ -14,6 +14,7 @@ use nix::unistd::Pid;
 
 use super::log::Log;
 use super::tree;
+use crate::executor::cause::LAST_LINES;
 use crate::executor::memory::{has_new_oom_kill, kernel_oom_kills};
 use crate::executor::trial::Trial;
 
@@ -26,7 +27,7 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts a command.
+    /// Starts a command. `on_line` gets each line of its output.
     ///
     /// # Errors
     /// The command cannot be started.
@@ -34,6 +35,7 @@ impl Child {
         mut command: Command,
         trial: &Trial<'_>,
         secrets: Vec<String>,
+        on_line: impl FnMut(&str) + Send + 'static,
     ) -> io::Result<Child> {
         let (reader, writer) = io::pipe()?;
         command
@@ -46,7 +48,7 @@ impl Child {
         let process = command.spawn()?;
         drop(command); // closes this process's copies of the pipe
         // All output counts as progress.
-        let log = Log::start(reader, secrets, trial.outbox.progress_reporter())?;
+        let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
         let has_ended = Arc::new(AtomicBool::new(false));
         let (flag, inbox) = (Arc::clone(&has_ended), trial.inbox.clone());
         let pid = Pid::from_raw(i32::try_from(process.id()).unwrap_or_default());
@@ -88,8 +90,8 @@ impl Child {
     }
 
     /// Waits for the end of the output, and returns the last lines.
-    pub fn finish_log(&mut self) -> String {
-        self.log.take().map_or_else(String::new, Log::finish)
+    pub fn finish_log(&mut self) -> Vec<String> {
+        self.log.take().map_or_else(Vec::new, Log::finish)
     }
 }
 
@@ -97,8 +99,9 @@ impl Child {
 pub(super) fn decide_end(
     status: &io::Result<ExitStatus>,
     kernel_oom: bool,
-    lines: &str,
+    output: &[String],
 ) -> AttemptEnd {
+    let lines = output[output.len().saturating_sub(LAST_LINES)..].join("\n");
     let failed = |failure, reason: String| {
         // The last line comes first, because a traceback ends with the error.
         let detail = match lines.trim_end().rsplit_once('\n') {
@@ -133,7 +136,11 @@ mod tests {
 
     #[track_caller]
     fn check(raw: i32, kernel_oom: bool, expected: &str) {
-        let end = decide_end(&Ok(ExitStatus::from_raw(raw)), kernel_oom, "last line");
+        let end = decide_end(
+            &Ok(ExitStatus::from_raw(raw)),
+            kernel_oom,
+            &["last line".into()],
+        );
         assert!(end.to_string().starts_with(expected), "{end}");
     }
 
@@ -153,7 +160,11 @@ mod tests {
     #[test]
     fn the_last_line_of_the_log_comes_first() {
         let status = Ok(ExitStatus::from_raw(1 << 8));
-        let end = decide_end(&status, false, "doing\nbad thing happened\n");
+        let end = decide_end(
+            &status,
+            false,
+            &["doing".into(), "bad thing happened".into()],
+        );
         let expected = "the command failed: exit code 1: bad thing happened\n(before that: doing)";
         assert_eq!(end.to_string(), expected);
     }

@@ -28,6 +28,8 @@ pub(super) struct Folder {
     pub data: PathBuf,
     /// The file to which PyTorch writes the error of a failed process.
     pub error: PathBuf,
+    /// The home folder in a container.
+    pub home: PathBuf,
     resume: PathBuf,
 }
 
@@ -36,13 +38,18 @@ pub fn metrics_file(spool: &Path) -> PathBuf {
     spool.join("metrics.jsonl")
 }
 
+/// The working directory of the program.
+pub fn work_folder(spool: &Path) -> PathBuf {
+    spool.join("work")
+}
+
 impl Folder {
     /// Creates an empty folder.
     pub fn make(spool: &Path) -> io::Result<Folder> {
         // Before a restart, an attempt with the same number may have left files.
         remove(spool)?;
         let folder = Folder {
-            work: spool.join("work"),
+            work: work_folder(spool),
             params: spool.join("params.json"),
             metrics: metrics_file(spool),
             stop: spool.join("stop"),
@@ -50,6 +57,7 @@ impl Folder {
             shards: spool.join("shards"),
             data: spool.join("data"),
             error: spool.join("error.json"),
+            home: spool.join("home"),
             resume: spool.join("resume"),
         };
         fs::create_dir_all(&folder.work)?;

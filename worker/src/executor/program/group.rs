@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use bonfire_collective::{Group, Identity, Member};
 use bonfire_domain::fault::AttemptEnd;
@@ -17,6 +18,9 @@ use crate::address::interface_of;
 use crate::executor::frame::MemberInfo;
 use crate::executor::peers;
 use crate::executor::trial::Trial;
+
+/// Longer than the leader takes to notice that a worker is lost.
+const RESIZE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Environment variables with which the processes of a trial find each other.
 type LaunchVariables = BTreeMap<&'static str, String>;
@@ -36,7 +40,12 @@ pub(super) fn join(
 ) -> Result<(Option<Group>, LaunchVariables), AttemptEnd> {
     let has_gpu = trial.spec.resources.gpu > 0.0;
     let mut all = LaunchVariables::new();
-    let (group, nodes) = match &trial.begin.member {
+    let (group, nodes) = match trial
+        .begin
+        .member
+        .as_ref()
+        .filter(|member| member.members > 1)
+    {
         Some(member) => {
             let ((host, port), group) = connect(trial, member)?;
             all.extend(variables(
@@ -57,7 +66,19 @@ pub(super) fn join(
                 },
             )
         }
-        None => (None, Nodes::single(reserve_port()?.0)),
+        None => {
+            let nodes = Nodes::single(reserve_port()?.0);
+            if is_elastic(trial) {
+                let address = (nodes.host.clone(), nodes.port);
+                all.extend(variables(
+                    &only_member(),
+                    address,
+                    &trial.begin.order.label,
+                    has_gpu,
+                ));
+            }
+            (None, nodes)
+        }
     };
     let torchrun = Torchrun::find(command);
     if group.is_some() || torchrun.is_some() {
@@ -68,6 +89,38 @@ pub(super) fn join(
         torchrun::adapt(&mut all, &nodes, found.processes(), threads, has_gpu);
     }
     Ok((group, all))
+}
+
+/// Must be called when a program has failed. If its number of workers may change, the reason may be that another worker is lost. The
+/// leader then stops this member, and starts the trial again. Returns that end if the order comes.
+pub(super) fn wait_for_resize(trial: &Trial<'_>) -> Option<AttemptEnd> {
+    let has_others = trial.begin.order.members.len() > 1;
+    let (since, progress) = (Instant::now(), trial.outbox.progress_reporter());
+    while is_elastic(trial) && has_others && since.elapsed() < RESIZE_TIMEOUT {
+        progress();
+        if let Some(save) = trial.inbox.wait_end(super::READ_INTERVAL) {
+            return Some(AttemptEnd::on_order(save));
+        }
+    }
+    None
+}
+
+fn is_elastic(trial: &Trial<'_>) -> bool {
+    trial.spec.resources.min_workers() < trial.spec.resources.workers
+}
+
+/// A program that was written for several workers needs their variables also if it has only one.
+fn only_member() -> MemberInfo {
+    MemberInfo {
+        id: 0,
+        members: 1,
+        local_rank: 0,
+        local_members: 1,
+        machine: 0,
+        machines: 1,
+        host: String::new(),
+        encrypts: false,
+    }
 }
 
 /// A free port. It stays free as long as the listener exists.

@@ -4,8 +4,6 @@ use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, PipeReader, Write};
 use std::thread::JoinHandle;
 
-use crate::executor::cause::LAST_LINES;
-
 /// Longer lines are split.
 const LINE_BYTES_MAX: usize = 64 << 10;
 /// Replaces a secret.
@@ -18,11 +16,11 @@ const LIVE_BYTES_MAX: u64 = 16 << 20;
 const TAIL_LINES: usize = 1_000;
 
 pub(super) struct Log {
-    thread: JoinHandle<String>,
+    thread: JoinHandle<Vec<String>>,
 }
 
 impl Log {
-    /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some.
+    /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some, and `on_line` with each line.
     ///
     /// # Errors
     /// No thread can be started.
@@ -30,6 +28,7 @@ impl Log {
         pipe: PipeReader,
         secrets: Vec<String>,
         on_output: impl Fn() + Send + 'static,
+        mut on_line: impl FnMut(&str) + Send + 'static,
     ) -> std::io::Result<Log> {
         let thread = std::thread::Builder::new().name("log".into());
         let thread = thread.spawn(move || {
@@ -57,6 +56,7 @@ impl Log {
                     line = text.split_off(text.floor_char_boundary(end)).into();
                 }
                 if !text.is_empty() {
+                    on_line(last_shown(&text));
                     lines.add(last_shown(&text).to_owned());
                 }
                 if count == 0 {
@@ -68,7 +68,7 @@ impl Log {
     }
 
     /// Waits for the end of the output, and returns the last lines.
-    pub fn finish(self) -> String {
+    pub fn finish(self) -> Vec<String> {
         // If the thread has panicked, only log lines are lost.
         self.thread.join().unwrap_or_default()
     }
@@ -98,7 +98,7 @@ impl Lines {
         self.tail.push_back(line);
     }
 
-    fn finish(self) -> String {
+    fn finish(self) -> Vec<String> {
         let unlogged = usize::try_from(self.unlogged).unwrap_or(usize::MAX);
         let logged_now = unlogged.min(self.tail.len());
         if unlogged > logged_now {
@@ -109,9 +109,8 @@ impl Lines {
         if self.tail.back().is_some_and(|line| !line.ends_with('\n')) {
             print("\n"); // so that the next message of the executor begins a new line
         }
-        let mut last: Vec<&str> = self.tail.iter().map(|line| line.trim_end()).collect();
-        last.retain(|line| !line.is_empty());
-        last[last.len().saturating_sub(LAST_LINES)..].join("\n")
+        let last = self.tail.iter().map(|line| line.trim_end().to_owned());
+        last.filter(|line| !line.is_empty()).collect()
     }
 }
 
@@ -124,6 +123,11 @@ fn print(line: &str) {
 fn last_shown(line: &str) -> &str {
     let start = line.trim_end().rfind('\r').map_or(0, |at| at + 1);
     &line[start..]
+}
+
+pub fn has_secret(text: &str, secrets: &[String]) -> bool {
+    let mut secrets = secrets.iter();
+    secrets.any(|secret| secret.len() >= SECRET_BYTES_MIN && text.contains(secret.as_str()))
 }
 
 /// Replaces secrets in a text.
@@ -146,11 +150,11 @@ mod tests {
         let (pipe, mut writer) = std::io::pipe().unwrap();
         let (sender, noticed) = std::sync::mpsc::channel();
         let on_output = move || sender.send(()).unwrap_or_default();
-        let log = Log::start(pipe, Vec::new(), on_output).unwrap();
+        let log = Log::start(pipe, Vec::new(), on_output, |_| {}).unwrap();
         writer.write_all(b"\r10 %").unwrap();
         noticed.recv().unwrap();
         drop(writer);
-        assert_eq!(log.finish(), "10 %");
+        assert_eq!(log.finish(), ["10 %"]);
     }
 
     #[test]
@@ -165,12 +169,12 @@ mod tests {
     #[test]
     fn secrets_in_long_lines_are_redacted() {
         let (pipe, mut writer) = std::io::pipe().unwrap();
-        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}).unwrap();
+        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, |_| {}).unwrap();
         let start = "x".repeat(LINE_BYTES_MAX - 3);
         writer.write_all(start.as_bytes()).unwrap();
         writer.write_all(b"hunter2 y").unwrap();
         drop(writer);
-        assert_eq!(log.finish().replace('\n', ""), format!("{start}*** y"));
+        assert_eq!(log.finish().concat(), format!("{start}*** y"));
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(super) struct MetricsLine {
     pub metrics: Vec<(String, f64)>,
     /// Metrics that are NaN or infinite.
     pub not_finite: Vec<String>,
+    /// Metrics that are a text, `null`, a list or the like.
+    pub not_numbers: Vec<String>,
     /// Path of a file or folder that becomes a checkpoint.
     pub checkpoint: Option<String>,
     /// Set if `checkpoint` is only the part of one process.
@@ -125,6 +127,7 @@ impl MetricsFile {
         {
             last.metrics.append(&mut line.metrics);
             last.not_finite.append(&mut line.not_finite);
+            last.not_numbers.append(&mut line.not_numbers);
             return;
         }
         found.push(parsed.map_err(|problem| format!("line {}: {problem}", self.lines)));
@@ -139,6 +142,7 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
     let mut parsed = MetricsLine::default();
     for (name, value) in values {
         match (name.as_str(), value) {
+            ("epoch" | "step" | "checkpoint" | "shard", Value::Null) => {}
             ("epoch", value) => {
                 let epoch = value.as_f64().filter(|epoch| *epoch >= 0.0);
                 parsed.epoch = Some(epoch.ok_or("epoch must be a number, 0 or more")?);
@@ -166,8 +170,7 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
                 parsed.not_finite.push(name);
             }
             (_, Value::Bool(flag)) => parsed.metrics.push((name, f64::from(u8::from(flag)))),
-            (_, Value::Null) => {}
-            (_, _) => return Err(format!("{name} must be a number")),
+            (_, _) => parsed.not_numbers.push(name),
         }
     }
     Ok(parsed)
@@ -192,10 +195,12 @@ mod tests {
                 epoch,
                 step,
                 metrics,
-                not_finite,
+                mut not_finite,
+                not_numbers,
                 checkpoint,
                 shard,
             } = parsed;
+            not_finite.extend(not_numbers.iter().map(|name| format!("no {name}")));
             let shard = shard.map_or_else(String::new, |shard| {
                 format!(" {} of {}", shard.checkpoint_number, shard.processes)
             });
@@ -219,7 +224,7 @@ mod tests {
         );
         check(
             r#"{"a": true, "b": null}"#,
-            Ok(r#"None None [("a", 1.0)] [] None"#),
+            Ok(r#"None None [("a", 1.0)] ["no b"] None"#),
         );
         check(
             r#"{"checkpoint": "a", "shard": {"number": 1, "processes": 4}}"#,
@@ -234,7 +239,10 @@ mod tests {
         check("[1]", Err("not a JSON object"));
         check(r#"{"step": -1}"#, Err("step must be a whole number"));
         check(r#"{"epoch": "one"}"#, Err("epoch must be a number"));
-        check(r#"{"loss": "low"}"#, Err("loss must be a number"));
+        check(
+            r#"{"epoch": null, "stage": "fit", "loss": 2, "sizes": [1]}"#,
+            Ok(r#"None None [("loss", 2.0)] ["no stage", "no sizes"] None"#),
+        );
     }
 
     #[test]

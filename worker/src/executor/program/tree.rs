@@ -64,8 +64,8 @@ pub fn kill_descendants() {
     }
 }
 
-/// Kills programs whose executor has ended. It finds them by their environment, which contains the path of a metrics file below `spool`.
-pub fn kill_leftovers(spool: &Path) {
+/// The processes whose environment contains the path of a metrics file below `spool`.
+pub fn marked(spool: &Path) -> Vec<u32> {
     let prefix = [
         super::METRICS.as_bytes(),
         b"=",
@@ -73,18 +73,23 @@ pub fn kill_leftovers(spool: &Path) {
         b"/",
     ]
     .concat();
+    let processes = fs::read_dir("/proc").into_iter().flatten();
+    let marked = processes.filter_map(|process| {
+        let process = process.ok()?;
+        let pid: u32 = process.file_name().to_str()?.parse().ok()?;
+        let environment = fs::read(process.path().join("environ")).ok()?;
+        let mut variables = environment.split(|byte| *byte == 0);
+        variables
+            .any(|variable| variable.starts_with(&prefix))
+            .then_some(pid)
+    });
+    marked.collect()
+}
+
+/// Kills the processes of programs that are not descendants of their executor, for example because it has ended.
+pub fn kill_leftovers(spool: &Path) {
     for _ in 0..CHECKS_MAX {
-        let processes = fs::read_dir("/proc").into_iter().flatten();
-        let leftovers = processes.filter_map(|process| {
-            let process = process.ok()?;
-            let pid: u32 = process.file_name().to_str()?.parse().ok()?;
-            let environment = fs::read(process.path().join("environ")).ok()?;
-            let mut variables = environment.split(|byte| *byte == 0);
-            variables
-                .any(|variable| variable.starts_with(&prefix))
-                .then_some(pid)
-        });
-        let leftovers: Vec<u32> = leftovers.collect();
+        let leftovers = marked(spool);
         if leftovers.is_empty() {
             return;
         }

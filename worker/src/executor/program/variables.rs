@@ -6,26 +6,33 @@ use std::process::Command;
 use bonfire_domain::spec::Program;
 
 /// Variables of the worker that all programs inherit. Others may contain secrets.
-const INHERITED: [&str; 16] = [
-    "PATH",
-    "HOME",
+const INHERITED: [&str; 6] = [
     "USER",
     "LOGNAME",
+    "TZ",
+    "TERM",
+    "GLOO_SOCKET_IFNAME",
+    "NCCL_SOCKET_IFNAME",
+];
+/// These describe what is installed on the machine, so programs in a container do not inherit them.
+const OF_MACHINE: [&str; 14] = [
+    "PATH",
+    "HOME",
     "SHELL",
     "LANG",
-    "TZ",
     "TMPDIR",
-    "TERM",
     "LD_LIBRARY_PATH",
     "PYTHONPATH",
     "VIRTUAL_ENV",
     "CONDA_PREFIX",
     "REQUESTS_CA_BUNDLE",
-    "GLOO_SOCKET_IFNAME",
-    "NCCL_SOCKET_IFNAME",
+    "HF_HOME",
+    "HF_HUB_CACHE",
+    "HF_ENDPOINT",
+    "TORCH_HOME",
 ];
-/// Prefixes of further inherited variables.
-const INHERITED_PREFIXES: [&str; 8] = [
+/// Prefixes of further such variables.
+const PREFIXES_OF_MACHINE: [&str; 8] = [
     "LC_",
     "CUDA_",
     "NVIDIA_",
@@ -35,10 +42,16 @@ const INHERITED_PREFIXES: [&str; 8] = [
     "UV_",
     "XDG_",
 ];
-/// These are inherited, too, in lower or upper case.
+/// All programs inherit these, too, in lower or upper case.
 const PROXIES: [&str; 3] = ["http_proxy", "https_proxy", "no_proxy"];
-/// Sets the number of threads in numerical libraries.
-const THREADS: &str = "OMP_NUM_THREADS";
+/// These set the number of threads or processes of libraries. MKL, OpenBLAS and numexpr follow the first one.
+const THREADS: [&str; 5] = [
+    "OMP_NUM_THREADS",
+    "LOKY_MAX_CPU_COUNT",
+    "PYTHON_CPU_COUNT",
+    "RAYON_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Variables(pub BTreeMap<String, String>);
@@ -49,26 +62,33 @@ impl Variables {
     /// - `worker`: the environment variables of the worker; `threads`: number of threads for the program.
     ///
     /// # Errors
-    /// The name of a secret that the worker does not have.
+    /// The name of a secret or other variable that the worker does not have.
     pub fn new(
         program: &Program,
         worker: &BTreeMap<String, String>,
         threads: usize,
     ) -> Result<Variables, String> {
         let is_inherited = |name: &str| {
+            let is_of_machine = OF_MACHINE.contains(&name)
+                || PREFIXES_OF_MACHINE.iter().any(|p| name.starts_with(p));
             INHERITED.contains(&name)
-                || INHERITED_PREFIXES.iter().any(|p| name.starts_with(p))
+                || (is_of_machine && program.image.is_none())
                 || PROXIES.contains(&name.to_ascii_lowercase().as_str())
         };
         let inherited = worker.iter().filter(|(name, _)| is_inherited(name));
         let mut all: BTreeMap<String, String> = inherited
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
-        all.insert(THREADS.to_owned(), threads.to_string());
+        all.extend(THREADS.map(|name| (name.to_owned(), threads.to_string())));
         // Otherwise Python buffers its output.
         all.insert("PYTHONUNBUFFERED".to_owned(), "1".to_owned());
         all.extend(program.env.clone());
-        for name in &program.secrets {
+        // Only the command line adds the values of these.
+        let without_value = program
+            .env_names
+            .iter()
+            .filter(|name| !program.env.contains_key(*name));
+        for name in program.secrets.iter().chain(without_value) {
             let value = worker.get(name).ok_or(name)?;
             all.insert(name.clone(), value.clone());
         }
@@ -95,9 +115,22 @@ impl Variables {
     }
 }
 
+/// The environment variables of this process.
+pub(super) fn worker_variables() -> BTreeMap<String, String> {
+    let variables = std::env::vars_os();
+    let texts = variables
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    texts.collect()
+}
+
+/// The texts that must not be shown. `names`: `secrets` in the spec.
+pub fn secrets_of(names: &[String]) -> Vec<String> {
+    secret_lines(names, &worker_variables())
+}
+
 /// The lines of all secrets of a program. The log is searched line by line, and many secrets end with a line break.
-pub(super) fn secret_lines(program: &Program, worker: &BTreeMap<String, String>) -> Vec<String> {
-    let secrets = program.secrets.iter().filter_map(|name| worker.get(name));
+fn secret_lines(names: &[String], worker: &BTreeMap<String, String>) -> Vec<String> {
+    let secrets = names.iter().filter_map(|name| worker.get(name));
     let lines = secrets.flat_map(|secret| secret.lines());
     lines.map(|line| line.trim().to_owned()).collect()
 }
@@ -115,7 +148,7 @@ mod tests {
         let value = "-----BEGIN KEY-----\nabcd1234\n".to_owned();
         let worker = BTreeMap::from([("KEY".to_owned(), value)]);
         let expected = ["-----BEGIN KEY-----", "abcd1234"];
-        assert_eq!(secret_lines(&program, &worker), expected);
+        assert_eq!(secret_lines(&program.secrets, &worker), expected);
     }
 
     #[test]
@@ -158,9 +191,18 @@ mod tests {
             ("HTTPS_PROXY", "p"),
             ("A", "1"),
             ("OMP_NUM_THREADS", "2"),
+            ("LOKY_MAX_CPU_COUNT", "2"),
+            ("PYTHON_CPU_COUNT", "2"),
+            ("RAYON_NUM_THREADS", "2"),
+            ("POLARS_MAX_THREADS", "2"),
             ("PYTHONUNBUFFERED", "1"),
         ]);
         assert_eq!(found, Ok(Variables(expected)));
+        program.image = Some("train:1".to_owned());
+        program.env_names = vec!["A".to_owned(), "LC_ALL".to_owned()];
+        let found = Variables::new(&program, &worker, 2).unwrap().0;
+        let has = ["PATH", "LC_ALL", "HTTPS_PROXY"].map(|name| found.contains_key(name));
+        assert_eq!((has, &*found["A"]), ([false, true, true], "1"));
         program.secrets.push("WANDB_KEY".to_owned());
         let missing = Variables::new(&program, &worker, 2);
         assert_eq!(missing, Err("WANDB_KEY".to_owned()));

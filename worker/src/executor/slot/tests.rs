@@ -42,7 +42,10 @@ fn process_that_was_killed_gets_no_further_attempt() {
         started: Instant::now(),
         last_progress: Instant::now(),
         requested_end: None,
-        program_dir: None,
+        last_busy: Instant::now(),
+        has_others: false,
+        usage: UsageMeter::default(),
+        program: None,
         gpu_variables: None,
     });
     state.kill_reason = Some(KillReason::TimeLimit);

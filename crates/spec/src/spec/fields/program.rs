@@ -32,19 +32,45 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "shell command that prepares a worker, such as pip install -r requirements.txt; runs once on each worker for each version of the files",
         accessors!(program?.setup),
     ),
-    Field::new(
+    Field::custom(
         "env",
-        FieldType::Map {
-            of: &FieldType::AnyScalarAsText,
+        FieldType::MapOrList {
+            values: &FieldType::AnyScalarAsText,
+            list: &TEXTS,
         },
-        "environment variables of the program",
-        accessors!(program?.env),
+        "environment variables of the program. In a list, NAME=value sets one, and NAME passes it on from the shell that submits the spec",
+        |s| Some(s.program.as_ref()?.env_json()),
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                program.set_env(v);
+            }
+        },
     ),
     Field::new(
         "secrets",
         TEXTS,
         "names of environment variables that the program gets from the worker; their values are neither stored nor shown",
         accessors!(program?.secrets),
+    ),
+    Field::new(
+        "keep",
+        TEXTS,
+        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB",
+        accessors!(program?.keep),
+    ),
+    Field::new(
+        "metrics",
+        FieldType::Map {
+            of: &FieldType::Text,
+        },
+        "metrics that the program prints: for each name, a regular expression with parentheses around the number",
+        accessors!(program?.metrics),
+    ),
+    Field::new(
+        "image",
+        FieldType::Text,
+        "container image in which the program runs: a name such as ghcr.io/owner/train:1, or a file that ends in .sif or .tar",
+        accessors!(program?.image),
     ),
     Field::custom(
         "serve.command",

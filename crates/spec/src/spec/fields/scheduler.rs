@@ -2,7 +2,7 @@
 
 use super::super::field::Field;
 use super::super::field_type::FieldType;
-use super::super::{SchedulerKind, SearchSpec, Spec};
+use super::super::{SchedulerKind, SearchSpec, Spec, defaults};
 use super::search::with;
 
 /// The accessors of a setting that some schedulers have: `setting!(Median | Wilcoxon => startup)`.
@@ -53,7 +53,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
                     },
                     "bohb" => SchedulerKind::Bohb { min, max, eta },
                     "pbt" => SchedulerKind::Pbt {
-                        population: 16,
+                        population: defaults::POPULATION,
                         interval: 1,
                         quantile: 0.2,
                         resample: 0.25,

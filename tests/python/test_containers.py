@@ -1,0 +1,257 @@
+"""`image:` with the real Apptainer, in images that the tests build from the programs of this machine."""
+
+import gzip
+import hashlib
+import io
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+
+from fleet import BONFIRE, fleet
+
+PATH = f"{os.environ['PATH']}:{Path(BONFIRE).parents[1] / 'apptainer' / 'bin'}"
+MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
+PYTHON = Path(sys.executable).resolve()
+
+# Without Apptainer, a worker would use the Docker of this machine.
+pytestmark = pytest.mark.skipif(not shutil.which("apptainer", path=PATH), reason="Apptainer is not installed")
+
+
+def digest(content):
+    return "sha256:" + hashlib.sha256(content).hexdigest()
+
+
+def add(archive, name, content):
+    entry = tarfile.TarInfo(name)
+    entry.size = len(content)
+    archive.addfile(entry, io.BytesIO(content))
+
+
+def image(version, python=False):
+    """The layer and the configuration of an image with a shell and the file /version."""
+    programs = ["/bin/sh", "/bin/cat", "/bin/sleep"]
+    library = Path(sysconfig.get_path("stdlib"))
+    if python:
+        programs += [PYTHON, *library.glob("lib-dynload/*.so")]
+    linked = subprocess.run(["ldd", *programs], capture_output=True, text=True).stdout
+    layer = io.BytesIO()
+    with tarfile.open(fileobj=layer, mode="w", dereference=True) as archive:
+        for path in {*map(str, programs), *re.findall(r"(/\S+) \(0x", linked)}:
+            archive.add(path)
+        if python:
+            packages = ("collections", "encodings", "importlib", "json", "pathlib", "re", "urllib")
+            for path in [*library.glob("*.py"), *(p for name in packages for p in library.glob(f"{name}/*.py"))]:
+                archive.add(path)
+        add(archive, "version", version.encode())
+    config = {
+        "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],
+        "os": "linux",
+        "config": {"Env": ["PATH=/bin", "PYTHONPATH=/of/image"]},
+        "rootfs": {"type": "layers", "diff_ids": [digest(layer.getvalue())]},
+    }
+    return layer.getvalue(), json.dumps(config).encode()
+
+
+def save(path, layer, config):
+    """Write an image as `docker save` does."""
+    with tarfile.open(path, "w") as archive:
+        add(archive, "layer.tar", layer)
+        add(archive, "config.json", config)
+        add(archive, "manifest.json", b'[{"Config": "config.json", "RepoTags": [], "Layers": ["layer.tar"]}]')
+
+
+class Registry(BaseHTTPRequestHandler):
+    def do_GET(self):
+        name = self.path.rsplit("/", 1)[1]
+        content = self.server.blobs.get(name, b"{}")
+        self.send_response(200 if name in self.server.blobs or not name else 404)
+        self.send_header("Content-Type", MANIFEST)
+        self.send_header("Content-Length", str(len(content)))
+        self.send_header("Docker-Content-Digest", digest(content))
+        self.end_headers()
+        self.wfile.write(content if self.command == "GET" else b"")
+
+    do_HEAD = do_GET
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture
+def registry():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Registry) as server:
+        server.blobs = {}
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def push(registry, version):
+    """Give the tag `latest` to a new image, and return its digest."""
+    layer, config = image(version)
+    layer = gzip.compress(layer, 1)
+
+    def blob(kind, content):
+        registry.blobs[digest(content)] = content
+        return {"mediaType": f"application/vnd.docker.{kind}", "size": len(content), "digest": digest(content)}
+
+    parts = {"config": blob("container.image.v1+json", config), "layers": [blob("image.rootfs.diff.tar.gzip", layer)]}
+    manifest = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, **parts}).encode()
+    registry.blobs["latest"] = registry.blobs[digest(manifest)] = manifest
+    return digest(manifest)
+
+
+@pytest.fixture
+def up(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", PATH)
+    monkeypatch.setenv("NOT_FOR_TRIALS", "1")
+    (tmp_path / "project").mkdir()
+    with fleet(tmp_path / "data", "--slots", "2") as running:
+        yield running
+    wait("the end of all processes", lambda: not processes(tmp_path))
+
+
+def processes(*parts):
+    """The processes that have all these texts in their arguments or variables."""
+    found = []
+    for process in Path("/proc").glob("[0-9]*"):
+        try:
+            text = (process / "cmdline").read_bytes() + (process / "environ").read_bytes()
+        except OSError:
+            continue
+        if all(str(part).encode() in text for part in parts):
+            found.append(process.name)
+    return found
+
+
+def wait(what, find):
+    deadline = time.monotonic() + 300
+    while not (found := find()):
+        assert time.monotonic() < deadline, what
+        time.sleep(0.1)
+    return found
+
+
+def submit(up, **keys):
+    spec = up.data.parent / "project" / "spec.yaml"
+    spec.write_text(json.dumps({"kind": "sweep", "version": 1, "name": "boxed", **keys}))
+    return up.run("sweep", "submit", str(spec)).strip()
+
+
+def trial(up, sweep, *states):
+    """Wait until the trial of a sweep has one of these states or has failed."""
+
+    def find():
+        trials = json.loads(up.run("sweep", "show", sweep, "-o", "json"))["trials"]
+        return next((t for t in trials if t["state"] in (*states, "failed")), None)
+
+    return wait(states, find)
+
+
+def wait_for_log(up, sweep, text):
+    def find():
+        found = trial(up, sweep, "running", "completed")
+        log = up.run("trial", "logs", found["trial"])
+        assert text in log or found["state"] != "failed", log
+        return text in log and log
+
+    return wait(text, find)
+
+
+TRAIN = """
+import os, pathlib, time, bonfire
+print("in", open("/version").read(), "from", bonfire.resume and bonfire.resume.read_text())
+assert "NOT_FOR_TRIALS" not in os.environ and os.environ["PYTHONPATH"].startswith("/of/image:")
+assert os.environ["TEXT"] == '$(exit) "a",b' and os.environ["CUDA_VISIBLE_DEVICES"] == ""
+assert (bonfire.data / "00000.parquet").read_bytes()[:4] == b"PAR1"
+pathlib.Path(os.environ["SHARED"], "seen").touch()
+pathlib.Path.home().joinpath("cache").touch()
+def train():
+    print("trains", bonfire.should_stop())
+    while not bonfire.should_stop():
+        time.sleep(0.1)
+if not bonfire.resume:
+    train()
+    pathlib.Path("state").write_text("saved")
+    bonfire.save("state", epoch=1)
+else:
+    pathlib.Path("model.txt").write_text("weights")
+    bonfire.log(epoch=2, loss=0.5)
+"""
+
+
+def test_a_program_has_its_files_data_and_checkpoints(up, tmp_path):
+    project, shared = tmp_path / "project", tmp_path / "a, b:c"
+    shared.mkdir()
+    save(project / "train.tar", *image("one", python=True))
+    (project / "train.py").write_text(TRAIN)
+    (project / "rows.csv").write_text("a,b\n1,2\n3,4\n")
+    env = {"TEXT": '$(exit) "a",b', "SHARED": str(shared)}
+    sweep = submit(up, image="train.tar", command=[str(PYTHON), "train.py"], env=env, data={"dataset": "./rows.csv"})
+    wait_for_log(up, sweep, "trains False")
+    assert "train (train.py:" in up.run("trial", "stacks", f"{sweep}/0")
+    up.run("sweep", "pause", sweep)
+    assert trial(up, sweep, "paused")["state"] == "paused"
+    up.run("sweep", "resume", sweep)
+    assert trial(up, sweep, "completed")["state"] == "completed"
+    wait_for_log(up, sweep, "in one from saved")
+    assert "model.txt" in up.run("trial", "artifact", "list", f"{sweep}/0")
+    assert "loss" in up.run("trial", "metrics", f"{sweep}/0")
+    assert (shared / "seen").exists()
+
+
+def test_a_resumed_trial_uses_the_image_that_it_began_with(up, registry):
+    name, first = f"127.0.0.1:{registry.server_port}/owner/train:latest", push(registry, "one")
+    command = ["sh", "-c", 'echo "in $(cat /version), $(cat $BONFIRE_PARAMS)"; sleep 600']
+    sweep = submit(up, image=name, command=command)
+    assert f"image: {name}, {first}" in wait_for_log(up, sweep, "in one")
+    up.run("sweep", "pause", sweep)
+    trial(up, sweep, "paused")
+    second = push(registry, "two")
+    (images,) = up.data.rglob("images")
+    shutil.rmtree(images)  # as on another worker
+    up.run("sweep", "resume", sweep)
+    log = wait_for_log(up, sweep, '"attempt":2')
+    assert log.count("in one") == 2 and second not in log
+    assert second in wait_for_log(up, submit(up, image=name, command=["cat", "/version"]), "two")
+    up.run("sweep", "cancel", sweep)
+    missing = trial(up, submit(up, image=name + "-not", command=["cat"]))
+    assert f"image {name}-not: " in missing["reason"]
+
+
+def test_limits_end_all_processes_of_a_container(up, tmp_path):
+    sif = tmp_path / "train.sif"
+    save(tmp_path / "train.tar", *image("one"))
+    subprocess.run(["apptainer", "--silent", "build", sif, f"docker-archive:{tmp_path}/train.tar"], check=True)
+    assert (
+        "exit code 3: one"
+        in trial(up, submit(up, image=str(sif), command=["sh", "-c", "cat /version; exit 3"]))["reason"]
+    )
+    grow = "a=x;" + "a=$a$a$a$a;" * 13 + "sleep 600"  # 64 MiB
+    sweep = submit(up, image=str(sif), command=["sh", "-c", grow], resources={"memory": "60MiB"})
+    assert "out of memory" in trial(up, sweep)["reason"]
+    wait("the end of the program", lambda: not processes(f"BONFIRE_METRICS={tmp_path}"))
+    wait("the end of the mount", lambda: not processes("squashfuse", tmp_path))
+
+
+def test_a_file_that_has_changed_is_refused(up, tmp_path):
+    archive = tmp_path / "train.tar"
+    save(archive, *image("one"))
+    sweep = submit(up, image=str(archive), command=["sh", "-c", "echo in $(cat /version); sleep 600"])
+    wait_for_log(up, sweep, "in one")
+    up.run("sweep", "pause", sweep)
+    trial(up, sweep, "paused")
+    save(archive, *image("two"))
+    up.run("sweep", "resume", sweep)
+    assert "has changed since the first trial" in trial(up, sweep)["reason"]

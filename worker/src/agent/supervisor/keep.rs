@@ -1,0 +1,58 @@
+//! The last step of a program's attempt: the upload of the files that it has written.
+
+use bonfire_domain::metric::LogLine;
+use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::session::SessionInput;
+use bonfire_domain::{AttemptId, Slot};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{SlotSupervisors, TaskResult};
+use crate::agent::attempt::event_input;
+use crate::clock;
+use crate::keep::KeptFiles;
+
+impl SlotSupervisors {
+    /// Starts the upload if the slot's attempt has ended, and its checkpoints are uploaded.
+    pub(super) fn keep_files(&mut self, slot: Slot) {
+        let supervisor = self.supervisors.get_mut(usize::from(slot.0));
+        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt.as_mut()) else {
+            return;
+        };
+        let is_due =
+            attempt.end.is_some() && attempt.uploading.is_none() && attempt.uploads.is_empty();
+        let Some(job) = attempt.keep.take_if(|_| is_due) else {
+            return;
+        };
+        let (id, fetcher, results) = (
+            attempt.id,
+            self.loader.fetcher.clone(),
+            self.results.clone(),
+        );
+        let task = tokio::spawn(async move {
+            let kept = job.run(&fetcher).await;
+            // Fails only if the agent has ended.
+            let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
+        });
+        attempt.keeping = Some(AbortOnDropHandle::new(task));
+    }
+
+    pub(super) fn report_kept(
+        &mut self,
+        slot: Slot,
+        id: AttemptId,
+        kept: KeptFiles,
+    ) -> Vec<SessionInput> {
+        let Some(attempt) = self.attempt(slot, id) else {
+            return vec![];
+        };
+        attempt.keeping = None;
+        let (KeptFiles { files, messages }, prefix) = (kept, attempt.log_prefix.clone());
+        for message in messages {
+            let (time, text) = (clock::wall(), format!("{prefix}{message}"));
+            self.reports
+                .with(|reports| reports.add_log(id, LogLine { time, text }));
+        }
+        let event = (!files.is_empty()).then(|| event_input(slot, WorkerEvent::Kept { id, files }));
+        event.into_iter().chain(self.advance(slot)).collect()
+    }
+}

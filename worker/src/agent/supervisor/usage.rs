@@ -1,0 +1,71 @@
+//! What attempts use and where they are: the metrics `system.*`, and stacks.
+
+use bonfire_domain::metric::{Point, SYSTEM_PREFIX};
+use bonfire_domain::stacks::ProcessStack;
+use bonfire_domain::{AttemptId, Slot};
+use tokio::sync::oneshot;
+
+use super::{SlotSupervisors, send_order};
+use crate::clock;
+use crate::executor::{SlotOrder, Usage};
+use crate::gpus::Reading;
+
+impl SlotSupervisors {
+    pub(super) fn report_usage(&mut self, slot: Slot, id: AttemptId, usage: Usage) {
+        let Some(attempt) = self.attempt(slot, id) else {
+            return;
+        };
+        let (epoch, devices) = (attempt.epoch, attempt.devices.clone());
+        let gpus: Vec<Reading> = devices.iter().map(|gpu| self.gpus.reading(gpu)).collect();
+        let time = clock::wall();
+        let point = |(key, value)| Point {
+            key,
+            step: time.0 / 1_000, // the steps of a trial that hangs stand still
+            epoch,
+            value,
+            time,
+        };
+        let points = values(id.attempt.member(), usage, &gpus)
+            .into_iter()
+            .map(point);
+        self.reports
+            .with(|reports| reports.add_points(id, points.collect()));
+    }
+
+    /// Asks a slot for the stacks of its attempt. The channel is closed if it is gone.
+    pub(in crate::agent) fn stacks(
+        &mut self,
+        slot: Slot,
+        id: AttemptId,
+    ) -> oneshot::Receiver<Vec<ProcessStack>> {
+        let (reply, stacks) = oneshot::channel();
+        if let Some((orders, _)) = self.orders_and_attempt(slot, id) {
+            send_order(orders, slot, SlotOrder::Stacks(reply));
+        }
+        stacks
+    }
+}
+
+fn values(member: u16, usage: Usage, gpus: &[Reading]) -> Vec<(String, f64)> {
+    let prefix = match member {
+        0 => SYSTEM_PREFIX.to_owned(),
+        member => format!("{SYSTEM_PREFIX}member.{member}."),
+    };
+    let mut values = vec![
+        (format!("{prefix}cpu_percent"), usage.cpu_percent),
+        (format!("{prefix}memory_bytes"), usage.memory_bytes as f64),
+    ];
+    for (number, gpu) in gpus.iter().enumerate() {
+        for (name, value) in [
+            ("load_percent", gpu.load_percent),
+            (
+                "memory_bytes",
+                gpu.memory_used_bytes.map(|bytes| bytes as f64),
+            ),
+            ("power_watts", gpu.power_watts),
+        ] {
+            values.extend(value.map(|value| (format!("{prefix}gpu.{number}.{name}"), value)));
+        }
+    }
+    values
+}

@@ -1,0 +1,85 @@
+//! Turns what a program prints into lines of its metrics file.
+
+use bonfire_domain::spec::PrintedMetrics;
+use serde_json::{Map, Value};
+
+/// The metrics that give the position of the others.
+const POSITION: [&str; 2] = ["epoch", "step"];
+
+pub(super) struct Printed {
+    metrics: PrintedMetrics,
+    /// The last epoch and step. Many programs print them in a line of their own.
+    position: Map<String, Value>,
+}
+
+impl Printed {
+    pub fn new(metrics: PrintedMetrics) -> Printed {
+        Printed {
+            metrics,
+            position: Map::new(),
+        }
+    }
+
+    /// The line for the metrics file, if this line of the output has metrics.
+    pub fn read(&mut self, line: &str) -> Option<String> {
+        if self.metrics.is_empty() {
+            return None;
+        }
+        let line = without_colours(line.trim_end());
+        let mut values = Map::new();
+        for (name, text) in self.metrics.find(&line) {
+            match POSITION.contains(&name) {
+                true => self.position.insert(name.to_owned(), value_of(text)),
+                false => values.insert(name.to_owned(), value_of(text)),
+            };
+        }
+        if values.is_empty() {
+            return None;
+        }
+        values.extend(self.position.clone());
+        Some(format!("{}\n", Value::Object(values)))
+    }
+}
+
+/// A number; otherwise a text, which is reported when the file is read.
+fn value_of(text: &str) -> Value {
+    // The expression may also match the full stop of a sentence.
+    match text.trim().trim_end_matches(['.', ',']).parse::<f64>() {
+        Ok(number) if number.is_finite() => number.into(),
+        Ok(_) => "NaN".into(),
+        Err(_) => text.into(),
+    }
+}
+
+/// Removes the control sequences of terminals, which end with a letter.
+fn without_colours(line: &str) -> String {
+    let mut parts = line.split("\x1b[");
+    let first = parts.next();
+    let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
+    first.into_iter().chain(rest).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_get_the_last_printed_position() {
+        let patterns = [("epoch", r"Epoch (\d+)"), ("loss", r"loss: (\S+)$")];
+        let patterns = patterns.map(|(name, pattern)| (name.to_owned(), pattern.to_owned()));
+        let mut printed = Printed::new(PrintedMetrics::new(&patterns.into()).unwrap());
+        for (line, expected) in [
+            ("loss: 1e-3\r\n", Some(r#"{"loss":0.001}"#)),
+            ("Epoch 2/9", None),
+            (
+                "\x1b[1mloss: \x1b[32m0.5\x1b[0m.",
+                Some(r#"{"loss":0.5,"epoch":2.0}"#),
+            ),
+            ("Epoch 3 loss: nan", Some(r#"{"loss":"NaN","epoch":3.0}"#)),
+            ("loss: \"low\"", Some(r#"{"loss":"\"low\"","epoch":3.0}"#)),
+            ("done", None),
+        ] {
+            assert_eq!(printed.read(line).as_deref().map(str::trim_end), expected);
+        }
+    }
+}

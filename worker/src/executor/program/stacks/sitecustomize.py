@@ -1,0 +1,44 @@
+"""Lets the worker ask each Python process of a trial for its stacks.
+
+On SIGURG, faulthandler writes them to a file, which the worker finds among the open files of the
+process. Processes that do not handle this signal ignore it.
+"""
+
+import faulthandler
+import os
+import signal
+import sys
+from importlib.machinery import PathFinder
+
+_files: "list[int]" = []
+
+
+def _register() -> None:
+    """Give this process a file of its own."""
+    try:
+        folder = os.path.dirname(os.environ["BONFIRE_METRICS"])
+        path = os.path.join(folder, f"bonfire-stacks-{os.getpid()}")
+        _files.append(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600))
+        os.unlink(path)
+        faulthandler.register(signal.SIGURG, file=_files[-1], all_threads=True)
+    except (KeyError, OSError, RuntimeError):
+        pass  # the program must run all the same
+
+
+def _run_hidden_module() -> None:
+    """Run the module of the same name that Python would have run without this one."""
+    here = os.path.dirname(os.path.abspath(__file__))
+    paths = [os.path.abspath(path) for path in sys.path]
+    later = paths[paths.index(here) + 1 :] if here in paths else []
+    spec = PathFinder.find_spec("sitecustomize", [p for p in later if p != here])
+    if spec and spec.loader:
+        from importlib.util import module_from_spec
+
+        sys.modules["sitecustomize"] = module = module_from_spec(spec)
+        spec.loader.exec_module(module)
+
+
+_register()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_register)
+_run_hidden_module()

@@ -1,0 +1,360 @@
+//! Prepares the files, variables and cores of a program, and starts it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::{PrintedMetrics, Program};
+use bonfire_domain::view::parameters_json;
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use super::affinity::Cores;
+use super::child::{Child, decide_end};
+use super::container::{Container, ImageSource, Images, named_paths};
+use super::environment::Environment;
+use super::folder::{self, Folder};
+use super::printed::Printed;
+use super::shards::Shards;
+use super::tree::kill_descendants;
+use super::variables::{Variables, secrets_of, worker_variables};
+use super::{METRICS, READ_INTERVAL, group, io_failed, module, python_dir, root_cause};
+use crate::executor::frame::{ExecutorMessage, LocalProgram, Runtime};
+use crate::executor::spawn::SAME_BINARY;
+use crate::executor::trial::Trial;
+use crate::keep::note_sent;
+
+/// Environment variable with the address for MLflow's client.
+const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
+
+/// A running program, and what it uses.
+pub(super) struct Started {
+    pub folder: Folder,
+    pub variables: Variables,
+    /// Texts that must not be shown.
+    pub secrets: Vec<String>,
+    pub child: Child,
+    pub shards: Shards,
+    /// Keeps the environment of the program from being deleted.
+    _environment: Option<Environment>,
+    _cores: Cores,
+}
+
+struct Launch<'a> {
+    trial: &'a Trial<'a>,
+    program: &'a Program,
+    local: &'a LocalProgram,
+    folder: Folder,
+    variables: Variables,
+    secrets: Vec<String>,
+}
+
+/// # Errors
+/// How the attempt ends if the program cannot start.
+pub(super) fn start(
+    trial: &Trial<'_>,
+    program: &Program,
+    command: &[String],
+    local: &LocalProgram,
+) -> Result<Started, AttemptEnd> {
+    let mut launch = Launch::new(trial, program, local)?;
+    let environment = launch.add_files()?;
+    launch.add_inputs()?;
+    let image = program.image.as_deref().map(|name| launch.image(name));
+    let image = image.transpose()?;
+    let (group, launch_variables) =
+        group::join(trial, command, local.threads, &launch.folder.error)?;
+    for (name, value) in launch_variables {
+        // The user's settings take precedence.
+        if !program.env.contains_key(name) {
+            launch.variables.0.insert(name.to_owned(), value);
+        }
+    }
+    let shards = Shards::start(launch.folder.shards.clone(), group);
+    let shards = shards.map_err(io_failed("start a thread"))?;
+    note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
+    let cores = Cores::claim(local.threads, trial.spec.resources.gpu > 0.0);
+    let mut command = match &image {
+        Some((runtime, image)) => launch.container(*runtime, image, &cores)?.command(command),
+        None => launch.command(command),
+    };
+    command.current_dir(&launch.folder.work);
+    cores.restrict(&mut command);
+    let child = launch.spawn(command)?;
+    Ok(Started {
+        folder: launch.folder,
+        variables: launch.variables,
+        secrets: launch.secrets,
+        child,
+        shards,
+        _environment: environment,
+        _cores: cores,
+    })
+}
+
+impl<'a> Launch<'a> {
+    fn new(
+        trial: &'a Trial<'a>,
+        program: &'a Program,
+        local: &'a LocalProgram,
+    ) -> Result<Launch<'a>, AttemptEnd> {
+        let variables = Variables::new(program, &worker_variables(), local.threads);
+        let mut variables = variables.map_err(|name| {
+            let kind = if program.secrets.contains(&name) {
+                "secret"
+            } else {
+                "variable"
+            };
+            let text = format!("the {kind} {name} is not set in the environment of this worker");
+            failed(Failure::Unusable, text)
+        })?;
+        variables.0.extend(local.gpu_variables.iter().cloned());
+        // A program may use its own MLflow server.
+        if !variables.0.contains_key(MLFLOW_URI) {
+            variables.0.extend(local.mlflow_variables.iter().cloned());
+            variables.exclude_from_proxy();
+        }
+        let mut secrets = secrets_of(&program.secrets);
+        // This address contains a secret, and MLflow's client prints it.
+        let uri = local
+            .mlflow_variables
+            .iter()
+            .find(|(name, _)| name == MLFLOW_URI);
+        secrets.extend(uri.map(|(_, uri)| uri.clone()));
+        let folder =
+            Folder::make(&trial.begin.spool).map_err(io_failed("make the trial's folder"))?;
+        set(&mut variables, "BONFIRE_PARAMS", &folder.params);
+        set(&mut variables, METRICS, &folder.metrics);
+        set(&mut variables, "BONFIRE_STOP", &folder.stop);
+        set(&mut variables, "BONFIRE_SAVES", &folder.saves);
+        if program.image.is_none() {
+            module::add_import_path(&local.worker_dir, &mut variables);
+        }
+        Ok(Launch {
+            trial,
+            program,
+            local,
+            folder,
+            variables,
+            secrets,
+        })
+    }
+
+    /// Fills the working directory. Runs `setup` if this worker has not done so yet.
+    fn add_files(&mut self) -> Result<Option<Environment>, AttemptEnd> {
+        let (trial, archive) = (self.trial, self.local.archive.as_ref());
+        let Some(setup) = &self.program.setup else {
+            if let Some(archive) = archive {
+                folder::unpack(archive, &self.folder.work)
+                    .map_err(io_failed("unpack the files"))?;
+            }
+            return Ok(None);
+        };
+        let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
+        let parent = self.local.worker_dir.join("environments");
+        let created = Environment::ensure(&parent, setup, archive, &mut self.variables, &mut run);
+        let created = created.map_err(|e| self.failed_step("setup", &e))?;
+        created
+            .copy_files(&self.folder.work)
+            .map_err(io_failed("copy the files"))?;
+        if let Some(installed) = created.installed() {
+            eprintln!("installed: {installed}");
+        }
+        Ok(Some(created))
+    }
+
+    fn failed_step(&self, step: &str, error: &str) -> AttemptEnd {
+        match self.trial.requested_end() {
+            Some(save) => AttemptEnd::on_order(save),
+            None => failed(Failure::Command, format!("{step}: {error}")),
+        }
+    }
+
+    /// Provides the data, the checkpoint and the parameters.
+    fn add_inputs(&mut self) -> Result<(), AttemptEnd> {
+        let Launch {
+            trial,
+            local,
+            folder,
+            variables,
+            ..
+        } = self;
+        if !local.data.is_empty() {
+            folder
+                .link_data(&local.data)
+                .map_err(io_failed("link the data"))?;
+            set(variables, "BONFIRE_DATA", &folder.data);
+        }
+        if let Some(checkpoint) = &trial.begin.resume {
+            let step = checkpoint.manifest.step;
+            let restored = folder.restore(checkpoint).map_err(|e| match e.kind() {
+                io::ErrorKind::Other => failed(Failure::DamagedCheckpoint { step }, root_cause(&e)),
+                // The checkpoint may be intact, for example if the disk of this machine is full.
+                _ => io_failed("restore the checkpoint")(e),
+            })?;
+            set(variables, "BONFIRE_RESUME", &restored);
+        }
+        let order = &trial.begin.order;
+        let has_length = trial.spec.has_planned_length();
+        let params = json!({
+            "parameters": parameters_json(&order.parameters),
+            "epochs": has_length.then_some(trial.spec.train.epochs),
+            "trial": order.label,
+            "attempt": order.id.attempt.without_member().0,
+        });
+        fs::write(&folder.params, params.to_string()).map_err(io_failed("write the parameters"))
+    }
+
+    /// Gets the image and reports its digest. Returns the runtime, and what that calls the image.
+    fn image(&self, name: &str) -> Result<(Runtime, String), AttemptEnd> {
+        let (trial, local) = (self.trial, self.local);
+        let runtime = local.runtime.ok_or_else(|| {
+            let text = "image needs apptainer, podman or docker, and this worker has none of them in its PATH";
+            failed(Failure::Unusable, text)
+        })?;
+        let label = &trial.begin.order.label;
+        let source = match (self.program.local_image(), &local.image) {
+            (None, _) => ImageSource::Registry {
+                name,
+                sweep: label.rsplit_once('/').map_or(label, |(sweep, _)| sweep),
+            },
+            (Some(path), uploaded) => ImageSource::File {
+                path: uploaded
+                    .as_ref()
+                    .map_or_else(|| self.folder.work.join(path), |file| file.path.clone()),
+                is_sif: !path.ends_with(".tar"),
+                digest: uploaded.as_ref().map(|file| file.blob.digest),
+            },
+        };
+        // The download of a large image prints nothing for a long time.
+        let progress = trial.outbox.progress_reporter();
+        let images = Images {
+            runtime,
+            folder: local.worker_dir.join("images"),
+            run: &|command| run_to_end(trial, command, &self.secrets, &progress),
+            wait: &|| {
+                progress();
+                trial.inbox.wait_end(READ_INTERVAL).is_none()
+            },
+        };
+        let pinned = self.program.image_digest.as_deref();
+        let found = images.ensure(&source, pinned);
+        let (image, digest) = found.map_err(|e| self.failed_step(&format!("image {name}"), &e))?;
+        eprintln!("image: {name}, {digest}");
+        if pinned.is_none() {
+            trial
+                .outbox
+                .send(&ExecutorMessage::ImageResolved { digest });
+        }
+        Ok((runtime, image))
+    }
+
+    fn container<'b>(
+        &'b self,
+        runtime: Runtime,
+        image: &'b str,
+        cores: &Cores,
+    ) -> Result<Container<'b>, AttemptEnd> {
+        let Launch {
+            trial,
+            program,
+            local,
+            folder,
+            ..
+        } = self;
+        let owner = fs::create_dir(&folder.home).and_then(|()| fs::metadata(&folder.home));
+        let owner = owner.map_err(io_failed("make a home folder"))?;
+        let named = program.env.keys().chain(&program.env_names);
+        let named = named_paths(named.filter_map(|name| self.variables.0.get(name)));
+        let python = python_dir(&local.worker_dir);
+        // The files in `BONFIRE_DATA` are links.
+        let cache = local.data.first().and_then(|file| file.path.parent());
+        let mut mounts: BTreeMap<PathBuf, bool> =
+            named.into_iter().map(|path| (path, true)).collect();
+        mounts.extend([(trial.begin.spool.clone(), true), (python.clone(), false)]);
+        mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
+        Ok(Container {
+            runtime,
+            image,
+            variables: &self.variables.0,
+            secrets: &program.secrets,
+            mounts: mounts.into_iter().collect(),
+            work: &folder.work,
+            home: &folder.home,
+            python,
+            gpu: local.gpus.first().map(String::as_str),
+            cores: cores.numbers(),
+            memory_bytes_max: trial.spec.resources.memory,
+            user: (owner.uid(), owner.gid()),
+        })
+    }
+
+    fn command(&self, arguments: &[String]) -> Command {
+        let mut executable = arguments.first().cloned().unwrap_or_default();
+        // Uses the binary of the worker, wherever it is installed. Its path is not valid any more after an upgrade.
+        if executable == "bonfire" {
+            let path = std::env::current_exe().ok().filter(|path| path.exists());
+            let path = path.unwrap_or_else(|| SAME_BINARY.into());
+            executable = path.display().to_string();
+        }
+        let mut command = self.variables.command(&executable);
+        command.args(arguments.iter().skip(1));
+        command
+    }
+
+    fn spawn(&self, command: Command) -> Result<Child, AttemptEnd> {
+        let metrics = PrintedMetrics::new(&self.program.metrics);
+        let mut printed = Printed::new(metrics.map_err(|e| failed(Failure::Unusable, e))?);
+        let file = File::options().append(true).open(&self.folder.metrics);
+        let mut file = file.map_err(io_failed("open the file for metrics"))?;
+        let on_line = move |line: &str| {
+            if let Some(Err(error)) = printed
+                .read(line)
+                .map(|line| file.write_all(line.as_bytes()))
+            {
+                eprintln!("cannot record a printed metric: {error}");
+            }
+        };
+        let executable = command.get_program().to_owned();
+        Child::start(command, self.trial, self.secrets.clone(), on_line).map_err(|e| {
+            failed(
+                Failure::Unusable,
+                format!("cannot start {executable:?}: {e}"),
+            )
+        })
+    }
+}
+
+fn set(variables: &mut Variables, name: &str, path: &Path) {
+    let path = path.display().to_string();
+    variables.0.insert(name.to_owned(), path);
+}
+
+/// Runs a command until it ends, or until the attempt must end. Calls `on_wait` regularly.
+fn run_to_end(
+    trial: &Trial<'_>,
+    command: Command,
+    secrets: &[String],
+    on_wait: impl Fn(),
+) -> Result<(), String> {
+    let child = Child::start(command, trial, secrets.to_vec(), |_| {});
+    let mut child = child.map_err(|e| e.to_string())?;
+    while !child.has_ended() {
+        if trial.requested_end().is_some() {
+            child.signal(Signal::SIGKILL);
+        }
+        on_wait();
+        child.wait(trial, READ_INTERVAL, false);
+    }
+    let (status, kernel_oom) = child.status();
+    kill_descendants();
+    match decide_end(&status, kernel_oom, &child.finish_log()) {
+        AttemptEnd::Reached => Ok(()),
+        AttemptEnd::Failed { detail, .. } => Err(detail),
+        other => Err(other.to_string()),
+    }
+}

@@ -1,0 +1,81 @@
+//! Downloads what a user's program needs.
+
+use std::path::Path;
+
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::StartOrder;
+use bonfire_domain::spec::Program;
+
+use super::{Loader, from_data_error};
+use crate::cache::Pin;
+use crate::executor::frame::{LocalBlob, LocalProgram, Runtime};
+use crate::executor::metrics_file;
+use crate::mlflow::MlflowProxy;
+
+impl Loader {
+    /// Downloads the files of a program and of its dataset.
+    pub(super) async fn load_program(
+        &self,
+        order: &StartOrder,
+        program: &Program,
+        pins: &mut Vec<Pin>,
+    ) -> Result<LocalProgram, AttemptEnd> {
+        if !self.host.runs_programs {
+            let text = "this worker runs only built-in models: it was started with --no-programs or `programs = false`";
+            return Err(failed(Failure::Unusable, text));
+        }
+        let archive = self.fetch_optional(program.archive, pins).await?;
+        let image = self.fetch_optional(program.image_file, pins).await?;
+        let data = match order.dataset {
+            Some(version) => {
+                let (_, files) = self.dataset(version).await?;
+                self.fetch_files(files, pins)
+                    .await
+                    .map_err(from_data_error)?
+            }
+            None => Vec::new(),
+        };
+        let metrics_file = metrics_file(&self.spool_of(order));
+        let from = order.from.as_ref();
+        let add = |proxy: &MlflowProxy| {
+            proxy.add_trial(
+                &order.label,
+                (self.host.worker, order.id),
+                from,
+                metrics_file,
+            )
+        };
+        let variables = self.host.mlflow.as_ref().map(add).transpose();
+        let mut mlflow_variables = variables
+            .map_err(|e| failed(Failure::Io, e))?
+            .unwrap_or_default();
+        let host = self.host.address.for_coordinator().await;
+        mlflow_variables.push(("BONFIRE_HOST".to_owned(), host));
+        let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
+        Ok(LocalProgram {
+            archive,
+            data,
+            worker_dir,
+            mlflow_variables,
+            secrets: program.secrets.clone(),
+            runtime: program.image.as_ref().and_then(|_| Runtime::find()),
+            image,
+            ..LocalProgram::default()
+        })
+    }
+
+    async fn fetch_optional(
+        &self,
+        blob: Option<BlobRef>,
+        pins: &mut Vec<Pin>,
+    ) -> Result<Option<LocalBlob>, AttemptEnd> {
+        let Some(blob) = blob else {
+            return Ok(None);
+        };
+        pins.push(self.fetcher.cache.pin([blob.digest]));
+        let fetched = self.fetcher.fetch(blob, false).await;
+        fetched.map_err(|e| failed(Failure::Io, e))?;
+        Ok(Some(self.local_blob(blob)))
+    }
+}
