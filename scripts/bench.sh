@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Benchmarks: scripts/bench.sh [GROUP [ID ...]]. Prints one JSON object per line. The scripts of the programs that bonfire is compared with
-# are in bench/peers and in the folder peers of $BONFIRE_SHARED (default ../shared).
+# Benchmarks: scripts/bench.sh [GROUP [ID ...]] [--pairs N]. Prints one JSON object per line. Each benchmark first installs the programs that
+# it compares bonfire with, by calling bench/peers/install.sh.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
@@ -12,5 +12,6 @@ if [ "${1:-}" = gpu ]; then
   PYTHONPATH=tests/gpu exec scripts/python.sh bench/gpu_calls.py "${@:2}"
 fi
 
-cargo build --release --locked --package bonfire --package bonfire-bench --package bonfire-engine --bins >&2
+# If LIBTORCH is set (docs/gpu.md), T2 also measures the engine torch.
+cargo build --release --locked ${LIBTORCH:+--features=bonfire/torch} --package bonfire --package bonfire-bench --package bonfire-engine --bins >&2
 exec "$CARGO_TARGET_DIR/release/bonfire-bench" "$@"

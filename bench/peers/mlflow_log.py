@@ -7,15 +7,12 @@ usage: mlflow_log.py [URL]; without one, an MLflow server with SQLite and one pr
 import http.client
 import json
 import os
-import signal
 import socket
-import subprocess
 import sys
-import tempfile
 import time
-import urllib.request
-from pathlib import Path
 from urllib.parse import urlsplit
+
+from servers import mlflow_server
 
 SINGLES, BATCHES = 500, 50
 
@@ -67,35 +64,11 @@ def measure(client):
     return {"single": 1000 * median(singles), "batch": 1000 * median(batches)}
 
 
-def server(folder):
-    """MLflow's own, and where it answers."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    mlflow = Path(sys.executable).with_name("mlflow")
-    store = [f"--backend-store-uri=sqlite:///{folder}/runs.db", f"--artifacts-destination={folder}/files"]
-    command = [mlflow, "server", *store, "--host=127.0.0.1", f"--port={port}", "--workers=1"]
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True)
-    url = f"http://127.0.0.1:{port}"
-    while process.poll() is None:
-        try:
-            urllib.request.urlopen(f"{url}/health", timeout=1)
-            return process, url
-        except OSError:
-            time.sleep(0.2)
-    raise SystemExit("MLflow's server does not start")
-
-
 def main():
     if len(sys.argv) > 1:
         return print(json.dumps(measure(Client(sys.argv[1]))))
-    with tempfile.TemporaryDirectory() as folder:
-        process, url = server(folder)
-        try:
-            print(json.dumps(measure(Client(url))))
-        finally:
-            os.killpg(process.pid, signal.SIGTERM)
-            process.wait()
+    with mlflow_server() as url:
+        print(json.dumps(measure(Client(url))))
 
 
 main()

@@ -1,102 +1,84 @@
-//! Runs the scripts that measure other programs, and reads their results. If they are missing, a benchmark has no comparison.
+//! Installs other programs when a benchmark needs them, and runs the scripts in `bench/peers` that measure them.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use anyhow::Context;
-use serde::Deserialize;
-use serde_json::Value;
+use anyhow::{Context, ensure};
+use serde::de::DeserializeOwned;
 
 use crate::testbed::output;
 
-/// A script that measures another program, and the Python environment in which that program is installed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Baseline {
-    python: PathBuf,
-    script: PathBuf,
+const PEERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers");
+/// Keeps MLflow and Ray from reporting their use to their makers.
+const NO_TELEMETRY: [(&str, &str); 2] = [
+    ("MLFLOW_DISABLE_TELEMETRY", "true"),
+    ("RAY_USAGE_STATS_ENABLED", "0"),
+];
+
+/// A script in `bench/peers`, and a Python that has the packages for it.
+#[derive(Clone, Debug)]
+pub struct Script {
+    pub python: PathBuf,
+    pub path: PathBuf,
 }
 
-/// The folder with the scripts and the benchmark tables: `$BONFIRE_SHARED`, or `../shared`.
-pub fn shared() -> PathBuf {
-    std::env::var_os("BONFIRE_SHARED").map_or_else(|| PathBuf::from("../shared"), PathBuf::from)
-}
-
-/// The folder with the Python environments: `$PEERS`, or `~/.cache/bonfire-peers`.
-fn environments() -> Option<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let home = || set("HOME").map(|home| home.join(".cache/bonfire-peers"));
-    set("PEERS").or_else(home)
-}
-
-/// The Python of an environment, if it exists. `v` has MLflow and libraries for data, and `vt` has PyTorch; `peers/setup.sh` in the shared
-/// folder creates them.
-pub fn python(environment: &str) -> Option<PathBuf> {
-    let python = environments()?.join(environment).join("bin/python");
-    python.is_file().then_some(python)
-}
-
-impl Baseline {
-    /// Finds `peers/SCRIPT` in the shared folder, and the Python environment. Returns `None` if one of them is missing.
-    pub fn find(script: &str, environment: &str) -> Option<Baseline> {
-        let found = Baseline::at(&shared(), &environments()?, script, environment);
-        if found.is_none() {
-            eprintln!("  no comparison: {script} or its environment {environment} does not exist");
-        }
-        found
-    }
-
-    fn at(shared: &Path, environments: &Path, script: &str, environment: &str) -> Option<Baseline> {
-        let python = environments.join(environment).join("bin/python");
-        let script = shared.join("peers").join(script);
-        (python.is_file() && script.is_file()).then_some(Baseline { python, script })
-    }
-
-    /// Runs the script and returns `field` (`a.b` is b in a) of its first result with this `case`.
-    ///
-    /// # Errors
-    /// The script fails, or its result does not have the field.
-    pub fn measure(&self, arguments: &[&str], case: &str, field: &str) -> anyhow::Result<f64> {
-        value(&self.results(arguments)?, "case", case, field)
-    }
-
-    /// Runs the script and returns its results, for [`value`].
-    ///
-    /// # Errors
-    /// The script fails or has no results.
-    pub fn results(&self, arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
-        let folder = tempfile::tempdir()?;
-        let result = folder.path().join("result.json");
-        let mut command = Command::new(&self.python);
-        command
-            .arg(std::fs::canonicalize(&self.script)?)
-            .args(arguments)
-            .arg("--json")
-            .arg(&result)
-            .current_dir(folder.path());
-        output(&mut command)?;
-        #[derive(Deserialize)]
-        struct Document {
-            results: Vec<Value>,
-        }
-        let document: Document = serde_json::from_slice(&std::fs::read(&result)?)?;
-        Ok(document.results)
-    }
-}
-
-/// The `field` (`a.b` is b in a) of the first result whose `key` is `wanted`.
+/// Installs a program or a Python environment with `bench/peers/install.sh`, unless it is there. Returns the path of the program, or of the
+/// environment's Python.
 ///
 /// # Errors
-/// There is no such number.
-pub fn value(
-    results: &[Value],
-    key: &str,
-    wanted: impl Into<Value>,
-    field: &str,
-) -> anyhow::Result<f64> {
-    let wanted = wanted.into();
-    let found = results.iter().find(|result| result[key] == wanted);
-    let found = found.and_then(|r| field.split('.').try_fold(r, |r, key| r.get(key))?.as_f64());
-    found.with_context(|| format!("no {field} where {key} is {wanted}"))
+/// It cannot be installed. The reason is on standard error.
+pub fn install(name: &str) -> anyhow::Result<PathBuf> {
+    let mut command = Command::new(Path::new(PEERS).join("install.sh"));
+    let installed = command.arg(name).stderr(Stdio::inherit()).output();
+    let installed = installed.context("cannot start bench/peers/install.sh")?;
+    ensure!(installed.status.success(), "{name} is not installed");
+    Ok(String::from_utf8(installed.stdout)?.trim_end().into())
+}
+
+/// Like [`install`], for a program that bonfire is compared with. Without it, bonfire is measured alone.
+pub fn install_peer(name: &str) -> Option<PathBuf> {
+    let report = |error: &anyhow::Error| eprintln!("  no comparison: {error:#}");
+    install(name).inspect_err(report).ok()
+}
+
+impl Script {
+    pub fn new(python: impl Into<PathBuf>, name: &str) -> Script {
+        Script {
+            python: python.into(),
+            path: Path::new(PEERS).join(name),
+        }
+    }
+
+    /// The script with the packages of `bench/peers/requirements/ENVIRONMENT.txt`. `None` if they cannot be installed.
+    pub fn of_peer(environment: &str, name: &str) -> Option<Script> {
+        install_peer(environment).map(|python| Script::new(python, name))
+    }
+
+    pub fn command(&self) -> Command {
+        let mut command = Command::new(&self.python);
+        command.arg(&self.path).envs(NO_TELEMETRY);
+        command
+    }
+
+    /// Runs the script and returns its result.
+    ///
+    /// # Errors
+    /// See [`result`].
+    pub fn run<T: DeserializeOwned>(&self, arguments: &[impl AsRef<OsStr>]) -> anyhow::Result<T> {
+        result(self.command().args(arguments))
+    }
+}
+
+/// Runs a script and reads its result: JSON on the last line of its output, since the measured programs print there, too.
+///
+/// # Errors
+/// The script fails, or its last line is not such a result.
+pub fn result<T: DeserializeOwned>(command: &mut Command) -> anyhow::Result<T> {
+    let text = output(command)?;
+    let last = text.lines().last().unwrap_or_default();
+    let arguments = command.get_args();
+    serde_json::from_str(last).with_context(|| format!("{arguments:?} printed {last:?}"))
 }
 
 #[cfg(test)]
@@ -105,29 +87,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_baseline_needs_its_script_and_its_environment() {
-        let folder = tempfile::tempdir().unwrap();
-        let (shared, environments) = (folder.path().join("s"), folder.path().join("e"));
-        let find = || Baseline::at(&shared, &environments, "a.py", "v");
-        assert_eq!(find(), None);
-        std::fs::create_dir_all(shared.join("peers")).unwrap();
-        std::fs::write(shared.join("peers/a.py"), "").unwrap();
-        assert_eq!(find(), None);
-        std::fs::create_dir_all(environments.join("v/bin")).unwrap();
-        std::fs::write(environments.join("v/bin/python"), "").unwrap();
-        assert!(find().is_some());
+    fn the_result_is_the_last_line() {
+        let read = |script| result::<[f64; 2]>(Command::new("sh").args(["-c", script]));
+        assert_eq!(read("echo started; echo [1.5, 2]").unwrap(), [1.5, 2.0]);
+        assert!(read("echo [1.5]").is_err());
+        assert!(read("true").is_err());
+        assert!(read("echo [1.5, 2]; exit 1").is_err());
     }
 
     #[test]
-    fn results_are_read_by_case() {
-        let text =
-            r#"[{"case": "init", "s": 2}, {"case": "noop", "rate": 50.5, "ms": {"p50": 3}}]"#;
-        let results: Vec<Value> = serde_json::from_str(text).unwrap();
-        let read = |case, field| value(&results, "case", case, field);
-        assert_eq!(read("noop", "rate").unwrap(), 50.5);
-        assert_eq!(read("noop", "ms.p50").unwrap(), 3.0);
-        assert!(read("noop", "ms.p99").is_err());
-        assert!(read("noop", "other").is_err());
-        assert!(read("gone", "rate").is_err());
+    fn a_peer_that_cannot_be_installed_gives_no_comparison() {
+        let error = install("unknown").unwrap_err();
+        assert_eq!(error.to_string(), "unknown is not installed");
+        assert!(Script::of_peer("unknown", "pytorch.py").is_none());
+    }
+
+    #[test]
+    fn requirements_have_exact_versions() {
+        for entry in std::fs::read_dir(Path::new(PEERS).join("requirements")).unwrap() {
+            let path = entry.unwrap().path();
+            let text = std::fs::read_to_string(&path).unwrap();
+            for line in text.lines().filter(|line| !line.starts_with('#')) {
+                assert!(line.contains("=="), "{}: {line}", path.display());
+            }
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context;
 
-use crate::baseline::Baseline;
+use crate::baseline::{Script, result};
 use crate::figure::Settings;
 use crate::pairs::{interleave, measure};
 use crate::row::Row;
@@ -62,9 +62,8 @@ fn large_checkpoint(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             lost.parse::<f64>()?.max(1.0),
         ])
     };
-    let torch = Baseline::find("torch_ckpt.py", "vt");
+    let torch = Script::of_peer("torch", "torch_save.py");
     measure(settings, rows, ours, torch, |torch| {
-        let seconds = torch.measure(&["--reps", "1"], "torch_save", "save_fsync_s")?;
-        Ok([seconds * 1e3; 2])
+        Ok([result(&mut torch.command())?; 2])
     })
 }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bonfire_collective::{Group, GroupError, Identity, Member};
 
-use crate::baseline::{Baseline, value};
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::pairs::{measure, median};
 use crate::row::Row;
 
-/// The same sizes in bytes as in `gloo_allreduce.py`, which is in `$BONFIRE_SHARED/peers`.
+/// Sizes of the arrays in bytes.
 const SIZES: [usize; 5] = [4 << 10, 1 << 20, 4 << 20, 40 << 20, 100 << 20];
 /// Measuring time per size in seconds.
 const SECONDS: &str = "0.5";
@@ -34,6 +34,7 @@ pub fn through_memory(settings: &Settings) -> anyhow::Result<Vec<Row>> {
 }
 
 fn all_reduce(settings: &Settings, id: &str, host: &str) -> anyhow::Result<Vec<Row>> {
+    let gloo = Script::of_peer("torch", "gloo_all_reduce.py");
     let mut rows = Vec::new();
     for members in [2, 4] {
         let row = |bytes: usize| {
@@ -45,16 +46,16 @@ fn all_reduce(settings: &Settings, id: &str, host: &str) -> anyhow::Result<Vec<R
             (name, "ms", "Gloo")
         };
         let ours = || reduce_times(members, host);
-        let theirs = |gloo: &Baseline| {
-            let results = gloo.results(&["--procs", &members.to_string(), "--secs", SECONDS])?;
-            let mut times = [0.0; SIZES.len()];
-            for (time, bytes) in times.iter_mut().zip(SIZES) {
-                *time = value(&results, "bytes", bytes, "median_ms")?;
-            }
-            Ok(times)
-        };
-        let gloo = Baseline::find("gloo_allreduce.py", "vt");
-        rows.extend(measure(settings, SIZES.map(row), ours, gloo, theirs)?);
+        let mut arguments = vec![members.to_string(), SECONDS.to_owned()];
+        arguments.extend(SIZES.map(|bytes| bytes.to_string()));
+        let theirs = |gloo: &&Script| gloo.run(&arguments);
+        rows.extend(measure(
+            settings,
+            SIZES.map(row),
+            ours,
+            gloo.as_ref(),
+            theirs,
+        )?);
     }
     Ok(rows)
 }

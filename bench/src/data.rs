@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::ensure;
@@ -14,13 +13,11 @@ use bonfire_data::{
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 
-use crate::baseline::{Baseline, python, value};
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::pairs::measure;
 use crate::row::Row;
-use crate::testbed::output;
 
-const DUCKDB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/duckdb_copy.py");
 const ROWS: u32 = 10_000_000;
 
 /// I1: seconds to import a CSV file with 10 million rows and 5 columns, compared with DuckDB's `COPY` to Parquet.
@@ -44,9 +41,9 @@ pub fn rows_from_csv(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     };
     let target = folder.path().join("rows.parquet");
     let rows = [("I1 import of 10 million rows", "s", "DuckDB")];
-    measure(settings, rows, ours, python("v"), |python| {
-        let seconds = output(Command::new(python).arg(DUCKDB).args([&source, &target]))?;
-        Ok([seconds.trim().parse()?])
+    let duckdb = Script::of_peer("duckdb", "duckdb_copy.py");
+    measure(settings, rows, ours, duckdb, |duckdb| {
+        Ok([duckdb.run(&[&source, &target])?])
     })
 }
 
@@ -107,15 +104,9 @@ pub fn features_in_time(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     };
     let name = "J1 point-in-time join";
     let rows = [(name, "s", "Feast"), (name, "s", "pandas")];
-    let script = Baseline::find("feast_pit.py", "vf");
-    let mut rows = measure(settings, rows, ours, script, |script| {
-        let results = script.results(&["--online", "0"])?;
-        let seconds = |case| value(&results, "case", case, "wall_s");
-        Ok([
-            seconds("feast get_historical_features")?,
-            seconds("pandas merge_asof")?,
-        ])
-    })?;
+    let feast = Script::of_peer("feast", "feast_join.py");
+    let sizes = [LABELS, VIEWS, FEATURES, ENTITIES, DAYS].map(|size| size.to_string());
+    let mut rows = measure(settings, rows, ours, feast, |feast| feast.run(&sizes))?;
     // Without a comparison, both are the same.
     rows.dedup();
     Ok(rows)

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use crate::baseline::Baseline;
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::pairs::measure;
 use crate::row::Row;
@@ -19,13 +19,11 @@ const LONG_TRIALS: u32 = 40;
 /// Limited by syncing the log, then by the CPU time of the coordinator's loop.
 pub fn trials_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let bed = TestBed::up(SLOTS)?;
-    let arguments = format!("--trials {TRIALS} --sleep-trials 0 --slots {SLOTS}");
-    let arguments: Vec<&str> = arguments.split(' ').collect();
-    let ray = Baseline::find("ray_tune_noop.py", "v");
+    let ray = Script::of_peer("ray", "ray_tune.py");
     let rows = [("D1 no-op trials per second", "1/s", "Ray Tune")];
     let ours = || Ok([run_trials(&bed)?]);
     measure(settings, rows, ours, ray, |ray| {
-        Ok([ray.measure(&arguments, "noop", "trials_per_s")?])
+        Ok([ray.run(&[TRIALS.to_string(), SLOTS.to_string()])?])
     })
 }
 

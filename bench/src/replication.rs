@@ -1,6 +1,7 @@
 //! Measures three coordinators on this machine: changes per second, and the time without a leader after one is lost.
 
 use std::net::TcpListener;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use bonfire_proto::wire::ControlSweep;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::baseline::Baseline;
+use crate::baseline::{Script, install, install_peer, result};
 use crate::figure::Settings;
 use crate::pairs::measure;
 use crate::row::Row;
@@ -139,7 +140,7 @@ impl Coordinators {
     }
 
     /// Confirmed changes per second, with one connection per client.
-    fn changes(&self) -> anyhow::Result<f64> {
+    fn changes(&self, h2load: &Path) -> anyhow::Result<f64> {
         let leader = &self.addresses[self.leader()?];
         let body = self.folder.path().join("body");
         std::fs::write(&body, pause(&self.sweep)?)?;
@@ -153,14 +154,14 @@ impl Coordinators {
             "te: trailers",
             &authorization,
         ];
-        let mut h2load = Command::new("h2load");
+        let mut h2load = Command::new(h2load);
         h2load
             .args(options.split(' '))
             .args(headers.map(|header| format!("--header={header}")))
             .arg("--data")
             .arg(&body)
             .arg(format!("http://{leader}/bonfire.v1.Control/ControlSweep"));
-        let text = output(&mut h2load).context("h2load, which is part of nghttp2, is needed")?;
+        let text = output(&mut h2load)?;
         let confirmed = succeeded(&text).with_context(|| format!("h2load printed {text:?}"))?;
         let entries = self.status()?.1 - before;
         ensure!(
@@ -208,12 +209,14 @@ async fn change(fleet: &Fleet, sweep: &str) -> bool {
 /// R1: changes per second with 256 clients and three coordinators. Compared with etcd with as many nodes and the same load generator.
 pub fn changes_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let name = "R1 changes per second, 3 coordinators, 256 clients";
-    let ours = || Ok([Coordinators::start()?.changes()?]);
-    let (clients, seconds) = (CLIENTS.to_string(), SECONDS.to_string());
-    let arguments = ["--nodes", "3", "--clients", &clients, "--secs", &seconds];
-    let etcd = Baseline::find("etcd_put.py", "v");
+    let h2load = install("h2load")?;
+    let ours = || Ok([Coordinators::start()?.changes(&h2load)?]);
+    let etcd = install_peer("etcd");
     measure(settings, [(name, "1/s", "etcd")], ours, etcd, |etcd| {
-        Ok([etcd.measure(&arguments, "put", "puts_per_s")?])
+        let mut command = Script::new("python3", "etcd_put.py").command();
+        command.args([etcd, &h2load]);
+        command.args([CLIENTS.to_string(), SECONDS.to_string()]);
+        Ok([result(&mut command)?])
     })
 }
 

@@ -4,13 +4,13 @@ use std::process::Command;
 
 use serde::Deserialize;
 
-use crate::baseline::python;
+use crate::baseline::{Script, result};
 use crate::figure::Settings;
 use crate::pairs::measure;
 use crate::row::Row;
-use crate::testbed::{TestBed, output};
+use crate::testbed::TestBed;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/mlflow_log.py");
+const SCRIPT: &str = "mlflow_log.py";
 
 /// Milliseconds per request.
 #[derive(Deserialize)]
@@ -25,24 +25,26 @@ struct Times {
 pub fn logging(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let bed = TestBed::start(&["coordinator", "--port", "0"])?;
     let (address, token) = bed.address_and_token()?;
-    let mlflow = python("v");
-    let any_python = mlflow.clone().unwrap_or("python3".into());
+    let mlflow = Script::of_peer("mlflow", SCRIPT);
+    let client = mlflow
+        .clone()
+        .unwrap_or_else(|| Script::new("python3", SCRIPT));
     let ours = || {
-        let mut command = Command::new(&any_python);
+        let mut command = client.command();
         command.env("MLFLOW_TRACKING_TOKEN", &token);
-        times(command.arg(SCRIPT).arg(format!("http://{address}")))
+        times(command.arg(format!("http://{address}")))
     };
     let rows = [
         ("M2 log a metric", "ms", "MLflow server"),
         ("M2 log a batch of 1,000 metrics", "ms", "MLflow server"),
     ];
     // Without an address, the script starts MLflow's server.
-    measure(settings, rows, ours, mlflow, |python| {
-        times(Command::new(python).arg(SCRIPT))
+    measure(settings, rows, ours, mlflow, |mlflow| {
+        times(&mut mlflow.command())
     })
 }
 
 fn times(command: &mut Command) -> anyhow::Result<[f64; 2]> {
-    let times: Times = serde_json::from_str(&output(command)?)?;
+    let times: Times = result(command)?;
     Ok([times.single, times.batch])
 }

@@ -1,4 +1,4 @@
-//! Measures the search: sweeps with known results, compared with stored runs of Optuna.
+//! Measures the search: sweeps with known results, compared with Optuna.
 
 pub mod ask;
 mod benchmark_table;

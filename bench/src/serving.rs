@@ -1,13 +1,14 @@
 //! Measures how fast a served model answers, with `wrk` as the client.
 
 use std::fmt::Write as _;
+use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use crate::baseline::{Baseline, value};
+use crate::baseline::{Script, install};
 use crate::figure::Settings;
 use crate::pairs::measure;
 use crate::row::Row;
@@ -29,6 +30,7 @@ const SECONDS: &str = "4";
 ///
 /// Limited by reading the model's weights from the processor's outer caches, and by `wrk`, which runs on the same two cores.
 pub fn requests_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
+    let wrk = install("wrk")?;
     let folder = tempfile::tempdir()?;
     train(folder.path())?;
     let rows = [
@@ -45,17 +47,11 @@ pub fn requests_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
             "FastAPI",
         ),
     ];
-    let ours = || serve(folder.path());
-    let fastapi = Baseline::find("serve_fastapi.py", "vt");
+    let serve = |server| serve(server, &wrk, folder.path());
+    let ours = || serve(bonfire(&["serve", "last", "--listen", "127.0.0.1:0"])?);
+    let fastapi = Script::of_peer("torch", "fastapi_serve.py");
     measure(settings, rows, ours, fastapi, |fastapi| {
-        let results = fastapi.results(&["--secs", SECONDS, "--workers", "1"])?;
-        let value = |connections: u32, field| value(&results, "conns", connections, field);
-        Ok([
-            value(1, "rps")?,
-            value(1, "p99_ms")?,
-            value(32, "rps")?,
-            value(32, "p99_ms")?,
-        ])
+        serve(fastapi.command())
     })
 }
 
@@ -97,29 +93,34 @@ impl Drop for Server {
     }
 }
 
-/// Starts a server. Returns the requests per second and the 99th percentile of their time in milliseconds, over one connection and over 32.
-fn serve(folder: &Path) -> anyhow::Result<[f64; 4]> {
-    let mut server = bonfire(&["serve", "last", "--listen", "127.0.0.1:0"])?;
+/// Starts a server that prints its address. Returns the requests per second and the 99th percentile of their time in milliseconds, over one
+/// connection and over 32.
+fn serve(mut server: Command, wrk: &Path, folder: &Path) -> anyhow::Result<[f64; 4]> {
     server.current_dir(folder).stdout(Stdio::piped());
-    let mut server = Server(server.stderr(Stdio::null()).spawn()?);
+    let log = folder.join("server.log");
+    let mut server = Server(server.stderr(File::create(&log)?).spawn()?);
     let stdout = server.0.stdout.take().context("the server has no output")?;
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line)?;
     let address = line.split("http://").nth(1);
-    let address = address.context("the server did not start")?;
+    let address = address.with_context(|| {
+        let log = std::fs::read_to_string(&log).unwrap_or_default();
+        format!("the server did not start:\n{log}")
+    })?;
     let url = format!("http://{}/v1/predict", address.trim());
-    ask(folder, &url, 8)?; // warm
-    let (one, many) = (ask(folder, &url, 1)?, ask(folder, &url, 32)?);
+    let ask = |connections| ask(wrk, folder, &url, connections);
+    ask(8)?; // warm
+    let (one, many) = (ask(1)?, ask(32)?);
     Ok([one.0, one.1, many.0, many.1])
 }
 
 /// Requests per second, and the 99th percentile of their time in milliseconds.
-fn ask(folder: &Path, url: &str, connections: u32) -> anyhow::Result<(f64, f64)> {
-    let mut wrk = Command::new("wrk");
+fn ask(wrk: &Path, folder: &Path, url: &str, connections: u32) -> anyhow::Result<(f64, f64)> {
+    let mut wrk = Command::new(wrk);
     wrk.args(["-t1", &format!("-c{connections}"), &format!("-d{SECONDS}s")])
         .args(["--latency", "-s", "ask.lua", url])
         .current_dir(folder);
-    let text = output(&mut wrk).context("wrk, which apt installs, is needed")?;
+    let text = output(&mut wrk)?;
     ensure!(!text.contains("Non-2xx"), "requests failed: {text}");
     let after = |what: &str| text.split(what).nth(1)?.split_whitespace().next();
     let speed = after("Requests/sec:").and_then(|text| text.parse().ok());

@@ -105,14 +105,6 @@ fn middle_mean(mut values: Vec<f64>) -> f64 {
     mean(&values[quarter..values.len() - quarter])
 }
 
-/// The output of `bench/peers/pytorch.py` with these arguments.
-pub fn pytorch(python: &Path, arguments: &[&str]) -> anyhow::Result<f64> {
-    let script = "bench/peers/pytorch.py";
-    let text = output(Command::new(python).arg(script).args(arguments))?;
-    let number = text.trim().parse();
-    number.with_context(|| format!("{script} printed {text:?}"))
-}
-
 /// The output of `bonfire-step`, run as an executor with so many threads.
 pub fn step_program(arguments: &[&str], threads: &str) -> anyhow::Result<String> {
     let program = std::env::current_exe()?.with_file_name("bonfire-step");

@@ -7,11 +7,11 @@ use anyhow::{Context, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::baseline::python;
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::pairs::measure;
 use crate::row::Row;
-use crate::steps::{Metric, cnn_spec, pytorch, step_ms, step_times};
+use crate::steps::{Metric, cnn_spec, step_ms, step_times};
 use crate::testbed::{TestBed, bonfire, output};
 
 /// G6: samples per second of two workers with one core each, as a share of twice the speed of one. The batch per worker stays the same.
@@ -22,13 +22,14 @@ pub fn efficiency(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         ("cnn", 64, cnn_spec(folder.path())?),
         ("transformer", 32, "bench/specs/transformer.yaml".into()),
     ];
+    let pytorch = Script::of_peer("torch", "pytorch.py");
     let mut rows = Vec::new();
     for (model, batch, spec) in &models {
         let name = format!("G6 data-parallel efficiency of 2 workers, {model}");
         let row = [(name, "share", "PyTorch DDP")];
         let ours = || Ok([weak_scaling_efficiency(spec, *batch)?]);
-        rows.extend(measure(settings, row, ours, python("vt"), |python| {
-            Ok([pytorch(python, &[model])?])
+        rows.extend(measure(settings, row, ours, pytorch.as_ref(), |pytorch| {
+            Ok([pytorch.run(&[model])?])
         })?);
     }
     Ok(rows)

@@ -9,7 +9,7 @@ use bonfire_domain::order::{Order, StartOrder, WorkerStatus};
 use bonfire_proto::client::{Fleet, SessionReceiver};
 use bonfire_proto::wire::ToWorker;
 
-use crate::baseline::Baseline;
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::heartbeats::{send_heartbeats, worker_info};
 use crate::pairs::measure;
@@ -33,12 +33,11 @@ pub fn points_per_second(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         worker += 1;
         Ok([run_load(&bed, worker)?])
     };
-    let arguments = ["--singles", "10", "--runs", "2", "--workers", "1"];
-    let mlflow = Baseline::find("mlflow_logging.py", "v");
+    let mlflow = Script::of_peer("mlflow", "mlflow_batches.py");
     let name = "M1 metric points per second, durable";
     let rows = [(name, "1/s", "MLflow server, log_batch")];
     measure(settings, rows, ours, mlflow, |mlflow| {
-        Ok([mlflow.measure(&arguments, "log_batch_1000", "points_per_s")?])
+        Ok([mlflow.run(&["100"])?])
     })
 }
 

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, ensure};
 
-use crate::baseline::python;
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::pairs::{compare_less, measure};
 use crate::row::Row;
-use crate::steps::{cnn_spec, pytorch, step_ms, step_program};
+use crate::steps::{cnn_spec, step_ms, step_program};
 
 /// T1: milliseconds per step, compared with the plain loop. T1b: four virtual shards, compared with one.
 ///
@@ -30,6 +30,7 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         ("cnn", cnn_spec(folder.path())?),
         ("transformer", "bench/specs/transformer.yaml".into()),
     ];
+    let pytorch = Script::of_peer("torch", "pytorch.py");
     let mut rows = Vec::new();
     for (model, spec) in &models {
         // On a machine with two cores, each of two slots gets one.
@@ -43,8 +44,8 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
                     continue; // built without it
                 }
                 let row = [(name, "ms a step", "PyTorch")];
-                rows.extend(measure(settings, row, ours, python("vt"), |python| {
-                    Ok([pytorch(python, &[model, threads])?])
+                rows.extend(measure(settings, row, ours, pytorch.as_ref(), |pytorch| {
+                    Ok([pytorch.run(&[model, threads])?])
                 })?);
             }
         }

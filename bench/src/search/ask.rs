@@ -7,7 +7,7 @@ use bonfire_domain::search::{
     Ending, Event, Goal, Parameter, Range, Sampler, SamplerKind, Space, Suggestion, Value,
 };
 
-use crate::baseline::Baseline;
+use crate::baseline::Script;
 use crate::figure::Settings;
 use crate::footprint::resident_bytes;
 use crate::pairs::{measure, median};
@@ -26,11 +26,10 @@ pub fn ask(settings: &Settings) -> anyhow::Result<Vec<Row>> {
 
     let name = "H2 ms per suggestion and result after 10,000 trials, p50";
     let ours = || Ok([ask_tell_ms(SamplerKind::Tpe, &reals()?, 10_000, 1_000)?]);
-    let optuna = Baseline::find("optuna_ask.py", "vt");
+    let optuna = Script::of_peer("optuna", "optuna_ask.py");
     let row = [(name, "ms", "Optuna TPE")];
     rows.extend(measure(settings, row, ours, optuna, |optuna| {
-        let arguments = ["--only", "tpe", "--sizes", "10000"];
-        Ok([optuna.measure(&arguments, "ask_tell", "ms.p50")?])
+        Ok([optuna.run(&["10000", "100"])?])
     })?);
 
     for finished in [100, 1_000, 10_000, 100_000] {

@@ -5,7 +5,7 @@ use bonfire_data::read_table;
 use bonfire_domain::spec::check;
 use bonfire_sim::{BestAt, Column, Columns, Rungs, sync_hyperband};
 
-use super::benchmark_table::BenchmarkTable;
+use super::benchmark_table::{BenchmarkTable, BenchmarkTables};
 use super::parallel::{ASHA, LARGE};
 use super::simulate::run_seeds;
 use crate::figure::Settings;
@@ -31,13 +31,11 @@ const REGRET_MAX: f64 = 0.01;
 /// # Errors
 /// A run fails.
 pub fn time_to_best(settings: &Settings) -> anyhow::Result<Vec<Row>> {
-    let (tables, (workers, trials)) = (BenchmarkTable::all()?, LARGE);
-    if tables.is_empty() {
-        return Ok(vec![]);
-    }
+    let written = BenchmarkTables::write()?;
+    let (tables, (workers, trials)) = (&written.tables, LARGE);
     let seeds = settings.pairs.div_ceil(5);
     let search = format!("{ASHA}\n  limit: {{ trials: {trials} }}");
-    let runs = run_seeds(&tables, seeds, workers, |_| search.clone())?;
+    let runs = run_seeds(tables, seeds, workers, |_| search.clone())?;
     let mut pairs = Vec::new();
     for (table, runs) in tables.iter().zip(runs.chunks(seeds as usize)) {
         let columns = read_table(&table.path)?;

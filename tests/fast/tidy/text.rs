@@ -125,11 +125,7 @@ const NOT_OURS: &[&str] = &["Cargo.lock", "LICENSE-APACHE"];
 const FORBIDDEN: &[(&str, &[&str], &str)] = &[
     ("/work/", &[], "a path of one machine"),
     ("/root/", &[], "a path of one machine"),
-    (
-        "../shared",
-        &["scripts/bench.sh", "bench/"],
-        "only the benchmarks look for peers, and do without",
-    ),
+    ("../shared", &[], "a folder outside the repository"),
     ("TODO", &[], "what is not done is left out whole"),
     ("FIXME", &[], "what is not done is left out whole"),
     ("#[ignore", &[], "a test runs or is not there"),
@@ -238,7 +234,7 @@ fn a_forbidden_word_is_found() {
     }
     check("a/src/a.rs", "\n// TODO: more", &["a/src/a.rs:2", "TODO"]);
     check("docs/a.md", "see ../shared/x", &["../shared"]);
-    check("scripts/bench.sh", "see ../shared/x", &[]);
+    check("scripts/bench.sh", "see ../shared/x", &["../shared"]);
     check("scripts/test.sh", "cd /work/main", &["/work/"]);
     check("a/tests/a.rs", "#[ignore = \"slow\"]", &["#[ignore"]);
     check("Cargo.lock", "TODO", &[]);

@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# install.sh NAME: installs something that a benchmark needs, unless it is there, and prints the path of its program.
+# NAME is etcd, h2load, wrk, or a file in requirements/ without .txt. For such a file, the program is the Python of an environment with its
+# packages.
+set -euo pipefail
+here="$(dirname "$0")"
+name="${1:?usage: install.sh NAME}"
+home="$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-$here/../../target}/peers/$name")"
+
+fail() {
+  echo "$name cannot be installed: $1" >&2
+  exit 1
+}
+
+has_apt_as_root() { command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]; }
+
+install_package() { # DEBIAN_PACKAGE
+  if ! command -v "$name" >/dev/null && has_apt_as_root; then
+    echo "  installing $1 with apt-get" >&2
+    { apt-get update && apt-get install --yes --no-install-recommends "$1"; } >/dev/null || true
+  fi
+  command -v "$name" || fail "put it on PATH; Debian and Ubuntu have it in the package $1"
+}
+
+# The package is only unpacked, because installing it would start a service.
+unpack_etcd() {
+  command -v etcd && return
+  if [ ! -x "$home/usr/bin/etcd" ]; then
+    echo "  unpacking etcd-server in $home" >&2
+    rm -rf "$home"
+    mkdir -p "$home"
+    if has_apt_as_root; then apt-get update >/dev/null || true; fi
+    (cd "$home" && apt-get download etcd-server && dpkg --extract etcd-server_*.deb .) >/dev/null ||
+      fail "put it on PATH; Debian and Ubuntu have it in the package etcd-server"
+  fi
+  echo "$home/usr/bin/etcd"
+}
+
+create_environment() {
+  local requirements="$here/requirements/$name.txt"
+  [ -f "$requirements" ] || fail "$requirements does not exist"
+  if ! cmp -s "$requirements" "$home/requirements.txt"; then
+    echo "  installing $requirements in $home" >&2
+    rm -rf "$home"
+    python3 -m venv "$home" >&2 || fail "it needs python3, version 3.11 or newer, with the module venv"
+    "$home/bin/pip" install --quiet --disable-pip-version-check --requirement "$requirements" >&2 ||
+      fail "pip failed on $requirements, whose versions are known to work with Python 3.11 on x86-64 Linux"
+    cp "$requirements" "$home/requirements.txt"
+  fi
+  echo "$home/bin/python"
+}
+
+case "$name" in
+  etcd) unpack_etcd ;;
+  h2load) install_package nghttp2-client ;;
+  wrk) install_package wrk ;;
+  *) create_environment ;;
+esac
