@@ -3,11 +3,7 @@
 # Start it with scripts/soak.sh ddp.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-torch="${BONFIRE_TORCH:-$CARGO_TARGET_DIR/torch}" # a virtual environment with tests/ddp/requirements.txt
-if [ ! -x "$torch/bin/python" ]; then
-  python3 -m venv "$torch"
-  "$torch/bin/pip" install --quiet --no-deps -r tests/ddp/requirements.txt
-fi
+torch="$BONFIRE_TORCH"
 . scripts/machines.sh
 fleet 2
 

@@ -7,6 +7,8 @@
 #          killed, cut off or paused, or its disk is slow, full or lost. The weights must be those of an undisturbed run (needs root, strace)
 #   imports  kills dataset updates from PostgreSQL, NATS and Kafka BONFIRE_IMPORT_KILLS times each (200), while new rows arrive
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
+#   programs  the callbacks for Lightning and transformers with a kill and a stop, `trial stacks` on a rank that hangs, and the examples of
+#          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
@@ -53,7 +55,17 @@ imports)
   export BONFIRE_IMPORT_KILLS="${BONFIRE_IMPORT_KILLS:-200}"
   exec scripts/python.sh -m pytest tests/python/test_incremental.py tests/python/test_streams.py "$@"
   ;;
-ddp | together | takeovers) exec "scripts/$name.sh" ;;
+ddp | programs)
+  export BONFIRE_TORCH="${BONFIRE_TORCH:-$CARGO_TARGET_DIR/torch}"
+  if ! cmp -s tests/ddp/requirements.txt "$BONFIRE_TORCH/requirements.txt" && [ "$BONFIRE_TORCH" = "$CARGO_TARGET_DIR/torch" ]; then
+    python3 -m venv "$BONFIRE_TORCH"
+    "$BONFIRE_TORCH/bin/pip" install --quiet --no-deps -r tests/ddp/requirements.txt
+    cp tests/ddp/requirements.txt "$BONFIRE_TORCH"
+  fi
+  [ "$name" != ddp ] || exec scripts/ddp.sh
+  exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_programs.py "$@"
+  ;;
+together | takeovers) exec "scripts/$name.sh" ;;
 *)
   echo "unknown: $name; see the top of $0" >&2
   exit 2

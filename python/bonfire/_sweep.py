@@ -11,7 +11,7 @@ import sysconfig
 import tempfile
 from collections import deque
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 _ERROR_LINES_MAX = 20
@@ -56,8 +56,12 @@ def run(
         f"--{name}={value}" for name, value in options.items() if value is not None
     ]
     command += ["--resume"] * resume + ["--quiet"] * quiet
-    with _spec_file(spec) as path:
-        code, output, errors = _wait([*command, "--", path])
+    if isinstance(spec, Mapping):
+        text = json.dumps(dict(spec), default=_plain, ensure_ascii=False, indent=1)
+        with _link_to_stdin() as path:
+            code, output, errors = _wait([*command, path], text)
+    else:
+        code, output, errors = _wait([*command, "--", os.fspath(spec)], "")
     if code != 0:
         raise RuntimeError(_reason(code, output, errors))
     sweep = json.loads(output)
@@ -80,17 +84,17 @@ def _binary() -> str:
 
 
 @contextmanager
-def _spec_file(spec: str | os.PathLike[str] | Mapping[str, Any]) -> Iterator[str]:
-    if not isinstance(spec, Mapping):
-        yield os.fspath(spec)
-        return
-    text = json.dumps(dict(spec), default=_plain, ensure_ascii=False, indent=1)
-    with tempfile.NamedTemporaryFile(
-        "w", encoding="utf-8", dir=".", prefix=".spec-", suffix=".yaml"
-    ) as file:
-        file.write(text)
-        file.flush()
-        yield file.name
+def _link_to_stdin() -> Iterator[str]:
+    """A path in the current folder, so that the paths in the spec are relative to that.
+
+    A real file would be uploaded as a new version of the files, and `setup` would run again.
+    """
+    link = os.path.abspath(f".spec-{os.urandom(4).hex()}")
+    os.symlink("/dev/stdin", link)
+    try:
+        yield os.path.basename(link)
+    finally:
+        os.unlink(link)
 
 
 def _plain(value: Any) -> Any:
@@ -104,7 +108,7 @@ def _plain(value: Any) -> Any:
     )
 
 
-def _wait(command: list[str]) -> tuple[int, str, str]:
+def _wait(command: list[str], stdin: str) -> tuple[int, str, str]:
     """Run the command. Returns its exit code, its output, and the last lines of its stderr."""
     # On this machine, `python3` in a spec is then this Python, with its packages.
     path = os.get_exec_path()
@@ -116,7 +120,7 @@ def _wait(command: list[str]) -> tuple[int, str, str]:
         process = subprocess.Popen(
             command,
             env={**os.environ, "PATH": os.pathsep.join(path)},
-            stdin=subprocess.DEVNULL,
+            stdin=subprocess.PIPE,
             stdout=output,
             stderr=subprocess.PIPE,
             encoding="utf-8",
@@ -131,6 +135,10 @@ def _wait(command: list[str]) -> tuple[int, str, str]:
 
         with process:
             try:
+                assert process.stdin is not None
+                # If the command has already ended, its stderr says why.
+                with suppress(BrokenPipeError), process.stdin:
+                    process.stdin.write(stdin)
                 show_progress()
             except KeyboardInterrupt:
                 # Terminals and Jupyter interrupt the command, too. It ignores a signal that follows at once.

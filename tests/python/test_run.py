@@ -48,6 +48,13 @@ def test_a_dictionary_runs_on_this_machine(bonfire, capsys):
     assert sorted(os.listdir()) == ["bonfire-data", "train.py"]
 
 
+def test_a_changed_dictionary_does_not_repeat_the_setup(bonfire, tmp_path):
+    for value in (1, 2):
+        result = bonfire.run({**spec(values=[value]), "setup": f"echo ran >> {tmp_path}/setups"})
+        assert result.best["parameters"] == {"x": value}
+    assert (tmp_path / "setups").read_text() == "ran\n"
+
+
 def test_a_file_runs_on_a_fleet(bonfire, tmp_path, capsys):
     Path("tune.yaml").write_text(json.dumps(spec()))
     with fleet(tmp_path / "data", "--workers", "1") as running:
