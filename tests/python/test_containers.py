@@ -43,7 +43,8 @@ def image(version, python=False):
     programs = ["/bin/sh", "/bin/cat", "/bin/sleep"]
     library = Path(sysconfig.get_path("stdlib"))
     if python:
-        programs += [PYTHON, *library.glob("lib-dynload/*.so")]
+        large = re.compile("test|codecs|ssl|hashlib|tkinter|sqlite|curses|decimal|expat|ctypes|unicodedata|readline")
+        programs += [PYTHON, *(path for path in library.glob("lib-dynload/*.so") if not large.search(path.name))]
     linked = subprocess.run(["ldd", *programs], capture_output=True, text=True).stdout
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w", dereference=True) as archive:

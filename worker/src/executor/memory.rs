@@ -29,10 +29,10 @@ fn kib(text: &str, name: &str) -> Option<u64> {
 
 /// Memory of all descendants of a process in bytes. Shared memory is counted for each process, unless the sum is above `limit`: then it is
 /// counted once, which takes longer.
-pub fn used_by_descendants(pid: u32, limit: Option<u64>) -> u64 {
+pub fn used_by_descendants(pid: u32, limit: u64) -> u64 {
     let processes = descendants(pid);
     let sum: u64 = processes.iter().filter_map(|pid| used(*pid)).sum();
-    if limit.is_none_or(|limit| sum <= limit) {
+    if sum <= limit {
         return sum;
     }
     let shares = processes.iter().filter_map(|pid| {

@@ -58,8 +58,8 @@ impl SlotState {
         let Some(current) = &mut self.current else {
             return;
         };
-        if current.program.is_some() {
-            self.memory += memory::used_by_descendants(pid, current.limits.memory);
+        if let (Some(_), Some(limit)) = (&current.program, current.limits.memory) {
+            self.memory += memory::used_by_descendants(pid, limit);
         }
         if is_agent_busy {
             current.last_progress = now; // its reports of progress are not read at the moment
