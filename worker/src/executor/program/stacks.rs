@@ -178,8 +178,8 @@ Thread 0x00007f01 [reader] (most recent call first):
   File \"/usr/lib/python3/queue.py\", line 171 in get
 
 Current thread 0x00007f02 (most recent call first):
-  File \"/spool/1-0-1/work/src/a.py\", line 3 in wait
-  File \"/spool/1-0-1/work/train.py\", line 9 in <module>
+  File \"/spool/1-0-1/src/a.py\", line 3 in wait
+  File \"/spool/1-0-1/train.py\", line 9 in <module>
 ";
         let expected = "\
 thread 1:
@@ -188,6 +188,6 @@ thread 1:
 thread 2:
   get (/usr/lib/python3/queue.py:171)
 ";
-        assert_eq!(text(&parse(dump), Path::new("/spool/1-0-1/work")), expected);
+        assert_eq!(text(&parse(dump), Path::new("/spool/1-0-1")), expected);
     }
 }
