@@ -12,10 +12,11 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
-ruff tests/python tests/gpu
+ruff tests/python tests/gpu bench/peers
 ruff python examples/pytorch examples/scikit-learn
-ruff --config tests/python/ruff.toml bench/gpu_calls.py package
-scripts/python.sh -m mypy --strict python/bonfire package
+ruff --config tests/python/ruff.toml bench/gpu_calls.py package worker/src/executor/program/stacks
+scripts/python.sh -m mypy --strict python/bonfire package worker/src/executor/program/stacks
+scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests/gpu scripts/python.sh -m mypy --strict bench/gpu_calls.py
 
 export PATH="$PATH:$CARGO_TARGET_DIR/linters/bin"

@@ -11,8 +11,8 @@ cargo build --workspace --all-targets --locked
 cargo nextest run --workspace --locked "$@"
 [ $# = 0 ] || exit 0 # with arguments, only the chosen Rust tests run
 
-# Some tests need Chromium, PostgreSQL, MariaDB, NATS, skopeo and Mesa's software GPU driver. Tests whose program is missing and cannot be
-# installed are skipped.
+# Some tests need Chromium, PostgreSQL, MariaDB, NATS, skopeo, Apptainer and Mesa's software GPU driver. Tests whose program is missing
+# and cannot be installed are skipped.
 install() { # PROGRAM PACKAGE
   if ! compgen -G "$1" >/dev/null && command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]; then
     { apt-get update && apt-get install --yes --no-install-recommends "$2"; } >/dev/null 2>&1 || echo "$2 cannot be installed" >&2
@@ -29,6 +29,11 @@ install '/usr/share/vulkan/icd.d/lvp*' mesa-vulkan-drivers
 azurite="$CARGO_TARGET_DIR/azurite"
 if [ ! -d "$azurite" ] && command -v npm >/dev/null; then
   npm install --silent --prefix "$azurite" azurite@3.35.0 >/dev/null || echo "azurite cannot be installed" >&2
+fi
+
+if [ ! -d "$CARGO_TARGET_DIR/apptainer" ] && ! command -v apptainer >/dev/null && command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/apptainer" --channel conda-forge apptainer >&2 ||
+    echo "apptainer cannot be installed" >&2
 fi
 
 scripts/python.sh -m pytest --quiet tests/python
