@@ -52,10 +52,12 @@ pub enum SavedError {
 /// Why a device cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeviceError {
-    #[error("this build of bonfire has no CUDA; build it with `--features cuda`")]
+    #[error(
+        "this build of bonfire has no CUDA; install one of its packages, or build it with `--features cuda`"
+    )]
     NoCuda,
     #[error(
-        "this build of bonfire trains built-in models on CPUs only; build it with `--features cuda`"
+        "this build of bonfire trains built-in models on CPUs only; install one of its packages, or build it with `--features cuda`"
     )]
     NoGpu,
     /// The driver is missing, or it reports an error.

@@ -265,7 +265,14 @@ impl ModelSpec {
                     Layer::transformer("the output layer", (width, outputs), 1, output_positions),
                 ]
             }
-            _ => Vec::new(),
+            // The layers are not known, or the model cannot read this input.
+            (
+                ModelSpec::Cnn { .. }
+                | ModelSpec::Transformer { .. }
+                | ModelSpec::Custom { .. }
+                | ModelSpec::Noop { .. },
+                _,
+            ) => Vec::new(),
         }
     }
 }
