@@ -1,4 +1,4 @@
-"""The archive and the wheel of scripts/package.sh, made from the binary of the tests. BONFIRE_DIST names finished ones."""
+"""The packages of scripts/package.sh, made from the binary of the tests. BONFIRE_DIST names finished ones."""
 
 import json
 import os
@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+
 from fleet import BONFIRE
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "package.sh"
