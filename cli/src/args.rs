@@ -61,7 +61,7 @@ pub struct Cli {
 /// Flags of all commands.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// Address of the coordinator: HOST:PORT. If there are several, separate them by commas
+    /// Address of the coordinator: HOST:PORT, or its URL. If there are several, separate them by commas
     #[arg(
         long,
         global = true,
@@ -72,6 +72,7 @@ pub struct Global {
     #[arg(help_heading = "Fleet")]
     pub coordinator: Vec<String>,
     /// Access token, used instead of --token-file. Other users of this machine can see it in the list of processes, so prefer --token-file
+    /// or the environment variable BONFIRE_TOKEN
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Fleet")]
     pub token: Option<String>,
     /// File with the access token [default: the file token in the data directory]
@@ -103,7 +104,7 @@ impl Global {
     pub fn addresses(&self) -> Vec<String> {
         self.coordinator
             .iter()
-            .map(|a| a.trim().to_owned())
+            .map(|a| bonfire_proto::address::normalize(a))
             .filter(|a| !a.is_empty())
             .collect()
     }

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bonfire_coordinator::TOO_MANY_CONNECTIONS;
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::Token;
 use bonfire_proto::client::{self, ClientError, Fleet};
@@ -28,6 +29,9 @@ use crate::output::{note, say, text};
 
 /// Environment variable for the address of a fleet.
 const COORDINATOR: &str = "BONFIRE_COORDINATOR";
+/// Environment variables for a token, and for its file. Other users cannot see the environment in the list of processes.
+pub const TOKEN: &str = "BONFIRE_TOKEN";
+const TOKEN_FILE: &str = "BONFIRE_TOKEN_FILE";
 
 /// Time for several coordinators to elect a leader.
 const TAKEOVER_MAX: Duration = Duration::from_secs(10);
@@ -141,7 +145,7 @@ impl Link {
             Origin::Directory(data) => {
                 let unreachable =
                     || format!("the coordinator of {} cannot be reached", data.display());
-                let fleet = connect_to_running(data).await;
+                let fleet = connect_to_running(data).await?;
                 self.fleet = fleet.ok_or_else(|| Failure::unreachable(unreachable()))?;
             }
         }
@@ -277,6 +281,9 @@ async fn retry_connect(addresses: &[String], token: &Token) -> Result<Fleet, Fai
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
             Ok(fleet) => return Ok(fleet.retry_for(patience)),
+            Err(error) if has_too_many_connections(&error) => {
+                return Err(Failure::unreachable(error.to_string()));
+            }
             Err(error) if is_unreachable(&error) && addresses.len() > 1 => {
                 return Err(Failure::unreachable(error.to_string()).hint(START_MORE));
             }
@@ -292,7 +299,7 @@ async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Failure> {
     loop {
         let is_patient = began.elapsed() < SHORT_COMMAND_MAX;
         if !(is_patient && Owner::of(data) == Owner::ShortCommand)
-            && let Some(fleet) = connect_to_running(data).await
+            && let Some(fleet) = connect_to_running(data).await?
         {
             return Ok((fleet, Local(None)));
         }
@@ -320,21 +327,54 @@ async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Failure> {
     }
 }
 
-async fn connect_to_running(data: &Path) -> Option<Fleet> {
-    let (address, token) = bonfire_coordinator::discover(data)?;
-    client::connect(&[address], &token).await.ok()
+/// Connects to the coordinator of a data directory. `None` if none answers.
+///
+/// # Errors
+/// It runs, but has too many connections.
+async fn connect_to_running(data: &Path) -> Result<Option<Fleet>, Failure> {
+    let Some((address, token)) = bonfire_coordinator::discover(data) else {
+        return Ok(None);
+    };
+    match client::connect(&[address], &token).await {
+        Err(error) if has_too_many_connections(&error) => {
+            Err(Failure::unreachable(error.to_string()))
+        }
+        connected => Ok(connected.ok()),
+    }
 }
 
-/// The token of a fleet: from the flag, a file or the data directory.
+/// The text of such an error contains the remedy.
+fn has_too_many_connections(error: &ClientError) -> bool {
+    matches!(error, ClientError::Unreachable { reason, .. } if reason.contains(TOO_MANY_CONNECTIONS))
+}
+
+/// The token that a flag or else the environment gives, if there is one.
+///
+/// # Errors
+/// It cannot be read.
+pub fn given_token(global: &Global) -> Result<Option<Token>, Failure> {
+    if let Some(text) = &global.token {
+        return Ok(Some(Token::parse(text)?));
+    }
+    // clap also takes `token_file` from the environment.
+    let file = global.token_file.as_deref();
+    let is_flag = file.is_some_and(|file| std::env::var_os(TOKEN_FILE).is_none_or(|f| f != file));
+    match std::env::var(TOKEN) {
+        Ok(text) if !text.is_empty() && !is_flag => match Token::parse(&text) {
+            Ok(token) => Ok(Some(token)),
+            Err(error) => Err(Failure::from(error).context(TOKEN)),
+        },
+        _ => Ok(file.map(Token::read).transpose()?),
+    }
+}
+
+/// The token of a fleet: from a flag, the environment or the data directory.
 ///
 /// # Errors
 /// There is no token, or it cannot be read.
 pub fn find_token(global: &Global) -> Result<Token, Failure> {
-    if let Some(text) = &global.token {
-        return Ok(Token::parse(text)?);
-    }
-    if let Some(given) = &global.token_file {
-        return Ok(Token::read(given)?);
+    if let Some(token) = given_token(global)? {
+        return Ok(token);
     }
     let file = global.data_dir().join("token");
     if file.exists() {

@@ -127,7 +127,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Dataset(command) => dataset::run(global, command).await,
         Command::Feature(command) => dataset::feature::run(global, command).await,
         Command::Fleet(command) => fleet::run(global, command).await,
-        Command::Token(command) => fleet::token::run(global, command),
+        Command::Token(command) => fleet::token::run(global, command).await,
         Command::Init(args) => sweep::init::init(args),
         Command::Sim(args) => sweep::sim::sim(args),
         Command::Schema(args) => sweep::validate::schema(args),

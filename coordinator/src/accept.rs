@@ -1,22 +1,24 @@
 //! Accepts HTTP/1.1 and HTTP/2 connections on one port, with limits on their number, size and time.
 
+use std::future::pending;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::Request;
+use axum::response::Response;
+use http::{HeaderValue, Version, header};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::{pin, select, time};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Limits;
-use crate::metrics::Metrics;
+use crate::connections::Acceptor;
 use crate::tls::Encryption;
 
 /// Maximum size of the headers of a request.
@@ -88,7 +90,7 @@ async fn serve_connection(
 }
 
 /// Serves a new connection until it ends, after a TLS handshake if `encryption` is given. `stop`, `abort`: as in [`serve_connection`].
-pub(crate) async fn serve_client(
+async fn serve_client(
     stream: TcpStream,
     app: Router,
     limits: &Limits,
@@ -124,39 +126,55 @@ pub(crate) async fn serve_client(
     serve_connection(stream, &builder, app, stop, abort).await;
 }
 
+/// Answers one request and closes the connection, so that the client connects again for the next one.
+///
+/// - `respond`: returns `None` to close the connection without a response.
+pub(crate) async fn answer_once(
+    client: TcpStream,
+    limits: &Limits,
+    encryption: Option<Encryption>,
+    respond: impl Fn(&Request) -> Option<Response> + Clone + Send + Sync + 'static,
+) {
+    let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
+    let (answered, refused) = (stop.clone(), abort.clone());
+    let app = Router::new().fallback(move |request: Request| async move {
+        answered.cancel();
+        let response = respond(&request);
+        match response {
+            Some(mut response) => {
+                if request.version() < Version::HTTP_2 {
+                    let close = HeaderValue::from_static("close");
+                    response.headers_mut().insert(header::CONNECTION, close);
+                }
+                response
+            }
+            None => {
+                refused.cancel();
+                pending().await
+            }
+        }
+    });
+    let serving = serve_client(client, app, limits, encryption, &stop, &abort);
+    // For the handshake, and for the request.
+    let _ = time::timeout(limits.first_bytes().saturating_mul(2), serving).await;
+}
+
 /// Accepts connections until `stop` is cancelled. Open connections then get [`Limits::drain`] to finish.
 pub(crate) async fn serve(
     listener: TcpListener,
     app: Router,
-    limits: Limits,
-    metrics: Arc<Metrics>,
-    encryption: Option<Encryption>,
+    mut acceptor: Acceptor,
     stop: CancellationToken,
 ) {
     let (tasks, abort) = (TaskTracker::new(), CancellationToken::new());
-    let permits = Arc::new(Semaphore::new(limits.connections_max));
+    let limits = acceptor.limits.clone();
     loop {
-        let stream = select! {
+        let (stream, permit) = select! {
             () = stop.cancelled() => break,
-            accepted = listener.accept() => match accepted {
-                Ok((stream, _peer)) => stream,
-                // For example, there are no file descriptors left. The connection stays in the queue, so without a pause this loop would
-                // use a whole core.
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    time::sleep(Duration::from_millis(20)).await;
-                    continue;
-                }
-            },
+            accepted = acceptor.accept(&listener) => accepted,
         };
-        let Ok(permit) = permits.clone().try_acquire_owned() else {
-            metrics.connections_refused.inc();
-            continue; // closes the connection
-        };
-        metrics.connections.inc();
-        let _ = stream.set_nodelay(true);
         let (app, stop, abort) = (app.clone(), stop.clone(), abort.clone());
-        let (limits, encryption) = (limits.clone(), encryption.clone());
+        let (limits, encryption) = (limits.clone(), acceptor.encryption.clone());
         tasks.spawn(async move {
             let _permit = permit;
             serve_client(stream, app, &limits, encryption, &stop, &abort).await;

@@ -1,5 +1,5 @@
 //! Checks the token and the permission of each gRPC and HTTP request, and limits the time of gRPC calls. Callers can set a shorter limit
-//! (`grpc-timeout`). When a token is revoked, its gRPC streams end.
+//! (`grpc-timeout`). When a token is revoked, expires or is replaced, its gRPC streams end.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -11,18 +11,17 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use bonfire_proto::{Token, forwarded_for};
+use bonfire_proto::forwarded_for;
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Frame;
 use serde_json::json;
-use subtle::ConstantTimeEq;
 use tonic::Status;
 
 use crate::app::{App, AppError};
 use crate::grants;
 use crate::permissions::{self, Group, Party};
-use crate::tokens::{Role, Tokens};
+use crate::tokens::{Holder, Role, Tokens};
 
 /// A header that our own pages send. Other sites cannot set it, so it protects against cross-site request forgery.
 const CSRF_HEADER: &str = "x-bonfire";
@@ -30,9 +29,7 @@ const CSRF_HEADER: &str = "x-bonfire";
 /// Parameters of [`guard`]. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct AuthRules {
-    /// The fleet's token, without the fingerprint.
-    secret: Arc<str>,
-    named_tokens: Arc<Tokens>,
+    tokens: Tokens,
     deadline_max: Duration,
     /// Name of the cookie with the token of a logged-in user.
     cookie_name: Arc<str>,
@@ -42,8 +39,7 @@ pub(crate) struct AuthRules {
 
 impl AuthRules {
     pub(crate) fn new(
-        token: &Token,
-        named_tokens: Tokens,
+        tokens: Tokens,
         deadline_max: Duration,
         port: u16,
         app: Option<App>,
@@ -51,8 +47,7 @@ impl AuthRules {
         AuthRules {
             app,
             cookie_name: cookie_name(port).into(),
-            secret: token.expose().into(),
-            named_tokens: Arc::new(named_tokens),
+            tokens,
             deadline_max,
         }
     }
@@ -67,7 +62,7 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AuthError {
     #[error(
-        "missing or unknown token: send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
+        "missing or unknown token (it may have expired, or been revoked or replaced): send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
     )]
     InvalidToken,
     /// The token is in a cookie, and the request may come from another site.
@@ -150,13 +145,11 @@ fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<C
     if may_be_csrf(headers, method) {
         return Err(AuthError::CrossSite);
     }
-    if secret.ct_eq(rules.secret.as_bytes()).into() {
-        let (name, party) = (None, Party::Owner);
-        return Ok(Caller { name, party });
-    }
-    let found = rules.named_tokens.find(secret);
-    let (name, role) = found.ok_or(AuthError::InvalidToken)?;
-    let (name, party) = (Some(name), Party::Token(role));
+    let (name, party) = match rules.tokens.find(secret) {
+        Some(Holder::Fleet) => (None, Party::Owner),
+        Some(Holder::Named(name, role)) => (Some(name), Party::Token(role)),
+        None => return Err(AuthError::InvalidToken),
+    };
     Ok(Caller { name, party })
 }
 
@@ -172,6 +165,8 @@ async fn check(
         return Ok(None);
     }
     let mut caller = identify(rules, headers, method)?;
+    // Workers upload files and forward metrics all the time. Only their sessions are logged.
+    let is_routine = caller.party == Party::Token(Role::Worker) && !path.ends_with("/Session");
     // A request that a worker forwards has the permissions of the attempt, even if the worker has the fleet's own token.
     if let Some(value) = headers.get(forwarded_for::HEADER) {
         let app = rules.app.as_ref().filter(|_| caller.party.may(Group::Work));
@@ -190,7 +185,7 @@ async fn check(
         _ => return Err(caller.forbid(group, &request())),
     }
     let only_reads = group.is_some_and(|group| Party::Token(Role::Read).may(group));
-    if let Some(name) = caller.name.as_ref().filter(|_| !only_reads) {
+    if let Some(name) = caller.name.as_ref().filter(|_| !only_reads && !is_routine) {
         tracing::info!(by = name, %method, path, "a request that may change something");
     }
     Ok(Some(caller))
@@ -249,11 +244,11 @@ impl AuthError {
     }
 }
 
-/// The body of a gRPC response that ends when the token of the request is revoked. The handler of a stream notices this, because the stream
-/// is closed.
+/// The body of a gRPC response that ends when the token of the request becomes invalid. The handler of a stream notices this, because the
+/// stream is closed.
 struct RevocableBody {
     body: Body,
-    /// Completes when the token is revoked.
+    /// Completes when the token becomes invalid.
     revoked: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
@@ -272,7 +267,7 @@ impl HttpBody for RevocableBody {
         self.body = Body::empty();
         let mut trailers = HeaderMap::new();
         // Cannot fail, because the text is encoded.
-        let _ = Status::unauthenticated("the token was revoked").add_header(&mut trailers);
+        let _ = Status::unauthenticated("the token is no longer valid").add_header(&mut trailers);
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 
@@ -335,11 +330,8 @@ pub(crate) async fn guard(
     let deadline_max = rules.deadline_max;
     let deadline = is_grpc(headers)
         .then(|| grpc_timeout(headers).map_or(deadline_max, |t| t.min(deadline_max)));
-    let named_secret = caller
-        .as_ref()
-        .filter(|caller| caller.name.is_some())
-        .and_then(|_| secret(headers, &rules.cookie_name))
-        .map(<[u8]>::to_vec);
+    let secret = caller.as_ref().and(secret(headers, &rules.cookie_name));
+    let secret = secret.map(<[u8]>::to_vec);
     let response = CALLER.scope(caller, next.run(request));
     let Some(deadline) = deadline else {
         return response.await;
@@ -350,16 +342,17 @@ pub(crate) async fn guard(
     let response = tokio::time::timeout(deadline, response)
         .await
         .unwrap_or_else(expired);
-    let Some(secret) = named_secret else {
+    let Some(secret) = secret else {
         return response;
     };
-    let revoked = Box::pin(rules.named_tokens.wait_revoked(secret));
+    let revoked = Box::pin(rules.tokens.wait_invalid(secret));
     response.map(|body| Body::new(RevocableBody { body, revoked }))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use bonfire_proto::Token;
     use http::HeaderValue;
 
     use super::*;
@@ -387,7 +380,7 @@ mod tests {
     fn check_token(value: Option<&str>, is_accepted: bool) {
         let dir = tempfile::tempdir().unwrap();
         let token = Token::parse(&"ab".repeat(32)).unwrap();
-        let rules = AuthRules::new(&token, Tokens::new(dir.path()), Duration::ZERO, 1, None);
+        let rules = AuthRules::new(Tokens::watch(dir.path(), token), Duration::ZERO, 1, None);
         let mut headers = HeaderMap::new();
         if let Some(value) = value {
             headers.insert(header::AUTHORIZATION, HeaderValue::from_str(value).unwrap());
@@ -401,8 +394,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn only_complete_tokens_are_accepted() {
+    #[tokio::test]
+    async fn only_complete_tokens_are_accepted() {
         let secret = "ab".repeat(32);
         check_token(Some(&format!("Bearer {secret}")), true);
         let fingerprint = "cd".repeat(32);

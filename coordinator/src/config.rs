@@ -4,11 +4,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bonfire_proto::Token;
+use bonfire_proto::{Token, address};
 use serde::Deserialize;
+
+use crate::tls::is_valid_name;
 
 /// The default port for workers and clients.
 pub const PORT: u16 = 7400;
+/// Maximum number of `certificate_names`.
+const CERTIFICATE_NAMES_MAX: usize = 100;
 
 /// The configuration of a coordinator. [`CoordinatorConfig::new`] sets default limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub struct CoordinatorConfig {
     /// Files with a certificate chain and its key, for browsers and other programs. By default, these also get a certificate of the fleet's
     /// own authority.
     pub certificate: Option<(PathBuf, PathBuf)>,
+    /// Further host names and IP addresses for which the certificate of the fleet's own authority is valid.
+    pub certificate_names: Vec<String>,
     /// The workers ran in the same process as the previous coordinator and have ended with it, so this one does not wait for them.
     pub workers_gone: bool,
     /// The coordinator is part of a command that has opened the data directory itself. Clients of external trials can do the same at any
@@ -42,7 +48,7 @@ pub struct CoordinatorConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Maximum number of open connections. Further ones are closed at once.
+    /// Maximum number of open connections. Further ones are refused. A worker has two, and more while it transfers files.
     pub connections_max: usize,
     /// Maximum number of open streams on one connection.
     pub streams_max: u32,
@@ -69,7 +75,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
-            connections_max: 1_024,
+            connections_max: 32_768,
             streams_max: 512,
             blob_bytes_max: 64 << 30,
             blob_orphan_seconds: 3_600,
@@ -113,6 +119,14 @@ pub enum ConfigError {
     Toml(#[from] toml::de::Error),
     #[error("configuration: set both certificate and certificate_key, or neither")]
     IncompleteCertificate,
+    #[error(
+        "configuration: certificate_names: {0:?} is not a host name or an IP address: write it without a scheme and a port"
+    )]
+    CertificateName(String),
+    #[error("configuration: certificate_names has {0} names, the limit is {CERTIFICATE_NAMES_MAX}")]
+    TooManyNames(usize),
+    #[error("configuration: join: {address:?}: {problem}")]
+    Join { address: String, problem: String },
     #[error("configuration: limits.{field} must be at least {least}, not {found}")]
     TooSmall {
         field: &'static str,
@@ -132,6 +146,8 @@ struct ConfigFile {
     /// Empty if there is none.
     certificate: PathBuf,
     certificate_key: PathBuf,
+    certificate_names: Vec<String>,
+    join: Vec<String>,
     limits: Limits,
 }
 
@@ -144,6 +160,8 @@ impl Default for ConfigFile {
             encrypt: false,
             certificate: PathBuf::new(),
             certificate_key: PathBuf::new(),
+            certificate_names: Vec::new(),
+            join: Vec::new(),
             limits: Limits::default(),
         }
     }
@@ -159,6 +177,7 @@ impl CoordinatorConfig {
             insecure: file.insecure,
             encrypt: file.encrypt,
             certificate: None,
+            certificate_names: Vec::new(),
             workers_gone: false,
             for_command: false,
             join: Vec::new(),
@@ -176,7 +195,7 @@ impl CoordinatorConfig {
     /// Parses a configuration file. Missing settings get their defaults.
     ///
     /// # Errors
-    /// [`ConfigError`] for unknown keys, wrong types, an incomplete certificate, and limits that are too small.
+    /// [`ConfigError`] for unknown keys, wrong types, an incomplete certificate, invalid names or addresses, and limits that are too small.
     pub fn from_toml(text: &str) -> Result<CoordinatorConfig, ConfigError> {
         let file: ConfigFile = toml::from_str(text)?;
         let limits = &file.limits;
@@ -205,7 +224,19 @@ impl CoordinatorConfig {
         if is_set(&certificate.0) != is_set(&certificate.1) {
             return Err(ConfigError::IncompleteCertificate);
         }
+        let names = file.certificate_names;
+        if names.len() > CERTIFICATE_NAMES_MAX {
+            return Err(ConfigError::TooManyNames(names.len()));
+        }
+        if let Some(name) = names.iter().find(|name| !is_valid_name(name)) {
+            return Err(ConfigError::CertificateName(name.clone()));
+        }
+        let join = file.join.into_iter().map(|address| {
+            parse_join_address(&address).map_err(|problem| ConfigError::Join { address, problem })
+        });
         Ok(CoordinatorConfig {
+            certificate_names: names,
+            join: join.collect::<Result<_, _>>()?,
             listen: file.listen,
             insecure: file.insecure,
             encrypt: file.encrypt,
@@ -213,6 +244,20 @@ impl CoordinatorConfig {
             limits: file.limits,
             ..CoordinatorConfig::new(file.data)
         })
+    }
+}
+
+/// `HOST:PORT` of one of several coordinators. They also use the port after this one.
+///
+/// # Errors
+/// What is expected instead.
+pub fn parse_join_address(text: &str) -> Result<String, String> {
+    let address = address::normalize(text);
+    let parts = address.rsplit_once(':');
+    let parts = parts.filter(|(host, _)| !host.is_empty() && !host.contains('/'));
+    match parts.and_then(|(_, port)| port.parse().ok()) {
+        Some(1..=65_534_u16) => Ok(address),
+        _ => Err("expected HOST:PORT, with a port from 1 to 65534".to_owned()),
     }
 }
 
@@ -235,6 +280,12 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_file_lists_the_coordinators() {
+        let config = CoordinatorConfig::from_toml(r#"join = ["m1:7400", "https://m2:7400/"]"#);
+        assert_eq!(config.unwrap().join, ["m1:7400", "m2:7400"]);
+    }
+
     #[track_caller]
     fn check_error(text: &str, word: &str) {
         let error = CoordinatorConfig::from_toml(text).unwrap_err().to_string();
@@ -244,6 +295,10 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_setting() {
         check_error("prot = 1", "prot");
+        check_error(r#"join = ["m1"]"#, r#"join: "m1": expected HOST:PORT"#);
+        check_error(r#"certificate_names = ["m1:7400"]"#, "without a scheme");
+        let names = format!("certificate_names = {:?}", ["m1"; 101]);
+        check_error(&names, "the limit is 100");
         check_error("[limits]\nping = 3", "ping");
         check_error("certificate = \"a.pem\"", "certificate_key");
         check_error("listen = \"nowhere\"", "listen");

@@ -10,24 +10,24 @@ use bonfire_domain::WallMs;
 use bonfire_proto::Token;
 
 use crate::StartError;
-use crate::tls::Encryption;
 
 const FORMAT: &str = "bonfire-data 1\n";
 pub(crate) const TOKEN: &str = "token";
 /// File in a data directory with the address of its coordinator.
 pub const ADDRESS: &str = "address";
 pub(crate) const TIME: &str = "time";
+/// This file exists while the running coordinator does not encrypt, although the token file has a fingerprint.
+const UNENCRYPTED: &str = "unencrypted";
 
 /// A locked data directory. The lock is released when this value is dropped or the process ends.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    token: Token,
     _lock: File,
 }
 
 impl DataDir {
-    /// Locks the directory. Creates the directory and the fleet's token if they do not exist.
+    /// Locks the directory. Creates it if it does not exist.
     ///
     /// # Errors
     /// [`StartError::InUse`] if another coordinator uses it; [`StartError::Format`] if a different version has written it.
@@ -44,47 +44,46 @@ impl DataDir {
             Err(TryLockError::Error(e)) => return Err(io_error(&lock_path, e)),
         }
         check_format(&path)?;
-        // The token only gets a fingerprint if this coordinator encrypts. See `encrypt`.
-        let token = open_token(&path.join(TOKEN))?.with_authority(None);
-        // A killed coordinator leaves its address behind.
-        let _ = fs::remove_file(path.join(ADDRESS));
-        Ok(DataDir {
-            path,
-            token,
-            _lock: lock,
-        })
+        // A killed coordinator leaves these behind.
+        for name in [ADDRESS, UNENCRYPTED] {
+            let _ = fs::remove_file(path.join(name));
+        }
+        Ok(DataDir { path, _lock: lock })
     }
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn token(&self) -> &Token {
-        &self.token
-    }
-
-    /// Prepares encryption. From now on, the token contains the fingerprint of the fleet's certificate authority.
+    /// The fleet's token, with the given fingerprint. Creates the token if there is none. Its file is written at most once, so that nobody
+    /// can copy a token whose fingerprint is still missing.
     ///
-    /// - `names`, `custom`: see [`Encryption::open`].
-    pub(crate) fn encrypt(
-        &mut self,
-        names: Vec<String>,
-        custom: Option<&(PathBuf, PathBuf)>,
-    ) -> Result<Encryption, StartError> {
-        let encryption = Encryption::open(&self.path, names, custom)?;
-        let authority = Some(encryption.authority.clone());
-        self.token = self.token.clone().with_authority(authority);
-        Ok(encryption)
-    }
-
-    /// Updates the token file, from which clients read the token, if it has changed.
-    pub(crate) fn write_token(&self) -> Result<(), StartError> {
+    /// - `authority`: the fingerprint, if this coordinator encrypts.
+    /// - `for_command`: the coordinator is part of a command. It then leaves the file as it is, for the fleet's next start.
+    pub(crate) fn open_token(
+        &self,
+        authority: Option<String>,
+        for_command: bool,
+    ) -> Result<Token, StartError> {
         let path = self.path.join(TOKEN);
-        let text = format!("{}\n", self.token.text());
-        if fs::read_to_string(&path).is_ok_and(|found| found == text) {
-            return Ok(());
+        if !path.try_exists().map_err(|e| io_error(&path, e))? {
+            let token = random_token(&path)?.with_authority(authority);
+            write_token(&path, &token)?;
+            return Ok(token);
         }
-        write_private(&path, text.as_bytes())
+        let stored = read_token(&path)?;
+        let token = stored.clone().with_authority(authority);
+        if token == stored {
+            return Ok(token);
+        }
+        if for_command {
+            // If this fails, only other commands cannot use this coordinator.
+            let _ = File::create(self.path.join(UNENCRYPTED));
+        } else {
+            write_token(&path, &token)?;
+            tracing::info!(file = %path.display(), "the token file has changed, because encryption was turned on or off: replace its copies");
+        }
+        Ok(token)
     }
 
     pub(crate) fn log(&self) -> PathBuf {
@@ -122,7 +121,9 @@ impl DataDir {
     }
 
     pub(crate) fn remove_address(&self) {
-        let _ = fs::remove_file(self.path.join(ADDRESS));
+        for name in [ADDRESS, UNENCRYPTED] {
+            let _ = fs::remove_file(self.path.join(name));
+        }
     }
 }
 
@@ -130,7 +131,10 @@ impl DataDir {
 /// call shows that the coordinator is running.
 pub fn discover(data: &Path) -> Option<(String, Token)> {
     let address = fs::read_to_string(data.join(ADDRESS)).ok()?;
-    let token = Token::read(&data.join(TOKEN)).ok()?;
+    let mut token = Token::read(&data.join(TOKEN)).ok()?;
+    if data.join(UNENCRYPTED).exists() {
+        token = token.with_authority(None);
+    }
     Some((address.trim().to_owned(), token))
 }
 
@@ -147,21 +151,22 @@ fn check_format(data: &Path) -> Result<(), StartError> {
     }
 }
 
-fn open_token(path: &Path) -> Result<Token, StartError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Token::parse(&text).map_err(|_| StartError::Token {
-            path: path.to_path_buf(),
-        }),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            let mut secret = [0; 32];
-            getrandom::fill(&mut secret)
-                .map_err(|e| io_error(path, io::Error::other(e.to_string())))?;
-            let token = Token::from_bits(secret);
-            write_private(path, format!("{}\n", token.expose()).as_bytes())?;
-            Ok(token)
-        }
-        Err(e) => Err(io_error(path, e)),
-    }
+pub(crate) fn read_token(path: &Path) -> Result<Token, StartError> {
+    let text = fs::read_to_string(path).map_err(|e| io_error(path, e))?;
+    Token::parse(&text).map_err(|_| StartError::Token {
+        path: path.to_path_buf(),
+    })
+}
+
+pub(crate) fn write_token(path: &Path, token: &Token) -> Result<(), StartError> {
+    write_private(path, format!("{}\n", token.text()).as_bytes())
+}
+
+/// A new token without a fingerprint. `path`: the file that it is for.
+pub(crate) fn random_token(path: &Path) -> Result<Token, StartError> {
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret).map_err(|e| io_error(path, io::Error::other(e.to_string())))?;
+    Ok(Token::from_bits(secret))
 }
 
 /// Creates a directory that only its owner can read, unless it already exists.
@@ -212,11 +217,30 @@ mod tests {
     fn the_token_is_created_once_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
-        let first = DataDir::open(&data).unwrap().token().clone();
-        let again = DataDir::open(&data).unwrap();
-        assert_eq!(again.token(), &first);
+        let open = || DataDir::open(&data).unwrap().open_token(None, false);
+        assert_eq!(open().unwrap(), open().unwrap());
         let mode = fs::metadata(data.join(TOKEN)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn the_token_file_is_complete_and_commands_do_not_change_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, file) = (dir.path(), dir.path().join(TOKEN));
+        let start = |authority, for_command| {
+            let opened = DataDir::open(data).unwrap();
+            let token = opened.open_token(authority, for_command).unwrap();
+            opened.publish_address(([127, 0, 0, 1], 1).into()).unwrap();
+            assert_eq!(discover(data).unwrap().1, token);
+            token
+        };
+        drop(DataDir::open(data).unwrap());
+        assert!(!file.exists(), "the fingerprint is not known yet");
+        let authority = Some("ab".repeat(32));
+        let encrypted = start(authority.clone(), false);
+        assert_eq!(start(None, true), encrypted.clone().with_authority(None));
+        assert_eq!(read_token(&file).unwrap(), encrypted);
+        assert_eq!(start(authority, false), encrypted);
     }
 
     #[test]
@@ -248,7 +272,7 @@ mod tests {
         drop(DataDir::open(dir.path()).unwrap());
         fs::write(dir.path().join(TOKEN), "short").unwrap();
         assert!(matches!(
-            DataDir::open(dir.path()),
+            DataDir::open(dir.path()).unwrap().open_token(None, false),
             Err(StartError::Token { .. })
         ));
         fs::write(dir.path().join("format"), "bonfire-data 9\n").unwrap();

@@ -70,6 +70,10 @@ pub enum RunError {
         "--join does not contain the address of this coordinator: list all coordinators, including this one"
     )]
     NotInJoinList,
+    #[error(
+        "--join names the same coordinator twice, as {0} and as {1}: list each coordinator once, and start all with the same list"
+    )]
+    NamedTwice(String, String),
     /// Only with several coordinators. This one continues as a follower.
     #[error("this coordinator is not the leader")]
     Deposed,

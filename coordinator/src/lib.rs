@@ -10,6 +10,7 @@ mod auth;
 mod clock;
 mod commands;
 mod config;
+mod connections;
 mod context;
 mod data_dir;
 mod documents;
@@ -53,13 +54,17 @@ use tokio_util::sync::CancellationToken;
 
 /// The reports of model servers.
 pub use bonfire_records::{Counts, Quality, Report};
-pub use config::{ConfigError, CoordinatorConfig, Limits, PORT};
+pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
+pub use connections::{TOO_MANY_CONNECTIONS, raise_open_files_limit};
 pub use data_dir::{ADDRESS, discover};
 pub use error::{RunError, StartError};
 pub use metrics::escape_label;
 pub use runs::copy_runs;
 pub use tls::AUTHORITY;
-pub use tokens::{NamedToken, Role, TokensError, create_token, list_tokens, revoke_token};
+pub use tokens::rotation::rotate_token;
+pub use tokens::{
+    NamedToken, Role, TokensError, WORKER_TOKEN, create_token, list_tokens, revoke_token,
+};
 
 use app::{App, Input, MainLoopParts, RunningLoop};
 use clock::Clock;
@@ -69,6 +74,7 @@ use leader_services::{LeaderServices, LeaderServicesParts};
 use metrics::Metrics;
 use runs::Runs;
 use tls::Encryption;
+use tokens::Tokens;
 
 /// Time between two checks whether all unused blobs have been deleted.
 const DELETION_CHECK_PAUSE: Duration = Duration::from_millis(10);
@@ -78,8 +84,10 @@ const DELETION_CHECK_PAUSE: Duration = Duration::from_millis(10);
 pub struct RunningCoordinator {
     /// The address on which it listens.
     pub address: SocketAddr,
-    /// The fleet's token. Must not appear in logs.
+    /// The fleet's token at the start. Must not appear in logs.
     pub token: Token,
+    /// The token in the file [`WORKER_TOKEN`]. `None` if the coordinator is part of a command, or the file cannot be written.
+    pub worker_token: Option<Token>,
     /// The absolute path of its data directory.
     pub data: PathBuf,
     /// `None` if there are several coordinators, because the main loop is then replaced whenever this one loses the lead.
@@ -118,6 +126,8 @@ impl RunningCoordinator {
 pub(crate) struct Disk {
     pub(crate) data: DataDir,
     pub(crate) encryption: Option<Encryption>,
+    pub(crate) tokens: Tokens,
+    pub(crate) worker_token: Option<Token>,
     pub(crate) blobs: LocalBlobs,
     pub(crate) runs: Runs,
 }
@@ -128,16 +138,22 @@ impl Disk {
     /// # Errors
     /// [`StartError::InUse`] if another coordinator uses it; otherwise the problem and the file.
     fn open(config: &CoordinatorConfig) -> Result<Disk, StartError> {
-        let mut data = DataDir::open(&config.data)?;
-        let names = tls::names(config.listen.ip());
+        let data = DataDir::open(&config.data)?;
         let encryption = match config.encrypts() {
-            true => Some(data.encrypt(names, config.certificate.as_ref())?),
+            true => Some(Encryption::open(data.path(), config)?),
             false => None,
         };
-        data.write_token()?;
+        let authority = encryption.as_ref().map(|e| e.authority.clone());
+        let token = data.open_token(authority, config.for_command)?;
+        let worker_token = (!config.for_command).then(|| {
+            tokens::open_worker_token(data.path(), token.authority(), tokens::system_time())
+                .inspect_err(|error| tracing::warn!(%error, "cannot create a token for workers"))
+        });
         let blobs = LocalBlobs::open(&data.blobs())?;
         let runs = Runs::open(&data.runs())?;
         Ok(Disk {
+            tokens: Tokens::watch(data.path(), token),
+            worker_token: worker_token.and_then(Result::ok),
             data,
             encryption,
             blobs,
@@ -255,7 +271,8 @@ pub async fn start(
     };
     publish_address(&disk, address);
     log_listening(&disk, address);
-    let (token, path) = (disk.data.token().clone(), disk.data.path().to_path_buf());
+    let (token, path) = (disk.tokens.fleet(), disk.data.path().to_path_buf());
+    let worker_token = disk.worker_token.clone();
     let handle = tokio::spawn(async move {
         let result = services
             .run(end, &shutdown, || disk.data.remove_address())
@@ -266,14 +283,20 @@ pub async fn start(
     Ok(RunningCoordinator {
         address,
         token,
+        worker_token,
         data: path,
         app: Some(app),
         handle,
     })
 }
 
-/// Writes the address to the data directory, where local clients find it.
+/// Writes the address to the data directory, where local clients find it. Logs if it is only for them.
 fn publish_address(disk: &Disk, address: SocketAddr) {
+    if address.ip().is_loopback() {
+        tracing::info!(
+            "only this machine can connect to {address}; for workers on other machines, start bonfire coordinator --listen 0.0.0.0"
+        );
+    }
     if let Err(error) = disk.data.publish_address(address) {
         // The disk is probably full. The coordinator serves nevertheless, but clients must know its address.
         tracing::warn!(%error, "the address file cannot be written");

@@ -1,122 +1,86 @@
-//! The fleet's certificate authority, and the certificates of this coordinator.
+//! Encrypts the connections of a coordinator: selects a certificate for each of them, and keeps the certificates up to date.
 
-use std::fmt::Display;
-use std::fs;
+mod authority;
+mod custom;
+mod names;
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Display};
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
-use bonfire_proto::tls::{SERVER_NAME, fingerprint};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
-    date_time_ymd,
-};
+use bonfire_proto::tls::SERVER_NAME;
 use rustls::ServerConfig;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::TlsAcceptor;
 
 use crate::StartError;
-use crate::data_dir::{io_error, write_private};
+use crate::config::CoordinatorConfig;
+use crate::data_dir::io_error;
 
-/// The files with the authority's certificate and key in the data directory.
-pub const AUTHORITY: &str = "authority.pem";
-pub(crate) const AUTHORITY_KEY: &str = "authority.key";
+pub use authority::AUTHORITY;
+pub(crate) use authority::AUTHORITY_KEY;
+use authority::{Authority, Issued};
+use custom::CustomCertificate;
+use names::Names;
+pub(crate) use names::is_valid_name;
 
-/// Encrypts the connections of a coordinator.
+/// Minimum time between two checks whether a certificate must be replaced. A new connection starts the check.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Encrypts the connections of a coordinator. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Encryption {
     pub(crate) acceptor: TlsAcceptor,
     /// Fingerprint of the authority.
     pub(crate) authority: String,
+    resolver: Arc<Resolver>,
 }
 
 impl Encryption {
     /// Opens or creates the authority of a data directory, and signs a new certificate for this coordinator.
     ///
-    /// - `names`: host names and addresses in the certificate. Workers and commands check [`SERVER_NAME`]; the others are for browsers and
-    ///   other programs.
-    /// - `custom`: files with a certificate chain and its key, which browsers and other programs get instead.
-    ///
     /// # Errors
     /// A file cannot be read or written, or does not contain a valid certificate or key.
-    pub(crate) fn open(
-        data: &Path,
-        names: Vec<String>,
-        custom: Option<&(PathBuf, PathBuf)>,
-    ) -> Result<Encryption, StartError> {
-        let (path, key_path) = (data.join(AUTHORITY), data.join(AUTHORITY_KEY));
-        let failed = |e: rcgen::Error| unusable(&path, &e);
-        let parameters = authority_parameters();
-        let key = if path.exists() {
-            let text = fs::read_to_string(&key_path).map_err(|e| io_error(&key_path, e))?;
-            KeyPair::from_pem(&text).map_err(|e| unusable(&key_path, &e))?
-        } else {
-            let key = KeyPair::generate().map_err(failed)?;
-            let certificate = parameters.self_signed(&key).map_err(failed)?;
-            // The certificate is written last. If it is missing after a crash, the next start creates both again.
-            write_private(&key_path, key.serialize_pem().as_bytes())?;
-            write_private(&path, certificate.pem().as_bytes())?;
-            key
-        };
-        let authority_certificate =
-            CertificateDer::from_pem_file(&path).map_err(|e| unusable(&path, &e))?;
-        let issuer = Issuer::new(parameters, key);
-        let server_key = KeyPair::generate().map_err(failed)?;
-        let mut server_certificate = CertificateParams::new(names).map_err(failed)?;
-        server_certificate
-            .distinguished_name
-            .push(DnType::CommonName, "bonfire coordinator");
-        server_certificate.use_authority_key_identifier_extension = true;
-        (server_certificate.not_before, server_certificate.not_after) =
-            (date_time_ymd(2020, 1, 1), date_time_ymd(2070, 1, 1));
-        let server_certificate = server_certificate
-            .signed_by(&server_key, &issuer)
-            .map_err(failed)?;
-        let key = PrivateKeyDer::try_from(server_key.serialize_der());
-        let key = key.map_err(|e| unusable(&path, &e))?;
-        let provider = ring::default_provider();
-        let certified = |chain, key| CertifiedKey::from_der(chain, key, &provider);
-        let fleet = certified(
-            vec![
-                server_certificate.der().clone(),
-                authority_certificate.clone(),
-            ],
-            key,
-        );
-        let custom_certificate = custom.map(|(chain, key)| {
-            let chain = read_chain(chain)?;
-            let secret = PrivateKeyDer::from_pem_file(key).map_err(|e| unusable(key, &e))?;
-            let certified = certified(chain, secret).map_err(|e| unusable(key, &e))?;
-            Ok::<_, StartError>(Arc::new(certified))
-        });
-        let certificates = Certificates {
-            fleet: Arc::new(fleet.map_err(|e| unusable(&path, &e))?),
-            custom: custom_certificate.transpose()?,
-        };
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    pub(crate) fn open(data: &Path, config: &CoordinatorConfig) -> Result<Encryption, StartError> {
+        let (authority, names) = (Authority::open(data)?, Names::new(config));
+        let fingerprint = authority.fingerprint();
+        let custom = config.certificate.clone().map(CustomCertificate::open);
+        let resolver = Arc::new(Resolver(Mutex::new(Certificates {
+            fleet: authority.issue(names.all(), SystemTime::now())?,
+            custom: custom.transpose()?,
+            authority,
+            names,
+            checked: None,
+        })));
+        let mut server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
-            .map_err(|e| unusable(&path, &e))?
+            .map_err(|e| unusable(&data.join(AUTHORITY), &e))?
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(certificates));
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            .with_cert_resolver(resolver.clone());
+        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Encryption {
-            acceptor: TlsAcceptor::from(Arc::new(config)),
-            authority: fingerprint(&authority_certificate),
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            authority: fingerprint,
+            resolver,
         })
     }
-}
 
-fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, StartError> {
-    let chain = CertificateDer::pem_file_iter(path).map_err(|e| unusable(path, &e))?;
-    let chain: Result<Vec<_>, _> = chain.collect();
-    let chain = chain.map_err(|e| unusable(path, &e))?;
-    match chain.is_empty() {
-        true => Err(unusable(path, &"it does not contain a certificate")),
-        false => Ok(chain),
+    /// The names and IP addresses by which clients reach this coordinator.
+    pub(crate) fn own_names(&self) -> BTreeSet<String> {
+        self.resolver.lock().names.own()
+    }
+
+    /// Sets the names and IP addresses of the other coordinators. They forward connections to the leader without decrypting them, so its
+    /// certificate must be valid for all.
+    pub(crate) fn set_other_names(&self, names: BTreeSet<String>) {
+        let mut certificates = self.resolver.lock();
+        certificates.names.others = names;
+        certificates.checked = None;
     }
 }
 
@@ -125,53 +89,121 @@ fn unusable(path: &Path, why: &dyn Display) -> StartError {
     io_error(path, io::Error::other(why.to_string()))
 }
 
-/// Selects the certificate for a connection.
-#[derive(Debug)]
 struct Certificates {
+    authority: Authority,
+    names: Names,
     /// For workers and commands, which ask for [`SERVER_NAME`].
-    fleet: Arc<CertifiedKey>,
+    fleet: Issued,
     /// For all other clients, if there is one.
-    custom: Option<Arc<CertifiedKey>>,
+    custom: Option<CustomCertificate>,
+    /// When [`Certificates::update`] last ran.
+    checked: Option<Instant>,
 }
 
-impl ResolvesServerCert for Certificates {
+impl Certificates {
+    fn update(&mut self, now: SystemTime) {
+        self.checked = Some(Instant::now());
+        let names = self.names.all();
+        if self.fleet.is_outdated(&names, now) {
+            match self.authority.issue(names, now) {
+                Ok(issued) => self.fleet = issued,
+                Err(error) => tracing::error!(%error, "cannot renew the coordinator's certificate"),
+            }
+        }
+        if let Some(custom) = &mut self.custom {
+            custom.reload();
+        }
+    }
+}
+
+/// Selects the certificate for a connection.
+struct Resolver(Mutex<Certificates>);
+
+impl Resolver {
+    fn lock(&self) -> MutexGuard<'_, Certificates> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Resolver")
+    }
+}
+
+impl ResolvesServerCert for Resolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let custom = self.custom.as_ref();
-        let custom = custom.filter(|_| hello.server_name() != Some(SERVER_NAME));
-        Some(Arc::clone(custom.unwrap_or(&self.fleet)))
+        let mut certificates = self.lock();
+        let checked = certificates.checked;
+        if checked.is_none_or(|at| at.elapsed() >= CHECK_PAUSE) {
+            certificates.update(SystemTime::now());
+        }
+        Some(match &certificates.custom {
+            Some(custom) if hello.server_name() != Some(SERVER_NAME) => custom.current(),
+            _ => Arc::clone(&certificates.fleet.key),
+        })
     }
 }
 
-/// Parameters of the authority's certificate. They must not change: new certificates refer to them, and have to match
-/// the stored certificate of an older authority.
-fn authority_parameters() -> CertificateParams {
-    let mut parameters = CertificateParams::default();
-    parameters
-        .distinguished_name
-        .push(DnType::CommonName, "bonfire fleet");
-    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    (parameters.not_before, parameters.not_after) =
-        (date_time_ymd(2020, 1, 1), date_time_ymd(2070, 1, 1));
-    parameters
-}
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use rustls::RootCertStore;
+    use rustls::client::WebPkiServerVerifier;
+    use rustls::client::danger::ServerCertVerifier;
+    use rustls::pki_types::pem::PemObject;
+    use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// The names in the certificate of a coordinator: the name that workers expect, those of this machine, and the address that it listens on.
-pub(crate) fn names(listen: std::net::IpAddr) -> Vec<String> {
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let mut names = vec![
-        SERVER_NAME.to_owned(),
-        "localhost".to_owned(),
-        "127.0.0.1".to_owned(),
-    ];
-    let host = host.trim();
-    if !host.is_empty() && host.is_ascii() {
-        names.push(host.to_owned());
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    /// Whether a client that trusts the authority in `data` accepts the current certificate.
+    fn is_accepted(encryption: &Encryption, data: &Path, name: &str, at: SystemTime) -> bool {
+        let mut roots = RootCertStore::empty();
+        let authority = CertificateDer::from_pem_file(data.join(AUTHORITY)).unwrap();
+        roots.add(authority).unwrap();
+        let provider = Arc::new(ring::default_provider());
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+        let key = Arc::clone(&encryption.resolver.lock().fleet.key);
+        let at = UnixTime::since_unix_epoch(at.duration_since(SystemTime::UNIX_EPOCH).unwrap());
+        let (verifier, name) = (verifier.build().unwrap(), ServerName::try_from(name));
+        let verified = verifier.verify_server_cert(&key.cert[0], &[], &name.unwrap(), &[], at);
+        verified.is_ok()
     }
-    if !listen.is_unspecified() {
-        names.push(listen.to_string());
+
+    #[test]
+    fn the_certificate_has_the_names_of_all_coordinators() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = CoordinatorConfig::new(dir.path());
+        config.join = vec!["m1:7400".to_owned(), "[fd00::2]:7400".to_owned()];
+        config.certificate_names = vec!["*.bonfire.svc".to_owned()];
+        let encryption = Encryption::open(dir.path(), &config).unwrap();
+        let now = SystemTime::now();
+        let accepts = |name| is_accepted(&encryption, dir.path(), name, now);
+        for name in [SERVER_NAME, "localhost", "m1", "fd00::2", "a.bonfire.svc"] {
+            assert!(accepts(name), "{name}");
+        }
+        assert!(!accepts("m3"));
+        encryption.set_other_names(["m3".to_owned(), "not a nämé".to_owned()].into());
+        encryption.resolver.lock().update(now);
+        assert!(accepts("m3") && accepts("m1"));
     }
-    names.sort_unstable();
-    names.dedup();
-    names
+
+    #[test]
+    fn the_certificate_is_renewed_by_the_same_authority() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = CoordinatorConfig::new(dir.path());
+        let encryption = Encryption::open(dir.path(), &config).unwrap();
+        let accepts = |at| is_accepted(&encryption, dir.path(), SERVER_NAME, at);
+        let now = SystemTime::now();
+        assert!(accepts(now - 300 * DAY) && accepts(now + 300 * DAY));
+        // At most 825 days.
+        assert!(!accepts(now - 412 * DAY) && !accepts(now + 412 * DAY));
+        encryption.resolver.lock().update(now + 1_000 * DAY);
+        assert!(accepts(now + 1_000 * DAY) && !accepts(now));
+        // The clock is corrected.
+        encryption.resolver.lock().update(now);
+        assert!(accepts(now));
+    }
 }

@@ -1,23 +1,27 @@
-//! Named tokens, each with a role. The fleet's own token has no name and allows everything. Only digests of named tokens are stored. A
-//! running coordinator notices changes of the file within a second, and several coordinators share their tokens.
+//! Named tokens, each with a role. The fleet's own token has no name and allows everything. The file of named tokens only has their
+//! digests. A running coordinator notices changes within a second, and several coordinators share their tokens.
+
+mod current;
+pub(crate) mod rotation;
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
 use serde::{Deserialize, Serialize};
 
 use crate::StartError;
-use crate::data_dir::{TOKEN, give_to_owner, io_error, write_private};
+use crate::data_dir::{
+    TOKEN, give_to_owner, io_error, random_token, read_token, write_private, write_token,
+};
+
+pub(crate) use current::{Holder, Tokens, system_time};
 
 pub(crate) const FILE: &str = "tokens.json";
-/// Time between two checks whether the file has changed, and between two checks of the token of an open stream. Together they take at most
-/// a second.
-const CHECK_PAUSE: Duration = Duration::from_millis(500);
+/// File in a data directory with a token for workers.
+pub const WORKER_TOKEN: &str = "worker-token";
 const TOKENS_MAX: usize = 1_000;
 const NAME_BYTES_MAX: usize = 64;
 
@@ -42,19 +46,25 @@ pub struct NamedToken {
     digest: Digest,
     /// When it was created.
     pub created: WallMs,
+    /// From this time on, it does not work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<WallMs>,
     /// When it was revoked. Revoked tokens stay in the file, so that other coordinators learn about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revoked: Option<WallMs>,
 }
 
 impl NamedToken {
-    fn is_valid(&self) -> bool {
-        self.revoked.is_none()
+    /// Whether it is neither revoked nor expired.
+    pub fn is_valid(&self, now: WallMs) -> bool {
+        self.revoked.is_none() && self.expires.is_none_or(|expires| now < expires)
     }
 
-    /// Of two tokens with the same name, the one with the higher value counts: it was changed last.
-    fn last_change(&self) -> (WallMs, Digest) {
-        (self.revoked.unwrap_or(self.created), self.digest)
+    /// Of two tokens with the same name, the one with the higher value counts: it was changed last. Coordinators of older versions pass
+    /// tokens on without `expires`; such a copy counts less.
+    fn last_change(&self) -> (WallMs, Digest, Option<WallMs>) {
+        let time = self.revoked.unwrap_or(self.created);
+        (time, self.digest, self.expires)
     }
 
     /// The time for a new change. It is later than the last change, even if a coordinator whose clock is ahead has made that.
@@ -93,17 +103,30 @@ pub(crate) fn all(data: &Path) -> Result<Vec<NamedToken>, TokensError> {
     }
 }
 
-/// Changes the file with the tokens. A lock prevents other changes at the same time.
+/// Prevents other changes of any token until the result is dropped.
+fn lock(data: &Path) -> Result<fs::File, StartError> {
+    let path = data.join(FILE).with_extension("lock");
+    let lock = fs::File::create(&path).map_err(|e| io_error(&path, e))?;
+    give_to_owner(&lock, &path);
+    lock.lock().map_err(|e| io_error(&path, e))?;
+    Ok(lock)
+}
+
+fn check_is_fleet(data: &Path) -> Result<(), TokensError> {
+    match data.join(TOKEN).exists() {
+        true => Ok(()),
+        false => Err(TokensError::NoFleet(data.to_owned())),
+    }
+}
+
+/// Changes the file with the named tokens.
 fn change<T>(
     data: &Path,
     change: impl FnOnce(&mut Vec<NamedToken>) -> Result<T, TokensError>,
 ) -> Result<T, TokensError> {
     let path = data.join(FILE);
     let failed = |e: io::Error| io_error(&path, e);
-    let lock_path = path.with_extension("lock");
-    let lock = fs::File::create(&lock_path).map_err(failed)?;
-    give_to_owner(&lock, &lock_path);
-    lock.lock().map_err(failed)?;
+    let _lock = lock(data)?;
     let before = all(data)?;
     let mut tokens = before.clone();
     let done = change(&mut tokens)?;
@@ -128,22 +151,20 @@ pub(crate) fn merge(data: &Path, other_tokens: Vec<NamedToken>) -> Result<(), To
     })
 }
 
-/// The valid named tokens of a data directory.
+/// The named tokens of a data directory that are not revoked. Some may have expired.
 ///
 /// # Errors
 /// The directory does not belong to a coordinator, or the file cannot be read.
 pub fn list_tokens(data: &Path) -> Result<Vec<NamedToken>, TokensError> {
-    if !data.join(TOKEN).exists() {
-        return Err(TokensError::NoFleet(data.to_owned()));
-    }
+    check_is_fleet(data)?;
     let mut tokens = all(data)?;
-    tokens.retain(NamedToken::is_valid);
+    tokens.retain(|token| token.revoked.is_none());
     Ok(tokens)
 }
 
 /// Creates a named token. Only its digest is stored, so the token cannot be shown again later.
 ///
-/// - `secret`: 256 random bits; `now`: the current time.
+/// - `now`: the current time; `expires`: the time from which it does not work, if there is one.
 ///
 /// # Errors
 /// The name is taken or invalid, or the file cannot be written.
@@ -151,39 +172,39 @@ pub fn create_token(
     data: &Path,
     name: &str,
     role: Role,
-    secret: [u8; 32],
     now: WallMs,
+    expires: Option<WallMs>,
 ) -> Result<Token, TokensError> {
     let tokens = list_tokens(data)?;
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
         return Err(TokensError::Name(name.to_owned()));
     }
-    if tokens.len() >= TOKENS_MAX {
+    if tokens.iter().filter(|t| t.is_valid(now)).count() >= TOKENS_MAX {
         return Err(TokensError::Full);
     }
     let path = data.join(TOKEN);
-    let fleet_token =
-        Token::read(&path).map_err(|e| io_error(&path, io::Error::other(e.to_string())))?;
-    let token = Token::from_bits(secret).with_authority(fleet_token.authority().map(str::to_owned));
+    let authority = read_token(&path)?.authority().map(str::to_owned);
+    let token = random_token(&path)?.with_authority(authority);
     let mut named_token = NamedToken {
         name: name.to_owned(),
         role,
-        digest: Digest::of(token.expose().as_bytes()),
+        digest: digest(&token),
         created: now,
+        expires,
         revoked: None,
     };
     change(data, |tokens| {
-        if tokens.iter().any(|t| t.name == name && t.is_valid()) {
+        if tokens.iter().any(|t| t.name == name && t.is_valid(now)) {
             return Err(TokensError::Taken(name.to_owned()));
         }
         if let Some(at) = tokens.iter().position(|token| token.name == name) {
             named_token.created = tokens.remove(at).next_change(now);
         }
         tokens.push(named_token);
-        // Removes the oldest revoked tokens.
+        // Removes the oldest revoked or expired tokens.
         while tokens.len() > 2 * TOKENS_MAX
-            && let Some(at) = tokens.iter().position(|t| !t.is_valid())
+            && let Some(at) = tokens.iter().position(|t| !t.is_valid(now))
         {
             tokens.remove(at);
         }
@@ -196,74 +217,46 @@ pub fn create_token(
 /// # Errors
 /// No token has this name, or the file cannot be written.
 pub fn revoke_token(data: &Path, name: &str, now: WallMs) -> Result<(), TokensError> {
-    list_tokens(data)?;
+    check_is_fleet(data)?;
     change(data, |tokens| {
-        let mut valid = tokens.iter_mut().filter(|token| token.is_valid());
-        let token = valid.find(|token| token.name == name);
+        let mut listed = tokens.iter_mut().filter(|token| token.revoked.is_none());
+        let token = listed.find(|token| token.name == name);
         let token = token.ok_or_else(|| TokensError::Unknown(name.to_owned()))?;
         token.revoked = Some(token.next_change(now));
         Ok(())
     })
 }
 
-/// The named tokens in a running coordinator.
-#[derive(Debug)]
-pub(crate) struct Tokens {
-    data: PathBuf,
-    cache: Mutex<TokenCache>,
+/// The token in the file [`WORKER_TOKEN`], with which workers join. If there is none or it is revoked, creates a named token for it.
+///
+/// - `authority`: the fingerprint, if the coordinator encrypts.
+pub(crate) fn open_worker_token(
+    data: &Path,
+    authority: Option<&str>,
+    now: WallMs,
+) -> Result<Token, TokensError> {
+    let (path, tokens) = (data.join(WORKER_TOKEN), all(data)?);
+    let stored = Token::read(&path).ok().filter(|stored| {
+        let mut valid = tokens.iter().filter(|token| token.is_valid(now));
+        valid.any(|token| token.role == Role::Worker && token.digest == digest(stored))
+    });
+    let token = match stored.clone() {
+        Some(stored) => stored,
+        None => {
+            // Each of several coordinators creates its own, so the names must differ.
+            let name = format!("workers-{}", &random_token(&path)?.expose()[..6]);
+            create_token(data, &name, Role::Worker, now, None)?
+        }
+    };
+    let token = token.with_authority(authority.map(str::to_owned));
+    if stored.as_ref() != Some(&token) {
+        write_token(&path, &token)?;
+    }
+    Ok(token)
 }
 
-#[derive(Debug, Default)]
-struct TokenCache {
-    /// When the file was last checked for changes.
-    checked: Option<Instant>,
-    /// The modification time of the file when it was last read. `None` if there was no file.
-    modified: Option<SystemTime>,
-    tokens: Vec<NamedToken>,
-}
-
-impl Tokens {
-    pub(crate) fn new(data: &Path) -> Tokens {
-        Tokens {
-            data: data.to_owned(),
-            cache: Mutex::default(),
-        }
-    }
-
-    /// Name and role of the token with this secret.
-    pub(crate) fn find(&self, secret: &[u8]) -> Option<(String, Role)> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
-        if cache.checked.is_none_or(|at| at.elapsed() >= CHECK_PAUSE) {
-            cache.checked = Some(Instant::now());
-            let metadata = fs::metadata(self.data.join(FILE));
-            let modified = metadata.and_then(|metadata| metadata.modified()).ok();
-            if modified != cache.modified {
-                match all(&self.data) {
-                    Ok(tokens) => (cache.modified, cache.tokens) = (modified, tokens),
-                    // The earlier tokens stay valid until the file can be read again.
-                    Err(error) => {
-                        tracing::error!(%error, "cannot read the file of named tokens; its last readable version stays in effect");
-                    }
-                }
-            }
-        }
-        // The time for comparing digests says nothing about the secrets.
-        let digest = Digest::of(secret);
-        let mut valid = cache.tokens.iter().filter(|token| token.is_valid());
-        let found = valid.find(|token| token.digest == digest);
-        found.map(|token| (token.name.clone(), token.role))
-    }
-
-    /// Waits until the token with this secret is revoked.
-    pub(crate) async fn wait_revoked(self: Arc<Self>, secret: Vec<u8>) {
-        loop {
-            // Another process revokes tokens, by changing the file.
-            tokio::time::sleep(CHECK_PAUSE).await;
-            if self.find(&secret).is_none() {
-                return;
-            }
-        }
-    }
+fn digest(token: &Token) -> Digest {
+    Digest::of(token.expose().as_bytes())
 }
 
 #[cfg(test)]
@@ -271,31 +264,48 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    #[test]
-    fn tokens_are_read_again_after_an_error() {
+    fn fleet() -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FILE);
-        fs::write(dir.path().join(TOKEN), Token::from_bits([1; 32]).text()).unwrap();
-        let token = create_token(dir.path(), "ann", Role::User, [7; 32], WallMs(5)).unwrap();
-        let (text, modified) = (fs::read(&path).unwrap(), SystemTime::UNIX_EPOCH);
-        let write = |text: &[u8]| {
-            fs::write(&path, text).unwrap();
-            let file = fs::File::options().write(true).open(&path).unwrap();
-            file.set_modified(modified).unwrap();
-        };
-        let tokens = Tokens::new(dir.path());
-        write(b"unreadable");
-        assert_eq!(tokens.find(token.expose().as_bytes()), None);
-        write(&text);
-        let is_valid = || {
-            tokens.cache.lock().unwrap().checked = None;
-            tokens.find(token.expose().as_bytes()).is_some()
-        };
-        assert!(is_valid());
-        fs::write(&path, b"unreadable").unwrap();
-        assert!(is_valid(), "a short problem must not disconnect everybody");
-        fs::remove_file(&path).unwrap();
-        assert!(!is_valid());
+        write_token(&dir.path().join(TOKEN), &Token::from_bits([1; 32])).unwrap();
+        dir
+    }
+
+    #[test]
+    fn the_name_of_an_expired_token_is_free() {
+        let dir = fleet();
+        let create = |now| create_token(dir.path(), "ann", Role::Read, now, Some(WallMs(10)));
+        create(WallMs(5)).unwrap();
+        assert!(matches!(create(WallMs(9)), Err(TokensError::Taken(_))));
+        create(WallMs(10)).unwrap();
+        assert_eq!(list_tokens(dir.path()).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_copy_from_an_older_coordinator_does_not_remove_the_expiry() {
+        let (one, other) = (fleet(), fleet());
+        create_token(one.path(), "ann", Role::Read, WallMs(5), Some(WallMs(9))).unwrap();
+        let complete = all(one.path()).unwrap();
+        let mut copy = complete.clone();
+        copy[0].expires = None;
+        for tokens in [copy.clone(), complete.clone(), copy] {
+            merge(other.path(), tokens).unwrap();
+        }
+        assert_eq!(all(other.path()).unwrap(), complete);
+    }
+
+    #[test]
+    fn the_token_for_workers_stays_until_it_is_revoked() {
+        let dir = fleet();
+        let open = |authority| open_worker_token(dir.path(), authority, WallMs(5)).unwrap();
+        let (first, authority) = (open(None), "ab".repeat(32));
+        let encrypted = open(Some(&authority));
+        assert_eq!(encrypted.text(), format!("{}.{authority}", first.text()));
+        let file = dir.path().join(WORKER_TOKEN);
+        assert_eq!(Token::read(&file).unwrap(), encrypted);
+        let [listed] = list_tokens(dir.path()).unwrap().try_into().unwrap();
+        assert_eq!(listed.role, Role::Worker);
+        revoke_token(dir.path(), &listed.name, WallMs(5)).unwrap();
+        assert_ne!(open(None), first);
     }
 
     #[test]
@@ -303,7 +313,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path();
         let create = |name: &str| {
-            create_token(data, name, Role::User, [7; 32], WallMs(5)).map_err(|e| e.to_string())
+            create_token(data, name, Role::User, WallMs(5), None).map_err(|e| e.to_string())
         };
         assert!(create("ann").unwrap_err().contains("does not contain"));
         let fleet_token = Token::from_bits([1; 32]).with_authority(Some("ab".repeat(32)));
@@ -312,13 +322,13 @@ mod tests {
         assert_eq!(token.authority(), fleet_token.authority());
         assert!(create("ann").unwrap_err().contains("already"));
         assert!(create("a b").unwrap_err().contains("not a valid name"));
-        let found = Tokens::new(data).find(token.expose().as_bytes());
-        assert_eq!(found, Some(("ann".to_owned(), Role::User)));
+        let find = || Tokens::read(data, fleet_token.clone()).find(token.expose().as_bytes());
+        assert_eq!(find(), Some(Holder::Named("ann".to_owned(), Role::User)));
         let other = tempfile::tempdir().unwrap();
         let copy_tokens = |from: &Path, to: &Path| merge(to, all(from).unwrap()).unwrap();
         copy_tokens(data, other.path());
         revoke_token(data, "ann", WallMs(6)).unwrap();
-        assert_eq!(Tokens::new(data).find(token.expose().as_bytes()), None);
+        assert_eq!(find(), None);
         assert!(revoke_token(data, "ann", WallMs(7)).is_err());
         // The order of copying does not matter: the last change counts.
         copy_tokens(other.path(), data);

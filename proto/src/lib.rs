@@ -2,6 +2,7 @@
 //!
 //! `TryFrom` validates received messages; a [`WireError`] names the invalid field. Generated types are never stored on disk.
 
+pub mod address;
 pub mod blobs;
 pub mod client;
 pub mod forwarded_for;

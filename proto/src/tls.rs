@@ -150,6 +150,11 @@ fn explain_error(error: BoxError) -> BoxError {
         cause = inner;
     }
     match cause.downcast_ref() {
+        Some(Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+        )) => {
+            "its certificate is not valid at this machine's time: correct the clock of this machine or that of the coordinator".into()
+        }
         Some(Error::InvalidCertificate(_)) => {
             "its certificate does not belong to the fleet of this token: use the token in that coordinator's data directory (--token-file DIR/token), or check the address".into()
         }

@@ -1,6 +1,7 @@
 """Whichever coordinator is lost, nothing else is, and training goes on."""
 
 import hashlib
+import json
 import os
 import shutil
 import subprocess
@@ -135,6 +136,9 @@ def test_named_tokens_are_known_to_all(three):
         command = [BONFIRE, "token", *arguments, "--data", three.folder / str(port)]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
+    def roles(port):
+        return [listed["role"] for listed in json.loads(token(port, "list", "-o", "json"))]
+
     def works(secret):
         command = [BONFIRE, "fleet", "status", "--coordinator", three.addresses, "--token", secret]
         return subprocess.run(command, capture_output=True).returncode == 0
@@ -151,7 +155,8 @@ def test_named_tokens_are_known_to_all(three):
     wait(lambda: works(secret))
     token(revokes, "revoke", "ann")
     three.start(makes)
-    wait(lambda: all(token(port, "list") == "no tokens but the fleet's own" for port in three.ports))
+    # Only the tokens that the coordinators have created for workers are left.
+    wait(lambda: all(roles(port) == ["worker"] * 3 for port in three.ports))
     three.wait()
     wait(lambda: not works(secret))
 

@@ -1,5 +1,6 @@
 //! Flags of the commands that start coordinators and workers.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use bonfire_worker::Gpus;
@@ -43,9 +44,9 @@ pub struct Coordinator {
     /// Configuration file (TOML); flags override it
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// IP address to listen on; 0.0.0.0 also accepts other machines [default: 127.0.0.1]
-    #[arg(long, value_name = "IP")]
-    pub listen: Option<std::net::IpAddr>,
+    /// IP address to listen on, also as IP:PORT; 0.0.0.0 also accepts other machines [default: 127.0.0.1]
+    #[arg(long, value_name = "IP", value_parser = parse_listen)]
+    pub listen: Option<(IpAddr, Option<u16>)>,
     /// Port; 0 selects a free port [default: 7400]
     #[arg(long)]
     pub port: Option<u16>,
@@ -57,16 +58,20 @@ pub struct Coordinator {
     pub join: Vec<String>,
     /// With --join, after the loss of most coordinators or after a restore: continue the fleet from this data directory alone. Use this
     /// flag only once
-    #[arg(long, requires = "join")]
+    #[arg(long)]
     pub anew: bool,
 }
 
-/// Coordinators also use the port after the given one.
-fn parse_address(text: &str) -> Result<String, String> {
-    let parts = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-    match parts.and_then(|(_, port)| port.parse().ok()) {
-        Some(1..=65_534_u16) => Ok(text.to_owned()),
-        _ => Err("expected HOST:PORT, with a port from 1 to 65534".to_owned()),
+pub(super) fn parse_address(text: &str) -> Result<String, String> {
+    bonfire_coordinator::parse_join_address(text)
+}
+
+fn parse_listen(text: &str) -> Result<(IpAddr, Option<u16>), String> {
+    let text = bonfire_proto::address::normalize(text);
+    match (text.parse(), text.parse::<SocketAddr>()) {
+        (Ok(ip), _) => Ok((ip, None)),
+        (_, Ok(address)) => Ok((address.ip(), Some(address.port()))),
+        _ => Err("expected an IP address, such as 0.0.0.0, or IP:PORT".to_owned()),
     }
 }
 
@@ -107,6 +112,9 @@ pub struct Worker {
     /// Address at which other workers reach this one, for trials on several workers [default: detected]
     #[arg(long, value_name = "HOST", value_parser = NonEmptyStringValueParser::new())]
     pub address: Option<String>,
+    /// Ports on which trials on several workers listen for each other, such as 7500-7599, for firewalls [default: any free port]
+    #[arg(long, value_name = "FIRST-LAST")]
+    pub ports: Option<bonfire_worker::PortRange>,
     /// Name of the worker [default: the host name and four digits]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,

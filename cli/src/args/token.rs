@@ -1,17 +1,28 @@
 //! Flags of the `token` commands.
 
+use std::time::Duration;
+
 use clap::{Subcommand, ValueEnum};
+
+use super::parse_duration;
+
+const LIFETIME_DAYS_MAX: u64 = 3_650;
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
     /// Create a token and print it
-    #[command(after_help = "Example:\n  bonfire token create ann --role user --data bonfire-data")]
+    #[command(
+        after_help = "Examples:\n  bonfire token create ann --role user --data bonfire-data\n  bonfire token create guest --role read --expires 30d"
+    )]
     Create {
         /// Name of the user or worker, such as ann or rack-3
         name: String,
         /// Rights of the token
         #[arg(long, value_enum)]
         role: TokenRole,
+        /// Time after which the token stops working, such as 12h or 30d [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
+        expires: Option<Duration>,
     },
     /// List the tokens
     #[command(after_help = "Example:\n  bonfire token list")]
@@ -22,6 +33,9 @@ pub enum TokenCommand {
         /// Name of the token
         name: String,
     },
+    /// Replace the fleet's own token; the old one stops working within seconds, and named tokens stay valid
+    #[command(after_help = "Example:\n  bonfire token rotate --data bonfire-data")]
+    Rotate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -32,4 +46,12 @@ pub enum TokenRole {
     User,
     /// Read everything and change nothing
     Read,
+}
+
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    let lifetime = parse_duration(text)?;
+    match (1..=LIFETIME_DAYS_MAX * 86_400).contains(&lifetime.as_secs()) {
+        true => Ok(lifetime),
+        false => Err(format!("expected 1s to {LIFETIME_DAYS_MAX}d")),
+    }
 }

@@ -192,10 +192,16 @@ impl LocalCoordinator {
         &self.running.token
     }
 
-    /// Starts the workers of a fleet in this process.
+    /// The token for workers; `None` if it could not be stored.
+    pub fn worker_token(&self) -> Option<&Token> {
+        self.running.worker_token.as_ref()
+    }
+
+    /// Starts the workers of a fleet in this process. They keep working when the fleet's own token is replaced.
     pub fn start_workers(&self, local: LocalArgs) -> Workers {
         let mut workers = Workers::new(self.data(), None);
-        workers.start(&self.address(), self.token(), local);
+        let token = self.worker_token().unwrap_or(self.token());
+        workers.start(&self.address(), token, local);
         workers
     }
 
@@ -220,7 +226,9 @@ impl LocalCoordinator {
         // Other commands wait for a restart only if the process was killed.
         let _ = std::fs::remove_file(file);
         ended.map_err(|error| match error {
-            RunError::NotInJoinList => Failure::invalid(error.to_string()),
+            RunError::NotInJoinList | RunError::NamedTwice(..) => {
+                Failure::invalid(error.to_string())
+            }
             _ => Failure::failed(error.to_string()),
         })
     }

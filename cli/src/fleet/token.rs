@@ -1,29 +1,38 @@
 //! The `token` commands. They use the data directory, so they must run where the coordinator is.
 
-use bonfire_coordinator::{NamedToken, Role, TokensError, create_token, list_tokens, revoke_token};
+use std::path::Path;
+
+use bonfire_coordinator::{
+    NamedToken, Role, TokensError, create_token, list_tokens, revoke_token, rotate_token,
+};
+use bonfire_domain::WallMs;
 use bonfire_domain::view::time_text;
 use serde_json::{Value, json};
 
 use crate::args::{Global, TokenCommand, TokenRole};
 use crate::connect::documents::now;
+use crate::connect::local::{Owner, is_listening};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left};
 use crate::output::{is_json, note, print_result, text};
 
-pub fn run(global: &Global, command: &TokenCommand) -> Outcome {
+pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
     let data = global.data_dir();
     match command {
-        TokenCommand::Create { name, role } => {
-            let mut secret = [0; 32];
-            getrandom::fill(&mut secret)
-                .map_err(|e| Failure::failed(format!("cannot get a random number: {e}")))?;
+        TokenCommand::Create {
+            name,
+            role,
+            expires,
+        } => {
             let role = match role {
                 TokenRole::Worker => Role::Worker,
                 TokenRole::User => Role::User,
                 TokenRole::Read => Role::Read,
             };
-            let token = create_token(&data, name, role, secret, now()).map_err(token_failure)?;
-            let document = json!({ "name": name, "role": role, "token": token.text() });
+            let now = now();
+            let expires = expires.map(|after| WallMs(now.0 + after.as_secs() * 1_000));
+            let token = create_token(&data, name, role, now, expires).map_err(token_failure)?;
+            let document = json!({ "name": name, "role": role, "token": token.text(), "expires": expires.map(time_text) });
             print_result(&document, || token.text())?;
             if !is_json() {
                 note("the token is only shown now");
@@ -32,7 +41,7 @@ pub fn run(global: &Global, command: &TokenCommand) -> Outcome {
         }
         TokenCommand::List => {
             let tokens = list_tokens(&data).map_err(token_failure)?;
-            let document = |token: &NamedToken| json!({ "name": token.name, "role": token.role, "created": time_text(token.created) });
+            let document = |token: &NamedToken| json!({ "name": token.name, "role": token.role, "created": time_text(token.created), "expires": token.expires.map(time_text) });
             let documents: Vec<Value> = tokens.iter().map(document).collect();
             print_result(&documents, || match tokens.is_empty() {
                 true => "no tokens but the fleet's own".to_owned(),
@@ -44,6 +53,7 @@ pub fn run(global: &Global, command: &TokenCommand) -> Outcome {
                         ("created", Left, &|token| {
                             table::short_time(&time_text(token.created))
                         }),
+                        ("expires", Left, &expiry),
                     ],
                 ),
             })
@@ -53,7 +63,29 @@ pub fn run(global: &Global, command: &TokenCommand) -> Outcome {
             let document = json!({ "name": name, "revoked": true });
             print_result(&document, || format!("{name} is revoked"))
         }
+        TokenCommand::Rotate => rotate(&data).await,
     }
+}
+
+fn expiry(token: &NamedToken) -> String {
+    match token.expires {
+        None => "never".to_owned(),
+        Some(at) if token.is_valid(now()) => table::short_time(&time_text(at)),
+        Some(_) => "expired".to_owned(),
+    }
+}
+
+async fn rotate(data: &Path) -> Outcome {
+    // Such a command and its workers have the old token, and would be locked out of their own coordinator.
+    if Owner::of(data) != Owner::Fleet && is_listening(data).await {
+        let text = format!("a command such as run or serve uses {}", data.display());
+        return Err(Failure::failed(text).hint("try again when it has ended"));
+    }
+    rotate_token(data).map_err(token_failure)?;
+    let file = data.join("token").display().to_string();
+    print_result(&json!({ "token_file": file, "rotated": true }), || {
+        format!("the fleet's new token is in {file}; replace all copies of the old one")
+    })
 }
 
 fn token_failure(error: TokensError) -> Failure {

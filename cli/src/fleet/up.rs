@@ -3,15 +3,17 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use bonfire_coordinator::CoordinatorConfig;
+use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN, raise_open_files_limit};
+use bonfire_proto::Token;
+use bonfire_proto::address::normalize;
 use bonfire_worker::{WorkerConfig, WorkerEnd, WorkerError};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::{Coordinator, Global, Slots, Up, Worker};
-use crate::connect::find_token;
 use crate::connect::local::{LocalCoordinator, Workers, worker_failure};
 use crate::connect::signals::Signals;
+use crate::connect::{TOKEN, find_token, given_token};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{is_json, json, note, print, table, text};
 
@@ -52,23 +54,30 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     if let Some(data) = &global.data {
         config.data = data.clone();
     }
-    if let Some(ip) = args.listen {
+    if let Some((ip, _)) = args.listen {
         config.listen.set_ip(ip);
     }
-    if let Some(port) = args.port {
+    if let Some(port) = args.port.or(args.listen.and_then(|(_, port)| port)) {
         config.listen.set_port(port);
     }
     config.insecure |= args.insecure;
-    config.join.clone_from(&args.join);
-    config.anew = args.anew;
-    if !args.join.is_empty() && (global.token.is_some() || global.token_file.is_some()) {
-        config.token = Some(find_token(global)?);
+    if !args.join.is_empty() {
+        config.join.clone_from(&args.join);
     }
-    let data = config.data.clone();
+    config.anew = args.anew;
+    if !config.join.is_empty() {
+        config.token = given_token(global)?;
+    } else if config.anew {
+        return Err(Failure::invalid("--anew is only for several coordinators")
+            .hint("list them with --join, or with join in the configuration"));
+    }
+    // Not in `up`, where users' programs would inherit the limit.
+    raise_open_files_limit();
+    let (data, joined) = (config.data.clone(), config.join.clone());
     let coordinator = signals
         .run_unless_stopped(LocalCoordinator::start(config))
         .await?;
-    announce(&coordinator, &data, &args.join);
+    announce(&coordinator, &data, &joined);
     run_until_stopped(coordinator, None, signals).await
 }
 
@@ -77,22 +86,26 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
 /// - `joined`: all addresses, if there are several coordinators.
 fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String]) {
     let address = coordinator.address();
-    // An absolute path, so that the command works in any folder.
-    let token = std::path::absolute(data.join("token")).unwrap_or_else(|_| data.join("token"));
-    let token = token.display().to_string();
+    // Absolute paths, so that the commands work in any folder.
+    let file = |name: &str| {
+        let path = std::path::absolute(data.join(name)).unwrap_or_else(|_| data.join(name));
+        path.display().to_string()
+    };
+    let token = file("token");
     let quoted_token = text::quoted(&token);
     let join_address = match joined.is_empty() {
         true => address_for_others(&address),
         false => joined.join(","),
     };
     let encrypts = coordinator.token().authority().is_some();
-    // With encryption, the token contains everything that another machine needs.
-    let join = match encrypts {
-        true => format!(
-            "bonfire worker --coordinator {join_address} --token {}",
-            coordinator.token().text()
-        ),
-        false => format!("bonfire worker --coordinator {join_address} --token-file {quoted_token}"),
+    let is_loopback = address
+        .parse::<SocketAddr>()
+        .is_ok_and(|at| at.ip().is_loopback());
+    let join = match coordinator.worker_token() {
+        // Other machines cannot read the file.
+        Some(token) if !is_loopback => join_with_token(&join_address, token),
+        Some(_) => join_with_file(&join_address, &file(WORKER_TOKEN)),
+        None => join_with_file(&join_address, &token),
     };
     if is_json() {
         let document = json!({ "address": address, "token_file": token, "data": data.display().to_string(), "join": join });
@@ -111,14 +124,22 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String]) {
         ),
     ];
     print(&table::facts(&facts));
-    let is_loopback = address
-        .parse::<SocketAddr>()
-        .is_ok_and(|at| at.ip().is_loopback());
     if !encrypts && !is_loopback {
         note(
             "warning: connections are not encrypted: whoever can read them gets the token, and with it control of the fleet",
         );
     }
+}
+
+/// The command that starts a worker. The token is in its environment, because other users can see the arguments of a process.
+fn join_with_token(address: &str, token: &Token) -> String {
+    let (token, address) = (token.text(), text::quoted(address));
+    format!("{TOKEN}={token} bonfire worker --coordinator {address}")
+}
+
+fn join_with_file(address: &str, file: &str) -> String {
+    let (address, file) = (text::quoted(address), text::quoted(file));
+    format!("bonfire worker --coordinator {address} --token-file {file}")
 }
 
 /// The address for other machines. If the coordinator listens on all interfaces, this is the host name.
@@ -199,11 +220,14 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Failure
             global.data_dir().join("workers"),
         ),
     };
-    if !addresses.is_empty() {
-        config.coordinators = addresses;
-    }
-    if args.config.is_some() && (global.token.is_some() || global.token_file.is_some()) {
-        config.token = find_token(global)?;
+    config.coordinators = match addresses.is_empty() {
+        true => config.coordinators.iter().map(|at| normalize(at)).collect(),
+        false => addresses,
+    };
+    if args.config.is_some()
+        && let Some(token) = given_token(global)?
+    {
+        config.token = token;
     }
     if args.config.is_some()
         && let Some(data) = &global.data
@@ -220,9 +244,9 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Failure
     if let Some(gpus) = &args.gpus {
         config.gpus = gpus.clone();
     }
-    if args.address.is_some() {
-        config.address.clone_from(&args.address);
-    }
+    let address = args.address.as_ref().or(config.address.as_ref());
+    config.address = address.map(|at| normalize(at));
+    config.ports = args.ports.or(config.ports);
     if args.name.is_some() {
         config.name.clone_from(&args.name);
     }
@@ -262,4 +286,17 @@ async fn run_worker(
 fn read_config(file: &Path) -> Result<String, Failure> {
     std::fs::read_to_string(file)
         .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_token_of_a_worker_is_not_an_argument() {
+        let token = Token::from_bits([7; 32]);
+        let command = "bonfire worker --coordinator a:1,b:2";
+        let expected = format!("BONFIRE_TOKEN={} {command}", token.text());
+        assert_eq!(join_with_token("a:1,b:2", &token), expected);
+    }
 }

@@ -59,15 +59,18 @@ pub(crate) async fn not_found(headers: HeaderMap) -> Response {
 
 /// The response of a coordinator that knows no leader. `None` if it should close the connection, so that the client tries another one.
 pub(crate) fn without_leader(request: &Request) -> Option<Response> {
+    let is_check = matches!(request.uri().path(), "/healthz" | "/readyz");
+    (is_check || is_grpc(request.headers())).then(|| unavailable(request, NO_LEADER))
+}
+
+/// The response of a coordinator that runs, but cannot serve a request at present.
+pub(crate) fn unavailable(request: &Request, reason: &str) -> Response {
     if is_grpc(request.headers()) {
-        return Some(Status::unavailable(NO_LEADER).into_http());
+        return Status::unavailable(reason).into_http();
     }
     match request.uri().path() {
-        "/healthz" => Some("ok\n".into_response()),
-        "/readyz" => {
-            Some((StatusCode::SERVICE_UNAVAILABLE, format!("{NO_LEADER}\n")).into_response())
-        }
-        _ => None,
+        "/healthz" => "ok\n".into_response(),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 

@@ -1,33 +1,25 @@
 //! How coordinators find each other at their first start. Each one asks all addresses in its `--join` list. They form a group when all of
-//! them respond and have the same list. Also contains the requests that coordinators send to each other.
+//! them respond and have the same list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use bonfire_proto::Token;
-use bonfire_proto::client::Fleet;
-use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
 
 use super::first_snapshot::{enter_generation, has_log, replace_log};
 use super::interface::PeerServer;
 use super::membership::JoinRequest;
-use super::peer_address;
+use super::requests::{get_json, post_json};
 use crate::config::CoordinatorConfig;
-use crate::data_dir::{TOKEN, create_private_dir, io_error, write_private};
+use crate::data_dir::{TOKEN, create_private_dir, io_error, write_private, write_token};
 use crate::tls::{AUTHORITY, AUTHORITY_KEY};
 use crate::{Disk, RunError, StartError};
 
 const FILE: &str = "nodes.json";
 /// Time between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Timeout for a response.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The group of coordinators, as each of them stores it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +60,9 @@ pub(crate) struct PeerStatus {
     /// It had a log before it joined the others, which then start from its state.
     #[serde(default)]
     pub(crate) has_state: bool,
+    /// The names and IP addresses by which clients reach it, for certificates.
+    #[serde(default)]
+    pub(crate) names: BTreeSet<String>,
 }
 
 /// Files that all coordinators must have: the certificate authority, and the last time at which the fleet ran.
@@ -111,7 +106,7 @@ pub(crate) async fn prepare(config: &CoordinatorConfig) -> Result<(), StartError
         write(AUTHORITY_KEY, &key)?;
         write(AUTHORITY, &certificate)?;
     }
-    write(TOKEN, &format!("{}\n", token.text()))
+    write_token(&data.join(TOKEN), token)
 }
 
 /// Reads the stored group. If there is none, or with `anew`, creates a new node id. The other coordinators are then found by
@@ -164,11 +159,9 @@ pub(crate) async fn join_group(peer_server: &PeerServer, disk: &Disk) -> Result<
     }
     let mut logged = String::new();
     loop {
-        let mut round = Round::request_all(peer_server, disk.data.token()).await;
-        if let Some((nodes, from)) = round
-            .decide(&current, peer_server, disk.data.token())
-            .await?
-        {
+        let token = disk.tokens.fleet();
+        let mut round = Round::request_all(peer_server, &token).await?;
+        if let Some((nodes, from)) = round.decide(&current, peer_server, &token).await? {
             let from = from.filter(|_| !peer_server.has_state());
             let entered = match nodes.generation {
                 0 => store_nodes(disk.data.path(), &nodes).map_err(|e| e.to_string()),
@@ -211,10 +204,12 @@ struct Round {
 }
 
 impl Round {
-    async fn request_all(peer_server: &PeerServer, token: &Token) -> Round {
-        let mut round = Round::default();
+    /// # Errors
+    /// Two addresses lead to the same coordinator. The group would be smaller than it seems, and might not survive the loss of one.
+    async fn request_all(peer_server: &PeerServer, token: &Token) -> Result<Round, RunError> {
+        let (mut round, mut responded) = (Round::default(), BTreeMap::new());
         let join: BTreeSet<String> = peer_server.join().iter().cloned().collect();
-        for address in &join {
+        for address in peer_server.join() {
             let status = match get_json::<PeerStatus>(address, token, "/v1/peers").await {
                 Ok(status) => status,
                 Err(reason) => {
@@ -222,6 +217,9 @@ impl Round {
                     continue;
                 }
             };
+            if let Some(first) = responded.insert(status.id, address) {
+                return Err(RunError::NamedTwice(first.clone(), address.clone()));
+            }
             let newest = round.running.as_ref().map(|(_, newest)| newest.generation);
             if !status.addresses.is_empty() {
                 if newest.is_none_or(|newest| newest < status.generation) {
@@ -241,7 +239,7 @@ impl Round {
                 ));
             }
         }
-        round
+        Ok(round)
     }
 
     /// Decides whether there is a group to enter. Returns the group, and the address of a coordinator from which to copy the state.
@@ -275,9 +273,9 @@ impl Round {
                     address: address.clone(),
                     join: peer_server.join().iter().cloned().collect(),
                 };
+                // Only the leader handles the request. The others ignore it.
                 for address in status.addresses.values() {
-                    if let Err(reason) =
-                        post_to_leader(address, token, "/v1/peers/join", &request).await
+                    if let Err(reason) = post_json(address, token, "/v1/peers/join", &request).await
                     {
                         self.problems.push(format!("{address} ({reason})"));
                     }
@@ -311,81 +309,6 @@ impl Round {
             source.map(|(at, _)| at),
         )))
     }
-}
-
-/// Sends a GET request to another coordinator, and decodes the JSON in the response.
-pub(super) async fn get_json<T: for<'a> Deserialize<'a>>(
-    address: &str,
-    token: &Token,
-    path: &str,
-) -> Result<T, String> {
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, get_bytes(address, token, path)).await;
-    serde_json::from_slice(&response.map_err(|_| "no response")??).map_err(|e| e.to_string())
-}
-
-/// Sends a request to another coordinator that only the leader handles. The others ignore it.
-///
-/// # Errors
-/// The connection fails, or the leader refuses the request.
-async fn post_to_leader(
-    address: &str,
-    token: &Token,
-    path: &str,
-    body: &impl Serialize,
-) -> Result<(), String> {
-    let body = serde_json::to_vec(body).map_err(|e| e.to_string())?;
-    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
-    let request = request.body(Full::from(body)).map_err(|e| e.to_string())?;
-    let response = send(address, token, path, request).await?;
-    match response.status() {
-        StatusCode::CONFLICT => {
-            let reason = read_body(response.into_body()).await?;
-            Err(String::from_utf8_lossy(&reason).into_owned())
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Sends a GET request to another coordinator.
-pub(super) async fn get_bytes(address: &str, token: &Token, path: &str) -> Result<Bytes, String> {
-    read_body(get_stream(address, token, path).await?).await
-}
-
-/// Like [`get_bytes`], for long responses.
-pub(super) async fn get_stream(
-    address: &str,
-    token: &Token,
-    path: &str,
-) -> Result<Incoming, String> {
-    let response = send(address, token, path, Request::default()).await?;
-    match response.status() {
-        status if status.is_success() => Ok(response.into_body()),
-        StatusCode::UNAUTHORIZED => {
-            Err("it has another token: start this one with --token-file".to_owned())
-        }
-        StatusCode::FORBIDDEN => Err(
-            "this coordinator uses an access token: start it with the fleet's own token and a new data directory"
-                .to_owned(),
-        ),
-        status => Err(format!("it responded with {status}")),
-    }
-}
-
-async fn read_body(body: Incoming) -> Result<Bytes, String> {
-    let body = body.collect().await.map_err(|e| e.to_string())?;
-    Ok(body.to_bytes())
-}
-
-async fn send(
-    address: &str,
-    token: &Token,
-    path: &str,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Incoming>, String> {
-    let to = peer_address(address).ok_or("the address is not HOST:PORT")?;
-    let fleet = Fleet::at(&to, token).map_err(|e| e.to_string())?;
-    let response = fleet.blobs().forward(request, path).await;
-    response.map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

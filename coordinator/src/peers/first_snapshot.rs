@@ -14,7 +14,8 @@ use std::path::Path;
 use bonfire_consensus::{DiskLog, LogStore, SnapshotFile, StateMachine};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::bootstrap::{Authority, Coordinators, get_bytes, get_json, store_nodes};
+use super::bootstrap::{Authority, Coordinators, store_nodes};
+use super::requests::{get_bytes, get_json};
 use super::runs_follower;
 use crate::app::{ClusterMachine, MembershipChange, RunsEntries, RunsEntry};
 use crate::data_dir::{TIME, io_error, write_private};
@@ -86,7 +87,7 @@ pub(super) fn read(data: &Path, generation: u64) -> Result<Bytes, StartError> {
 
 /// Copies the state with which a generation began, and the database of runs, from another coordinator.
 async fn fetch_from(disk: &Disk, from: &str, generation: u64) -> Result<(), String> {
-    let (data, token) = (disk.data.path(), disk.data.token());
+    let (data, token) = (disk.data.path(), &disk.tokens.fleet());
     runs_follower::copy_database(&disk.runs, from, token).await?;
     let authority: Authority = get_json(from, token, "/v1/peers/authority").await?;
     if let Some(time) = authority.time {

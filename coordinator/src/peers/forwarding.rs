@@ -1,15 +1,10 @@
 //! Connections of workers and clients to a coordinator that does not lead.
 
-use std::future::pending;
 use std::time::Duration;
 
-use axum::Router;
-use axum::extract::Request;
-use http::{HeaderValue, Version, header};
 use tokio::net::TcpStream;
-use tokio_util::sync::CancellationToken;
 
-use crate::accept::serve_client;
+use crate::accept::answer_once;
 use crate::config::Limits;
 use crate::http::without_leader;
 use crate::tls::Encryption;
@@ -32,36 +27,12 @@ pub(super) async fn forward(
         None => None,
     };
     let Some(mut leader) = connected else {
-        answer(client, &limits, encryption).await;
+        answer_once(client, &limits, encryption, without_leader).await;
         return;
     };
-    let _ = (client.set_nodelay(true), leader.set_nodelay(true));
+    let _ = leader.set_nodelay(true);
     // Ends when either side closes the connection.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut leader).await;
-}
-
-/// Answers one request and closes the connection, so that the next request can reach a new leader.
-async fn answer(client: TcpStream, limits: &Limits, encryption: Option<Encryption>) {
-    let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
-    let (answered, refused) = (stop.clone(), abort.clone());
-    let app = Router::new().fallback(move |request: Request| async move {
-        answered.cancel();
-        let response = without_leader(&request);
-        match response {
-            Some(mut response) => {
-                if request.version() < Version::HTTP_2 {
-                    let close = HeaderValue::from_static("close");
-                    response.headers_mut().insert(header::CONNECTION, close);
-                }
-                response
-            }
-            None => {
-                refused.cancel();
-                pending().await
-            }
-        }
-    });
-    serve_client(client, app, limits, encryption, &stop, &abort).await;
 }
 
 #[cfg(test)]

@@ -32,16 +32,18 @@ use super::follower_journals::FollowerJournals;
 use super::membership::{self, JoinRequest};
 use super::missing_blobs::{BlobStores, digests};
 use super::replicator::FILES_PATH;
-use super::{peer_address, peer_port, runs_follower};
+use super::{access, peer_address, peer_port, runs_follower};
 use crate::app::{App, Input};
 use crate::auth::{AuthRules, caller, guard};
 use crate::config::CoordinatorConfig;
+use crate::connections::Acceptor;
 use crate::data_dir::TIME;
+use crate::health::Health;
 use crate::http::blobs::{self, BlobState};
 use crate::metrics::Metrics;
 use crate::runs::{DATABASE, Runs, copy_runs};
-use crate::tls::{AUTHORITY, AUTHORITY_KEY};
-use crate::tokens::{self, Tokens};
+use crate::tls::{AUTHORITY, AUTHORITY_KEY, Encryption};
+use crate::tokens::Tokens;
 use crate::{Disk, StartError, accept, bind};
 
 /// Maximum number of messages that wait for one coordinator. Further ones are dropped, and Raft sends them again.
@@ -138,7 +140,8 @@ struct Inner {
     nodes: RwLock<Coordinators>,
     /// Set while the log is open.
     app: RwLock<Option<(App, LeaderWatch)>>,
-    token: Token,
+    tokens: Tokens,
+    encryption: Option<Encryption>,
     journals: FollowerJournals,
     /// Whether the last reports could be stored. Of several errors in a row, only the first is logged.
     stores_reports: AtomicBool,
@@ -174,7 +177,8 @@ impl PeerServer {
             files: blob_state(disk.runs.files()),
             join: config.join.clone(),
             has_state: nodes.addresses.is_empty() && has_log(disk.data.path()),
-            token: disk.data.token().clone(),
+            tokens: disk.tokens.clone(),
+            encryption: disk.encryption.clone(),
             data: disk.data.path().to_path_buf(),
             nodes: RwLock::new(nodes),
             app: RwLock::default(),
@@ -238,7 +242,7 @@ pub(super) async fn listen(
     let router = Router::new()
         .route("/v1/peers", get(status))
         .route("/v1/peers/authority", get(authority))
-        .route("/v1/peers/tokens", get(named_tokens))
+        .merge(access::routes(disk.tokens.clone()))
         .route("/v1/peers/reports", get(reports))
         .route("/v1/peers/runs", get(runs))
         .route("/v1/peers/state/{generation}", get(state))
@@ -257,14 +261,13 @@ pub(super) async fn listen(
         .layer(from_fn(coordinators_only))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(peer_server.clone());
-    let tokens = Tokens::new(disk.data.path());
-    let (limits, port) = (config.limits.clone(), config.listen.port());
-    let rules = AuthRules::new(disk.data.token(), tokens, limits.call(), port, None);
+    let (limits, port) = (&config.limits, config.listen.port());
+    let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, None);
     let router = router.layer(from_fn_with_state(rules, guard));
     let encryption = disk.encryption.clone();
-    Ok(tokio::spawn(accept::serve(
-        listener, router, limits, metrics, encryption, stop,
-    )))
+    let acceptor = Acceptor::new(limits, 1, encryption, metrics, Health::default());
+    let serving = accept::serve(listener, router, acceptor, stop);
+    Ok(tokio::spawn(serving))
 }
 
 /// Refuses named tokens. Coordinators use the fleet's own token.
@@ -277,7 +280,9 @@ async fn coordinators_only(request: Request, next: Next) -> Response {
 
 async fn status(State(peer_server): State<PeerServer>) -> Json<PeerStatus> {
     let nodes = peer_server.nodes();
+    let encryption = peer_server.0.encryption.as_ref();
     Json(PeerStatus {
+        names: encryption.map(Encryption::own_names).unwrap_or_default(),
         id: nodes.own_id,
         join: peer_server.0.join.iter().cloned().collect(),
         addresses: nodes.addresses,
@@ -293,13 +298,6 @@ async fn authority(State(peer_server): State<PeerServer>) -> Json<Authority> {
         key: read(AUTHORITY_KEY).unwrap_or_default(),
         time: read(TIME).ok(),
     })
-}
-
-async fn named_tokens(State(peer_server): State<PeerServer>) -> Response {
-    match tokens::all(&peer_server.0.data) {
-        Ok(tokens) => Json(tokens).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
-    }
 }
 
 async fn receive_messages(
@@ -347,7 +345,7 @@ async fn join(State(peer_server): State<PeerServer>, Json(request): Json<JoinReq
     let Ok(missing_here) = missing(&peer_server).await else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    let token = &peer_server.0.token;
+    let token = &peer_server.0.tokens.fleet();
     match membership::add(&app, &nodes, token, &request, &missing_here).await {
         Ok(()) => StatusCode::ACCEPTED.into_response(),
         Err(reason) => (StatusCode::CONFLICT, reason).into_response(),

@@ -3,6 +3,7 @@
 //! One of them leads and serves. The others store the log and forward connections to the leader. A coordinator that loses the lead closes
 //! everything and starts again as a follower.
 
+mod access;
 mod bootstrap;
 mod first_snapshot;
 mod follower_journals;
@@ -12,8 +13,9 @@ mod interface;
 mod membership;
 mod missing_blobs;
 mod replicator;
+mod requests;
 mod runs_follower;
-mod tokens;
+mod start;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,6 +25,7 @@ use std::time::Duration;
 
 use bonfire_consensus::{DiskLog, Recovered};
 use bonfire_domain::{Digest, LeaderConfig};
+use bonfire_proto::Token;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -32,12 +35,13 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::app::{App, Input, MainLoopParts, RaftGroup, RunningLoop, RunsEntries};
 use crate::clock::Clock;
 use crate::config::CoordinatorConfig;
+use crate::connections::Acceptor;
 use crate::health::Health;
 use crate::janitor::delete_orphans_as_follower;
 use crate::leader_services::{LeaderServices, LeaderServicesParts, MainLoopEnd, TICK, store_time};
 use crate::metrics::Metrics;
 use crate::tracker::merge;
-use crate::{Disk, RunError, RunningCoordinator, StartError, bind, log_listening, publish_address};
+use crate::{Disk, RunError, StartError, bind, log_listening};
 
 pub(crate) use bootstrap::{Coordinators, is_joined};
 use forwarding::forward;
@@ -47,79 +51,19 @@ pub(crate) use interface::Peers;
 pub(crate) use membership::remove;
 use missing_blobs::{BlobStores, fetch_missing_regularly};
 pub(crate) use replicator::{BlobStore, Replicator};
+pub(crate) use start::start;
 
 const REMOVED: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
                        to continue from a restored backup instead, stop the others and start it with --anew";
-/// Maximum number of connections that are forwarded to the leader at the same time.
-const FORWARDED_MAX: usize = 1_024;
 /// How long a coordinator waits at shutdown until another one leads.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two checks whether the other coordinators have copied all blobs.
 const COPIES_CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// Time between two attempts to open the log on a full disk.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
-/// Maximum time before connections are accepted again after an error.
-const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// Time between two attempts to open a port that this process has just closed.
 const BIND_PAUSE: Duration = Duration::from_millis(50);
 const BIND_ATTEMPTS: u32 = 40;
-
-/// Starts one of several coordinators. The fleet is served once all have found each other, and as long as a majority of them runs.
-pub(crate) async fn start(
-    config: CoordinatorConfig,
-    shutdown: CancellationToken,
-) -> Result<RunningCoordinator, StartError> {
-    let config = Arc::new(config);
-    bootstrap::prepare(&config).await?;
-    let disk_config = Arc::clone(&config);
-    let disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config));
-    let disk = disk.await.map_err(|_| RunError::Panicked)??;
-    if config.anew {
-        // The other coordinators are lost, so runs that are missing here cannot be copied any more.
-        runs_follower::set_complete(&disk.runs);
-    }
-    let nodes = bootstrap::read_nodes(disk.data.path(), config.anew)?;
-    if nodes.addresses.is_empty() && first_snapshot::has_log(disk.data.path()) {
-        first_snapshot::save(&disk, nodes.generation).await?;
-    }
-    // Checks that the port is free. It is opened again later.
-    drop(bind(config.listen).await?);
-    let metrics = Arc::new(Metrics::new());
-    let peer_server = PeerServer::new(nodes, &config, &disk, metrics.clone());
-    let peers = interface::listen(
-        &peer_server,
-        &config,
-        &disk,
-        metrics.clone(),
-        shutdown.clone(),
-    )
-    .await?;
-    publish_address(&disk, config.listen);
-    let (token, path) = (disk.data.token().clone(), disk.data.path().to_path_buf());
-    let address = config.listen;
-    let handle = tokio::spawn(async move {
-        let node = Node {
-            config,
-            disk: Arc::new(disk),
-            peer_server,
-            metrics,
-            is_new_group: AtomicBool::new(false),
-        };
-        let result = node.run(&shutdown).await;
-        shutdown.cancel();
-        // Ends last, because the other coordinators may still send requests.
-        let _ = peers.await;
-        node.disk.data.remove_address();
-        result
-    });
-    Ok(RunningCoordinator {
-        address,
-        token,
-        data: path,
-        app: None,
-        handle,
-    })
-}
 
 /// This coordinator as a node of the group.
 struct Node {
@@ -139,18 +83,11 @@ impl Node {
             }
             () = shutdown.cancelled() => return Ok(()),
         }
-        let data = self.disk.data.path().to_path_buf();
-        let copying = tokens::copy_tokens(
-            self.peer_server.clone(),
-            self.disk.data.token().clone(),
-            data,
-        );
-        let _copying = AbortOnDropHandle::new(tokio::spawn(copying));
+        let exchanging = access::exchange_regularly(self.peer_server.clone(), self.disk.clone());
+        let _exchanging = AbortOnDropHandle::new(tokio::spawn(exchanging));
         loop {
-            let nodes = self.peer_server.nodes();
-            let peers = Peers::start(&nodes, self.disk.data.token());
-            let replicator = Replicator::new(&nodes, self.disk.data.token());
-            let result = self.run_role(&nodes, peers, &replicator, shutdown).await;
+            let (nodes, token) = (self.peer_server.nodes(), self.disk.tokens.fleet());
+            let result = self.run_role(&nodes, &token, shutdown).await;
             self.peer_server.set_app(None);
             match result {
                 Err(RunError::Deposed) => tracing::info!("this coordinator is not the leader"),
@@ -161,6 +98,7 @@ impl Node {
                     let entered = self.enter(change.generation, change.addresses, None).await;
                     entered.map_err(RunError::Fatal)?;
                 }
+                Ok(()) if !shutdown.is_cancelled() => {} // continues with the new token
                 result => return result,
             }
         }
@@ -207,12 +145,12 @@ impl Node {
         }
     }
 
-    /// Follows, and then leads if it is elected. Returns when it loses the lead, the group changes, or `shutdown` is cancelled.
+    /// Follows, and then leads if it is elected. Returns when it loses the lead, the group changes, `token` is replaced, or `shutdown` is
+    /// cancelled.
     async fn run_role(
         &self,
         nodes: &Coordinators,
-        peers: Peers,
-        replicator: &Replicator,
+        token: &Token,
         shutdown: &CancellationToken,
     ) -> Result<(), RunError> {
         // At a shutdown, the log must not be opened again, because that would keep the data directory locked.
@@ -222,6 +160,15 @@ impl Node {
             opened = self.open_log() => opened,
         };
         let (log, recovered) = opened?;
+        let (peers, replicator) = (Peers::start(nodes, token), &Replicator::new(nodes, token));
+        // These have the token, so the role ends when it is replaced.
+        let shutdown = &shutdown.child_token();
+        let replaced = self.disk.tokens.clone().wait_replaced(token.clone());
+        let end_role = shutdown.clone();
+        let _replaced = AbortOnDropHandle::new(tokio::spawn(async move {
+            replaced.await;
+            end_role.cancel();
+        }));
         let clock = Clock::start(self.disk.data.last_time());
         let health = Health::default();
         let (message_sender, messages) = mpsc::unbounded_channel();
@@ -229,7 +176,6 @@ impl Node {
         let runs = &self.disk.runs;
         let (runs_stored, last_logged) = runs.progress();
         let (runs_entries, entries) = RunsEntries::new(last_logged);
-        let token = self.disk.data.token();
         runs.replicate(None);
         let applying = runs_follower::apply_entries(
             runs.clone(),
@@ -283,6 +229,10 @@ impl Node {
         let fetching = fetch_missing_regularly(stores, app.clone(), replicator.clone());
         let fetching = AbortOnDropHandle::new(tokio::spawn(fetching));
         let mut forwarded = JoinSet::new();
+        let (limits, encryption) = (&self.config.limits, &self.disk.encryption);
+        // A forwarded connection has two sockets.
+        let metrics = self.metrics.clone();
+        let mut acceptor = Acceptor::new(limits, 2, encryption.clone(), metrics, health.clone());
         let newer = membership::newer_generation(&self.peer_server, leader.clone(), token);
         let mut newer = std::pin::pin!(newer);
         let mut newer_peer = None;
@@ -299,14 +249,15 @@ impl Node {
                     newer_peer = Some(found);
                     break false;
                 }
-                Ok((client, _)) = listener.accept(), if forwarded.len() < FORWARDED_MAX => {
+                (client, permit) = acceptor.accept(&listener) => {
                     let to = leader.borrow().and_then(|id| nodes.addresses.get(&id).cloned());
-                    let encryption = self.disk.encryption.clone();
-                    forwarded.spawn(forward(client, to, self.config.limits.clone(), encryption));
+                    let forwarding = forward(client, to, limits.clone(), encryption.clone());
+                    forwarded.spawn(async move {
+                        let _permit = permit;
+                        forwarding.await;
+                    });
                 }
                 Some(_) = forwarded.join_next() => {}
-                // Accepts connections again after an error, for example because there were no file descriptors left.
-                () = tokio::time::sleep(ACCEPT_PAUSE) => {}
             }
         };
         stop.cancel();
@@ -330,7 +281,8 @@ impl Node {
         tracing::info!("this coordinator leads");
         let taken = tokio::select! {
             taken = self.take_over(&app, replicator) => taken,
-            () = shutdown.cancelled() => Ok(()),
+            // It must not serve without the data that it was copying.
+            () = shutdown.cancelled() => Err("it stops, or the fleet's token is replaced".to_owned()),
         };
         if let Err(reason) = taken {
             // Another coordinator may be able to lead.

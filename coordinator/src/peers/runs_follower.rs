@@ -9,7 +9,8 @@ use hyper::body::Incoming;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
-use super::bootstrap::{Coordinators, get_stream};
+use super::bootstrap::Coordinators;
+use super::requests::get_stream;
 use crate::app::RunsEntry;
 use crate::runs::Runs;
 

@@ -1,7 +1,5 @@
 //! Tests of tokens, ports, locks and shutdown.
 
-use std::time::SystemTime;
-
 use bonfire_domain::WallMs;
 use bonfire_proto::Token;
 use bonfire_proto::client::{self, ClientError, Fleet};
@@ -9,8 +7,10 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::tokens::FILE;
-use crate::{Role, StartError, create_token, discover, revoke_token};
+use crate::tokens::system_time;
+use crate::{
+    Role, StartError, TOO_MANY_CONNECTIONS, create_token, discover, revoke_token, rotate_token,
+};
 
 #[tokio::test]
 async fn only_health_checks_need_no_token() {
@@ -73,16 +73,13 @@ async fn a_revoked_token_ends_its_streams() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
     let data = dir.path().join("data");
-    let connect = |name: &str, role, secret| {
-        let token = create_token(&data, name, role, [secret; 32], WallMs(1)).unwrap();
+    let connect = |name: &str, role| {
+        let token = create_token(&data, name, role, WallMs(1), None).unwrap();
         Fleet::at(coordinator.fleet.address(), &token).unwrap()
     };
-    let revoked = connect("rack", Role::Worker, 1);
-    let other = connect("other", Role::Worker, 2);
-    let ann = connect("ann", Role::User, 3);
-    // Otherwise, the modification time might stay the same when tokens are revoked.
-    let file = std::fs::File::options().write(true).open(data.join(FILE));
-    file.unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    let revoked = connect("rack", Role::Worker);
+    let other = connect("other", Role::Worker);
+    let ann = connect("ann", Role::User);
     let mut revoked = FakeWorker::join(&revoked, 1, 1).await;
     let mut other = FakeWorker::join(&other, 2, 1).await;
     let mut watch = ann.watch("/v1/fleet").await.unwrap();
@@ -97,6 +94,39 @@ async fn a_revoked_token_ends_its_streams() {
     let sweep = noops("noops", &[0.1, 0.2]);
     coordinator.fleet.submit(sweep).await.unwrap();
     other.next_start().await;
+    coordinator.stop().await;
+}
+
+#[tokio::test]
+async fn a_replaced_token_ends_its_streams_and_others_stay() {
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = start(&dir).await;
+    let (data, address) = (dir.path().join("data"), coordinator.fleet.address());
+    let worker_token = coordinator.running.worker_token.as_ref().unwrap();
+    let for_workers = Fleet::at(address, worker_token).unwrap();
+    assert!(for_workers.get("/v1/sweeps").await.is_err());
+    let mut worker = FakeWorker::join(&for_workers, 1, 1).await;
+    let mut watch = coordinator.fleet.watch("/v1/fleet").await.unwrap();
+    rotate_token(&data).unwrap();
+    let error = stream_error(async || watch.next().await).await;
+    assert!(error.contains("refused the token"), "{error}");
+    assert!(coordinator.fleet.hello().await.is_err());
+    let fleet = Fleet::at(address, &discover(&data).unwrap().1).unwrap();
+    fleet.submit(noops("noops", &[0.1])).await.unwrap();
+    worker.next_start().await;
+    coordinator.stop().await;
+}
+
+#[tokio::test]
+async fn an_expired_token_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = start(&dir).await;
+    let (data, now) = (dir.path().join("data"), system_time());
+    for (name, expires, status) in [("old", now.0, 401), ("new", now.0 + 86_400_000, 200)] {
+        let token = create_token(&data, name, Role::Read, now, Some(WallMs(expires))).unwrap();
+        let response = coordinator.http("GET", "/v1/sweeps", Some(token.expose()), b"");
+        assert_eq!(response.await.0, status, "{name}");
+    }
     coordinator.stop().await;
 }
 
@@ -125,12 +155,14 @@ async fn silent_connections_are_closed() {
     coordinator.stop().await;
 }
 
-/// Opens a connection; `None` if the coordinator closes it at once.
+/// Opens a connection; `None` if the coordinator refuses it.
 async fn open_connection(coordinator: &TestCoordinator) -> Option<TcpStream> {
     let mut stream = TcpStream::connect(coordinator.running.address).await.ok()?;
-    let request = b"GET /healthz HTTP/1.1\r\nhost: test\r\n\r\n";
+    let request = b"GET /readyz HTTP/1.1\r\nhost: test\r\n\r\n";
     stream.write_all(request).await.ok()?;
-    (!is_closed(&mut stream).await).then_some(stream)
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.ok()?;
+    status.ends_with(b"200").then_some(stream)
 }
 
 #[tokio::test]
@@ -153,6 +185,18 @@ async fn the_number_of_connections_is_limited() {
         connections.len()
     );
     assert!(coordinator.fleet.get("/v1/sweeps").await.is_ok());
+    // Refused clients are told why.
+    let refused = Fleet::at(coordinator.fleet.address(), &coordinator.running.token).unwrap();
+    let error = refused.hello().await.unwrap_err();
+    let (status, page) = coordinator.http("GET", "/", None, b"").await;
+    assert!(error.is_temporary() && status == 503, "{error:?} {page}");
+    for text in [error.to_string(), page] {
+        let expected = format!("{TOO_MANY_CONNECTIONS} (4): raise limits.connections_max");
+        assert!(text.contains(&expected), "{text}");
+    }
+    assert_eq!(coordinator.http("GET", "/healthz", None, b"").await.0, 200);
+    let notices = coordinator.json("/v1/fleet").await["notices"].to_string();
+    assert!(notices.contains(TOO_MANY_CONNECTIONS), "{notices}");
     drop(connections);
     let reconnect = async {
         while open_connection(&coordinator).await.is_none() {

@@ -67,7 +67,7 @@ async fn addresses_are_not_shown_and_survive_a_round_trip() {
     let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
     let order = worker.next_start().await;
     let data = dir.path().join("data");
-    let user = create_token(&data, "ann", Role::User, [1; 32], WallMs(1)).unwrap();
+    let user = create_token(&data, "ann", Role::User, WallMs(1), None).unwrap();
     let user = Fleet::at(coordinator.fleet.address(), &user).unwrap();
     let send = async |method: Method, document: String| {
         let request = Request::builder()

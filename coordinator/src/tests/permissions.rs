@@ -91,9 +91,9 @@ async fn requests(coordinator: &TestCoordinator) -> Vec<(&'static str, String)> 
 async fn every_route_has_a_row_and_follows_it() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
-    let tokens = [(Role::Worker, 1), (Role::User, 2), (Role::Read, 3)].map(|(role, n)| {
+    let tokens = [Role::Worker, Role::User, Role::Read].map(|role| {
         let (data, name) = (dir.path().join("data"), format!("{role:?}"));
-        let token = create_token(&data, &name, role, [n; 32], WallMs(1)).unwrap();
+        let token = create_token(&data, &name, role, WallMs(1), None).unwrap();
         (role, token.expose().to_owned())
     });
     let requests = requests(&coordinator).await;
@@ -141,13 +141,7 @@ struct Forwarder {
 
 impl Forwarder {
     async fn start(coordinator: &TestCoordinator, dir: &TempDir, program: &str) -> Forwarder {
-        let token = create_token(
-            &dir.path().join("data"),
-            "w",
-            Role::Worker,
-            [1; 32],
-            WallMs(1),
-        );
+        let token = create_token(&dir.path().join("data"), "w", Role::Worker, WallMs(1), None);
         let fleet = Fleet::at(coordinator.fleet.address(), &token.unwrap()).unwrap();
         let mut worker = FakeWorker::join(&fleet, 1, 1).await;
         let text = format!("kind: sweep\nversion: 1\nname: a\nfiles: []\n{program}");

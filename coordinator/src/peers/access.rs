@@ -1,0 +1,145 @@
+//! Keeps the same on all coordinators what decides about access: named tokens, the fleet's own token, and the names in certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use bonfire_proto::{Token, address};
+use http::StatusCode;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use super::bootstrap::PeerStatus;
+use super::interface::PeerServer;
+use super::requests::{PeerError, get_json, post_json};
+use crate::Disk;
+use crate::tokens::rotation::{Rotation, adopt};
+use crate::tokens::{self, Tokens, system_time};
+
+const NAMED_TOKENS: &str = "/v1/peers/tokens";
+const ROTATION: &str = "/v1/peers/rotation";
+/// Time between two exchanges. They must be repeated, because `bonfire token` changes files without telling the coordinator.
+const PAUSE: Duration = Duration::from_secs(2);
+/// A problem is logged once, when it has occurred this many times in a row. Tokens differ for a moment after each replacement.
+const FAILURES_LOGGED: u32 = 3;
+const OTHER_TOKEN: &str = "the fleet's token differs there: copy the file token from the data directory of the coordinator that has the \
+                           right one to those of the others";
+
+/// The routes that the other coordinators use for the exchange.
+pub(super) fn routes<S>(tokens: Tokens) -> Router<S> {
+    Router::new()
+        .route(NAMED_TOKENS, get(named_tokens))
+        .route(ROTATION, post(receive_rotation))
+        .with_state(tokens)
+}
+
+async fn named_tokens(State(tokens): State<Tokens>) -> Response {
+    match tokens::all(tokens.data()) {
+        Ok(tokens) => Json(tokens).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+async fn receive_rotation(
+    State(tokens): State<Tokens>,
+    Json(received): Json<Rotation>,
+) -> Response {
+    let adopted = spawn_blocking(move || {
+        adopt(tokens.data(), received).map(|()| tokens.update(system_time()))
+    });
+    match adopted.await {
+        Ok(Ok(())) => StatusCode::NO_CONTENT.into_response(),
+        Ok(Err(error)) => (StatusCode::CONFLICT, error.to_string()).into_response(),
+        Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+    }
+}
+
+/// What is known about another coordinator.
+#[derive(Default)]
+struct Other {
+    names: BTreeSet<String>,
+    /// Number of exchanges in a row that had a problem.
+    failures: u32,
+}
+
+/// Regularly exchanges tokens and names with the other coordinators. Never returns.
+pub(super) async fn exchange_regularly(peer_server: PeerServer, disk: Arc<Disk>) {
+    let mut others: BTreeMap<String, Other> = BTreeMap::new();
+    loop {
+        let (nodes, token) = (peer_server.nodes(), disk.tokens.fleet());
+        others.retain(|known, _| nodes.others().any(|(_, address)| address == known));
+        let mut exchanges = JoinSet::new();
+        for address in nodes.others().map(|(_, address)| address.clone()) {
+            let tokens = disk.tokens.clone();
+            exchanges.spawn(async move { (exchange(&address, &tokens).await, address) });
+        }
+        while let Some(Ok((result, address))) = exchanges.join_next().await {
+            let other = others.entry(address.clone()).or_default();
+            match result {
+                Ok(names) => {
+                    other.failures = 0;
+                    other.names = names.unwrap_or(std::mem::take(&mut other.names));
+                }
+                Err(problem) => {
+                    other.failures = other.failures.saturating_add(1);
+                    if other.failures == FAILURES_LOGGED {
+                        tracing::warn!("cannot exchange tokens with {address}: {problem}");
+                    }
+                }
+            }
+            if let Some(encryption) = &disk.encryption {
+                let hosts = nodes
+                    .addresses
+                    .values()
+                    .map(|at| address::host(at).to_owned());
+                let reported = others.values().flat_map(|other| other.names.clone());
+                encryption.set_other_names(hosts.chain(reported).collect());
+            }
+        }
+        // A new token is sent at once.
+        let _ = tokio::time::timeout(PAUSE, disk.tokens.clone().wait_replaced(token)).await;
+    }
+}
+
+/// Copies the named tokens of another coordinator, or sends it the fleet's token if it has an older one. Returns its names, if it has
+/// told them.
+///
+/// # Errors
+/// A problem other than that the coordinator is away.
+async fn exchange(address: &str, tokens: &Tokens) -> Result<Option<BTreeSet<String>>, String> {
+    let token = tokens.fleet();
+    let status: PeerStatus = match get_json(address, &token, "/v1/peers").await {
+        Ok(status) => status,
+        Err(PeerError::OtherToken) => {
+            send_rotation(address, tokens).await?;
+            // Only the next exchange shows whether it has adopted the token. Older versions do not.
+            return Err(OTHER_TOKEN.to_owned());
+        }
+        Err(PeerError::Failed(_)) => return Ok(None),
+    };
+    if let Ok(named) = get_json(address, &token, NAMED_TOKENS).await {
+        let data = tokens.data().to_owned();
+        let merged = spawn_blocking(move || tokens::merge(&data, named)).await;
+        let merged = merged.map_err(|e| e.to_string())?;
+        merged.map_err(|e| e.to_string())?;
+    }
+    Ok(Some(status.names))
+}
+
+async fn send_rotation(address: &str, tokens: &Tokens) -> Result<(), String> {
+    let rotation = Rotation::read(tokens.data()).map_err(|e| e.to_string())?;
+    let authority = tokens.fleet().authority().map(str::to_owned);
+    for secret in &rotation.replaced {
+        let token = Token::parse(secret).map_err(|e| e.to_string())?;
+        let token = token.with_authority(authority.clone());
+        match post_json(address, &token, ROTATION, &rotation).await {
+            Ok(()) => break,
+            Err(PeerError::OtherToken) => {}
+            Err(PeerError::Failed(reason)) => return Err(reason),
+        }
+    }
+    Ok(())
+}

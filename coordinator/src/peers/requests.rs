@@ -1,0 +1,114 @@
+//! Requests that coordinators send to each other.
+
+use std::time::Duration;
+
+use bonfire_proto::Token;
+use bonfire_proto::client::Fleet;
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::peer_address;
+
+/// Timeout for a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why a request has failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeerError {
+    #[error("it has another token: start this one with --token-file")]
+    OtherToken,
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<PeerError> for String {
+    fn from(error: PeerError) -> String {
+        error.to_string()
+    }
+}
+
+fn failed(reason: impl ToString) -> PeerError {
+    PeerError::Failed(reason.to_string())
+}
+
+/// Sends a GET request to another coordinator, and decodes the JSON in the response.
+pub(super) async fn get_json<T: DeserializeOwned>(
+    address: &str,
+    token: &Token,
+    path: &str,
+) -> Result<T, PeerError> {
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, get_bytes(address, token, path)).await;
+    serde_json::from_slice(&response.map_err(|_| failed("no response"))??).map_err(failed)
+}
+
+/// Sends JSON to another coordinator.
+///
+/// # Errors
+/// The connection fails, or the coordinator refuses the request.
+pub(super) async fn post_json(
+    address: &str,
+    token: &Token,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<(), PeerError> {
+    let body = serde_json::to_vec(body).map_err(failed)?;
+    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+    let request = request.body(Full::from(body)).map_err(failed)?;
+    let response = send(address, token, path, request).await?;
+    match response.status() {
+        StatusCode::CONFLICT => {
+            let reason = read_body(response.into_body()).await?;
+            Err(failed(String::from_utf8_lossy(&reason)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Sends a GET request to another coordinator.
+pub(super) async fn get_bytes(
+    address: &str,
+    token: &Token,
+    path: &str,
+) -> Result<Bytes, PeerError> {
+    read_body(get_stream(address, token, path).await?).await
+}
+
+/// Like [`get_bytes`], for long responses.
+pub(super) async fn get_stream(
+    address: &str,
+    token: &Token,
+    path: &str,
+) -> Result<Incoming, PeerError> {
+    let response = send(address, token, path, Request::default()).await?;
+    match response.status() {
+        status if status.is_success() => Ok(response.into_body()),
+        StatusCode::FORBIDDEN => Err(failed(
+            "this coordinator uses an access token: start it with the fleet's own token and a new data directory",
+        )),
+        status => Err(failed(format!("it responded with {status}"))),
+    }
+}
+
+async fn read_body(body: Incoming) -> Result<Bytes, PeerError> {
+    Ok(body.collect().await.map_err(failed)?.to_bytes())
+}
+
+async fn send(
+    address: &str,
+    token: &Token,
+    path: &str,
+    request: Request<Full<Bytes>>,
+) -> Result<Response<Incoming>, PeerError> {
+    let to = peer_address(address).ok_or_else(|| failed("the address is not HOST:PORT"))?;
+    let fleet = Fleet::at(&to, token).map_err(failed)?;
+    let response = fleet.blobs().forward(request, path).await.map_err(failed)?;
+    match response.status() {
+        StatusCode::UNAUTHORIZED => Err(PeerError::OtherToken),
+        _ => Ok(response),
+    }
+}

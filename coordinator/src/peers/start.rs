@@ -1,0 +1,71 @@
+//! Opens the data directory and the ports of one of several coordinators.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use tokio_util::sync::CancellationToken;
+
+use super::interface::{self, PeerServer};
+use super::{Node, bootstrap, first_snapshot, runs_follower};
+use crate::config::CoordinatorConfig;
+use crate::metrics::Metrics;
+use crate::{Disk, RunError, RunningCoordinator, StartError, bind, publish_address};
+
+/// Starts one of several coordinators. The fleet is served once all have found each other, and as long as a majority of them runs.
+pub(crate) async fn start(
+    config: CoordinatorConfig,
+    shutdown: CancellationToken,
+) -> Result<RunningCoordinator, StartError> {
+    let config = Arc::new(config);
+    bootstrap::prepare(&config).await?;
+    let disk_config = Arc::clone(&config);
+    let disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config));
+    let disk = disk.await.map_err(|_| RunError::Panicked)??;
+    if config.anew {
+        // The other coordinators are lost, so runs that are missing here cannot be copied any more.
+        runs_follower::set_complete(&disk.runs);
+    }
+    let nodes = bootstrap::read_nodes(disk.data.path(), config.anew)?;
+    if nodes.addresses.is_empty() && first_snapshot::has_log(disk.data.path()) {
+        first_snapshot::save(&disk, nodes.generation).await?;
+    }
+    // Checks that the port is free. It is opened again later.
+    drop(bind(config.listen).await?);
+    let metrics = Arc::new(Metrics::new());
+    let peer_server = PeerServer::new(nodes, &config, &disk, metrics.clone());
+    let peers = interface::listen(
+        &peer_server,
+        &config,
+        &disk,
+        metrics.clone(),
+        shutdown.clone(),
+    )
+    .await?;
+    publish_address(&disk, config.listen);
+    let (token, path) = (disk.tokens.fleet(), disk.data.path().to_path_buf());
+    let worker_token = disk.worker_token.clone();
+    let address = config.listen;
+    let handle = tokio::spawn(async move {
+        let node = Node {
+            config,
+            disk: Arc::new(disk),
+            peer_server,
+            metrics,
+            is_new_group: AtomicBool::new(false),
+        };
+        let result = node.run(&shutdown).await;
+        shutdown.cancel();
+        // Ends last, because the other coordinators may still send requests.
+        let _ = peers.await;
+        node.disk.data.remove_address();
+        result
+    });
+    Ok(RunningCoordinator {
+        address,
+        token,
+        worker_token,
+        data: path,
+        app: None,
+        handle,
+    })
+}

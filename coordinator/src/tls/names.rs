@@ -1,0 +1,68 @@
+//! The host names and IP addresses for which a coordinator's certificate is valid.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use bonfire_proto::address;
+use bonfire_proto::tls::SERVER_NAME;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use rustls::pki_types::ServerName;
+
+use crate::config::CoordinatorConfig;
+
+pub(super) struct Names {
+    /// `certificate_names`, and the hosts in `join`.
+    configured: Vec<String>,
+    listen: IpAddr,
+    /// Those that the other coordinators report.
+    pub(super) others: BTreeSet<String>,
+}
+
+impl Names {
+    pub(super) fn new(config: &CoordinatorConfig) -> Names {
+        let joined = config.join.iter().map(|at| address::host(at).to_owned());
+        Names {
+            configured: joined.chain(config.certificate_names.clone()).collect(),
+            listen: config.listen.ip(),
+            others: BTreeSet::new(),
+        }
+    }
+
+    /// The configured names, the name of this machine, and the addresses on which the coordinator listens at present.
+    pub(super) fn own(&self) -> BTreeSet<String> {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let addresses = match self.listen.is_unspecified() {
+            true => interface_addresses(),
+            false => vec![self.listen],
+        };
+        let addresses = addresses.iter().map(IpAddr::to_string);
+        let names = self.configured.iter().cloned().chain(addresses);
+        names.chain([host.trim().to_owned()]).collect()
+    }
+
+    /// All names for the certificate. Workers and commands check [`SERVER_NAME`]; the others are for browsers and other programs.
+    pub(super) fn all(&self) -> BTreeSet<String> {
+        let mut names = self.own();
+        names.extend([SERVER_NAME, "localhost", "127.0.0.1"].map(str::to_owned));
+        names.extend(self.others.iter().cloned());
+        names.retain(|name| is_valid_name(name));
+        names
+    }
+}
+
+/// Whether a certificate can have this name: an IP address, or a host name whose first part may be `*`.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
+}
+
+/// The addresses of this machine. Link-local ones of IPv6 are left out: they come and go with containers, and browsers cannot use them.
+fn interface_addresses() -> Vec<IpAddr> {
+    let ip = |interface: InterfaceAddress| {
+        let address = interface.address?;
+        let v6 = address.as_sockaddr_in6().map(|at| at.ip());
+        let v6 = v6.filter(|ip| !ip.is_unicast_link_local());
+        let v4 = address.as_sockaddr_in().map(|at| IpAddr::from(at.ip()));
+        v4.or(v6.map(IpAddr::from))
+    };
+    getifaddrs().into_iter().flatten().filter_map(ip).collect()
+}
