@@ -16,7 +16,9 @@ mod sweep;
 mod trial;
 
 /// For custom models, see `docs/your-own-model.md`.
-pub use bonfire_worker::{About, InputShape, Model, NetInput, OwnMetric, Target, burn, register};
+pub use bonfire_worker::{
+    About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
+};
 
 use std::process::ExitCode;
 use std::time::Duration;

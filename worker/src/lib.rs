@@ -31,4 +31,6 @@ pub use gpus::check::{CheckReport, GpuReport, ModelReport, check_gpus};
 pub use machine::host_name;
 
 /// Custom models, see `docs/your-own-model.md`.
-pub use bonfire_engine::{About, InputShape, Model, NetInput, OwnMetric, Target, burn, register};
+pub use bonfire_engine::{
+    About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
+};

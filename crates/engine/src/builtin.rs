@@ -117,21 +117,14 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError>
     })
 }
 
-/// Whether LibTorch computes the gradients. If the spec leaves it open, it does where it is faster (docs/performance.md).
+/// Whether LibTorch computes the gradients. Only if the spec asks for it, because burn is faster (docs/performance.md).
 #[cfg(feature = "torch")]
 fn uses_torch(spec: &Spec) -> bool {
-    let is_faster = match spec.model {
-        ModelSpec::Cnn { .. } | ModelSpec::Transformer { .. } => true,
-        ModelSpec::Linear | ModelSpec::Mlp { .. } => false,
-        // `torch/net.rs` does not have these.
-        ModelSpec::Custom { .. } | ModelSpec::Noop { .. } => return false,
-    };
-    let is_preferred = match spec.train.engine {
-        EngineSpec::Auto => is_faster,
-        engine => engine == EngineSpec::Torch,
-    };
-    let is_f32 = spec.train.precision == Precision::F32;
-    is_preferred && is_f32 && spec.train.strategy.is_none()
+    // `torch/net.rs` does not have custom models.
+    spec.train.engine == EngineSpec::Torch
+        && !matches!(spec.model, ModelSpec::Custom { .. })
+        && spec.train.precision == Precision::F32
+        && spec.train.strategy.is_none()
 }
 
 /// Builds the model with `init`, and the trainer that fits the device and the spec.

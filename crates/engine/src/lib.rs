@@ -22,6 +22,7 @@ pub mod export;
 mod flat;
 mod half;
 mod int8;
+pub mod kernels;
 mod local;
 mod loss_function;
 mod model;

@@ -3,9 +3,10 @@
 use bonfire_spec::BatchTarget;
 use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
-use burn::tensor::activation::{log_softmax, softmax};
+use burn::tensor::activation::softmax;
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
+use crate::kernels::log_softmax;
 use crate::net::{check_ids, check_length};
 use crate::ordered::sum;
 
@@ -124,7 +125,7 @@ impl LossFunction {
             Target::Values(values) => return sum((output - values).square()),
             Target::Ids(ids) => ids,
         };
-        let log_p = log_softmax(output, 1);
+        let log_p = log_softmax(output);
         let LossFunction::Classes {
             classes,
             smoothing,

@@ -11,6 +11,7 @@ use rayon::prelude::*;
 
 use crate::blocks::{Block, SharedValues, ValuesMut, blocks};
 use crate::flat::{CHUNK, is_worth_threads};
+use crate::kernels::vectorized;
 
 /// The state of the optimiser for all parameters of a model.
 #[derive(Debug)]
@@ -255,15 +256,19 @@ impl Rule {
     where
         S: Iterator<Item = (f32, &'a mut f32)>,
     {
-        match values {
-            ValuesMut::InPlace(values) => self.apply(in_place(values), g, first, second, scale),
-            ValuesMut::OutOfPlace { from, to } => {
-                self.apply(out_of_place(from, to), g, first, second, scale)
-            }
-        }
+        vectorized(
+            #[inline(always)]
+            || match values {
+                ValuesMut::InPlace(values) => self.apply(in_place(values), g, first, second, scale),
+                ValuesMut::OutOfPlace { from, to } => {
+                    self.apply(out_of_place(from, to), g, first, second, scale)
+                }
+            },
+        );
     }
 
     /// Updates the parameters `p` with the gradient `g`. Each old value comes with a reference to where the new one is written.
+    #[inline(always)]
     fn apply<'p, 'a, P, S>(self, p: P, g: &[f32], first: S, second: S, scale: f32)
     where
         P: Iterator<Item = (f32, &'p mut f32)>,

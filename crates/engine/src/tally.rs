@@ -2,9 +2,9 @@
 
 use bonfire_spec::BatchTarget;
 use burn::tensor::Tensor;
-use burn::tensor::activation::log_softmax;
 
 use crate::error::TrainError;
+use crate::kernels::log_softmax;
 use crate::loss_function::{LossFunction, Target};
 use crate::module::read_floats;
 use crate::ranking::Ranking;
@@ -54,7 +54,7 @@ impl LossFunction {
         target: Target,
     ) -> Result<Vec<f32>, TrainError> {
         let mut predictions = match target {
-            Target::Ids(ids) => read_floats(log_softmax(output.clone(), 1).gather(1, ids))?,
+            Target::Ids(ids) => read_floats(log_softmax(output.clone()).gather(1, ids))?,
             Target::Values(_) => Vec::new(),
         };
         if !matches!(self, LossFunction::NextByte { .. }) {

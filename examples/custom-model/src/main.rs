@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use bonfire::burn;
+use bonfire::kernels::{gelu, linear};
 use bonfire::{About, Model, OwnMetric};
 use burn::module::Module;
 use burn::nn::{LayerNorm, LayerNormConfig, Linear, LinearConfig};
-use burn::tensor::{Device, Tensor, activation::gelu};
+use burn::tensor::{Device, Tensor};
 
 #[derive(Module, Debug)]
 struct Residual {
@@ -41,12 +42,12 @@ impl Model for Residual {
     }
 
     fn forward(&self, input: Tensor<2>) -> Tensor<2> {
-        let mut x = self.input.forward(input);
+        let mut x = linear(&self.input, input);
         for block in &self.blocks {
-            let wide = gelu(block.wide.forward(block.norm.forward(x.clone())));
-            x = x + block.narrow.forward(wide);
+            let wide = gelu(linear(&block.wide, block.norm.forward(x.clone())));
+            x = x + linear(&block.narrow, wide);
         }
-        self.output.forward(x)
+        linear(&self.output, x)
     }
 
     fn metrics() -> &'static [OwnMetric] {

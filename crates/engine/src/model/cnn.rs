@@ -9,6 +9,7 @@ use burn::tensor::{Device, Tensor};
 
 use super::ActivationLayer;
 use super::norm::Norm;
+use crate::kernels::{conv2d, dropout, linear, max_pool2d};
 use crate::net::{Net, Pass};
 
 /// Sizes of a [`Cnn`].
@@ -88,18 +89,18 @@ impl Net for Cnn {
         let [channels, height, width] = self.image;
         let mut x = x.reshape([rows, channels, height, width]);
         for block in &self.blocks {
-            x = block.norm.forward(block.conv.forward(x), pass);
+            x = block.norm.forward(conv2d(&block.conv, x), pass);
             // If the activation is monotonic, pooling first gives the same values with a quarter of the work.
             x = match &block.pool {
                 Some(pool) if block.activation.is_monotonic() => {
-                    block.activation.forward(pool.forward(x))
+                    block.activation.forward(max_pool2d(pool, x))
                 }
-                Some(pool) => pool.forward(block.activation.forward(x)),
+                Some(pool) => max_pool2d(pool, block.activation.forward(x)),
                 None => block.activation.forward(x),
             };
         }
-        let x = self.dense.forward(x.flatten::<2>(1, 3));
-        let x = self.dropout.forward(self.activation.forward(x));
-        self.output.forward(x)
+        let x = linear(&self.dense, x.flatten::<2>(1, 3));
+        let x = dropout(&self.dropout, self.activation.forward(x));
+        linear(&self.output, x)
     }
 }

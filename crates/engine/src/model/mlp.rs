@@ -7,6 +7,7 @@ use burn::tensor::{Device, Tensor};
 
 use super::ActivationLayer;
 use super::norm::Norm;
+use crate::kernels::{dropout, linear};
 use crate::net::{Net, Pass};
 
 /// Sizes of an [`Mlp`].
@@ -60,9 +61,9 @@ impl Net for Mlp {
 
     fn forward(&self, mut x: Tensor<2>, pass: &mut Pass) -> Tensor<2> {
         for layer in &self.layers {
-            let normed = layer.norm.forward(layer.dense.forward(x), pass);
-            x = layer.dropout.forward(layer.activation.forward(normed));
+            let normed = layer.norm.forward(linear(&layer.dense, x), pass);
+            x = dropout(&layer.dropout, layer.activation.forward(normed));
         }
-        self.output.forward(x)
+        linear(&self.output, x)
     }
 }

@@ -11,7 +11,9 @@ pub(crate) use transformer::{TransformerConfig, TransformerRole};
 
 use bonfire_spec::spec::Activation;
 use burn::tensor::Tensor;
-use burn::tensor::activation::{gelu, relu, silu, tanh};
+use burn::tensor::activation::{relu, silu, tanh};
+
+use crate::kernels::gelu;
 
 /// An activation function as a field of a module. It has no parameters, so it does not appear in saved weights.
 #[derive(Clone, Copy, Debug)]

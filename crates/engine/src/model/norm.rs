@@ -6,13 +6,19 @@
 use bonfire_spec::spec::Norm as NormSpec;
 use burn::module::{Initializer, Module, Param};
 use burn::nn::{GroupNorm, GroupNormConfig, LayerNorm, LayerNormConfig};
-use burn::tensor::module::{batch_norm, batch_norm_train};
+use burn::tensor::module::batch_norm;
 use burn::tensor::{Device, FloatDType, Tensor};
 
+use crate::kernels::{self, batch_norm_train, group_norm};
 use crate::net::Pass;
 
-/// Added to variances.
+/// Added to variances. burn's layers have the same default.
 const EPSILON: f64 = 1e-5;
+
+pub(crate) fn layer_norm<const D: usize>(layer: &LayerNorm, x: Tensor<D>) -> Tensor<D> {
+    let beta = layer.beta.as_ref().map(Param::val);
+    kernels::layer_norm(x, layer.gamma.val(), beta, EPSILON)
+}
 
 /// Normalises each channel over the batch (and over positions).
 ///
@@ -50,10 +56,9 @@ impl BatchNorm {
             let (mean, var) = (value(&self.running_mean), value(&self.running_var));
             return batch_norm(x, gamma, beta, mean, var, EPSILON).cast(format);
         }
-        let result = batch_norm_train(x, gamma, beta, EPSILON);
-        let statistics = [result.mean, result.variance];
-        pass.statistics.extend(statistics.map(Tensor::inner));
-        result.output.cast(format)
+        let (y, statistics) = batch_norm_train(x, gamma, beta, EPSILON);
+        pass.statistics.extend(statistics);
+        y.cast(format)
     }
 }
 
@@ -93,10 +98,10 @@ impl Norm {
             x = norm.forward(x, pass);
         }
         if let Some(norm) = &self.layer_norm {
-            x = norm.forward(x);
+            x = layer_norm(norm, x);
         }
         if let Some(norm) = &self.group_norm {
-            x = norm.forward(x);
+            x = group_norm(norm, x);
         }
         x
     }

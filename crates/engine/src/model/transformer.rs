@@ -11,6 +11,8 @@ use burn::nn::{
 };
 use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
+use super::norm::layer_norm;
+use crate::kernels::{Mask, dropout, gelu, has_kernels, linear, self_attention};
 use crate::net::{Net, Pass};
 
 /// Sizes of a [`Transformer`].
@@ -78,6 +80,36 @@ impl TransformerConfig {
     }
 }
 
+impl Transformer {
+    /// Applies the layers of the encoder.
+    ///
+    /// - `positions`: 0, 1, 2 and so on, shape `[1, context]`.
+    fn encode(&self, mut x: Tensor<3>, mask: Mask, positions: Tensor<2, Int>) -> Tensor<3> {
+        if !has_kernels(&x) {
+            let [_, context] = positions.dims();
+            let input = TransformerEncoderInput::new(x);
+            return self.encoder.forward(match mask {
+                Mask::None => input,
+                Mask::Causal => {
+                    let is_later = positions.clone().greater(positions.transpose());
+                    input.mask_attn(is_later.reshape([1, context, context]))
+                }
+                Mask::Padding(is_pad) => input.mask_pad(is_pad),
+            });
+        }
+        // As in burn's layer, `norm_2` comes first.
+        for layer in &self.encoder.layers {
+            let attended = self_attention(&layer.mha, layer_norm(&layer.norm_2, x.clone()), &mask);
+            x = x + dropout(&layer.dropout, attended);
+            let dense = &layer.pwff;
+            let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
+            let narrow = linear(&dense.linear_outer, dropout(&dense.dropout, gelu(wide)));
+            x = x + dropout(&layer.dropout, narrow);
+        }
+        x
+    }
+}
+
 impl Net for Transformer {
     type Input = Tensor<2, Int>;
 
@@ -88,23 +120,21 @@ impl Net for Transformer {
         let positions = TensorData::new((0..context as i32).collect(), [1, context]);
         let positions = Tensor::<2, Int>::from_data(positions, &device);
         let x = self.tokens.forward(tokens.clone()) + self.positions.forward(positions.clone());
-        let input = TransformerEncoderInput::new(self.dropout.forward(x));
+        let x = dropout(&self.dropout, x);
         if self.is_causal {
-            let later_positions = positions.clone().greater(positions.transpose());
-            let input = input.mask_attn(later_positions.reshape([1, context, context]));
-            let x = self.norm.forward(self.encoder.forward(input));
+            let x = layer_norm(&self.norm, self.encode(x, Mask::Causal, positions));
             let [_, _, width] = x.dims();
-            return self.output.forward(x.reshape([rows * context, width]));
+            return linear(&self.output, x.reshape([rows * context, width]));
         }
         let is_pad = tokens.equal_elem(i64::from(PAD));
-        let x = self.encoder.forward(input.mask_pad(is_pad.clone()));
+        let x = self.encode(x, Mask::Padding(is_pad.clone()), positions);
         let format: FloatDType = x.dtype().into();
-        let x = self.norm.forward(x).cast(FloatDType::F32);
+        let x = layer_norm(&self.norm, x).cast(FloatDType::F32);
         let keep = is_pad.bool_not().float().reshape([rows, context, 1]);
         let x = x * keep.clone();
         let counts = keep.sum_dim(1).clamp_min(1.0);
         let [_, _, width] = x.dims();
         let mean = (x.sum_dim(1) / counts).reshape([rows, width]);
-        self.output.forward(mean.cast(format))
+        linear(&self.output, mean.cast(format))
     }
 }

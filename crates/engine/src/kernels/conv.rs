@@ -1,0 +1,252 @@
+//! Convolutions of images. Each of the three passes is a matrix product whose left side is read from the padded images in place: a row is
+//! a position of the window, and a column is a pixel and channel inside the window.
+
+use burn::nn::PaddingConfig2d;
+use burn::nn::conv::Conv2d;
+use burn::tensor::Tensor;
+
+use super::matmul::{Matrix, Panels, offsets, product};
+use super::operation::{bias_or_zeros, channels_first, channels_last, has_kernels, operation};
+use super::vector::{chunk_of_rows, generate};
+
+/// `layer.forward(x)`. burn computes it with groups, and with `Same` padding unless the stride and dilation are 1.
+pub fn conv2d(layer: &Conv2d, x: Tensor<4>) -> Tensor<4> {
+    let Some(conv) = Conv::of(layer, x.dims()).filter(|_| has_kernels(&x)) else {
+        return layer.forward(x);
+    };
+    let [height, width] = conv.axes.map(|axis| axis.outputs());
+    let tensors = [
+        channels_last(x).into_dispatch(),
+        // Shape `[kernel height, kernel width, channels in, channels out]`.
+        layer.weight.val().permute([2, 3, 1, 0]).into_dispatch(),
+        bias_or_zeros(layer.bias.as_ref(), conv.outputs).into_dispatch(),
+    ];
+    let shape = [conv.images, height, width, conv.outputs];
+    channels_first(operation(tensors, shape, |[x, weight, bias]| {
+        let x = Padded::new(&x, conv.inputs, conv.axes.map(|a| (a.size, a.padding)));
+        let rows = x.positions(conv.axes.map(|a| offsets(a.outputs(), a.stride)));
+        let columns = x.window(conv.axes.map(|a| offsets(a.kernel, a.dilation)));
+        let weights = Panels::of(&weight, conv.outputs);
+        let y = product(x.matrix(&rows, &columns), &weights, Some(&bias));
+        let backward = move |dy: &[f32], [needs_x, needs_weight, needs_bias]: [bool; 3]| {
+            let panels = Panels::of(dy, conv.outputs);
+            let windows = x.matrix(&rows, &columns).transposed();
+            let dweight = needs_weight.then(|| product(windows, &panels, None));
+            let dbias = needs_bias.then(|| panels.column_sums());
+            drop(panels);
+            let dx = needs_x.then(|| conv.input_gradient(dy, &weight));
+            [dx, dweight, dbias]
+        };
+        (y, backward)
+    }))
+}
+
+#[derive(Clone, Copy)]
+struct Conv {
+    images: usize,
+    /// Channels in.
+    inputs: usize,
+    /// Channels out.
+    outputs: usize,
+    /// Height and width.
+    axes: [Axis; 2],
+}
+
+#[derive(Clone, Copy)]
+struct Axis {
+    /// Of the input.
+    size: usize,
+    /// Before and after.
+    padding: [usize; 2],
+    kernel: usize,
+    stride: usize,
+    dilation: usize,
+}
+
+impl Axis {
+    /// Distance between the first and the last pixel of a window.
+    fn reach(&self) -> usize {
+        (self.kernel - 1) * self.dilation
+    }
+
+    fn padded(&self) -> usize {
+        self.padding[0] + self.size + self.padding[1]
+    }
+
+    /// Size of the output.
+    fn outputs(&self) -> usize {
+        (self.padded() - 1 - self.reach()) / self.stride + 1
+    }
+
+    /// The padding of the output's gradient that contains every window that could cover an input pixel.
+    fn gradient_padding(&self) -> [usize; 2] {
+        let before = self.reach().saturating_sub(self.padding[0]) / self.stride;
+        let last = (self.padding[0] + self.size - 1) / self.stride;
+        [before, (last + 1).saturating_sub(self.outputs())]
+    }
+
+    /// The weights that were multiplied with the input pixel `first`: their index, and the coordinate of the product in the padded
+    /// gradient. For the pixel one stride further, the weights are the same and the coordinates are one higher.
+    fn weights_for(&self, first: usize) -> (Vec<usize>, Vec<usize>) {
+        let pixel = first + self.padding[0] + self.gradient_padding()[0] * self.stride;
+        let weights = (0..self.kernel).filter_map(|index| {
+            let start = pixel.checked_sub(index * self.dilation)?;
+            (start % self.stride == 0).then_some((index, start / self.stride))
+        });
+        weights.unzip()
+    }
+}
+
+impl Conv {
+    /// `None` if there is no kernel for the layer, or the images do not fit it.
+    fn of(layer: &Conv2d, [images, channels, height, width]: [usize; 4]) -> Option<Conv> {
+        let [outputs, inputs, kernel_height, kernel_width] = layer.weight.val().dims();
+        let kernel = [kernel_height, kernel_width];
+        let padding = match layer.padding {
+            PaddingConfig2d::Valid => [[0; 2]; 2],
+            PaddingConfig2d::Explicit(top, left, bottom, right) => [[top, bottom], [left, right]],
+            PaddingConfig2d::Same if layer.stride == [1; 2] && layer.dilation == [1; 2] => {
+                kernel.map(|side| [(side - 1) / 2, side / 2])
+            }
+            PaddingConfig2d::Same => return None,
+        };
+        let axes = [0, 1].map(|axis| Axis {
+            size: [height, width][axis],
+            padding: padding[axis],
+            kernel: kernel[axis],
+            stride: layer.stride[axis],
+            dilation: layer.dilation[axis],
+        });
+        let fits = channels == inputs && axes.iter().all(|axis| axis.reach() < axis.padded());
+        (fits && layer.groups == 1).then_some(Conv {
+            images,
+            inputs,
+            outputs,
+            axes,
+        })
+    }
+
+    /// A convolution of the output's gradient. Pixels that are a stride apart meet the same weights, so there is one product for each such
+    /// grid of pixels.
+    fn input_gradient(&self, dy: &[f32], weight: &[f32]) -> Vec<f32> {
+        let [down, across] = self.axes;
+        let sides = self.axes.map(|a| (a.outputs(), a.gradient_padding()));
+        let dy = Padded::new(dy, self.outputs, sides);
+        let mut dx = Vec::new();
+        for top in 0..down.stride.min(down.size) {
+            for left in 0..across.stride.min(across.size) {
+                let ((weight_rows, ys), (weight_columns, xs)) =
+                    (down.weights_for(top), across.weights_for(left));
+                if ys.is_empty() || xs.is_empty() {
+                    continue;
+                }
+                let weights = self.select(weight, &weight_rows, &weight_columns);
+                let pixels = [(down, top), (across, left)]
+                    .map(|(axis, first)| (first..axis.size).step_by(axis.stride));
+                let rows = dy.positions(pixels.clone().map(|pixels| offsets(pixels.len(), 1)));
+                let grid = product(dy.matrix(&rows, &dy.window([ys, xs])), &weights, None);
+                if down.stride == 1 && across.stride == 1 {
+                    return grid;
+                }
+                dx.resize(self.images * down.size * across.size * self.inputs, 0.0);
+                let pixels = pixels.map(Iterator::collect);
+                let places = positions(self.images, [down.size, across.size], self.inputs, pixels);
+                for (place, pixel) in places.into_iter().zip(grid.chunks(self.inputs)) {
+                    dx[place..][..self.inputs].copy_from_slice(pixel);
+                }
+            }
+        }
+        dx.resize(self.images * down.size * across.size * self.inputs, 0.0);
+        dx
+    }
+
+    /// The weights in some rows and columns of the kernel, as a matrix with one column for each channel in.
+    fn select(&self, weight: &[f32], rows: &[usize], columns: &[usize]) -> Panels {
+        let depth = rows.len() * columns.len() * self.outputs;
+        let mut selected = Vec::with_capacity(self.inputs * depth);
+        for input in 0..self.inputs {
+            for row in rows {
+                for column in columns {
+                    let start = (row * self.axes[1].kernel + column) * self.inputs + input;
+                    selected.extend_from_slice(&weight[start * self.outputs..][..self.outputs]);
+                }
+            }
+        }
+        Panels::of_transposed(&selected, depth)
+    }
+}
+
+/// The offsets of the pixels at the coordinates `ys` and `xs` in each image.
+fn positions(
+    images: usize,
+    [height, width]: [usize; 2],
+    channels: usize,
+    [ys, xs]: [Vec<usize>; 2],
+) -> Vec<usize> {
+    let mut offsets = Vec::with_capacity(images * ys.len() * xs.len());
+    for image in 0..images {
+        for y in &ys {
+            let line = (image * height + y) * width;
+            offsets.extend(xs.iter().map(|x| (line + x) * channels));
+        }
+    }
+    offsets
+}
+
+/// Images with the channels last, and zeros around each.
+struct Padded {
+    values: Vec<f32>,
+    images: usize,
+    /// Height and width, with the padding.
+    sides: [usize; 2],
+    channels: usize,
+}
+
+impl Padded {
+    /// - `axes`: the size of the images, and the padding before and after.
+    fn new(values: &[f32], channels: usize, axes: [(usize, [usize; 2]); 2]) -> Padded {
+        let [(height, [top, _]), (width, [left, _])] = axes;
+        let sides = axes.map(|(size, [before, after])| before + size + after);
+        let images = values.len() / (height * width * channels);
+        let (line, padded_line) = (width * channels, sides[1] * channels);
+        let image = sides[0] * padded_line;
+        let values = generate(
+            images * image,
+            chunk_of_rows(image),
+            |start, padded: &mut [f32]| {
+                let sources = values.chunks(height * line).skip(start / image);
+                for (padded, source) in padded.chunks_mut(image).zip(sources) {
+                    let lines = padded.chunks_mut(padded_line).skip(top);
+                    for (padded, source) in lines.zip(source.chunks(line)) {
+                        padded[left * channels..][..line].copy_from_slice(source);
+                    }
+                }
+            },
+        );
+        Padded {
+            values,
+            images,
+            sides,
+            channels,
+        }
+    }
+
+    /// The offsets of windows that start at these coordinates.
+    fn positions(&self, coordinates: [Vec<usize>; 2]) -> Vec<usize> {
+        positions(self.images, self.sides, self.channels, coordinates)
+    }
+
+    /// The offsets of all channels of the pixels at these coordinates inside a window.
+    fn window(&self, coordinates: [Vec<usize>; 2]) -> Vec<usize> {
+        let pixels = positions(1, self.sides, self.channels, coordinates).into_iter();
+        pixels.flat_map(|at| at..at + self.channels).collect()
+    }
+
+    fn matrix<'a>(&'a self, rows: &'a [usize], columns: &'a [usize]) -> Matrix<'a> {
+        Matrix {
+            values: &self.values,
+            rows,
+            columns,
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Dropout without a stored mask: whether a value is kept follows from a hash of its position and a random key.
+
+use burn::nn::Dropout;
+use burn::tensor::{Device, Distribution, Tensor};
+
+use super::operation::{has_kernels, operation};
+use super::vector::{CHUNK, generate};
+
+/// `layer.forward(x)`, with other random numbers. They also follow from the seed of burn's generator.
+pub fn dropout<const D: usize>(layer: &Dropout, x: Tensor<D>) -> Tensor<D> {
+    if !has_kernels(&x) {
+        return layer.forward(x);
+    }
+    let Some(mask) = DropoutMask::draw(layer, &x.device()) else {
+        return x;
+    };
+    let masked = move |values: &[f32]| {
+        generate(
+            values.len(),
+            CHUNK,
+            #[inline(always)]
+            |start, masked| {
+                for (index, (masked, value)) in masked.iter_mut().zip(&values[start..]).enumerate()
+                {
+                    *masked = value * mask.factor((start as u32).wrapping_add(index as u32));
+                }
+            },
+        )
+    };
+    let shape = x.dims();
+    operation([x.into_dispatch()], shape, |[x]| {
+        (masked(&x), move |dy: &[f32], _| [Some(masked(dy))])
+    })
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct DropoutMask {
+    key: [u32; 2],
+    /// A value is dropped if its hash is below this.
+    threshold: u32,
+    /// By which the other values are multiplied.
+    scale: f32,
+}
+
+impl DropoutMask {
+    /// `None` if the layer drops nothing on this device.
+    pub fn draw(layer: &Dropout, device: &Device) -> Option<DropoutMask> {
+        if layer.prob == 0.0 || !layer.training.is_enabled() || !device.is_autodiff() {
+            return None;
+        }
+        let random = Tensor::<1>::random([4], Distribution::Default, &Device::flex());
+        let key = crate::module::hash(random.into_data().as_bytes());
+        Some(DropoutMask {
+            key: [key as u32, (key >> 32) as u32],
+            threshold: (layer.prob * 2_f64.powi(32)) as u32,
+            scale: (1.0 / (1.0 - layer.prob)) as f32,
+        })
+    }
+
+    /// 0 if the value at this position is dropped.
+    ///
+    /// Source for the constants: Wellons 2018, "Prospecting for hash functions", `lowbias32`.
+    #[inline(always)]
+    pub fn factor(&self, position: u32) -> f32 {
+        let mut hash = position.wrapping_add(self.key[0]);
+        hash = (hash ^ (hash >> 16)).wrapping_mul(0x7feb_352d) ^ self.key[1];
+        hash = (hash ^ (hash >> 15)).wrapping_mul(0x846c_a68b);
+        let is_dropped = hash ^ (hash >> 16) < self.threshold;
+        if is_dropped { 0.0 } else { self.scale }
+    }
+}

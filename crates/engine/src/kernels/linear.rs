@@ -1,0 +1,47 @@
+//! The dense layer.
+
+use burn::nn::Linear;
+use burn::tensor::Tensor;
+
+use super::matmul::{Matrix, Panels, offsets, product};
+use super::operation::{bias_or_zeros, has_kernels, operation};
+
+/// With fewer rows, packing the weights takes longer than burn's product.
+const ROWS_MIN: usize = 8;
+
+/// `layer.forward(x)`. burn computes it for fewer than 8 rows.
+pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
+    let weight = layer.weight.val();
+    let ([inputs, outputs], mut shape) = (weight.dims(), x.dims());
+    let rows: usize = shape[..D - 1].iter().product();
+    if !has_kernels(&x) || !has_kernels(&weight) || shape[D - 1] != inputs || rows < ROWS_MIN {
+        return layer.forward(x);
+    }
+    shape[D - 1] = outputs;
+    let bias = bias_or_zeros(layer.bias.as_ref(), outputs).into_dispatch();
+    let tensors = [x.into_dispatch(), weight.into_dispatch(), bias];
+    operation(tensors, shape, |[x, weight, bias]| {
+        let y = with_rows(&x, inputs, |x| {
+            product(x, &Panels::of(&weight, outputs), Some(&bias))
+        });
+        let backward = move |dy: &[f32], [needs_x, needs_weight, needs_bias]: [bool; 3]| {
+            let panels = Panels::of(dy, outputs);
+            let dx = |dy: Matrix<'_>| product(dy, &Panels::of_transposed(&weight, outputs), None);
+            let dweight = |x: Matrix<'_>| product(x.transposed(), &panels, None);
+            let dweight = needs_weight.then(|| with_rows(&x, inputs, dweight));
+            let dbias = needs_bias.then(|| panels.column_sums());
+            drop(panels);
+            [needs_x.then(|| with_rows(dy, outputs, dx)), dweight, dbias]
+        };
+        (y, backward)
+    })
+}
+
+/// Calls `work` with the row-major matrix that has `width` columns.
+fn with_rows<T>(values: &[f32], width: usize, work: impl FnOnce(Matrix<'_>) -> T) -> T {
+    work(Matrix {
+        values,
+        rows: &offsets(values.len() / width, width),
+        columns: &offsets(width, 1),
+    })
+}

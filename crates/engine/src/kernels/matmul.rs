@@ -1,0 +1,321 @@
+//! The matrix product of all kernels. It reads its left side through two tables of offsets, so a convolution needs no unfolded copy of
+//! its images, and a transposed matrix no copy at all. General libraries cannot do the first.
+//!
+//! Source for the tiles and panels: Goto and van de Geijn 2008, "Anatomy of high-performance matrix multiplication".
+
+use pulp::{Arch, Simd, WithSimd};
+
+use super::vector::{LANES, generate, vectorized};
+
+/// Rows of a tile. With 16 columns, its sums take 12 of the 16 registers of AVX2.
+const TILE_ROWS: usize = 6;
+/// Terms of a sum that are added in registers. Changing this changes the last digits of results.
+const BLOCK_DEPTH: usize = 256;
+/// Panels that are used for all rows before the next ones. They take 256 KB, and stay in the second-level cache.
+const BLOCK_PANELS: usize = 16;
+/// Maximum number of rows that a thread computes at a time.
+const BLOCK_ROWS: usize = 32 * TILE_ROWS;
+/// Smaller products, in multiplications, take less time than waking a thread.
+const PARALLEL_MIN: usize = 1 << 20;
+
+/// A matrix whose value in row `i` and column `j` is `values[rows[i] + columns[j]]`.
+#[derive(Clone, Copy)]
+pub(super) struct Matrix<'a> {
+    pub values: &'a [f32],
+    pub rows: &'a [usize],
+    pub columns: &'a [usize],
+}
+
+/// `count` offsets, `stride` apart.
+pub(super) fn offsets(count: usize, stride: usize) -> Vec<usize> {
+    (0..count).map(|index| index * stride).collect()
+}
+
+impl Matrix<'_> {
+    pub fn transposed(self) -> Self {
+        Matrix {
+            rows: self.columns,
+            columns: self.rows,
+            ..self
+        }
+    }
+}
+
+/// A row of a panel, aligned to a cache line.
+#[derive(Clone, Copy, Default, bytemuck::Pod, bytemuck::Zeroable)]
+#[repr(C, align(64))]
+pub(super) struct Line(pub [f32; LANES]);
+
+/// The right side of a product, cut into panels of [`LANES`] columns. The last one is filled up with zeros.
+pub(super) struct Panels {
+    /// For each block of [`BLOCK_DEPTH`] rows: its part of the first panel, then that of the second, and so on.
+    pub lines: Vec<Line>,
+    pub width: usize,
+}
+
+impl Panels {
+    /// Packs a row-major matrix with `width` columns.
+    pub fn of(values: &[f32], width: usize) -> Panels {
+        let panels = width.div_ceil(LANES);
+        let lines = generate(
+            values.len() / width * panels,
+            BLOCK_DEPTH * panels,
+            #[inline(always)]
+            |start, block: &mut [Line]| {
+                let depth = block.len() / panels;
+                let rows = values[start / panels * width..].chunks_exact(width);
+                for (index, row) in rows.take(depth).enumerate() {
+                    let (whole, rest) = row.as_chunks();
+                    for (panel, values) in whole.iter().enumerate() {
+                        block[panel * depth + index].0 = *values;
+                    }
+                    if !rest.is_empty() {
+                        block[whole.len() * depth + index].0[..rest.len()].copy_from_slice(rest);
+                    }
+                }
+            },
+        );
+        Panels { lines, width }
+    }
+
+    /// Packs the transpose of a row-major matrix with `depth` columns.
+    pub fn of_transposed(values: &[f32], depth: usize) -> Panels {
+        let width = values.len() / depth;
+        let panels = width.div_ceil(LANES);
+        let lines = generate(
+            depth * panels,
+            BLOCK_DEPTH * panels,
+            |start, block: &mut [Line]| {
+                let parts = block.chunks_mut(block.len() / panels);
+                for (part, rows) in parts.zip(values.chunks(depth * LANES)) {
+                    for (lane, row) in (0..LANES).zip(rows.chunks_exact(depth)) {
+                        for (line, value) in part.iter_mut().zip(&row[start / panels..]) {
+                            line.0[lane] = *value;
+                        }
+                    }
+                }
+            },
+        );
+        Panels { lines, width }
+    }
+
+    /// The sum of each column.
+    pub fn column_sums(&self) -> Vec<f32> {
+        let panels = self.width.div_ceil(LANES);
+        let mut sums = vec![Line::default(); panels];
+        vectorized(
+            #[inline(always)]
+            || {
+                for block in self.lines.chunks(BLOCK_DEPTH * panels) {
+                    for (sum, part) in sums.iter_mut().zip(block.chunks(block.len() / panels)) {
+                        *sum = sum.plus(part.iter().copied().fold(Line::default(), Line::plus));
+                    }
+                }
+            },
+        );
+        bytemuck::cast_slice(&sums)[..self.width].to_vec()
+    }
+}
+
+impl Line {
+    #[inline(always)]
+    pub fn plus(self, other: Line) -> Line {
+        Line(std::array::from_fn(|lane| self.0[lane] + other.0[lane]))
+    }
+}
+
+/// The row-major product, computed on all threads, with `bias` added to each row.
+pub(super) fn product(left: Matrix<'_>, right: &Panels, bias: Option<&[f32]>) -> Vec<f32> {
+    let (rows, width) = (left.rows.len(), right.width);
+    let blocks = match rows * width * left.columns.len() < PARALLEL_MIN {
+        true => 1,
+        false => (rows.div_ceil(BLOCK_ROWS)).next_multiple_of(rayon::current_num_threads()),
+    };
+    let block = rows.div_ceil(blocks).next_multiple_of(TILE_ROWS);
+    generate(
+        rows * width,
+        block * width,
+        #[inline(always)]
+        |start, output: &mut [f32]| {
+            if let Some(bias) = bias {
+                for row in output.chunks_exact_mut(width) {
+                    row.iter_mut()
+                        .zip(bias)
+                        .for_each(|(value, bias)| *value += bias);
+                }
+            }
+            let rows = &left.rows[start / width..][..output.len() / width];
+            add_product(Matrix { rows, ..left }, right, output);
+        },
+    )
+}
+
+/// Adds the product to the row-major `output`, on this thread. The result is the same bits with any instruction set.
+#[inline(never)]
+pub(super) fn add_product(left: Matrix<'_>, right: &Panels, output: &mut [f32]) {
+    Arch::new().dispatch(AddProduct {
+        left,
+        right,
+        output,
+    });
+}
+
+struct AddProduct<'a> {
+    left: Matrix<'a>,
+    right: &'a Panels,
+    output: &'a mut [f32],
+}
+
+impl WithSimd for AddProduct<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn with_simd<S: Simd>(self, simd: S) {
+        // As many sums as the registers hold.
+        match S::F32_LANES {
+            16 => self.run::<S, 1, 2>(simd),
+            8 => self.run::<S, 2, 1>(simd),
+            4 => self.run::<S, 4, 1>(simd),
+            _ => unreachable!("the kernels need vectors"),
+        }
+    }
+}
+
+impl AddProduct<'_> {
+    /// - `V`: the vectors in a line. `P`: the panels in a tile.
+    #[inline(always)]
+    fn run<S: Simd, const V: usize, const P: usize>(self, simd: S) {
+        let Matrix {
+            values,
+            rows,
+            columns,
+        } = self.left;
+        let width = self.right.width;
+        let panels = width.div_ceil(LANES);
+        for (block, columns) in columns.chunks(BLOCK_DEPTH).enumerate() {
+            let span = columns.iter().max().map_or(0, |last| last + 1);
+            let lines = |panel: usize| {
+                &self.right.lines[block * BLOCK_DEPTH * panels + panel * columns.len()..]
+                    [..columns.len()]
+            };
+            for first in (0..panels).step_by(BLOCK_PANELS) {
+                let end = panels.min(first + BLOCK_PANELS);
+                let outputs = self.output.chunks_mut(TILE_ROWS * width);
+                for (rows, output) in rows.chunks(TILE_ROWS).zip(outputs) {
+                    // The last tile repeats its last row. With equal lengths, one check of bounds serves all rows.
+                    let mut left = [&values[rows[rows.len() - 1]..][..span]; TILE_ROWS];
+                    for (row, left) in left.iter_mut().enumerate() {
+                        *left = &values[rows[row.min(rows.len() - 1)]..][..span];
+                    }
+                    let mut panel = first;
+                    while panel + P <= end {
+                        let right = std::array::from_fn(|next| lines(panel + next));
+                        let sums = tile::<S, V, P>(simd, left, columns, right);
+                        add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
+                        panel += P;
+                    }
+                    if P > 1 && panel < end {
+                        let sums = tile::<S, V, 1>(simd, left, columns, [lines(panel)]);
+                        add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
+                    }
+                }
+            }
+        }
+    }
+}
+
+type Sums<S, const V: usize, const P: usize> = [[[<S as Simd>::f32s; V]; P]; TILE_ROWS];
+
+#[inline(always)]
+fn tile<S: Simd, const V: usize, const P: usize>(
+    simd: S,
+    left: [&[f32]; TILE_ROWS],
+    columns: &[usize],
+    right: [&[Line]; P],
+) -> Sums<S, V, P> {
+    let mut sums = [[[simd.splat_f32s(0.0); V]; P]; TILE_ROWS];
+    for (index, column) in columns.iter().enumerate() {
+        let mut lines = [[simd.splat_f32s(0.0); V]; P];
+        for (line, panel) in lines.iter_mut().zip(right) {
+            line.copy_from_slice(S::as_simd_f32s(&panel[index].0).0);
+        }
+        for (sums, row) in sums.iter_mut().zip(left) {
+            let value = simd.splat_f32s(row[*column]);
+            for panel in 0..P {
+                for vector in 0..V {
+                    let sum = &mut sums[panel][vector];
+                    *sum = simd.mul_add_f32s(value, lines[panel][vector], *sum);
+                }
+            }
+        }
+    }
+    sums
+}
+
+/// - `output`: starts at the first value of the tile, which is in the panel `first`.
+#[inline(always)]
+fn add_tile<S: Simd, const V: usize, const P: usize>(
+    simd: S,
+    sums: &Sums<S, V, P>,
+    output: &mut [f32],
+    width: usize,
+    first: usize,
+) {
+    let is_whole = (first + P) * LANES <= width && output.len() > (TILE_ROWS - 1) * width;
+    if !is_whole {
+        let sums = *sums;
+        let columns = (width - first * LANES).min(P * LANES);
+        return add_part(bytemuck::cast_slice(&sums), columns, output, width);
+    }
+    for (row, sums) in sums.iter().enumerate() {
+        let (output, _) = S::as_mut_simd_f32s(&mut output[row * width..][..P * LANES]);
+        for (output, sum) in output.iter_mut().zip(sums.as_flattened()) {
+            *output = simd.add_f32s(*output, *sum);
+        }
+    }
+}
+
+/// Adds the first `columns` of a tile at the edge of the output.
+#[inline(never)]
+fn add_part(sums: &[f32], columns: usize, output: &mut [f32], width: usize) {
+    for (output, sums) in output
+        .chunks_mut(width)
+        .zip(sums.chunks(sums.len() / TILE_ROWS))
+    {
+        let pairs = output.iter_mut().zip(&sums[..columns]);
+        pairs.for_each(|(output, sum)| *output += sum);
+    }
+}
+
+/// Vectors of each width are emulated, so that this also covers AVX-512 and NEON.
+#[test]
+fn products_are_the_same_bits_with_any_vectors() {
+    let numbers = |count| (0..count).map(|i| (i as f32).sin()).collect::<Vec<f32>>();
+    for [rows, depth, width] in [[1, 1, 1], [6, 7, 32], [13, 300, 49], [7, 3, 290]] {
+        let (values, right) = (numbers(rows * depth), numbers(depth * width));
+        let left = Matrix {
+            values: &values,
+            rows: &offsets(rows, depth),
+            columns: &offsets(depth, 1),
+        };
+        let panels = Panels::of(&right, width);
+        let emulated = |run: fn(AddProduct<'_>)| {
+            let mut result = vec![0.0; rows * width];
+            let (right, output) = (&panels, &mut result[..]);
+            run(AddProduct {
+                left,
+                right,
+                output,
+            });
+            result
+        };
+        let found = emulated(|task| task.with_simd(pulp::Scalar256b));
+        assert_eq!(found, emulated(|task| task.with_simd(pulp::Scalar128b)));
+        assert_eq!(found, emulated(|task| task.with_simd(pulp::Scalar512b)));
+        for (at, found) in found.iter().enumerate() {
+            let term = |k| values[at / width * depth + k] * right[k * width + at % width];
+            let expected: f32 = (0..depth).map(term).sum();
+            assert!((found - expected).abs() < 1e-4, "{found} {expected}");
+        }
+    }
+}

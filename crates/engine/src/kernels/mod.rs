@@ -1,0 +1,35 @@
+//! Fast layers for the CPU, each with its own backward pass.
+//!
+//! Each function computes what burn's layer of the same name does, and calls that layer where it has no kernel: on a GPU, in half
+//! precision, on a processor without AVX2 or NEON, and with the options that the function names. Results do not depend on the number of
+//! threads: each sum has an order that only the shapes determine.
+//!
+//! Images have the shape `[rows, channels, height, width]`, as in burn, but the results are stored with the channels last. The next layer
+//! reads them without a copy.
+
+mod attention;
+mod batch_norm;
+mod conv;
+mod dropout;
+mod gelu;
+mod layer_norm;
+mod linear;
+mod matmul;
+mod operation;
+mod pool;
+mod softmax;
+#[cfg(test)]
+mod tests;
+mod vector;
+
+pub use attention::{Mask, self_attention};
+pub(crate) use batch_norm::batch_norm_train;
+pub use conv::conv2d;
+pub use dropout::dropout;
+pub use gelu::gelu;
+pub use layer_norm::{group_norm, layer_norm};
+pub use linear::linear;
+pub(crate) use operation::has_kernels;
+pub use pool::max_pool2d;
+pub use softmax::log_softmax;
+pub(crate) use vector::vectorized;

@@ -1,0 +1,171 @@
+//! Loops that the compiler turns into vector instructions, and their division among threads.
+//!
+//! The instruction set is chosen at run time, so it only applies to code that is inlined into [`vectorized`]. That is why closures and
+//! small functions in this folder have `#[inline(always)]`.
+
+use std::mem::MaybeUninit;
+
+use bytemuck::Pod;
+use pulp::Arch;
+use rayon::prelude::*;
+
+/// Number of values that loops process together: one vector of AVX-512, or two of AVX2.
+pub(super) const LANES: usize = 16;
+
+/// Approximate number of values that a thread processes at a time.
+pub(super) const CHUNK: usize = 1 << 14;
+
+/// Whether the processor has vectors with fused multiply-add. Without it, `mul_add` is a slow function call.
+pub(super) fn has_vectors() -> bool {
+    !matches!(Arch::new(), Arch::Scalar)
+}
+
+/// Runs `work` with the widest vectors of this processor.
+#[inline(always)]
+pub(crate) fn vectorized<T>(work: impl FnOnce() -> T) -> T {
+    Arch::new().dispatch(work)
+}
+
+/// The length of a chunk of whole rows.
+pub(super) fn chunk_of_rows(width: usize) -> usize {
+    CHUNK.div_ceil(width) * width
+}
+
+/// Calls `work` with each task and its index, on all threads. Returns the results in order.
+#[inline(always)]
+pub(super) fn map_tasks<I: Send, T: Send>(
+    tasks: impl ExactSizeIterator<Item = I>,
+    work: impl Fn(usize, I) -> T + Sync,
+) -> Vec<T> {
+    let run = |(index, task)| {
+        vectorized(
+            #[inline(always)]
+            || work(index, task),
+        )
+    };
+    // One call site, so that `work` is compiled once for each instruction set.
+    let run: &(dyn Fn((usize, I)) -> T + Sync) = &run;
+    if tasks.len() == 1 || rayon::current_num_threads() == 1 {
+        return tasks.enumerate().map(run).collect();
+    }
+    let tasks: Vec<I> = tasks.collect();
+    tasks.into_par_iter().enumerate().map(run).collect()
+}
+
+/// Makes `length` values in chunks of `chunk`, on all threads. `fill` gets the position of a chunk, and the chunk, which is zero.
+#[inline(always)]
+pub(super) fn generate<V: Pod + Send>(
+    length: usize,
+    chunk: usize,
+    fill: impl Fn(usize, &mut [V]) + Sync,
+) -> Vec<V> {
+    generate_with(length, chunk, fill).0
+}
+
+/// Like [`generate`], and also returns what `fill` has returned for each chunk.
+///
+/// Each chunk is cleared just before it is filled. Clearing all values first would be another pass over memory, on one thread.
+#[inline(always)]
+#[allow(unsafe_code)]
+pub(super) fn generate_with<V: Pod + Send, T: Send>(
+    length: usize,
+    chunk: usize,
+    fill: impl Fn(usize, &mut [V]) -> T + Sync,
+) -> (Vec<V>, Vec<T>) {
+    let mut values = Vec::with_capacity(length);
+    let results = map_tasks(
+        values.spare_capacity_mut()[..length].chunks_mut(chunk),
+        #[inline(always)]
+        |index, values| {
+            values.fill(MaybeUninit::new(V::zeroed()));
+            // SAFETY: the line above has initialised the chunk.
+            fill(index * chunk, unsafe { values.assume_init_mut() })
+        },
+    );
+    // SAFETY: the chunks cover `length` values, and `map_tasks` has returned, so each was initialised.
+    unsafe { values.set_len(length) };
+    (values, results)
+}
+
+/// Folds pairs of values into one partial result per lane, and merges these.
+#[inline(always)]
+fn fold(
+    [a, b]: [&[f32]; 2],
+    start: f32,
+    step: impl Fn(f32, f32, f32) -> f32,
+    merge: impl Fn(f32, f32) -> f32,
+) -> f32 {
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<LANES>(), b[..a.len()].as_chunks::<LANES>());
+    let mut lanes = [start; LANES];
+    for (a, b) in a.iter().zip(b) {
+        lanes = std::array::from_fn(|lane| step(lanes[lane], a[lane], b[lane]));
+    }
+    let half: [f32; 8] = std::array::from_fn(|lane| merge(lanes[lane], lanes[lane + 8]));
+    let quarter: [f32; 4] = std::array::from_fn(|lane| merge(half[lane], half[lane + 4]));
+    let mut result = merge(merge(quarter[0], quarter[2]), merge(quarter[1], quarter[3]));
+    for (a, b) in a_rest.iter().zip(b_rest) {
+        result = step(result, *a, *b);
+    }
+    result
+}
+
+#[inline(always)]
+pub(super) fn sum(values: &[f32]) -> f32 {
+    fold([values; 2], 0.0, |sum, a, _| sum + a, |a, b| a + b)
+}
+
+#[inline(always)]
+pub(super) fn dot(a: &[f32], b: &[f32]) -> f32 {
+    fold([a, b], 0.0, |sum, a, b| a.mul_add(b, sum), |a, b| a + b)
+}
+
+#[inline(always)]
+pub(super) fn maximum(values: &[f32]) -> f32 {
+    let step = |maximum, a, _| larger(maximum, a);
+    fold([values; 2], f32::NEG_INFINITY, step, larger)
+}
+
+/// Like `f32::max`, in one instruction.
+#[inline(always)]
+pub(super) fn larger(a: f32, b: f32) -> f32 {
+    if b > a { b } else { a }
+}
+
+/// The sums of the columns of some matrices with `width` columns.
+pub(super) fn column_sums<'a>(parts: impl Iterator<Item = &'a [f32]>, width: usize) -> Vec<f32> {
+    let mut sums = vec![0.0; width];
+    for row in parts.flat_map(|part| part.chunks(width)) {
+        sums.iter_mut().zip(row).for_each(|(sum, x)| *sum += x);
+    }
+    sums
+}
+
+/// e to the power of `x`, for `x` up to 0, with a relative error below 3e-7. Below -64 it is 0, because products of smaller results
+/// would be subnormal, and slow.
+#[inline(always)]
+pub(super) fn exp(x: f32) -> f32 {
+    // Adding this rounds to an integer, which is then in the last bits.
+    const ROUND: f32 = 12_582_912.0;
+    const LN_2: [f32; 2] = [0.693_359_4, -2.121_944_4e-4];
+    let shifted = x.mul_add(std::f32::consts::LOG2_E, ROUND);
+    let power = shifted - ROUND;
+    let rest = power.mul_add(-LN_2[1], power.mul_add(-LN_2[0], x));
+    // Taylor's series, as the rest is at most ln(2) / 2.
+    let mut series = 1.0_f32 / 720.0;
+    for coefficient in [1.0 / 120.0, 1.0 / 24.0, 1.0 / 6.0, 0.5, 1.0, 1.0] {
+        series = series.mul_add(rest, coefficient);
+    }
+    let scale = f32::from_bits(shifted.to_bits().wrapping_add(127) << 23);
+    if x < -64.0 { 0.0 } else { series * scale }
+}
+
+#[test]
+fn exp_is_accurate() {
+    for step in 0..64_000 {
+        let x = step as f32 / -1_000.0;
+        let error = f64::from(exp(x)) / f64::from(x).exp() - 1.0;
+        assert!(error.abs() < 3e-7, "{x}: {error}");
+    }
+    assert_eq!([0.0, -65.0, f32::NEG_INFINITY].map(exp), [1.0, 0.0, 0.0]);
+    assert!(exp(f32::NAN).is_nan());
+}
