@@ -30,21 +30,24 @@ pub fn cnn_spec(folder: &Path) -> anyhow::Result<PathBuf> {
         .next()
         .and_then(|head| head.split(',').position(|name| name == "label"));
     let label = label.context("digits.csv has no column named label")?;
-    let mut rows = String::new();
+    let mut rows = Vec::new();
     for line in lines {
         let mut values: Vec<&str> = line.split(',').collect();
         let label = values.remove(label);
         ensure!(values.len() == 64, "{} pixels", values.len());
         let pixels = (0..28 * 28).map(|i| values[i / 28 * 8 / 28 * 8 + i % 28 * 8 / 28]);
         let pixels: Vec<&str> = pixels.collect();
-        rows.push_str(&format!(
+        rows.push(format!(
             "{{\"label\":{label},\"image\":[{}]}}\n",
             pixels.join(",")
         ));
     }
-    std::fs::write(folder.join("digits.jsonl"), rows)?;
+    // Only whole batches, since a smaller last one would shorten the mean step.
+    let (train, valid) = rows.split_at(rows.len() / 128 * 128);
+    std::fs::write(folder.join("digits.jsonl"), train.concat())?;
+    std::fs::write(folder.join("valid.jsonl"), valid.concat())?;
     let spec = "kind: sweep\nversion: 1\nname: checkpoint-cnn\n\
-        data: { dataset: digits.jsonl, label: label, image: { column: image, shape: [1, 28, 28] }, batch: 64 }\n\
+        data: { dataset: digits.jsonl, valid: valid.jsonl, label: label, image: { column: image, shape: [1, 28, 28] }, batch: 64 }\n\
         task: classification\nmodel: { kind: cnn, channels: [16, 32] }\n\
         train: { epochs: 10, evaluate: never, log_every: 1 }\n\
         checkpoint: { every: 10 steps, keep: { last: 1, best: 0 } }\n";

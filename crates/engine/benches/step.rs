@@ -8,12 +8,15 @@
 //! stopped for it (the call itself, and how much longer than usual the next update took), and how much training time was lost until the
 //! checkpoint was synced to DIR, including the time that the writing thread took from it (`bonfire-bench checkpoint C1`). The first
 //! checkpoint has to allocate its memory and is reported on standard error.
+//!
+//! `bonfire-step peak` prints the floating-point operations per second of all threads together in a loop of nothing but multiply-adds.
 // This is a program for benchmarks: it may print, and a failure may end it.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 #[path = "../tests/support/mod.rs"]
 mod support;
 
+mod peak;
 mod plain_loop;
 
 use std::io::Write;
@@ -40,6 +43,9 @@ fn main() {
     let (name, blocks) = (arguments.next(), arguments.next());
     if let (Some("stall"), Some(blocks), Some(dir)) = (name.as_deref(), &blocks, arguments.next()) {
         return stall(blocks.parse().unwrap(), dir.as_ref());
+    }
+    if name.as_deref() == Some("peak") {
+        return println!("{}", peak::operations_per_second());
     }
     let steps = STEPS
         .iter()
@@ -170,7 +176,6 @@ fn is_logged(step: u64) -> bool {
     step.is_multiple_of(LOG_EVERY)
 }
 
-/// The same sizes as in the scripts that measure PyTorch (`bench/peers`).
 fn toy(name: &str) -> Toy {
     let image = InputShape::Image([1, 28, 28]);
     let mut toy = match name {
