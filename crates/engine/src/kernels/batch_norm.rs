@@ -15,20 +15,13 @@ pub(crate) fn batch_norm_train<const D: usize>(
     beta: Tensor<1>,
     epsilon: f64,
 ) -> (Tensor<D>, [Tensor<1>; 2]) {
-    let shape = x.dims();
-    match shape[..] {
-        [_, _] if has_kernels(&x) => normalize(x, [gamma, beta], epsilon as f32),
-        [rows, channels, height, width] if has_kernels(&x) => {
-            let x = channels_last(x.reshape([rows, channels, height, width]));
-            let (y, statistics) = normalize(x, [gamma, beta], epsilon as f32);
-            (channels_first(y).reshape(shape), statistics)
-        }
-        _ => {
-            let result = module::batch_norm_train(x, gamma, beta, epsilon);
-            let statistics = [result.mean, result.variance].map(Tensor::inner);
-            (result.output, statistics)
-        }
+    if !has_kernels(&x) {
+        let result = module::batch_norm_train(x, gamma, beta, epsilon);
+        let statistics = [result.mean, result.variance].map(Tensor::inner);
+        return (result.output, statistics);
     }
+    let (y, statistics) = normalize(channels_last(x), [gamma, beta], epsilon as f32);
+    (channels_first(y), statistics)
 }
 
 /// The channels are the last dimension of `x`.

@@ -28,21 +28,20 @@ pub fn layer_norm<const D: usize>(
     module::layer_norm(x.cast(wide), gamma.cast(wide), beta, epsilon).cast(format)
 }
 
-/// `layer.forward(x)`. burn computes it unless `x` is images, and the layer has one group and parameters.
+/// `layer.forward(x)`. burn computes it unless the layer has one group and parameters.
 pub fn group_norm<const D: usize>(layer: &GroupNorm, x: Tensor<D>) -> Tensor<D> {
     let shape = x.dims();
-    let fits = layer.num_groups == 1 && has_kernels(&x);
-    match (&layer.gamma, &layer.beta, &shape[..]) {
-        (Some(gamma), Some(beta), &[rows, channels, height, width])
-            if fits && channels == layer.num_channels =>
-        {
-            let x = channels_last(x.reshape([rows, channels, height, width]));
-            let parameters = [gamma, beta].map(Param::val);
-            let y = normalize(x, channels * height * width, parameters, layer.epsilon);
-            channels_first(y).reshape(shape)
-        }
-        _ => layer.forward(x),
-    }
+    let fits = D > 2 && shape[1] == layer.num_channels && layer.num_groups == 1 && has_kernels(&x);
+    let (Some(gamma), Some(beta), true) = (&layer.gamma, &layer.beta, fits) else {
+        return layer.forward(x);
+    };
+    let (width, parameters) = (shape[1..].iter().product(), [gamma, beta].map(Param::val));
+    channels_first(normalize(
+        channels_last(x),
+        width,
+        parameters,
+        layer.epsilon,
+    ))
 }
 
 /// Normalises each run of `width` values. Gamma and beta are repeated to that length.

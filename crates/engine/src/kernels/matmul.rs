@@ -192,6 +192,18 @@ impl AddProduct<'_> {
         } = self.left;
         let width = self.right.width;
         let panels = width.div_ceil(LANES);
+        // Values that are far apart compete for the same places in the caches. If several panels need them, they are gathered first.
+        let is_scattered = matches!(columns, [first, second, ..] if first.abs_diff(*second) >= 128);
+        let gathers = is_scattered && panels >= 4;
+        let depth = if gathers {
+            columns.len().min(BLOCK_DEPTH)
+        } else {
+            0
+        };
+        let (mut gathered, neighbours) = (
+            vec![[0.0; TILE_ROWS]; depth + usize::from(gathers)],
+            offsets(depth, TILE_ROWS),
+        );
         for (block, columns) in columns.chunks(BLOCK_DEPTH).enumerate() {
             let span = columns.iter().max().map_or(0, |last| last + 1);
             let lines = |panel: usize| {
@@ -206,6 +218,18 @@ impl AddProduct<'_> {
                     let mut left = [&values[rows[rows.len() - 1]..][..span]; TILE_ROWS];
                     for (row, left) in left.iter_mut().enumerate() {
                         *left = &values[rows[row.min(rows.len() - 1)]..][..span];
+                    }
+                    let mut columns = columns;
+                    if gathers {
+                        for (gathered, column) in gathered.iter_mut().zip(columns) {
+                            for (gathered, row) in gathered.iter_mut().zip(left) {
+                                *gathered = row[*column];
+                            }
+                        }
+                        columns = &neighbours[..columns.len()];
+                        for (row, left) in left.iter_mut().enumerate() {
+                            *left = &gathered.as_flattened()[row..][..depth * TILE_ROWS];
+                        }
                     }
                     let mut panel = first;
                     while panel + P <= end {

@@ -36,14 +36,18 @@ impl Deref for Values {
     }
 }
 
-/// A view of shape `[rows, height, width, channels]`.
-pub(super) fn channels_last(images: Tensor<4>) -> Tensor<4> {
-    images.permute([0, 2, 3, 1])
+/// A view with the second dimension last. For images, its shape is `[rows, height, width, channels]`.
+pub(super) fn channels_last<const D: usize>(x: Tensor<D>) -> Tensor<D> {
+    let mut order: [usize; D] = std::array::from_fn(|dimension| dimension);
+    order[1..].rotate_left(1);
+    x.permute(order)
 }
 
 /// The inverse of [`channels_last`].
-pub(super) fn channels_first(images: Tensor<4>) -> Tensor<4> {
-    images.permute([0, 3, 1, 2])
+pub(super) fn channels_first<const D: usize>(x: Tensor<D>) -> Tensor<D> {
+    let mut order: [usize; D] = std::array::from_fn(|dimension| dimension);
+    order[1..].rotate_right(1);
+    x.permute(order)
 }
 
 /// The bias of a layer, or zeros.
