@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Format, lints and types of Rust, Python and the workflows.
+# Format, lints and types of Rust, Python and the workflows; the dependencies, as deny.toml says.
+# BONFIRE_ADVISORIES=1 also downloads the RustSec database, and checks for its advisories.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
@@ -22,6 +23,19 @@ MYPYPATH=tests/gpu scripts/python.sh -m mypy --strict bench/gpu_calls.py
 export PATH="$PATH:$CARGO_TARGET_DIR/linters/bin"
 if ! command -v actionlint >/dev/null && command -v micromamba >/dev/null; then
   micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/linters" --channel conda-forge actionlint shellcheck >&2
+fi
+deny_version=0.19.0
+deny_folder="$CARGO_TARGET_DIR/cargo-deny-$deny_version"
+if [ ! -x "$deny_folder/bin/cargo-deny" ] && command -v micromamba >/dev/null; then
+  micromamba create --quiet --yes --prefix "$deny_folder" --channel conda-forge "cargo-deny=$deny_version" >&2
+fi
+export PATH="$deny_folder/bin:$PATH"
+if command -v cargo-deny >/dev/null; then
+  # Entries of deny.toml that are no longer needed are warnings. The licence of webpki is clarified there.
+  cargo-deny --workspace --locked check --deny warnings --allow no-license-field bans licenses sources
+  [ -z "${BONFIRE_ADVISORIES:-}" ] || cargo-deny --workspace --locked check advisories
+else
+  echo "the dependencies are not checked: install cargo-deny $deny_version or micromamba" >&2
 fi
 if command -v actionlint >/dev/null; then
   actionlint .github/workflows/*.yml

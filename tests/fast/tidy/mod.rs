@@ -1,12 +1,9 @@
 //! Rules of the repository that the compiler does not check. Each is a pure function that returns the problems it finds, and has a test
 //! with a wrong example.
 
-mod deny;
 mod edges;
 mod folders;
-mod graph;
 mod invariants;
-mod licence;
 mod links;
 mod manifests;
 mod reference;
