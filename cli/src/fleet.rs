@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::command::Admission;
-use bonfire_domain::view::FleetDocument;
+use bonfire_domain::view::{FleetDocument, WorkerDocument};
 use bonfire_proto::wire::SetAdmission;
 use http::Method;
 use serde_json::json;
@@ -21,6 +21,8 @@ use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
 use crate::output::{is_json, note, print, print_result};
 
+/// Time between two checks whether a drained worker still has trials.
+const DRAIN_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum time for removing a coordinator.
 const LEAVE_MAX: Duration = Duration::from_secs(30);
 /// Time between two requests while the coordinators elect a leader or start without the removed one. There is no event to wait for.
@@ -32,7 +34,8 @@ pub async fn run(global: &Global, command: &FleetCommand) -> Outcome {
         FleetCommand::List => status(global, false).await,
         FleetCommand::Leave { address } => leave(global, address).await,
         FleetCommand::Ca { file } => export_certificate(global, file.as_deref()),
-        FleetCommand::Drain { worker } => {
+        FleetCommand::Drain { worker, wait: true } => drain_and_wait(global, worker).await,
+        FleetCommand::Drain { worker, .. } => {
             admit(global, worker, Admission::Draining, "is draining").await
         }
         FleetCommand::Resume { worker } => {
@@ -62,9 +65,10 @@ fn export_certificate(global: &Global, file: Option<&Path>) -> Outcome {
 async fn status(global: &Global, all: bool) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
-    let workers = || match document.workers.is_empty() {
+    let listed = [&document.workers[..], &document.lost].concat();
+    let workers = || match listed.is_empty() {
         true => "no workers\n".to_owned(),
-        false => table::workers(&document.workers),
+        false => table::workers(&listed),
     };
     let nodes_and_workers = || {
         // The only coordinator runs in this process, and ends with it.
@@ -83,8 +87,11 @@ async fn status(global: &Global, all: bool) -> Outcome {
     };
     match all {
         true => print_result(&document, nodes_and_workers)?,
-        false => print_result(&document.workers, workers)?,
+        false => print_result(&listed, workers)?,
     };
+    if !is_json() {
+        document.notices.iter().for_each(|notice| note(notice));
+    }
     if !is_json() && link.local().is_some() {
         note("no coordinator is running; this is the saved state");
     }
@@ -131,10 +138,54 @@ async fn try_leave(global: &Global, address: &str, was_requested: bool) -> Resul
 
 async fn admit(global: &Global, worker: &str, admission: Admission, done: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let worker = worker.to_owned();
-    let name = link
-        .fleet
-        .set_admission(SetAdmission { worker, admission })
-        .await?;
+    let name = set_admission(&link, worker, admission).await?;
     print_result(&json!({ "worker": name }), || format!("{name} {done}"))
+}
+
+/// Returns the full name of the worker.
+async fn set_admission(link: &Link, worker: &str, admission: Admission) -> Result<String, Failure> {
+    let worker = worker.to_owned();
+    let request = SetAdmission { worker, admission };
+    Ok(link.fleet.set_admission(request).await?)
+}
+
+/// Drains a worker, and waits until its trials have saved and left it, or until it is gone.
+async fn drain_and_wait(global: &Global, worker: &str) -> Outcome {
+    let mut link = Link::open(global, IfMissing::Fail).await?;
+    let name = set_admission(&link, worker, Admission::Draining).await?;
+    let mut is_noted = false;
+    loop {
+        let fleet: FleetDocument = match documents::get(&link.fleet, documents::FLEET).await {
+            Err(failure) if failure.exit == Exit::Unreachable => {
+                link.reconnect(false).await?;
+                continue;
+            }
+            fleet => fleet?,
+        };
+        // Several workers may have the same name; one of them is then selected by its id.
+        let by_id = fleet.workers.iter().find(|w| w.id == worker);
+        let is_busy = |w: &&WorkerDocument| !w.running.is_empty();
+        let busy = match by_id {
+            Some(_) => by_id.filter(is_busy),
+            None => fleet
+                .workers
+                .iter()
+                .filter(is_busy)
+                .find(|w| w.worker == name),
+        };
+        let Some(busy) = busy else { break };
+        if busy.state == "ready" {
+            return Err(Failure::failed(format!(
+                "{name} was resumed before it was drained"
+            )));
+        }
+        if !is_json() && !std::mem::replace(&mut is_noted, true) {
+            note(&format!(
+                "waiting until {name} has saved {}",
+                busy.running.join(", ")
+            ));
+        }
+        tokio::time::sleep(DRAIN_PAUSE).await;
+    }
+    print_result(&json!({ "worker": name }), || format!("{name} is drained"))
 }

@@ -14,7 +14,9 @@ use cluster_tests::Fleet;
 use cluster_tests::fleet::{repository, spec_file};
 use cluster_tests::procs::wait_for;
 
-const INSIDE: &str = "BONFIRE_TEST_MOUNTS";
+use crate::namespace::{is_inside, run};
+use crate::operation::{Worker, submit_digits, wait_for_checkpoint, workers};
+
 const LIMIT: Duration = Duration::from_secs(300);
 /// Enough for the segments of a log and its snapshots.
 const MEGABYTES: u32 = 128;
@@ -22,34 +24,10 @@ const MEGABYTES: u32 = 128;
 /// Whether this process may mount file systems. If not, runs `test` in a process that may.
 #[track_caller]
 fn may_mount(test: &str) -> bool {
-    if std::env::var_os(INSIDE).is_some() {
-        return true;
-    }
-    let namespace = || {
-        let mut command = Command::new("unshare");
-        command.args(["--map-root-user", "--mount"]);
-        command
-    };
     let somewhere = tempfile::tempdir().unwrap();
-    let mount = ["mount", "-t", "tmpfs", "tmpfs"];
-    let tried = namespace().args(mount).arg(somewhere.path()).status();
-    if !tried.is_ok_and(|status| status.success()) {
-        eprintln!(
-            "not tested: this system does not let us mount (unshare --map-root-user --mount)"
-        );
-        return false;
-    }
-    let inside = namespace()
-        .arg(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("disk::{test}"), "--nocapture"])
-        .env(INSIDE, "1")
-        .output()
-        .unwrap();
-    let said = String::from_utf8_lossy(&inside.stdout);
-    let failed = String::from_utf8_lossy(&inside.stderr);
-    assert!(inside.status.success(), "{said}{failed}");
-    assert!(said.contains("1 passed"), "{test} did not run: {said}");
-    false
+    let somewhere = somewhere.path().to_str().unwrap();
+    let mount = ["mount", "-t", "tmpfs", "tmpfs", somewhere];
+    is_inside(&format!("disk::{test}"), "--mount", &mount)
 }
 
 struct Disk {
@@ -177,6 +155,61 @@ fn a_trial_waits_for_space_on_its_workers_disk() {
             reason.contains("the disk of worker ")
         });
     }
+}
+
+/// Whether a worker is in this state.
+fn has_worker(fleet: &Fleet, state: &str) -> Option<()> {
+    let has_state = workers(fleet).iter().any(|w| w["state"] == state);
+    has_state.then_some(())
+}
+
+#[test]
+fn a_trial_moves_from_a_full_disk_to_a_free_worker() {
+    if !may_mount("a_trial_moves_from_a_full_disk_to_a_free_worker") {
+        return;
+    }
+    let (fleet, disk) = fleet("workers/0");
+    submit_digits(&fleet, 100_000, 1);
+    wait_for_checkpoint(&fleet, 0);
+    let fill = || {
+        disk.fill(); // also the space that the worker frees
+        has_worker(&fleet, "disk-full")
+    };
+    wait_for("the full disk", LIMIT, fill);
+    let _free = Worker::start(&fleet, "free", &[]);
+    wait_for("the trial to move", LIMIT, || {
+        disk.fill();
+        (fleet.sweep("last")["trials"][0]["worker"] == "free").then_some(())
+    });
+    wait_for_checkpoint(&fleet, wait_for_checkpoint(&fleet, 0));
+    assert!(fleet.log("worker").contains("free some space"));
+    // With space, the first worker takes the trial back, and can save it.
+    disk.free();
+    fleet.run(["fleet", "drain", "free", "--wait"]).exits(0);
+    wait_for_checkpoint(&fleet, wait_for_checkpoint(&fleet, 0));
+    assert_eq!(fleet.sweep("last")["trials"][0]["attempts"], 3);
+}
+
+#[test]
+fn a_worker_takes_no_trials_while_its_disk_is_read_only() {
+    if !may_mount("a_worker_takes_no_trials_while_its_disk_is_read_only") {
+        return;
+    }
+    let (fleet, _disk) = fleet("workers");
+    wait_for("the worker", LIMIT, || has_worker(&fleet, "ready"));
+    let folder = fleet.data().join("workers");
+    let folder = folder.to_str().unwrap();
+    run(&["mount", "--bind", "-o", "ro", folder, folder]);
+    wait_for("the disk", LIMIT, || has_worker(&fleet, "disk-full"));
+    assert!(fleet.log("worker").contains("mount it for writing"));
+    let name = submit(&fleet);
+    wait_for("the reason", LIMIT, || {
+        let reason = fleet.sweep(&name)["reason"].to_string();
+        reason.contains("Read-only file system").then_some(())
+    });
+    run(&["umount", "--lazy", folder]);
+    completed(&fleet, &name);
+    fleet.stop();
 }
 
 #[test]

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use crate::executor::Launch;
 use crate::gpus::Gpus;
+use crate::ports::PortRange;
 
 /// Everything a worker needs to run.
 #[derive(Clone, Debug)]
@@ -28,6 +29,8 @@ pub struct WorkerConfig {
     pub gpus: Gpus,
     /// Address for connections of other workers; `None`: found automatically.
     pub address: Option<String>,
+    /// Ports for connections of other workers; `None`: any.
+    pub ports: Option<PortRange>,
     /// For cached blobs and temporary files. Each worker needs its own.
     pub data_dir: PathBuf,
     /// Maximum size of the cache.
@@ -82,6 +85,7 @@ struct RawConfig {
     programs: Option<bool>,
     gpus: Option<RawGpus>,
     address: Option<String>,
+    ports: Option<String>,
     data_dir: Option<PathBuf>,
     cache_bytes_max: Option<u64>,
     report_bytes_max: Option<u64>,
@@ -125,6 +129,7 @@ impl WorkerConfig {
             programs: true,
             gpus: Gpus::Auto,
             address: None,
+            ports: None,
             data_dir,
             cache_bytes_max: 20 << 30,
             report_bytes_max: 64 << 20,
@@ -160,6 +165,8 @@ impl WorkerConfig {
         config.name = raw.name;
         config.labels = raw.labels;
         config.address = raw.address;
+        let ports = raw.ports.map(|text| text.parse::<PortRange>());
+        config.ports = ports.transpose().map_err(|e| invalid("ports", &e))?;
         set(&mut config.programs, raw.programs);
         config.gpus = match raw.gpus {
             None => Gpus::Auto,
@@ -255,6 +262,8 @@ mod tests {
         check("slots = \"many\"", Err("slots"));
         check("gpus = [\"0\"]", Ok(None));
         check("gpus = \"all\"", Err("gpus"));
+        check("ports = \"7500-7599\"", Ok(None));
+        check("ports = \"7599-7500\"", Err("ports: write FIRST-LAST"));
         check("slotz = 4", Err("slotz"));
         check("heartbeat_ms = 5", Err("heartbeat_ms"));
         check("heartbeat_ms = 20000", Err("heartbeat_ms"));
@@ -275,6 +284,7 @@ mod tests {
             "programs",
             "gpus",
             "address",
+            "ports",
             "cache_bytes_max",
             "report_bytes_max",
             "heartbeat_ms",

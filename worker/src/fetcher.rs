@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
@@ -13,11 +13,15 @@ use tokio::sync::watch;
 use crate::backoff::Backoff;
 use crate::cache::Cache;
 use crate::link::{Upstream, current_coordinator};
+use crate::remedy;
 
 /// Time between two deletions of cached blobs that the coordinator no longer uses.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Blobs that were used within this time are not deleted, because their checkpoint may not be in the coordinator's log yet.
 const IDLE_MIN: Duration = Duration::from_secs(20);
+/// A call that cannot connect is logged after this time. `link.rs` warns at once if the coordinator is gone, but it may also refuse only
+/// new connections.
+const UNREACHABLE_LOGGED_AFTER: Duration = Duration::from_secs(10);
 
 /// Why a blob could not be transferred, after all retries.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +68,7 @@ impl BlobFetcher {
     {
         let mut upstream = self.upstream.clone();
         let mut backoff = Backoff::for_network(self.seed);
-        let mut is_logged = false;
+        let (started, mut is_logged) = (Instant::now(), false);
         loop {
             let coordinator = current_coordinator(&mut upstream)
                 .await
@@ -74,8 +78,15 @@ impl BlobFetcher {
                     if let ClientError::Full { is_local, .. } = error {
                         self.make_room(is_local).await;
                     }
-                    // `link.rs` warns of lost connections.
-                    if !is_logged && !matches!(error, ClientError::Unreachable { .. }) {
+                    let error = match &error {
+                        ClientError::Full { is_local: true, .. } => None, // `disk.rs` warns of that
+                        ClientError::Unreachable { .. } => {
+                            let is_due = started.elapsed() >= UNREACHABLE_LOGGED_AFTER;
+                            is_due.then(|| remedy::for_coordinator(&error.to_string()))
+                        }
+                        _ => Some(error.to_string()),
+                    };
+                    if let Some(error) = error.filter(|_| !is_logged) {
                         tracing::warn!(%error, "a call to the coordinator failed; trying again");
                         is_logged = true;
                     }

@@ -10,6 +10,7 @@ mod cache;
 mod cgroup;
 mod clock;
 mod config;
+mod disk;
 mod event_queue;
 pub mod executor;
 mod fetcher;
@@ -19,7 +20,9 @@ mod link;
 mod load;
 mod machine;
 mod mlflow;
+mod ports;
 mod publish;
+mod remedy;
 mod reports;
 mod specs;
 
@@ -29,8 +32,7 @@ pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, check_gpus};
 pub use machine::host_name;
+pub use ports::PortRange;
 
 /// Custom models, see `docs/your-own-model.md`.
-pub use bonfire_engine::{
-    About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
-};
+pub use bonfire_engine::{About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register};

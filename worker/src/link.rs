@@ -18,6 +18,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backoff::Backoff;
+use crate::clock;
+use crate::remedy;
 use crate::reports::Reports;
 
 /// Maximum number of messages that wait in each direction.
@@ -178,6 +180,9 @@ impl ControlTask {
                     }
                     last_logged.clone_from(&reason); // the agent logs it
                     reason
+                }
+                Err(error @ ClientError::Unreachable { .. }) => {
+                    remedy::for_coordinator(&error.to_string())
                 }
                 Err(error) => error.to_string(),
             };
@@ -343,7 +348,7 @@ impl SharedReports {
         loop {
             match self.next_from(position) {
                 Some((next, batch)) => {
-                    if let Err(error) = sender.send(batch).await {
+                    if let Err(error) = sender.send_at(batch, clock::wall()).await {
                         return error;
                     }
                     position = next;

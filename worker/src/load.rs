@@ -24,6 +24,7 @@ use crate::executor::frame::{Begin, LocalBlob, LocalCheckpoint, LocalData, Prepa
 use crate::fetcher::{BlobFetcher, FetchError};
 use crate::gpus::Gpu;
 use crate::mlflow::MlflowProxy;
+use crate::ports::PortRange;
 use crate::specs::with_parameters;
 
 /// Time between two checks whether the coordinator has accepted prepared data.
@@ -60,6 +61,7 @@ pub struct Host {
     pub runs_programs: bool,
     pub worker: WorkerId,
     pub address: AddressFinder,
+    pub ports: Option<PortRange>,
     /// Whether the fleet encrypts its connections.
     pub encrypts: bool,
     /// For programs that log with MLflow's client.

@@ -14,6 +14,7 @@ pub enum FleetCommand {
     #[command(after_help = "Example:\n  bonfire fleet leave third:7400")]
     Leave {
         /// Address of the coordinator, as in --join
+        #[arg(value_parser = super::serve::parse_address)]
         address: String,
     },
     /// Export the CA certificate of an encrypted fleet, for browsers and other clients
@@ -23,10 +24,13 @@ pub enum FleetCommand {
         file: Option<std::path::PathBuf>,
     },
     /// Save the trials of a worker, let other workers continue them, and start no new ones there
-    #[command(after_help = "Example:\n  bonfire fleet drain node7-0412")]
+    #[command(after_help = "Example:\n  bonfire fleet drain node7-0412 --wait")]
     Drain {
         /// Worker: its name, a unique prefix, or its id
         worker: String,
+        /// Return only when no trial runs there any more
+        #[arg(long)]
+        wait: bool,
     },
     /// Let a worker run trials again after it was drained, or quarantined because of repeated crashes
     #[command(after_help = "Example:\n  bonfire fleet resume node7-0412")]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bonfire_domain::dataset::PreparedManifest;
 use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
 use bonfire_domain::order::{Order, WorkerEvent};
-use bonfire_domain::{AttemptId, Digest, WorkerId, leader};
+use bonfire_domain::{AttemptId, Digest, WallMs, WorkerId, leader};
 use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
 use bonfire_proto::wire::{Ack, REPORT_BYTES_MAX};
@@ -376,10 +376,15 @@ async fn receive_reports(
             () = context.stop.cancelled() => break Status::from(AppError::Stopping),
         };
         let Ok(Some(message)) = next else { return };
-        let batch = match ReportBatch::try_from(message) {
+        let sent = WallMs(message.sent_ms);
+        let mut batch = match ReportBatch::try_from(message) {
             Ok(batch) => batch,
             Err(error) => break error.into(),
         };
+        // Older workers do not send their time.
+        if sent != WallMs(0) {
+            batch.correct_times(sent, context.clock.wall());
+        }
         let ack = Ack {
             trial: batch.trial,
             attempt: batch.attempt,

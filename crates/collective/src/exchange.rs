@@ -274,6 +274,13 @@ pub(crate) fn exchange(
                 source: io::ErrorKind::ConnectionAborted.into(),
             });
         }
+        let is_unanswered = |s: &Option<Stream>| s.as_ref().is_some_and(Stream::is_unanswered);
+        if last_progress.elapsed() >= DISCONNECT_GRACE
+            && let Some(member) = streams.iter().position(is_unanswered)
+        {
+            let source = io::ErrorKind::TimedOut.into();
+            return Err(disconnected(&members[member], source));
+        }
         if last_progress.elapsed() >= idle_timeout {
             return Err(GroupError::Timeout {
                 address: members[waiting_for].address.clone(),

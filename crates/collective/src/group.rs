@@ -2,6 +2,7 @@
 
 mod reduce;
 
+use std::io;
 use std::net::TcpListener;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -69,6 +70,32 @@ impl Group {
         idle_timeout: Duration,
         is_cancelled: Box<dyn Fn() -> bool + Send>,
     ) -> Result<Group, GroupError> {
+        let ignore = &mut |_: &Member, _: Option<&io::Error>| {};
+        Group::connect_and_report(
+            rank,
+            members,
+            identity,
+            listener,
+            idle_timeout,
+            is_cancelled,
+            ignore,
+        )
+    }
+
+    /// Like [`Group::connect`]. Calls `on_wait` again and again with the member for which it waits, and with the error if that member
+    /// cannot be reached. There is no error if the member is only busy, or if it is the one that has to connect.
+    ///
+    /// # Errors
+    /// As [`Group::connect`].
+    pub fn connect_and_report(
+        rank: usize,
+        members: &[Member],
+        identity: &Identity,
+        listener: &TcpListener,
+        idle_timeout: Duration,
+        is_cancelled: Box<dyn Fn() -> bool + Send>,
+        on_wait: &mut dyn FnMut(&Member, Option<&io::Error>),
+    ) -> Result<Group, GroupError> {
         let mut streams: Vec<Option<Stream>> = members.iter().map(|_| None).collect();
         let deadline = Instant::now() + idle_timeout;
         for (lower_rank, member) in members[..rank].iter().enumerate() {
@@ -80,7 +107,12 @@ impl Group {
                         let address = member.address.clone();
                         return Err(GroupError::Disconnected { address, source });
                     }
-                    Err(_) => std::thread::sleep(RETRY_INTERVAL),
+                    Err(error) => {
+                        // Its machine has accepted the connection, but the member has not answered in time.
+                        let is_busy = error.kind() == io::ErrorKind::WouldBlock;
+                        on_wait(member, (!is_busy).then_some(&error));
+                        std::thread::sleep(RETRY_INTERVAL);
+                    }
                 }
             };
             streams[lower_rank] = Some(stream);
@@ -103,7 +135,10 @@ impl Group {
                         seconds: idle_timeout.as_secs(),
                     });
                 }
-                Err(_) => std::thread::sleep(RETRY_INTERVAL),
+                Err(_) => {
+                    on_wait(&members[missing], None);
+                    std::thread::sleep(RETRY_INTERVAL);
+                }
             }
         }
         for stream in streams.iter_mut().flatten() {

@@ -9,6 +9,7 @@ mod group;
 mod handshake;
 mod identity;
 mod shared_memory;
+mod silence;
 mod stream;
 mod sum_plan;
 mod tree;

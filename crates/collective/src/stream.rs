@@ -9,6 +9,7 @@ use nix::poll::PollFlags;
 use rustls::Connection;
 
 use crate::shared_memory::SharedMemory;
+use crate::silence;
 
 /// Maximum size of data that is encrypted but not sent yet.
 const TLS_BUFFER_BYTES: usize = 1 << 20;
@@ -31,6 +32,7 @@ impl Stream {
         timeout: Duration,
     ) -> io::Result<Stream> {
         tcp.set_nodelay(true)?;
+        silence::keep_alive(&tcp)?;
         tcp.set_nonblocking(false)?;
         tcp.set_read_timeout(Some(timeout))?;
         tcp.set_write_timeout(Some(timeout))?;
@@ -188,6 +190,11 @@ impl Stream {
             Ok(count) => count == 0,
             Err(error) => error.kind() != io::ErrorKind::WouldBlock,
         }
+    }
+
+    /// Whether the other machine has stopped acknowledging packets.
+    pub fn is_unanswered(&self) -> bool {
+        silence::is_unanswered(&self.tcp)
     }
 
     /// Whether there is encrypted data to send.

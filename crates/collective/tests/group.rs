@@ -1,6 +1,7 @@
 //! Groups of threads that are connected over loopback.
 #![allow(clippy::unwrap_used)]
 
+use std::io::{self, ErrorKind};
 use std::net::TcpListener;
 use std::ops::Range;
 use std::sync::Arc;
@@ -310,6 +311,43 @@ fn a_member_retries_until_it_is_accepted() {
     let mut group = Group::connect(0, &new_list, &own, &first, IDLE_TIMEOUT, never).unwrap();
     group.barrier(1).unwrap();
     connecting.join().unwrap();
+}
+
+#[test]
+fn a_member_says_whom_it_waits_for() {
+    for (rank, expected) in [(0, None), (1, Some(ErrorKind::ConnectionRefused))] {
+        let ([own, other], addresses) = two_listeners();
+        // Nobody listens at this address, and the port stays taken.
+        let closed = addresses[1].replace("127.0.0.1", "127.0.0.3");
+        let identity = Identity::new(false).unwrap();
+        let members = [0, 1].map(|member| Member {
+            address: if member == rank {
+                &addresses[0]
+            } else {
+                &closed
+            }
+            .clone(),
+            key: identity.key().to_owned(),
+        });
+        let has_reported = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&has_reported);
+        let mut reports = Vec::new();
+        let group = Group::connect_and_report(
+            rank,
+            &members,
+            &identity,
+            &own,
+            IDLE_TIMEOUT,
+            Box::new(move || flag.load(Ordering::Acquire)),
+            &mut |member, error| {
+                reports.push((member.address.clone(), error.map(io::Error::kind)));
+                has_reported.store(true, Ordering::Release);
+            },
+        );
+        assert!(matches!(group.err(), Some(GroupError::Cancelled)));
+        assert_eq!(reports, [(closed, expected)]);
+        drop(other);
+    }
 }
 
 fn two_listeners() -> ([TcpListener; 2], [String; 2]) {

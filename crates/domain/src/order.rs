@@ -206,12 +206,28 @@ pub struct WorkerStatus {
     pub replaces: Option<WorkerId>,
     /// Attempts whose data is being prepared.
     pub preparing: Vec<Preparing>,
-    /// Attempts wait for space on the worker's disk.
+    /// The data directory cannot be written, because its disk is full or read-only.
     pub disk_full: bool,
+    /// Why the data directory cannot be written: its path and the system's error. Empty if it can, and for older workers.
+    pub disk_error: String,
+    /// The attempts that cannot go on until the disk can be written.
+    pub waiting_for_disk: Vec<AttemptId>,
+    /// Members on this worker that cannot connect to another member.
+    pub unreachable: Vec<Unreachable>,
     /// Members on this worker that are ready, and to which the other members can connect.
     pub listening: Vec<Listening>,
     /// The GPUs whose load can be read.
     pub gpus: Vec<GpuLoad>,
+}
+
+/// A member of an attempt cannot connect to another one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unreachable {
+    /// The member that tries to connect.
+    pub id: AttemptId,
+    /// `HOST:PORT` of the other one.
+    pub address: String,
+    pub error: String,
 }
 
 /// How busy a GPU is, with all processes that use it.

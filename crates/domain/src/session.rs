@@ -117,11 +117,8 @@ impl Session {
                 .copied()
                 .unwrap_or(self.next_sequence),
             replaces: self.config.replaces,
-            // The agent adds these.
-            preparing: Vec::new(),
-            disk_full: false,
-            listening: Vec::new(),
-            gpus: Vec::new(),
+            // The agent adds the rest.
+            ..WorkerStatus::default()
         }
     }
 

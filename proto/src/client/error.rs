@@ -83,7 +83,7 @@ impl ClientError {
 
     pub(crate) fn token_refused(address: &str) -> ClientError {
         ClientError::InvalidRequest(format!(
-            "the fleet at {address} refused the token: use the one in its data directory (--token-file DIR/token)"
+            "the fleet at {address} refused the token: it may have expired, or been revoked or replaced; use one from its data directory (--token-file DIR/token, for workers DIR/worker-token)"
         ))
     }
 

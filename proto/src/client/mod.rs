@@ -16,6 +16,7 @@ pub use receiver::Receiver;
 pub use report::{ReportReceiver, ReportSender};
 pub use session::{SessionReceiver, SessionSender};
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tonic::metadata::{Ascii, MetadataValue};
@@ -44,7 +45,10 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// [`ClientError::Unreachable`] if there is none, or the error with which the first coordinator responds.
 pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
     let mut connected = reconnect(addresses, token).await;
-    if let Err(ClientError::Unreachable { reason, .. }) = &mut connected {
+    if let Err(ClientError::Unreachable { address, reason }) = &mut connected {
+        if reason.contains("Connection refused") && !is_loopback(address) {
+            reason.push_str("; if the coordinator runs, it may accept only its own machine: start it with --listen 0.0.0.0");
+        }
         // A port with encryption closes the connection when it receives plain text.
         let is_closed = ["closed", "reset"].iter().any(|word| reason.contains(word));
         if is_closed && token.authority().is_none() {
@@ -54,6 +58,11 @@ pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, Clien
         }
     }
     connected
+}
+
+fn is_loopback(address: &str) -> bool {
+    let at = address.parse::<SocketAddr>();
+    address.starts_with("localhost:") || at.is_ok_and(|at| at.ip().is_loopback())
 }
 
 /// Like [`connect`], for a token with which a connection has succeeded before.

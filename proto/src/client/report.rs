@@ -1,5 +1,6 @@
 //! A client for the report stream of a worker.
 
+use bonfire_domain::WallMs;
 use bonfire_domain::metric::ReportBatch;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,8 +27,18 @@ impl ReportSender {
     /// # Errors
     /// [`ClientError::Unreachable`] after the stream has ended.
     pub async fn send(&self, batch: ReportBatch) -> Result<(), ClientError> {
+        self.send_at(batch, WallMs(0)).await
+    }
+
+    /// Like [`ReportSender::send`], with the time on this machine, so that the coordinator can convert the batch to its own clock.
+    ///
+    /// # Errors
+    /// As [`ReportSender::send`].
+    pub async fn send_at(&self, batch: ReportBatch, now: WallMs) -> Result<(), ClientError> {
+        let mut message = pb::ReportBatch::from(batch);
+        message.sent_ms = now.0;
         self.outgoing
-            .send(batch.into())
+            .send(message)
             .await
             .map_err(|_| super::session::stream_ended(&self.address))
     }

@@ -1,15 +1,15 @@
 //! Orders to workers, and how workers describe themselves and what they run.
 
 use bonfire_domain::order::{
-    GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder, WorkerInfo,
-    WorkerStatus,
+    GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder, Unreachable,
+    WorkerInfo, WorkerStatus,
 };
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
 use super::{
     CHUNKS_MAX, DETAIL_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, MEMBERS_MAX, NAME_BYTES_MAX,
     RUNNING_MAX, SLOTS_MAX, SPEC_BYTES_MAX, WireError, assignment, assignment_map, attempt_id,
-    check_max, digest, digest_bytes, digest_or_none, text,
+    check_max, cut, digest, digest_bytes, digest_or_none, text,
 };
 use crate::pb;
 use pb::to_worker::Message;
@@ -206,6 +206,13 @@ impl From<WorkerStatus> for pb::WorkerStatus {
             replaces: status.replaces.map(|worker| worker.0),
             preparing: status.preparing.into_iter().map(Into::into).collect(),
             disk_full: status.disk_full,
+            disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
+            waiting_for_disk: status
+                .waiting_for_disk
+                .into_iter()
+                .map(Into::into)
+                .collect(),
+            unreachable: status.unreachable.into_iter().map(Into::into).collect(),
             listening: status.listening.into_iter().map(Into::into).collect(),
             gpus: status.gpus.into_iter().map(Into::into).collect(),
         }
@@ -219,6 +226,12 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.preparing", m.preparing.len(), RUNNING_MAX)?;
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
         check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
+        let waiting = m.waiting_for_disk;
+        check_max("status.waiting_for_disk", waiting.len(), RUNNING_MAX)?;
+        check_max("status.unreachable", m.unreachable.len(), RUNNING_MAX)?;
+        let waiting = waiting.into_iter();
+        let waiting = waiting.map(|attempt| attempt_id("status.waiting_for_disk", Some(attempt)));
+        let unreachable = m.unreachable.into_iter().map(TryInto::try_into);
         let attempts = m
             .attempts
             .into_iter()
@@ -234,6 +247,9 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
                 .map(TryInto::try_into)
                 .collect::<Result<_, _>>()?,
             disk_full: m.disk_full,
+            disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
+            waiting_for_disk: waiting.collect::<Result<_, _>>()?,
+            unreachable: unreachable.collect::<Result<_, _>>()?,
             listening: m
                 .listening
                 .into_iter()
@@ -244,6 +260,27 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl From<Unreachable> for pb::Unreachable {
+    fn from(member: Unreachable) -> pb::Unreachable {
+        pb::Unreachable {
+            attempt: Some(member.id.into()),
+            address: cut(member.address, NAME_BYTES_MAX),
+            error: cut(member.error, NAME_BYTES_MAX),
+        }
+    }
+}
+
+impl TryFrom<pb::Unreachable> for Unreachable {
+    type Error = WireError;
+    fn try_from(m: pb::Unreachable) -> Result<Unreachable, WireError> {
+        Ok(Unreachable {
+            id: attempt_id("unreachable.attempt", m.attempt)?,
+            address: text("unreachable.address", m.address, NAME_BYTES_MAX)?,
+            error: text("unreachable.error", m.error, NAME_BYTES_MAX)?,
         })
     }
 }

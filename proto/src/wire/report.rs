@@ -42,6 +42,7 @@ impl From<ReportBatch> for pb::ReportBatch {
             sequence: batch.sequence,
             points: points.collect(),
             logs: logs.collect(),
+            sent_ms: 0,
         }
     }
 }

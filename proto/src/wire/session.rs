@@ -150,7 +150,7 @@ impl TryFrom<pb::ToWorker> for ToWorker {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use bonfire_domain::order::{GpuLoad, Listening, Preparing, SlotInfo};
+    use bonfire_domain::order::{GpuLoad, Listening, Preparing, SlotInfo, Unreachable};
     use bonfire_domain::stacks::ProcessStack;
     use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId, WorkerId};
 
@@ -183,6 +183,13 @@ mod tests {
                 total: 9,
             }],
             disk_full: true,
+            disk_error: "/data: Read-only file system".into(),
+            waiting_for_disk: vec![ID],
+            unreachable: vec![Unreachable {
+                id: ID.of_member(2),
+                address: "10.0.0.1:4000".into(),
+                error: "Connection refused".into(),
+            }],
             listening: vec![Listening {
                 id: ID.of_member(2),
                 address: "10.0.0.2:4000".into(),

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bonfire_domain::checkpoint::{Checkpoint, decide_superseded};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Listening, Preparing, WorkerEvent};
+use bonfire_domain::order::{Listening, Preparing, Unreachable, WorkerEvent};
 use bonfire_domain::search::Goal;
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::spec::{CheckpointSpec, Millis, Period, Spec};
@@ -18,6 +18,9 @@ use crate::executor::Limits;
 use crate::executor::frame::WrittenCheckpoint;
 use crate::fetcher::FetchError;
 use crate::keep::KeepJob;
+
+/// An executor that waits for space repeats that more often.
+const NO_SPACE_VALID: Duration = Duration::from_secs(3);
 
 /// Retention for an attempt without a valid spec, which writes no checkpoints.
 pub(super) const NO_CHECKPOINTS: (CheckpointSpec, Goal) = (
@@ -58,6 +61,10 @@ pub(super) struct ActiveAttempt {
     pub(super) late_values: BTreeMap<u64, f64>,
     /// With several workers: the address of this member, and the ids in the last member list that its executor got.
     pub(super) listening: Option<(String, Vec<u16>)>,
+    /// With several workers: the member to which this one cannot connect.
+    pub(super) unreachable: Option<Unreachable>,
+    /// When its executor last said that it waits for space.
+    pub(super) no_space_at: Option<Instant>,
     /// With several workers: the member's id, as a prefix of log lines.
     pub(super) log_prefix: String,
     /// Set when the executor has finished. Reported after the last upload.
@@ -71,6 +78,12 @@ impl ActiveAttempt {
         let id = self.id;
         let preparing = |(rows, total)| Preparing { id, rows, total };
         self.preparing.map(preparing)
+    }
+
+    /// Whether it cannot go on while the disk cannot be written.
+    pub(super) fn needs_disk(&self) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < NO_SPACE_VALID;
+        self.loading.is_some() || self.no_space_at.is_some_and(is_recent)
     }
 
     pub(super) fn listening(&self) -> Option<Listening> {

@@ -16,7 +16,7 @@ use bonfire_domain::order::{SlotInfo, WorkerEvent};
 use bonfire_domain::session::{Session, SessionAction, SessionConfig, SessionInput};
 use bonfire_domain::stacks::StacksReply;
 use bonfire_domain::{Slot, WorkerId};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,6 +25,7 @@ use crate::address::AddressFinder;
 use crate::cache::{Cache, Pin};
 use crate::clock::Clock;
 use crate::config::WorkerConfig;
+use crate::disk::{self, watch_disk};
 use crate::event_queue::EventQueue;
 use crate::executor::{Launch, SlotConfig, SlotEvents, Spawner, install_module, run_slot};
 use crate::fetcher::BlobFetcher;
@@ -59,7 +60,7 @@ pub enum WorkerEnd {
 /// Why a worker cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
-    #[error("{}: {source}", path.display())]
+    #[error("{}", disk::explain(path, source))]
     Disk { path: PathBuf, source: io::Error },
     #[error("{}: another worker uses this folder; each worker needs its own", path.display())]
     Taken { path: PathBuf },
@@ -126,6 +127,8 @@ struct Agent {
     event_queue: EventQueue,
     supervisors: SlotSupervisors,
     slot_tasks: Vec<JoinHandle<()>>,
+    /// Why the data folder cannot be written.
+    disk_error: watch::Receiver<Option<String>>,
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
     is_connected: bool,
@@ -169,6 +172,9 @@ impl Agent {
         );
         let (request_sender, loader_requests) = mpsc::channel(QUEUE_MAX);
         let checkpoint_blobs = cache.pin([]);
+        let (disk_sender, disk_error) = watch::channel(None);
+        let data_dir = config.data_dir.clone();
+        tokio::spawn(watch_disk(data_dir, cache.clone(), disk_sender));
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
         let cores = config.executor.cores.unwrap_or_else(machine::cores);
@@ -185,6 +191,7 @@ impl Agent {
                 configured: config.address.clone(),
                 coordinators: config.coordinators.clone(),
             },
+            ports: config.ports,
             mlflow: match config.programs {
                 true => {
                     Some(MlflowProxy::start(link.upstream.clone()).map_err(WorkerError::Start)?)
@@ -227,6 +234,7 @@ impl Agent {
             reports,
             event_queue: EventQueue::default(),
             slot_tasks,
+            disk_error,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
             is_connected: false,
@@ -282,6 +290,7 @@ impl Agent {
                     let session_inputs = self.supervisors.handle_request(request);
                     self.step_all(session_inputs);
                 }
+                Ok(()) = self.disk_error.changed() => self.step(SessionInput::Changed),
                 () = self.reports.wait_stored() => {}
                 _ = tick.tick() => self.step(SessionInput::Tick),
             }
@@ -342,10 +351,10 @@ impl Agent {
                     vec![]
                 }
                 SessionAction::Heartbeat(mut status) => {
-                    status.preparing = self.supervisors.preparing();
-                    status.disk_full = self.supervisors.is_disk_full();
-                    status.listening = self.supervisors.listening();
-                    status.gpus = self.supervisors.gpus.loads();
+                    let disk_error = self.disk_error.borrow().clone();
+                    status.disk_full = disk_error.is_some();
+                    status.disk_error = disk_error.unwrap_or_default();
+                    self.supervisors.describe(&mut status);
                     self.link.send_heartbeat(status);
                     vec![]
                 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Listening, Peer, Preparing, StartOrder, WorkerEvent};
+use bonfire_domain::order::{Peer, StartOrder, WorkerEvent, WorkerStatus};
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::{AttemptId, Digest, Slot};
 use tokio::sync::{mpsc, oneshot};
@@ -125,6 +125,8 @@ impl SlotSupervisors {
             published: Vec::new(),
             late_values: BTreeMap::new(),
             listening: None,
+            unreachable: None,
+            no_space_at: None,
             log_prefix: match order.members.is_empty() {
                 true => String::new(),
                 false => format!("[{}] ", id.attempt.member()),
@@ -236,21 +238,17 @@ impl SlotSupervisors {
         supervisors.filter_map(|supervisor| supervisor.attempt.as_ref())
     }
 
-    /// Members on this worker that are ready to begin with the others.
-    pub(super) fn listening(&self) -> Vec<Listening> {
-        let attempts = self.attempts();
-        attempts.filter_map(ActiveAttempt::listening).collect()
-    }
-
-    /// Whether something waits for space on this machine's disk.
-    pub(super) fn is_disk_full(&self) -> bool {
-        self.loader.fetcher.cache.is_disk_full()
-    }
-
-    /// Attempts whose data is being prepared, with the progress.
-    pub(super) fn preparing(&self) -> Vec<Preparing> {
-        let attempts = self.attempts();
-        attempts.filter_map(ActiveAttempt::preparing).collect()
+    /// Adds to a heartbeat what the attempts wait for, and the load of the GPUs.
+    pub(super) fn describe(&self, status: &mut WorkerStatus) {
+        status.gpus = self.gpus.loads();
+        for attempt in self.attempts() {
+            status.preparing.extend(attempt.preparing());
+            status.listening.extend(attempt.listening());
+            status.unreachable.extend(attempt.unreachable.clone());
+            if status.disk_full && attempt.needs_disk() {
+                status.waiting_for_disk.push(attempt.id);
+            }
+        }
     }
 
     pub(super) fn handle_request(&mut self, request: LoaderRequest) -> Vec<SessionInput> {
@@ -329,13 +327,14 @@ impl SlotSupervisors {
             ..
         } = end
         {
-            self.make_room();
+            self.make_room(false); // the failure may have another cause
         }
     }
 
-    fn make_room(&self) {
+    /// `is_full`: whether the disk is known to be full.
+    fn make_room(&self, is_full: bool) {
         let fetcher = self.loader.fetcher.clone();
-        tokio::spawn(async move { fetcher.make_room(true).await });
+        tokio::spawn(async move { fetcher.make_room(is_full).await });
     }
 
     /// An attempt, if it is still on this slot.

@@ -15,6 +15,8 @@ use bonfire_domain::{AttemptId, Digest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::ports::PortRange;
+
 /// Maximum size of a frame. A larger length means that the other side is broken.
 pub const FRAME_BYTES_MAX: usize = 64 << 20;
 
@@ -120,6 +122,8 @@ pub struct MemberInfo {
     pub machines: u16,
     /// Address of this machine for other machines.
     pub host: String,
+    /// The ports on which it may listen; `None`: any.
+    pub ports: Option<PortRange>,
     /// Whether the fleet encrypts its connections.
     pub encrypts: bool,
 }
@@ -170,6 +174,17 @@ pub enum ExecutorMessage {
     Listening {
         address: String,
     },
+    /// This member has had no connection to another one for some time.
+    Unconnected {
+        /// `HOST:PORT` of the other one.
+        address: String,
+        /// Why it cannot be reached. `None` if it is busy, or has to connect to this one.
+        error: Option<String>,
+        /// The cause and the remedy, for the log.
+        text: String,
+    },
+    /// After `Unconnected`: this member does not wait for the other one any more.
+    WaitEnded,
     /// The attempt waits for space on this machine's disk and tries again by itself.
     NoSpace,
     Points(Vec<Point>),

@@ -4,14 +4,18 @@ use std::io;
 use std::net::{IpAddr, Ipv6Addr, TcpListener};
 use std::time::{Duration, Instant};
 
+use bonfire_collective::{Group, GroupError, Identity, Member};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
 
 use super::frame::{ExecutorMessage, MemberInfo};
 use super::trial::Trial;
+use crate::{ports, remedy};
 
 /// How long other members may be silent, for example during an evaluation or a checkpoint.
-pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
+/// A member that has no connection after this time says so. Before, the other one may be lost, and a new member list may be on its way.
+const UNCONNECTED_AFTER: Duration = Duration::from_secs(10);
 /// Time between two progress reports while waiting.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -26,8 +30,9 @@ pub(super) fn listen(
     member: &MemberInfo,
     key: &str,
 ) -> Result<TcpListener, AttemptEnd> {
-    let listener = bind(&member.host);
-    let bound = listener.and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+    // The listener stays open, so the port needs no claim.
+    let listener = ports::listen(member.ports, |port| bind(&member.host, port));
+    let bound = listener.and_then(|(listener, _)| Ok((listener.local_addr()?.port(), listener)));
     let (port, listener) =
         bound.map_err(|e: io::Error| failed(Failure::Io, format!("cannot open a port: {e}")))?;
     let host = match member.host.contains(':') {
@@ -40,16 +45,64 @@ pub(super) fn listen(
     Ok(listener)
 }
 
-/// Opens a free port.
+/// Opens a port; with 0, any free one.
 ///
 /// - `host`: the address that the other members use. If it is a loopback address, other machines cannot connect.
-fn bind(host: &str) -> io::Result<TcpListener> {
+fn bind(host: &str, port: u16) -> io::Result<TcpListener> {
     match host.parse::<IpAddr>() {
-        Ok(ip) if ip.is_loopback() => TcpListener::bind((ip, 0)),
+        Ok(ip) if ip.is_loopback() => TcpListener::bind((ip, port)),
         // Some machines have no IPv6.
-        _ => TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0))
-            .or_else(|_| TcpListener::bind("0.0.0.0:0")),
+        _ => TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).or_else(|error| match error.kind() {
+            io::ErrorKind::AddrInUse => Err(error),
+            _ => TcpListener::bind(("0.0.0.0", port)),
+        }),
     }
+}
+
+/// Connects to the other members. If that takes long, says for which one it waits, and what to do.
+///
+/// # Errors
+/// As [`Group::connect`].
+pub(super) fn connect(
+    trial: &Trial<'_>,
+    rank: usize,
+    members: &[Member],
+    identity: &Identity,
+    listener: &TcpListener,
+    is_cancelled: Box<dyn Fn() -> bool + Send>,
+) -> Result<Group, GroupError> {
+    let ports = trial.begin.member.as_ref().and_then(|member| member.ports);
+    let started = Instant::now();
+    // The address of the last report, and whether there was an error.
+    let mut reported: Option<(String, bool)> = None;
+    let mut report = |other: &Member, error: Option<&io::Error>| {
+        let current = Some((other.address.clone(), error.is_some()));
+        if started.elapsed() < UNCONNECTED_AFTER || reported == current {
+            return;
+        }
+        reported = current;
+        let (address, error) = (other.address.clone(), error.map(ToString::to_string));
+        let text = remedy::for_member(&address, error.as_deref(), ports);
+        eprintln!("{text}");
+        trial.outbox.send(&ExecutorMessage::Unconnected {
+            address,
+            error,
+            text,
+        });
+    };
+    let group = Group::connect_and_report(
+        rank,
+        members,
+        identity,
+        listener,
+        SILENCE_TIMEOUT,
+        is_cancelled,
+        &mut report,
+    );
+    if reported.is_some() {
+        trial.outbox.send(&ExecutorMessage::WaitEnded);
+    }
+    group
 }
 
 /// Waits for a new member list from the coordinator, which comes when all members are ready, and when a member is lost or joins.
@@ -83,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_loopback_address_is_closed_to_other_machines() {
-        let address = |host: &str| bind(host).unwrap().local_addr().unwrap().ip();
+        let address = |host: &str| bind(host, 0).unwrap().local_addr().unwrap().ip();
         assert!(address("127.0.0.1").is_loopback());
         assert!(address("10.0.0.2").is_unspecified());
         assert!(address("worker.example").is_unspecified());

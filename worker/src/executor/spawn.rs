@@ -58,6 +58,8 @@ impl Launch {
             .env("MALLOC_TRIM_THRESHOLD_", "1000000000000")
             .env("MALLOC_MMAP_MAX_", "0")
             .env("RAYON_NUM_THREADS", self.threads.to_string())
+            // The token of the worker is not for users' code.
+            .env_remove("BONFIRE_TOKEN")
             .envs(self.envs.iter().cloned())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

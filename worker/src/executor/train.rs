@@ -467,6 +467,10 @@ impl<'a> Training<'a> {
     fn finish_writing(&mut self) -> Result<(), AttemptEnd> {
         match self.writer.take().map(JoinHandle::join) {
             None | Some(Ok(Ok(()))) => Ok(()),
+            // The order to stop ends the wait for space.
+            Some(Ok(Err(_))) if self.trial.requested_end() == Some(false) => {
+                Err(AttemptEnd::Stopped)
+            }
             Some(Ok(Err(error))) => Err(failed(
                 Failure::Io,
                 format!("cannot write a checkpoint: {error}"),

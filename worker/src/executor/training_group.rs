@@ -385,12 +385,6 @@ fn connect(
         report_progress();
         inbox.has_interrupt()
     };
-    Group::connect(
-        rank,
-        &members,
-        identity,
-        listener,
-        peers::SILENCE_TIMEOUT,
-        Box::new(is_interrupted),
-    )
+    let is_interrupted = Box::new(is_interrupted);
+    peers::connect(trial, rank, &members, identity, listener, is_interrupted)
 }

@@ -117,6 +117,7 @@ impl Loader {
             machine: to_u16(machines.iter().position(|other| *other == worker)?),
             machines: to_u16(machines.len()),
             host: host.address.find().await,
+            ports: host.ports,
             encrypts: host.encrypts,
         })
     }

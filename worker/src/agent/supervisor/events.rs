@@ -1,6 +1,8 @@
 //! Handles events of slots and messages of executors.
 
-use bonfire_domain::order::WorkerEvent;
+use std::time::Instant;
+
+use bonfire_domain::order::{Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 
@@ -36,6 +38,18 @@ impl SlotSupervisors {
         vec![]
     }
 
+    fn set_unreachable(
+        &mut self,
+        slot: Slot,
+        id: AttemptId,
+        unreachable: Option<Unreachable>,
+    ) -> Vec<SessionInput> {
+        if let Some(attempt) = self.attempt(slot, id) {
+            attempt.unreachable = unreachable;
+        }
+        vec![SessionInput::Changed]
+    }
+
     fn handle_message(
         &mut self,
         slot: Slot,
@@ -47,7 +61,25 @@ impl SlotSupervisors {
                 let event = ExecutorEvent::Ready;
                 return vec![SessionInput::Executor { slot, event }];
             }
-            (ExecutorMessage::NoSpace, _) => self.make_room(),
+            (ExecutorMessage::NoSpace, id) => {
+                if let Some(attempt) = id.and_then(|id| self.attempt(slot, id)) {
+                    attempt.no_space_at = Some(Instant::now());
+                }
+                self.make_room(true);
+            }
+            (
+                ExecutorMessage::Unconnected {
+                    address,
+                    error,
+                    text,
+                },
+                Some(id),
+            ) => {
+                tracing::warn!(slot = slot.0, "{text}");
+                let unreachable = error.map(|error| Unreachable { id, address, error });
+                return self.set_unreachable(slot, id, unreachable);
+            }
+            (ExecutorMessage::WaitEnded, Some(id)) => return self.set_unreachable(slot, id, None),
             (ExecutorMessage::Preparing { rows, total }, _) => {
                 let supervisor = self.supervisors.get_mut(usize::from(slot.0));
                 let attempt = supervisor.and_then(|supervisor| supervisor.attempt.as_mut());

@@ -18,6 +18,7 @@ use crate::address::interface_of;
 use crate::executor::frame::MemberInfo;
 use crate::executor::peers;
 use crate::executor::trial::Trial;
+use crate::ports::{self, PortClaim, PortRange};
 
 /// Longer than the leader takes to notice that a worker is lost.
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -25,7 +26,15 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Environment variables with which the processes of a trial find each other.
 type LaunchVariables = BTreeMap<&'static str, String>;
 
-/// Connects to the other workers of the attempt, if there are any.
+/// The connections to the other workers of an attempt.
+struct Connected {
+    group: Group,
+    /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
+    master_address: (String, u16),
+    port: PortClaim,
+}
+
+/// Connects to the other workers of the attempt, if there are any. The claim must be kept as long as the program runs.
 ///
 /// - `threads`: for all processes of the command together.
 /// - `error_file`: where PyTorch records an error.
@@ -37,9 +46,10 @@ pub(super) fn join(
     command: &[String],
     threads: usize,
     error_file: &Path,
-) -> Result<(Option<Group>, LaunchVariables), AttemptEnd> {
+) -> Result<(Option<Group>, LaunchVariables, PortClaim), AttemptEnd> {
     let has_gpu = trial.spec.resources.gpu > 0.0;
     let mut all = LaunchVariables::new();
+    let mut claim = PortClaim::default();
     let (group, nodes) = match trial
         .begin
         .member
@@ -47,7 +57,9 @@ pub(super) fn join(
         .filter(|member| member.members > 1)
     {
         Some(member) => {
-            let ((host, port), group) = connect(trial, member)?;
+            let connected = connect(trial, member)?;
+            let (host, port) = connected.master_address;
+            claim = connected.port;
             all.extend(variables(
                 member,
                 (host, port),
@@ -57,7 +69,7 @@ pub(super) fn join(
             let host = all.get("MASTER_ADDR").cloned().unwrap_or_default();
             let (count, rank) = (member.members, member.id);
             (
-                Some(group),
+                Some(connected.group),
                 Nodes {
                     count,
                     rank,
@@ -67,7 +79,7 @@ pub(super) fn join(
             )
         }
         None => {
-            let nodes = Nodes::single(reserve_port()?.0);
+            let nodes = Nodes::single(reserve_port(None)?.0);
             if is_elastic(trial) {
                 let address = (nodes.host.clone(), nodes.port);
                 all.extend(variables(
@@ -88,7 +100,7 @@ pub(super) fn join(
     if let Some(found) = torchrun {
         torchrun::adapt(&mut all, &nodes, found.processes(), threads, has_gpu);
     }
-    Ok((group, all))
+    Ok((group, all, claim))
 }
 
 /// Must be called when a program has failed. If its number of workers may change, the reason may be that another worker is lost. The
@@ -119,27 +131,28 @@ fn only_member() -> MemberInfo {
         machine: 0,
         machines: 1,
         host: String::new(),
+        ports: None,
         encrypts: false,
     }
 }
 
 /// A free port. It stays free as long as the listener exists.
-fn reserve_port() -> Result<(u16, TcpListener), AttemptEnd> {
-    let reserved = TcpListener::bind("0.0.0.0:0").and_then(|listener| {
+fn reserve_port(range: Option<PortRange>) -> Result<(u16, TcpListener, PortClaim), AttemptEnd> {
+    let listener = ports::listen(range, |port| TcpListener::bind(("0.0.0.0", port)));
+    let reserved = listener.and_then(|(listener, claim)| {
         let port = listener.local_addr()?.port();
-        Ok((port, listener))
+        Ok((port, listener, claim))
     });
     reserved.map_err(io_failed("reserve a port"))
 }
 
-/// Waits until all members are ready, and connects to them. Also returns the address for the first process of the program, which becomes
-/// `MASTER_ADDR` and `MASTER_PORT`.
+/// Waits until all members are ready, and connects to them.
 ///
 /// # Errors
 /// How the attempt ends if it must stop.
-fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<((String, u16), Group), AttemptEnd> {
-    // Keeps a port free until the program starts.
-    let (port, _listener) = reserve_port()?;
+fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<Connected, AttemptEnd> {
+    // Keeps a port free until the program starts. Only that of the first member is used.
+    let (port, _listener, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
     let listener = peers::listen(trial, member, &format!("{} {port}", identity.key()))?;
     let invalid = || io_failed("read the member list")(io::Error::other("an address is invalid"));
@@ -158,19 +171,16 @@ fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<((String, u16), Gro
     // While a program saves before its end, the workers still exchange data.
     let must_end = Box::new(move || inbox.requested_end() == Some(false));
     let rank = usize::from(member.id);
-    let group = Group::connect(
-        rank,
-        &members,
-        &identity,
-        &listener,
-        peers::SILENCE_TIMEOUT,
-        must_end,
-    );
+    let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
     let group = group.map_err(|e| match trial.requested_end() {
         Some(save) => AttemptEnd::on_order(save),
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
     })?;
-    Ok((master_address, group))
+    Ok(Connected {
+        group,
+        master_address,
+        port: claim,
+    })
 }
 
 /// The variables that torchrun sets, and others that Lightning and accelerate need. `run_id`: the same for all members.
@@ -247,6 +257,7 @@ mod tests {
             machine: 1,
             machines: 2,
             host: "127.0.0.1".to_owned(),
+            ports: None,
             encrypts: false,
         };
         let master_address = || ("10.0.0.1".to_owned(), 4_000);

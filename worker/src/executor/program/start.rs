@@ -27,6 +27,7 @@ use crate::executor::frame::{ExecutorMessage, LocalProgram, Runtime};
 use crate::executor::spawn::SAME_BINARY;
 use crate::executor::trial::Trial;
 use crate::keep::note_sent;
+use crate::ports::PortClaim;
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
@@ -42,6 +43,7 @@ pub(super) struct Started {
     /// Keeps the environment of the program from being deleted.
     _environment: Option<Environment>,
     _cores: Cores,
+    _port: PortClaim,
 }
 
 struct Launch<'a> {
@@ -66,7 +68,7 @@ pub(super) fn start(
     launch.add_inputs()?;
     let image = program.image.as_deref().map(|name| launch.image(name));
     let image = image.transpose()?;
-    let (group, launch_variables) =
+    let (group, launch_variables, port) =
         group::join(trial, command, local.threads, &launch.folder.error)?;
     for (name, value) in launch_variables {
         // The user's settings take precedence.
@@ -93,6 +95,7 @@ pub(super) fn start(
         shards,
         _environment: environment,
         _cores: cores,
+        _port: port,
     })
 }
 
