@@ -11,6 +11,8 @@
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
+#   fleet  the commands of docs/fleet.md and docs/operating.md in network namespaces, with a firewall between two workers and a full disk
+#          (needs root, iptables, curl)
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
 #   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for three generations of GPUs
 #   gpu-steps  the lints of that build, and a part of both; CI runs this after the tests
@@ -65,7 +67,7 @@ ddp | programs)
   [ "$name" != ddp ] || exec scripts/ddp.sh
   exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_programs.py "$@"
   ;;
-together | takeovers) exec "scripts/$name.sh" ;;
+together | takeovers | fleet) exec "scripts/$name.sh" ;;
 *)
   echo "unknown: $name; see the top of $0" >&2
   exit 2
