@@ -12,8 +12,9 @@ use burn::tensor::{Bool, Tensor};
 
 use super::dropout::DropoutMask;
 use super::linear::linear;
-use super::matmul::{Line, Matrix, Panels, add_product, offsets};
+use super::matmul::{Matrix, add_product, offsets};
 use super::operation::{has_kernels, operation};
+use super::panels::{Line, Panels};
 use super::vector::{LANES, exp, larger, map_tasks};
 
 /// The positions that a query must not attend to.

@@ -5,8 +5,9 @@ use burn::nn::PaddingConfig2d;
 use burn::nn::conv::Conv2d;
 use burn::tensor::Tensor;
 
-use super::matmul::{Matrix, Panels, offsets, product};
+use super::matmul::{Matrix, offsets, product};
 use super::operation::{bias_or_zeros, channels_first, channels_last, has_kernels, operation};
+use super::panels::Panels;
 use super::vector::{chunk_of_rows, generate};
 
 /// `layer.forward(x)`. burn computes it with groups, and with `Same` padding unless the stride and dilation are 1.

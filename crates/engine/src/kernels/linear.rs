@@ -3,8 +3,9 @@
 use burn::nn::Linear;
 use burn::tensor::Tensor;
 
-use super::matmul::{Matrix, Panels, offsets, product};
+use super::matmul::{Matrix, offsets, product};
 use super::operation::{bias_or_zeros, has_kernels, operation};
+use super::panels::Panels;
 
 /// With fewer rows, packing the weights takes longer than burn's product.
 const ROWS_MIN: usize = 8;

@@ -5,16 +5,17 @@
 
 use pulp::{Arch, Simd, WithSimd};
 
-use super::vector::{LANES, generate, vectorized};
+use super::panels::{BLOCK_DEPTH, Line, Panels};
+use super::vector::{LANES, generate};
 
 /// Rows of a tile. With 16 columns, its sums take 12 of the 16 registers of AVX2.
 const TILE_ROWS: usize = 6;
-/// Terms of a sum that are added in registers. Changing this changes the last digits of results.
-const BLOCK_DEPTH: usize = 256;
 /// Panels that are used for all rows before the next ones. They take 256 KB, and stay in the second-level cache.
 const BLOCK_PANELS: usize = 16;
 /// Maximum number of rows that a thread computes at a time.
 const BLOCK_ROWS: usize = 32 * TILE_ROWS;
+/// Columns that are so many values apart compete for the same places in the caches. If several panels need them, they are gathered first.
+const SCATTERED_MIN: usize = 128;
 /// Smaller products, in multiplications, take less time than waking a thread.
 const PARALLEL_MIN: usize = 1 << 20;
 
@@ -38,89 +39,6 @@ impl Matrix<'_> {
             columns: self.rows,
             ..self
         }
-    }
-}
-
-/// A row of a panel, aligned to a cache line.
-#[derive(Clone, Copy, Default, bytemuck::Pod, bytemuck::Zeroable)]
-#[repr(C, align(64))]
-pub(super) struct Line(pub [f32; LANES]);
-
-/// The right side of a product, cut into panels of [`LANES`] columns. The last one is filled up with zeros.
-pub(super) struct Panels {
-    /// For each block of [`BLOCK_DEPTH`] rows: its part of the first panel, then that of the second, and so on.
-    pub lines: Vec<Line>,
-    pub width: usize,
-}
-
-impl Panels {
-    /// Packs a row-major matrix with `width` columns.
-    pub fn of(values: &[f32], width: usize) -> Panels {
-        let panels = width.div_ceil(LANES);
-        let lines = generate(
-            values.len() / width * panels,
-            BLOCK_DEPTH * panels,
-            #[inline(always)]
-            |start, block: &mut [Line]| {
-                let depth = block.len() / panels;
-                let rows = values[start / panels * width..].chunks_exact(width);
-                for (index, row) in rows.take(depth).enumerate() {
-                    let (whole, rest) = row.as_chunks();
-                    for (panel, values) in whole.iter().enumerate() {
-                        block[panel * depth + index].0 = *values;
-                    }
-                    if !rest.is_empty() {
-                        block[whole.len() * depth + index].0[..rest.len()].copy_from_slice(rest);
-                    }
-                }
-            },
-        );
-        Panels { lines, width }
-    }
-
-    /// Packs the transpose of a row-major matrix with `depth` columns.
-    pub fn of_transposed(values: &[f32], depth: usize) -> Panels {
-        let width = values.len() / depth;
-        let panels = width.div_ceil(LANES);
-        let lines = generate(
-            depth * panels,
-            BLOCK_DEPTH * panels,
-            |start, block: &mut [Line]| {
-                let parts = block.chunks_mut(block.len() / panels);
-                for (part, rows) in parts.zip(values.chunks(depth * LANES)) {
-                    for (lane, row) in (0..LANES).zip(rows.chunks_exact(depth)) {
-                        for (line, value) in part.iter_mut().zip(&row[start / panels..]) {
-                            line.0[lane] = *value;
-                        }
-                    }
-                }
-            },
-        );
-        Panels { lines, width }
-    }
-
-    /// The sum of each column.
-    pub fn column_sums(&self) -> Vec<f32> {
-        let panels = self.width.div_ceil(LANES);
-        let mut sums = vec![Line::default(); panels];
-        vectorized(
-            #[inline(always)]
-            || {
-                for block in self.lines.chunks(BLOCK_DEPTH * panels) {
-                    for (sum, part) in sums.iter_mut().zip(block.chunks(block.len() / panels)) {
-                        *sum = sum.plus(part.iter().copied().fold(Line::default(), Line::plus));
-                    }
-                }
-            },
-        );
-        bytemuck::cast_slice(&sums)[..self.width].to_vec()
-    }
-}
-
-impl Line {
-    #[inline(always)]
-    pub fn plus(self, other: Line) -> Line {
-        Line(std::array::from_fn(|lane| self.0[lane] + other.0[lane]))
     }
 }
 
@@ -192,18 +110,8 @@ impl AddProduct<'_> {
         } = self.left;
         let width = self.right.width;
         let panels = width.div_ceil(LANES);
-        // Values that are far apart compete for the same places in the caches. If several panels need them, they are gathered first.
-        let is_scattered = matches!(columns, [first, second, ..] if first.abs_diff(*second) >= 128);
-        let gathers = is_scattered && panels >= 4;
-        let depth = if gathers {
-            columns.len().min(BLOCK_DEPTH)
-        } else {
-            0
-        };
-        let (mut gathered, neighbours) = (
-            vec![[0.0; TILE_ROWS]; depth + usize::from(gathers)],
-            offsets(depth, TILE_ROWS),
-        );
+        let is_scattered = matches!(columns, [a, b, ..] if a.abs_diff(*b) >= SCATTERED_MIN);
+        let mut gathered = (is_scattered && panels >= 4).then(Gathered::new);
         for (block, columns) in columns.chunks(BLOCK_DEPTH).enumerate() {
             let span = columns.iter().max().map_or(0, |last| last + 1);
             let lines = |panel: usize| {
@@ -219,18 +127,10 @@ impl AddProduct<'_> {
                     for (row, left) in left.iter_mut().enumerate() {
                         *left = &values[rows[row.min(rows.len() - 1)]..][..span];
                     }
-                    let mut columns = columns;
-                    if gathers {
-                        for (gathered, column) in gathered.iter_mut().zip(columns) {
-                            for (gathered, row) in gathered.iter_mut().zip(left) {
-                                *gathered = row[*column];
-                            }
-                        }
-                        columns = &neighbours[..columns.len()];
-                        for (row, left) in left.iter_mut().enumerate() {
-                            *left = &gathered.as_flattened()[row..][..depth * TILE_ROWS];
-                        }
-                    }
+                    let (left, columns) = match &mut gathered {
+                        Some(gathered) => gathered.copy(left, columns),
+                        None => (left, columns),
+                    };
                     let mut panel = first;
                     while panel + P <= end {
                         let right = std::array::from_fn(|next| lines(panel + next));
@@ -245,6 +145,42 @@ impl AddProduct<'_> {
                 }
             }
         }
+    }
+}
+
+/// A copy of the left side of a tile, column by column.
+struct Gathered {
+    values: Vec<[f32; TILE_ROWS]>,
+    columns: Vec<usize>,
+}
+
+impl Gathered {
+    fn new() -> Gathered {
+        Gathered {
+            // With one more column, all rows can have the same length.
+            values: vec![[0.0; TILE_ROWS]; BLOCK_DEPTH + 1],
+            columns: offsets(BLOCK_DEPTH, TILE_ROWS),
+        }
+    }
+
+    /// Returns the rows and the columns of the copy.
+    #[inline(always)]
+    fn copy(
+        &mut self,
+        rows: [&[f32]; TILE_ROWS],
+        columns: &[usize],
+    ) -> ([&[f32]; TILE_ROWS], &[usize]) {
+        for (values, column) in self.values.iter_mut().zip(columns) {
+            for (value, row) in values.iter_mut().zip(rows) {
+                *value = row[*column];
+            }
+        }
+        let values = self.values.as_flattened();
+        let mut rows = [&values[..BLOCK_DEPTH * TILE_ROWS]; TILE_ROWS];
+        for (index, row) in rows.iter_mut().enumerate() {
+            *row = &values[index..][..BLOCK_DEPTH * TILE_ROWS];
+        }
+        (rows, &self.columns[..columns.len()])
     }
 }
 

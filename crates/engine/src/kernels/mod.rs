@@ -16,6 +16,7 @@ mod layer_norm;
 mod linear;
 mod matmul;
 mod operation;
+mod panels;
 mod pool;
 mod softmax;
 #[cfg(test)]
