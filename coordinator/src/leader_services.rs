@@ -20,6 +20,7 @@ use crate::app::{App, AppError, Input, LoopMessage};
 use crate::auth::{AuthRules, guard};
 use crate::clock::Clock;
 use crate::config::Limits;
+use crate::connections::Acceptor;
 use crate::context::{BlobChecks, Context};
 use crate::grpc::{self, Readiness};
 use crate::health::{Component, Health};
@@ -27,7 +28,6 @@ use crate::metrics::Metrics;
 use crate::peers::{self, BlobStore, Coordinators, Replicator};
 use crate::replicas::Replicas;
 use crate::stacks::StackRequests;
-use crate::tokens::Tokens;
 use crate::tracker::{Index, Job, StoredSegment, Tracker, TrackerEnd, TrackerParts};
 use crate::trial_runs::TrialRuns;
 use crate::{Disk, RunError, StartError, accept, http, janitor, notify, retrain};
@@ -117,16 +117,14 @@ impl LeaderServices {
             .merge(http::routes().with_state(context.clone()))
             .merge(grpc.into_axum_router())
             .fallback(http::not_found);
-        let tokens = Tokens::new(disk.data.path());
         let port = parts.address.port();
         let app = Some(context.app.clone());
-        let rules = AuthRules::new(disk.data.token(), tokens, limits.call(), port, app);
+        let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, app);
+        let (metrics, health) = (context.metrics.clone(), context.health.clone());
         let server = tokio::spawn(accept::serve(
             parts.listener,
             router.layer(from_fn_with_state(rules, guard)),
-            limits.clone(),
-            context.metrics.clone(),
-            disk.encryption.clone(),
+            Acceptor::new(limits, 1, disk.encryption.clone(), metrics, health),
             stop.clone(),
         ));
         let time = store_time(context.clock.clone(), disk.data.time_file(), stop);
