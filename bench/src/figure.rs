@@ -3,8 +3,8 @@
 use crate::row::Row;
 use crate::search::{ask, optuna, parallel, time_to_best};
 use crate::{
-    checkpoint, collective, data, dispatch, footprint, heartbeats, replication, runs, serving,
-    together, tracker, training,
+    checkpoint, collective, data, dispatch, footprint, heartbeats, queue, replication, runs,
+    serving, together, tracker, training,
 };
 
 /// How much to measure.
@@ -24,6 +24,7 @@ const FIGURES: &[Figure] = &[
     ("dispatch", "D1", dispatch::trials_per_second),
     ("dispatch", "D3", dispatch::start_latency),
     ("dispatch", "D4", dispatch::programs),
+    ("dispatch", "D5", queue::waiting_sweeps),
     ("training", "T1", training::steps),
     ("training", "T2", training::engines),
     ("checkpoint", "C1", checkpoint::overhead),
@@ -97,16 +98,16 @@ mod tests {
             None,
             &[],
             Ok(&[
-                "D1", "D3", "D4", "T1", "T2", "C1", "M1", "M2", "S1", "I1", "J1", "B1", "B2", "G1",
-                "G2", "G5", "G6", "R1", "R2", "R3", "H1", "H4", "H4t", "H2",
+                "D1", "D3", "D4", "D5", "T1", "T2", "C1", "M1", "M2", "S1", "I1", "J1", "B1", "B2",
+                "G1", "G2", "G5", "G6", "R1", "R2", "R3", "H1", "H4", "H4t", "H2",
             ]),
         );
-        check(Some("dispatch"), &[], Ok(&["D1", "D3", "D4"]));
+        check(Some("dispatch"), &[], Ok(&["D1", "D3", "D4", "D5"]));
         check(Some("dispatch"), &["D3"], Ok(&["D3"]));
         check(
             Some("dispatch"),
             &["M1"],
-            Err("no figure M1 in dispatch; there are D1, D3, D4"),
+            Err("no figure M1 in dispatch; there are D1, D3, D4, D5"),
         );
         check(
             Some("nothing"),

@@ -110,7 +110,7 @@ pub async fn send_heartbeats(
 }
 
 /// CPU time of a process in seconds.
-fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
+pub fn cpu_seconds(pid: u32) -> anyhow::Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The name in parentheses may contain spaces.
     let fields = stat

@@ -13,6 +13,7 @@ mod figure;
 mod footprint;
 mod heartbeats;
 mod pairs;
+mod queue;
 mod replication;
 mod row;
 mod runs;

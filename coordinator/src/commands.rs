@@ -23,8 +23,8 @@ use crate::hidden_addresses;
 /// Characters for random suffixes, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 const SUFFIX_CHARS: usize = 3;
-/// Number of attempts to find a free name.
-const NAME_ATTEMPTS_MAX: u32 = 16;
+/// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps may have the same beginning.
+const NAME_ATTEMPTS_MAX: usize = 16;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,11 +44,15 @@ pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String,
     check_name(&request.name)?;
     let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
     let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
-    for _ in 0..NAME_ATTEMPTS_MAX {
+    for attempt in 0..NAME_ATTEMPTS_MAX {
         let name = if request.fixed_name {
             request.name.clone()
         } else {
-            format!("{}-{}", request.name, random_suffix()?)
+            format!(
+                "{}-{}",
+                request.name,
+                random_suffix(SUFFIX_CHARS + attempt)?
+            )
         };
         let command = Command::SubmitSweep {
             request: request.request_id,
@@ -103,8 +107,8 @@ pub(crate) fn no_random_bytes(error: getrandom::Error) -> CommandError {
 }
 
 /// A random suffix for the name of a sweep.
-fn random_suffix() -> Result<String, CommandError> {
-    let mut bytes = [0; SUFFIX_CHARS];
+fn random_suffix(chars: usize) -> Result<String, CommandError> {
+    let mut bytes = vec![0; chars];
     getrandom::fill(&mut bytes).map_err(no_random_bytes)?;
     Ok(bytes
         .iter()
@@ -354,7 +358,7 @@ mod tests {
 
     #[test]
     fn suffixes_have_three_allowed_characters() {
-        let suffix = random_suffix().unwrap();
+        let suffix = random_suffix(SUFFIX_CHARS).unwrap();
         assert_eq!(suffix.len(), SUFFIX_CHARS);
         check(&suffix, true);
     }

@@ -104,6 +104,14 @@ impl Context {
         let drift = drift.await.unwrap_or_default();
         let failed_checks = self.runs.read(bonfire_records::failed_checks).await;
         let failed_checks = failed_checks.unwrap_or_default();
+        let data = Arc::clone(&self.data);
+        let disk_free_bytes = tokio::task::spawn_blocking(move || free_bytes(&data));
+        let disk_free_bytes = disk_free_bytes.await.unwrap_or_default();
+        let coordinators = self.nodes.as_ref().map_or(1, |nodes| nodes.addresses.len());
+        let coordinators_missing = match &self.replicator {
+            Some(replicator) => replicator.unreachable_peers().await.len(),
+            None => 0,
+        };
         let levels = self.app.read(move |view| {
             let cluster = view.cluster;
             let sweeps_in = |state: SweepState| {
@@ -124,6 +132,10 @@ impl Context {
             };
             let connected = cluster.workers().filter(|w| view.is_connected(w.id()));
             Levels {
+                disk_free_bytes,
+                term: view.term,
+                coordinators,
+                coordinators_missing,
                 applied_index: cluster.applied().0,
                 workers: cluster.workers().count(),
                 workers_connected: connected.count(),
@@ -137,4 +149,10 @@ impl Context {
         });
         Ok(self.metrics.render(levels.await?))
     }
+}
+
+/// The space that users without privileges may still use on the file system of a path.
+fn free_bytes(path: &Path) -> Option<f64> {
+    let found = nix::sys::statvfs::statvfs(path).ok()?;
+    Some(found.blocks_available() as f64 * found.fragment_size() as f64)
 }

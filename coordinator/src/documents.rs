@@ -23,10 +23,11 @@ mod curves;
 mod pieces;
 mod system;
 mod trial;
+mod why;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bonfire_domain::cluster::{Cluster, Sweep, SweepState};
+use bonfire_domain::cluster::{Cluster, Sweep};
 use bonfire_domain::select::{self, SelectError};
 use bonfire_domain::spec::{hidden_address, with_notify_address};
 use bonfire_domain::view::{self, FleetDocument, NodeDocument, SUGGESTIONS_MAX};
@@ -41,6 +42,7 @@ use tokio::task::spawn_blocking;
 use crate::app::AppError;
 use crate::context::Context;
 use crate::tracker::LogEntry;
+use why::{Conditions, WaitingReasons, waiting_reasons};
 
 pub(crate) use curves::history;
 pub(crate) use pieces::Pieces;
@@ -98,6 +100,28 @@ enum Request {
     DatasetManifest(String),
     DatasetSweeps(String),
     Fleet,
+}
+
+impl Request {
+    /// The selector of the only sweep that a document from the state needs.
+    fn sweep(&self) -> Option<&str> {
+        match self {
+            Request::Sweep(name)
+            | Request::SweepSummary(name)
+            | Request::SweepTrials(name)
+            | Request::SweepSpec(name)
+            | Request::SweepNext { name, .. } => Some(name),
+            Request::TrialCheckpoints(text) | Request::Checkpoint { text, .. } => {
+                Some(sweep_of_trial(text))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The selector of the sweep in that of a trial or checkpoint.
+fn sweep_of_trial(text: &str) -> &str {
+    text.rsplit_once('/').map_or("last", |(name, _)| name)
 }
 
 /// Parses a path with its query.
@@ -212,7 +236,7 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
     match request {
         Request::Fleet => fleet(context).await,
         Request::Trial(text) => trial::trial(context, text).await,
-        Request::TrialWhy(text) => why(context, text).await,
+        Request::TrialWhy(text) => why::trial(context, text).await,
         Request::TrialStacks(text) => {
             let (document, revision) = crate::stacks::collect(context, text).await?;
             encode(&document).map(|json| Document { json, revision })
@@ -225,11 +249,14 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
         request => {
             let waiting_reasons = match &request {
                 Request::Sweeps | Request::Sweep(_) | Request::SweepSummary(_) => {
-                    waiting_reasons(context).await?
+                    waiting_reasons(context, request.sweep().map(str::to_owned)).await?
                 }
                 _ => WaitingReasons::new(),
             };
-            let cluster = context.app.snapshot().await?;
+            let cluster = match request.sweep() {
+                Some(name) => context.app.snapshot_of(name).await?,
+                None => context.app.snapshot().await?,
+            };
             let wall = context.clock.wall();
             on_blocking_thread(move || {
                 let revision = cluster.applied().0;
@@ -239,24 +266,6 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
             .await
         }
     }
-}
-
-/// Why sweeps wait.
-type WaitingReasons = BTreeMap<SweepId, String>;
-
-async fn waiting_reasons(context: &Context) -> Result<WaitingReasons, DocumentError> {
-    let problem = context.problem();
-    let read = context.app.read(move |view| {
-        let reason = |sweep: &Sweep| {
-            // A problem of the coordinator delays all running sweeps.
-            let problem = problem.clone();
-            let problem = problem.filter(|_| sweep.state == SweepState::Running);
-            let reason = problem.or_else(|| view.leader?.why_sweep(view.cluster, sweep))?;
-            Some((sweep.id, reason))
-        };
-        view.cluster.sweeps().filter_map(reason).collect()
-    });
-    Ok(read.await?)
 }
 
 /// Runs long work on a blocking thread.
@@ -280,7 +289,7 @@ fn create_from_state(
     waiting_reasons: &WaitingReasons,
 ) -> Result<Bytes, DocumentError> {
     let add_reason = |id: SweepId, reason: &mut Option<String>| {
-        *reason = reason.take().or_else(|| waiting_reasons.get(&id).cloned());
+        *reason = waiting_reasons.get(&id).cloned().or(reason.take());
     };
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);
@@ -395,6 +404,7 @@ async fn fleet(context: &Context) -> Result<Document, DocumentError> {
         Some(replicator) => replicator.unreachable_peers().await,
         None => BTreeSet::new(),
     };
+    let conditions = Conditions::of(context);
     let read = context.app.read(move |view| {
         let is_leading = view.leader.is_some();
         let node = |(node, address): (u64, String)| {
@@ -409,39 +419,20 @@ async fn fleet(context: &Context) -> Result<Document, DocumentError> {
                 role: role.to_owned(),
             }
         };
+        let lost = view
+            .leader
+            .map(|leader| view::lost_workers(view.cluster, leader));
         let document = FleetDocument {
             leader: is_leading.then_some(own_id),
             term: view.term,
             nodes: nodes.into_iter().map(node).collect(),
             workers: view::workers(view.cluster, view.leader),
+            lost: lost.unwrap_or_default(),
+            notices: conditions.notices(view),
         };
         (document, view.cluster.applied().0)
     });
     let (document, revision) = read.await?;
-    Ok(Document {
-        json: encode(&document)?,
-        revision,
-    })
-}
-
-async fn why(context: &Context, text: String) -> Result<Document, DocumentError> {
-    let read = context.app.read(move |view| {
-        let id = select::trial(view.cluster, &text)?;
-        let document = view::trial(view.cluster, id)
-            .ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
-        let reasons = match view.leader {
-            Some(leader) => leader.why_trial(view.time, view.cluster, id),
-            None => vec!["no coordinator leads".to_owned()],
-        };
-        let document = json!({
-            "trial": document.row.trial,
-            "state": document.row.state,
-            "reasons": reasons,
-            "attempts": document.attempt_history,
-        });
-        Ok::<_, DocumentError>((document, view.cluster.applied().0))
-    });
-    let (document, revision) = read.await??;
     Ok(Document {
         json: encode(&document)?,
         revision,

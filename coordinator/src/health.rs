@@ -1,7 +1,13 @@
 //! The current problems of the coordinator. It is ready if there are none. `/readyz` shows them.
+//!
+//! Notices are conditions that may delay trials, although the coordinator is ready.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
+
+/// A notice is shown for this long after it was last set.
+const NOTICE_SHOWN: Duration = Duration::from_secs(30);
 
 /// A part that can have a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,9 +18,20 @@ pub(crate) enum Component {
     Shutdown,
 }
 
-/// The current problem of each component. Cheap to clone.
+/// A kind of notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Notice {
+    /// Connections are refused, because there are too many.
+    Connections,
+}
+
+/// The current problem of each component, and the recent notices. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Health(Arc<RwLock<BTreeMap<Component, String>>>);
+pub(crate) struct Health {
+    problems: Arc<RwLock<BTreeMap<Component, String>>>,
+    /// Each with the time at which it was last set.
+    notices: Arc<RwLock<BTreeMap<Notice, (Instant, String)>>>,
+}
 
 impl Health {
     /// Records the problem of a component. Returns true if it had none before, so that the caller logs only new problems.
@@ -38,19 +55,43 @@ impl Health {
         (!problems.is_empty()).then(|| problems.join("\n"))
     }
 
+    /// Records the cause and remedy of a condition. Returns true if it is not shown already, so that the caller logs it once.
+    pub(crate) fn set_notice(&self, notice: Notice, text: impl Into<String>) -> bool {
+        let mut notices = self.notices.write().unwrap_or_else(|e| e.into_inner());
+        let earlier = notices.insert(notice, (Instant::now(), text.into()));
+        earlier.is_none_or(|(set, _)| set.elapsed() >= NOTICE_SHOWN)
+    }
+
+    /// The notices that are shown at this time.
+    pub(crate) fn notices(&self, now: Instant) -> Vec<String> {
+        let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
+        let recent = notices.values();
+        let recent = recent.filter(|(set, _)| now.duration_since(*set) < NOTICE_SHOWN);
+        recent.map(|(_, text)| text.clone()).collect()
+    }
+
     // The lock is used even after a panic of its last owner, because the map is always complete.
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Component, String>> {
-        self.0.read().unwrap_or_else(|e| e.into_inner())
+        self.problems.read().unwrap_or_else(|e| e.into_inner())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Component, String>> {
-        self.0.write().unwrap_or_else(|e| e.into_inner())
+        self.problems.write().unwrap_or_else(|e| e.into_inner())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_notice_expires_and_leaves_the_coordinator_ready() {
+        let (health, before) = (Health::default(), Instant::now());
+        assert!(health.set_notice(Notice::Connections, "too many"));
+        assert!(health.is_ready());
+        assert_eq!(health.notices(before), ["too many"]);
+        assert!(health.notices(Instant::now() + NOTICE_SHOWN).is_empty());
+    }
 
     #[test]
     fn ready_without_problems() {

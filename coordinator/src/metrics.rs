@@ -1,11 +1,12 @@
 //! Counters and gauges for Prometheus. Labels only have few different values.
 
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
 /// The counters and gauges, which all parts of the coordinator update.
@@ -24,6 +25,11 @@ pub(crate) struct Metrics {
     pub(crate) blob_received: Counter,
     pub(crate) blob_sent: Counter,
     pub(crate) blobs_deleted: Counter,
+    pub(crate) fsync: Histogram,
+    disk_free: Gauge<f64, AtomicU64>,
+    elections: Counter,
+    coordinators: Gauge<i64>,
+    coordinators_missing: Gauge<i64>,
     applied_index: Gauge<i64>,
     workers: Gauge<i64>,
     workers_connected: Gauge<i64>,
@@ -58,6 +64,12 @@ struct State {
 /// Values that are computed when Prometheus asks for the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Levels {
+    /// `None` if the file system does not say.
+    pub(crate) disk_free_bytes: Option<f64>,
+    /// The Raft term. Each election begins a new one.
+    pub(crate) term: u64,
+    pub(crate) coordinators: usize,
+    pub(crate) coordinators_missing: usize,
     pub(crate) applied_index: u64,
     pub(crate) workers: usize,
     pub(crate) workers_connected: usize,
@@ -75,7 +87,24 @@ impl Metrics {
     pub(crate) fn new() -> Metrics {
         let mut registry = Registry::with_prefix("bonfire");
         let to = &mut registry;
+        // From 0.1 ms to 26 s.
+        let fsync = Histogram::new(exponential_buckets(1e-4, 4.0, 10));
+        let help = "Time to write and sync entries of the replicated log";
+        to.register("fsync_seconds", help, fsync.clone());
         Metrics {
+            fsync,
+            disk_free: add(to, "disk_free_bytes", "Free space for the data directory"),
+            elections: add(
+                to,
+                "elections",
+                "Elections of a leader among the coordinators",
+            ),
+            coordinators: add(to, "coordinators", "Coordinators of the fleet"),
+            coordinators_missing: add(
+                to,
+                "coordinators_missing",
+                "Coordinators that do not answer the leader",
+            ),
             connections: add(to, "connections", "Connections accepted"),
             connections_refused: add(
                 to,
@@ -136,6 +165,12 @@ impl Metrics {
     /// The metrics in text format.
     pub(crate) fn render(&self, levels: Levels) -> String {
         let to_i64 = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.disk_free
+            .set(levels.disk_free_bytes.unwrap_or(f64::NAN));
+        self.elections.inner().store(levels.term, Ordering::Relaxed);
+        self.coordinators.set(to_i64(levels.coordinators));
+        self.coordinators_missing
+            .set(to_i64(levels.coordinators_missing));
         self.applied_index.set(levels.applied_index.cast_signed());
         self.workers.set(to_i64(levels.workers));
         self.workers_connected.set(to_i64(levels.workers_connected));

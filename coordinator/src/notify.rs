@@ -1,9 +1,10 @@
 //! Sends notifications to the URLs in specs when a sweep ends, fails or has a new best trial.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_domain::cluster::SweepState;
+use bonfire_domain::cluster::{Revision, SweepState};
 use bonfire_domain::spec::Notify;
 use bonfire_domain::{SweepId, view};
 use bytes::Bytes;
@@ -38,6 +39,14 @@ type SweepStatuses = BTreeMap<SweepId, SweepStatus>;
 /// The receiver and the content of a message.
 type Message = (Notify, Value);
 
+/// What has happened since an earlier revision.
+struct Changes {
+    revision: Revision,
+    /// `None` for a deleted sweep.
+    statuses: Vec<(SweepId, Option<SweepStatus>)>,
+    messages: Vec<(SweepId, Message)>,
+}
+
 /// Creates an HTTP client. Logs the error if that fails.
 pub(crate) fn client() -> Option<Http> {
     let provider = rustls::crypto::ring::default_provider();
@@ -56,20 +65,31 @@ pub(crate) async fn follow(context: Context) {
         return;
     };
     let mut changes = context.app.changes();
-    let (mut previous, mut is_stopping) = (None, false);
+    let (mut seen, mut is_stopping) = (None, false);
+    let mut statuses = Arc::new(SweepStatuses::new());
     let sending = TaskTracker::new();
     // Each sweep has its own queue, so that a slow receiver does not delay the messages of other sweeps.
     let mut queues: BTreeMap<SweepId, mpsc::UnboundedSender<Message>> = BTreeMap::new();
     // Also reads at the end, because `bonfire run` stops the coordinator when its sweep has ended.
     loop {
-        let before = previous.clone();
+        let before = Arc::clone(&statuses);
         // At the end, the other coordinators may not answer any more.
-        let read = context.app.read_local(move |view| compare(view, before));
+        let read = context
+            .app
+            .read_local(move |view| compare(view, seen, &before));
         match read.await {
-            Ok((current, messages)) => {
-                queues.retain(|sweep, _| current.contains_key(sweep));
-                previous = Some(current);
-                for (sweep, message) in messages {
+            Ok(found) => {
+                seen = Some(found.revision);
+                let statuses = Arc::make_mut(&mut statuses);
+                for (sweep, status) in found.statuses {
+                    if let Some(status) = status {
+                        statuses.insert(sweep, status);
+                    } else {
+                        statuses.remove(&sweep);
+                        queues.remove(&sweep);
+                    }
+                }
+                for (sweep, message) in found.messages {
                     let queue = queues.entry(sweep).or_insert_with(|| {
                         let (sender, receiver) = mpsc::unbounded_channel();
                         sending.spawn(deliver(http.clone(), receiver));
@@ -111,27 +131,32 @@ async fn deliver(http: Http, mut queue: mpsc::UnboundedReceiver<Message>) {
     }
 }
 
-/// The status of each sweep whose spec asks for notifications, and the notifications about what has changed since `previous`.
-fn compare(
-    view: &View<'_>,
-    previous: Option<SweepStatuses>,
-) -> (SweepStatuses, Vec<(SweepId, Message)>) {
-    let (mut current, mut messages) = (SweepStatuses::new(), Vec::new());
-    for sweep in view.cluster.sweeps() {
+/// The new statuses of sweeps whose spec asks for notifications, and the notifications about what has changed after `seen`.
+fn compare(view: &View<'_>, seen: Option<Revision>, previous: &SweepStatuses) -> Changes {
+    let (mut statuses, mut messages) = (Vec::new(), Vec::new());
+    for id in view.cluster.changed_sweeps(seen) {
+        let Some(sweep) = view.cluster.sweep(id) else {
+            statuses.push((id, None));
+            continue;
+        };
         let notify = &sweep.spec.tracking.notify;
         if notify.is_off() {
             continue;
         }
         let status = (sweep.state.clone(), sweep.best.map(|(value, _)| value));
-        if let Some(previous) = &previous {
+        if seen.is_some() {
             for event in events(previous.get(&sweep.id), &status).filter(|e| notify.tells(e)) {
                 let row = view::sweep_row(sweep, view.time.wall);
                 messages.push((sweep.id, (notify.clone(), body(event, &row))));
             }
         }
-        current.insert(sweep.id, status);
+        statuses.push((id, Some(status)));
     }
-    (current, messages)
+    Changes {
+        revision: view.cluster.revision(),
+        statuses,
+        messages,
+    }
 }
 
 /// The events that have happened between two statuses of a sweep.

@@ -304,6 +304,15 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
         ],
     );
     for worker in rows {
+        let line = worker.reason.as_ref().map(|reason| match &worker.lost {
+            Some(time) => format!(
+                "{}: lost at {} UTC: {reason}",
+                name(worker),
+                short_time(time)
+            ),
+            None => format!("{}: {reason}", name(worker)),
+        });
+        lines.extend(line.map(|line| text::visible(&line) + "\n"));
         let support = |device: &str| GpuSupport::from_labels(&worker.labels, device);
         for alike in gpus(worker).chunk_by(|a, b| support(a).problem == support(b).problem) {
             let GpuSupport {
@@ -416,6 +425,14 @@ mod tests {
             "worker": "w", "id": "1", "state": "ready", "reason": null, "slots": 5, "used": 4, "running": ["a/0", "a/1", "a/2", "a/3"], "labels": {},
             "memory": 0, "version": "", "numerics": "", "devices": ["cpu", "cuda:0", "cuda:0", "cuda:0", "cuda:0"]
         });
+        let mut lost = worker.clone();
+        (lost["reason"], lost["lost"]) =
+            (json!("it sent nothing"), json!("2026-01-31T12:00:00.000Z"));
+        let found = workers(&[serde_json::from_value(lost).unwrap()]);
+        assert!(
+            found.contains("\nw: lost at 2026-01-31 12:00:00 UTC: it sent nothing\n"),
+            "{found}"
+        );
         let found = workers(&[serde_json::from_value(worker).unwrap()]);
         let row: Vec<&str> = found.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!(row[..4], ["w", "ready", "4/5", "1"]);

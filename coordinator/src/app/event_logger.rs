@@ -73,24 +73,24 @@ impl EventLogger {
         }
     }
 
-    /// The names of sweeps whose reason to wait has changed, with the new reason.
+    /// The names of sweeps whose reason to wait has changed, with the new reason. Of sweeps that wait with the same needs, only the first
+    /// one is listed.
     fn changed_reasons(&mut self, cluster: &Cluster, leader: &Leader) -> Vec<(String, String)> {
         let mut changed = Vec::new();
-        let mut reasons = BTreeMap::new();
-        for sweep in cluster.sweeps() {
-            if sweep.state != SweepState::Running {
-                continue;
-            }
-            let logged = self.reasons.get(&sweep.id);
-            let reason = leader.why_sweep(cluster, sweep);
-            match (&reason, logged) {
+        let foremost = leader.foremost_sweeps().into_iter();
+        let foremost = foremost.filter_map(|id| cluster.sweep(id));
+        let running: Vec<_> = foremost
+            .filter(|s| s.state == SweepState::Running)
+            .collect();
+        let reasons = leader.why_sweeps(cluster, running.iter().copied());
+        for sweep in running {
+            match (reasons.get(&sweep.id), self.reasons.get(&sweep.id)) {
                 (Some(reason), logged) if logged != Some(reason) => {
                     changed.push((sweep.name.clone(), reason.clone()));
                 }
                 (None, Some(_)) => changed.push((sweep.name.clone(), "no longer waits".to_owned())),
                 _ => {}
             }
-            reasons.extend(reason.map(|reason| (sweep.id, reason)));
         }
         self.reasons = reasons;
         changed

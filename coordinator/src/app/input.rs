@@ -89,6 +89,8 @@ pub(crate) struct View<'a> {
     pub(crate) leader: Option<&'a Leader>,
     pub(crate) term: u64,
     pub(crate) time: Time,
+    /// This coordinator runs inside a command such as `run`, and ends with it.
+    pub(crate) is_for_command: bool,
 }
 
 impl View<'_> {

@@ -20,6 +20,7 @@ use super::input::{AppError, Input, StateReader, Stream, View};
 use super::machine::ClusterMachine;
 use super::special_entries::RunsEntries;
 use super::suggester::Suggesters;
+use super::timed_log::TimedLog;
 use super::waiting_clients::WaitingClients;
 use super::{App, Attempts, INPUTS_MAX, LoopMessage};
 use crate::RunError;
@@ -107,9 +108,13 @@ impl RunningLoop {
                 let _ = inputs.blocking_send(Input::Log(done));
             }
         };
+        let log = TimedLog {
+            log: parts.log,
+            seconds: parts.metrics.fsync.clone(),
+        };
         let main_loop = MainLoop {
             host,
-            log: LogThread::start(Box::new(parts.log), Box::new(on_log_done)),
+            log: LogThread::start(Box::new(log), Box::new(on_log_done)),
             suggesters: Suggesters::new(inputs.downgrade()),
             inputs: inputs.downgrade(),
             leader: None,
@@ -315,6 +320,7 @@ impl MainLoop {
             cluster: self.host.machine().cluster(),
             leader: self.leader.as_ref(),
             term: self.term,
+            is_for_command: !self.leader_config.outages_move_deadlines,
             time,
         });
     }

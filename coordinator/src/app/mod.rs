@@ -10,6 +10,7 @@ mod machine;
 mod main_loop;
 mod special_entries;
 mod suggester;
+mod timed_log;
 mod waiting_clients;
 
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ use std::sync::{Arc, RwLock};
 use bonfire_domain::cluster::{Cluster, act_of};
 use bonfire_domain::command::{self, Command};
 use bonfire_domain::effect::Effect;
-use bonfire_domain::{Digest, SweepId};
+use bonfire_domain::{Digest, SweepId, select};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::auth::caller;
@@ -123,9 +124,20 @@ impl App {
         answer.await.map_err(|_| AppError::Stopping)
     }
 
-    /// A copy of the state, for work that takes longer. It is cheap, because finished trials are shared.
+    /// A copy of the state, for work that takes longer. Finished trials are shared, but each sweep is copied.
     pub(crate) async fn snapshot(&self) -> Result<Cluster, AppError> {
         self.read(|view| view.cluster.clone()).await
+    }
+
+    /// Like [`App::snapshot`], but only with the sweep that `name` selects (see [`Cluster::excerpt`]). If it selects none, the whole state
+    /// is copied, so that selecting it again gives the same error.
+    pub(crate) async fn snapshot_of(&self, name: &str) -> Result<Cluster, AppError> {
+        let name = name.to_owned();
+        self.read(move |view| match select::sweep(view.cluster, &name) {
+            Ok(id) => view.cluster.excerpt(id),
+            Err(_) => view.cluster.clone(),
+        })
+        .await
     }
 
     /// Sends an input if there is room in the queue.

@@ -1,15 +1,15 @@
 //! Runs the sampler of each sweep on its own thread. So a slow sampler delays only its own sweep, and a panic ends only one search.
+//!
+//! A sampler is created from the state when it is first asked, so sweeps that wait for their first slot have no thread.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
-use bonfire_domain::cluster::{Cluster, EarlierSweep, Sweep};
+use bonfire_domain::cluster::Cluster;
 use bonfire_domain::leader;
 use bonfire_domain::search::Event;
-use bonfire_domain::spec::Spec;
 use bonfire_domain::suggest::Suggester;
 use bonfire_domain::{LogIndex, SweepId};
 use tokio::sync::mpsc;
@@ -18,14 +18,6 @@ use super::input::Input;
 
 /// Why a sweep gets no more trials after its sampler has panicked.
 const PANIC_REASON: &str = "its sampler panicked, which is a bug: see the coordinator's log";
-
-/// How a sampler is created.
-enum Start {
-    /// For a new sweep.
-    Fresh(Arc<Spec>, Arc<[EarlierSweep]>),
-    /// From the replicated state, which includes all events up to its last applied index.
-    Rebuilt(Arc<Cluster>),
-}
 
 /// Messages to the thread of a sampler, in the order of the log.
 enum Job {
@@ -43,7 +35,7 @@ struct SuggesterHandle {
     thread: JoinHandle<()>,
 }
 
-/// The threads of the samplers, one for each sweep that has not ended. Their queues need no limit, because the leader sends at most one
+/// The threads of the samplers, at most one for each sweep. Their queues need no limit, because the leader sends at most one
 /// request at a time for each sweep, and events arrive only as fast as the log is written.
 pub(super) struct Suggesters {
     inputs: mpsc::WeakSender<Input>,
@@ -61,16 +53,6 @@ impl Suggesters {
         }
     }
 
-    /// Creates all samplers from the replicated state.
-    pub(super) fn rebuild(&mut self, cluster: &Cluster) {
-        self.clear();
-        let shared = Arc::new(cluster.clone());
-        let open = cluster.sweeps().filter(|s| !s.state.is_terminal());
-        for sweep in open {
-            self.start(sweep.id, Start::Rebuilt(Arc::clone(&shared)));
-        }
-    }
-
     /// Ends all samplers, because this coordinator does not lead.
     pub(super) fn clear(&mut self) {
         let old = std::mem::take(&mut self.handles);
@@ -78,19 +60,7 @@ impl Suggesters {
             .extend(old.into_values().map(|handle| handle.thread));
     }
 
-    pub(super) fn add(&mut self, sweep: &Sweep) {
-        let (id, spec) = (sweep.id, Arc::clone(&sweep.spec));
-        if !self.handles.contains_key(&id) {
-            self.start(id, Start::Fresh(spec, Arc::clone(sweep.sources())));
-        }
-    }
-
-    /// Creates the sampler of a sweep again from the state.
-    pub(super) fn restart(&mut self, sweep: SweepId, cluster: &Cluster) {
-        self.remove(sweep);
-        self.start(sweep, Start::Rebuilt(Arc::new(cluster.clone())));
-    }
-
+    /// Ends the sampler of a sweep. It is created again if it is asked.
     pub(super) fn remove(&mut self, sweep: SweepId) {
         self.ending.retain(|thread| !thread.is_finished());
         self.ending
@@ -101,8 +71,18 @@ impl Suggesters {
         self.send(sweep, Job::Learn(index, event));
     }
 
-    /// Asks for suggestions. The main loop gets them as [`leader::Input::Suggested`], unless the sweep has ended.
-    pub(super) fn suggest(&self, sweep: SweepId, first: u32, count: u32, seen: LogIndex) {
+    /// Asks for suggestions. The main loop gets them as [`leader::Input::Suggested`].
+    pub(super) fn suggest(
+        &mut self,
+        cluster: &Cluster,
+        sweep: SweepId,
+        first: u32,
+        count: u32,
+        seen: LogIndex,
+    ) {
+        if !self.handles.contains_key(&sweep) {
+            self.start(sweep, cluster.excerpt(sweep));
+        }
         self.send(sweep, Job::Suggest { first, count, seen });
     }
 
@@ -113,12 +93,12 @@ impl Suggesters {
         }
     }
 
-    fn start(&mut self, sweep: SweepId, start: Start) {
+    fn start(&mut self, sweep: SweepId, cluster: Cluster) {
         let (jobs, queue) = channel();
         let inputs = self.inputs.clone();
         let thread = std::thread::Builder::new()
             .name("sampler".into())
-            .spawn(move || run_sampler(sweep, start, &queue, &inputs));
+            .spawn(move || run_sampler(sweep, cluster, &queue, &inputs));
         match thread {
             Ok(thread) => drop(self.handles.insert(sweep, SuggesterHandle { jobs, thread })),
             Err(error) => tracing::error!(
@@ -140,29 +120,20 @@ impl Suggesters {
     }
 }
 
-/// The thread of a sampler.
+/// The thread of a sampler. `cluster` includes all events up to its last applied index.
 fn run_sampler(
     sweep: SweepId,
-    start: Start,
+    cluster: Cluster,
     queue: &Receiver<Job>,
     inputs: &mpsc::WeakSender<Input>,
 ) {
     // Becomes `None` after a panic, because the sampler may then be in an invalid state.
     let sampler = catch_unwind(AssertUnwindSafe(|| {
         let mut suggester = Suggester::new();
-        let rebuilt = match &start {
-            Start::Fresh(spec, sources) => {
-                suggester.add_sweep(sweep, spec, sources);
-                LogIndex::default()
-            }
-            Start::Rebuilt(cluster) => {
-                suggester.rebuild_sweep(cluster, sweep);
-                cluster.applied()
-            }
-        };
-        (suggester, rebuilt)
+        suggester.rebuild_sweep(&cluster, sweep);
+        (suggester, cluster.applied())
     }));
-    drop(start);
+    drop(cluster);
     let mut sampler = sampler.ok();
     while let Ok(job) = queue.recv() {
         let (first, count, seen) = match job {

@@ -52,7 +52,7 @@ pub(super) async fn curves(
     name: String,
     key: Option<String>,
 ) -> Result<Document, DocumentError> {
-    let cluster = context.app.snapshot().await?;
+    let cluster = context.app.snapshot_of(&name).await?;
     let revision = cluster.applied().0;
     let id = select::sweep(&cluster, &name)?;
     let deleted = || DocumentError::NotFound(format!("{name} was deleted"));

@@ -76,7 +76,7 @@ impl Pieces {
         let (rest, revision) = match parse(path)? {
             Request::TrialMetrics { trial, keys } => trial_metrics(context, trial, keys).await?,
             Request::SweepMetrics(name) => {
-                let cluster = context.app.snapshot().await?;
+                let cluster = context.app.snapshot_of(&name).await?;
                 let sweep = select::sweep(&cluster, &name)?;
                 let trials = 0..cluster.sweep(sweep).map_or(0, |s| s.next);
                 let revision = cluster.applied().0;

@@ -5,12 +5,12 @@ use bonfire_domain::{WallMs, select};
 use bonfire_proto::wire::Document;
 use bonfire_records::{RunsError, files_of_run};
 
-use super::{DocumentError, encode, failed, on_blocking_thread};
+use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
 use crate::context::Context;
 
 /// Creates the document of a trial. Its artifacts include the files that the trial has logged through MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
-    let cluster = context.app.snapshot().await?;
+    let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
     let revision = cluster.applied().0;
     let document = on_blocking_thread(move || {
         let id = select::trial(&cluster, &text)?;

@@ -18,6 +18,8 @@ use crate::{asks, commands, documents};
 
 /// Minimum time between two versions of a watched document.
 const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
+/// A watched document is also read after this time, because the reasons why sweeps wait change without a log entry.
+const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The pause is at least this many times as long as it takes to create the document.
 const WATCH_PAUSE_FACTOR: u32 = 10;
 
@@ -216,6 +218,7 @@ async fn send_changes(
             () = context.stop.cancelled() => return,
             changed = applied.changed() => if changed.is_err() { return },
             changed = reported.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(WATCH_PAUSE_MAX) => {}
         }
         let start = Instant::now();
         match documents::get(&context, &path).await {

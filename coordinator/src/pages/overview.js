@@ -56,11 +56,15 @@ function failures(sweeps) {
 /** Of the labels that describe single GPUs, only the problems are shown. */
 const isShown = ([key]) => !/^device\..*:.*\.(numerics|bf16)$/.test(key);
 
+const listed = (fleet) => [...fleet.workers, ...fleet.lost];
+const notices = (fleet) => fleet.notices.map((notice) => h("p", { class: "error" }, notice));
+
 function workersTable(workers) {
   return table(
     [
       { name: "Worker", get: (worker) => worker.worker },
       { name: "State", get: (worker) => worker.state, show: (worker) => state(worker.state) },
+      { name: "Reason", get: (worker) => (worker.lost ? `${when(worker.lost)}: ${worker.reason}` : worker.reason) },
       { name: "Slots in use", get: (worker) => worker.used, show: (worker) => `${worker.used} of ${worker.slots}` },
       { name: "Devices", get: (worker) => [...new Set(worker.devices)].join(", ") },
       { name: "Labels", get: (worker) => Object.entries(worker.labels).filter(isShown).map((pair) => pair.join("=")).join(", ") },
@@ -75,13 +79,15 @@ export async function overviewPage() {
   const [sweeps, fleet] = await read();
   const active = h("section", { "aria-label": "Running" }, running(sweeps).flat());
   const failed = h("section", { "aria-label": "Failed" }, failures(sweeps));
-  const workers = workersTable(fleet.workers);
+  const workers = workersTable(listed(fleet));
+  const noticed = h("div", {}, notices(fleet));
   const all = sweepsTable(sweeps, 5);
   const refresh = async () => {
     const [newerSweeps, newerFleet] = await read();
     active.replaceChildren(...running(newerSweeps).flat(2));
     failed.replaceChildren(failures(newerSweeps));
-    workers.update(newerFleet.workers);
+    workers.update(listed(newerFleet));
+    noticed.replaceChildren(...notices(newerFleet));
     all.update(newerSweeps);
   };
   const elements = [
@@ -90,6 +96,7 @@ export async function overviewPage() {
     h("h2", {}, "Sweeps"),
     all.element,
     h("h2", {}, "Workers"),
+    noticed,
     workers.element,
   ];
   return { title: "Overview", elements, refresh };

@@ -22,6 +22,7 @@ function logView(path) {
   let lines = [];
   const box = h("pre", { tabindex: 0, "aria-label": "Log" });
   const field = h("input", { type: "search", placeholder: "Search the log", "aria-label": "Search the log" });
+  const mayChange = () => ["pending", "running", "paused"].includes(trial.state);
   const draw = () => {
     const wanted = field.value.toLowerCase();
     const found = lines.filter((line) => line.text.toLowerCase().includes(wanted));
@@ -66,7 +67,8 @@ function repeatHelp(trial) {
 
 export async function trialPage(sweep, wanted) {
   const path = `/v1/trials/${escaped(sweep)}/${escaped(wanted)}`;
-  let [trial, points] = await Promise.all([call(path), call(`${path}/metrics`)]);
+  const read = () => Promise.all([call(path), call(`${path}/metrics`), call(`${path}/why`)]);
+  let [trial, points, why] = await read();
   const files = fileList(() => trial.artifacts);
   await files.refresh();
   const log = logView(path);
@@ -84,6 +86,7 @@ export async function trialPage(sweep, wanted) {
         ["Worker", trial.worker],
         ["Forked from", trial.parent],
         ["Reason", trial.reason],
+        ["Now", mayChange() ? why.reasons.join("; ") : ""],
         ["Exact", trial.exact ? "" : "no: it continued on another kind of processor"],
         ...Object.entries(trial.parameters).map(([name, value]) => [name, text(value)]),
       ]),
@@ -103,11 +106,10 @@ export async function trialPage(sweep, wanted) {
     select("Smoothing", "smooth", ["0", "0.5", "0.8", "0.95"], choices.get("smooth", "0"), draw),
   );
   draw();
-  const mayChange = () => ["pending", "running", "paused"].includes(trial.state);
   const refresh = async () => {
     // After the end, there is one more update, since the last lines of the log may arrive a little later.
     const hadEnded = !mayChange();
-    [trial, points] = await Promise.all([call(path), call(`${path}/metrics`)]);
+    [trial, points, why] = await read();
     draw();
     checkpoints.update(trial.checkpoints);
     attempts.update(trial.attempt_history);

@@ -323,3 +323,57 @@ async fn sweeps_that_are_created_together_all_get_samplers() {
     coordinator.stop().await;
     assert_eq!(worker.await.unwrap(), 16);
 }
+
+#[tokio::test]
+async fn a_coordinator_on_loopback_says_so_until_it_has_a_worker() {
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = start(&dir).await;
+    for (request_id, name) in [(1, "first"), (2, "second")] {
+        let submit = Submit {
+            request_id,
+            ..noops(name, &[0.1])
+        };
+        coordinator.fleet.submit(submit).await.unwrap();
+    }
+    let reason = coordinator.json("/v1/sweeps/second").await["reason"].to_string();
+    assert!(reason.contains("no worker is connected"), "{reason}");
+    assert!(reason.contains("--listen 0.0.0.0"), "{reason}");
+    let notice = coordinator.json("/v1/fleet").await["notices"][0].to_string();
+    assert!(notice.contains("--listen 0.0.0.0"), "{notice}");
+    let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
+    worker.next_start().await;
+    let reason = coordinator.json("/v1/sweeps").await[1]["reason"].to_string();
+    assert!(
+        reason.contains("busy") && !reason.contains("--listen"),
+        "{reason}"
+    );
+    coordinator.stop().await;
+}
+
+#[tokio::test]
+async fn metrics_have_syncs_free_space_elections_and_missing_coordinators() {
+    let dir = tempfile::tempdir().unwrap();
+    for elections in [1.0, 2.0] {
+        let coordinator = start(&dir).await;
+        let token = coordinator.token();
+        let (_, text) = coordinator.http("GET", "/metrics", Some(&token), b"").await;
+        let value = |name: &str| -> f64 {
+            let prefix = format!("bonfire_{name} ");
+            let found = text.lines().find_map(|line| line.strip_prefix(&prefix));
+            found
+                .unwrap_or_else(|| panic!("{name}: {text}"))
+                .parse()
+                .unwrap()
+        };
+        for name in [
+            "fsync_seconds_count",
+            "fsync_seconds_sum",
+            "disk_free_bytes",
+        ] {
+            assert!(value(name) > 0.0, "{name}: {text}");
+        }
+        let names = ["elections_total", "coordinators", "coordinators_missing"];
+        assert_eq!(names.map(value), [elections, 1.0, 0.0]);
+        coordinator.stop().await;
+    }
+}

@@ -180,8 +180,10 @@ pub enum Command {
     },
     /// A command of a caller with a named token. `who`: the name of the token.
     By { who: String, command: Box<Command> },
-    /// Tells a program to save and end, so that it starts again with another number of members.
+    /// Tells an attempt to save and end, so that it starts again with another number of members or on other workers.
     Resize { id: AttemptId },
+    /// A member of a program has ended on an order. The trial is not complete then, even if the first member ends without an error.
+    Interrupt { id: AttemptId, at: WallMs },
 }
 
 /// A report of a client about its external trial. Values must be finite.

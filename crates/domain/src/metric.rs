@@ -71,6 +71,25 @@ pub struct ReportBatch {
     pub logs: Vec<LogLine>,
 }
 
+/// A smaller difference between the clocks of a worker and the coordinator cannot be told from the time that a batch is under way.
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 2_000;
+
+impl ReportBatch {
+    /// Converts the times of points and log lines to the coordinator's clock.
+    ///
+    /// - `sent`: what the worker's clock showed when it sent the batch.
+    /// - `received`: what the coordinator's clock showed when the batch arrived.
+    pub fn correct_times(&mut self, sent: WallMs, received: WallMs) {
+        if sent.0.abs_diff(received.0) <= CLOCK_DIFFERENCE_MS_MAX {
+            return;
+        }
+        let points = self.points.iter_mut().map(|point| &mut point.time);
+        for time in points.chain(self.logs.iter_mut().map(|line| &mut line.time)) {
+            time.0 = received.0.saturating_sub(sent.0.saturating_sub(time.0));
+        }
+    }
+}
+
 /// Longest metric name, in bytes.
 pub const METRIC_NAME_BYTES_MAX: usize = 128;
 /// Maximum number of points in a report batch.
@@ -104,6 +123,36 @@ pub fn is_valid_point(attempt: Attempt, step: u64, starts: &[(Attempt, u64)]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_converted_to_the_clock_of_the_coordinator() {
+        let check = |time, sent, expected| {
+            let (key, text, time) = ("loss".to_owned(), String::new(), WallMs(time));
+            let (sweep, number) = (crate::id::SweepId(0), 0);
+            let point = Point {
+                key,
+                step: 1,
+                epoch: 1.0,
+                value: 0.5,
+                time,
+            };
+            let mut batch = ReportBatch {
+                trial: TrialId { sweep, number },
+                attempt: Attempt(1),
+                from_step: 0,
+                sequence: 1,
+                points: vec![point],
+                logs: vec![LogLine { time, text }],
+            };
+            batch.correct_times(WallMs(sent), WallMs(500_000));
+            let found = (batch.points[0].time.0, batch.logs[0].time.0);
+            assert_eq!(found, (expected, expected));
+        };
+        check(899_700, 900_000, 499_700); // the worker's clock is ahead
+        check(99_700, 100_000, 499_700); // it is behind
+        check(100_000, 499_900, 100_000); // it is right, and the coordinator was away
+        check(u64::MAX, 900_000, 500_000); // it was set back before the batch was sent
+    }
 
     #[test]
     fn a_later_attempt_replaces_the_points_after_its_start() {

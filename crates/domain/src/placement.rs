@@ -1,11 +1,13 @@
 //! Decides where trials can run, and explains why not.
 
 mod gpu;
+mod needs;
+mod reservation;
 mod skip;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::cluster::{Cluster, QUEUE_PER_SLOT, WorkerState};
 use crate::command::Admission;
@@ -15,6 +17,8 @@ use crate::select::DEPLOYMENT;
 use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Spec};
 
 pub use gpu::{GpuSupport, is_gpu_label, is_mig_slice, numerics_class, trains_on_gpu};
+pub use needs::Needs;
+pub use reservation::{decide_reservation, has_idle_slot};
 pub use skip::Skip;
 
 /// Label of workers that run users' programs. Old workers lack it, and cannot run programs.
@@ -314,59 +318,6 @@ pub fn used_slots(cluster: &Cluster, worker: &WorkerState) -> usize {
         }
     }
     load.len()
-}
-
-/// Reserves slots for a waiting attempt that needs several, so that smaller ones do not take them again and again. Nothing new starts on
-/// them until all are free. Chooses those with the fewest attempts. If the fleet can never run such an attempt, reserves none and returns
-/// false.
-pub fn reserve(cluster: &Cluster, spec: &Spec, load: &mut Load) -> bool {
-    let mut ranges: Vec<(usize, Vec<SlotId>)> = Vec::new();
-    for worker in cluster.workers().filter(|w| check_worker(w, spec).is_ok()) {
-        let slot_id = |slot| SlotId {
-            worker: worker.id(),
-            slot,
-        };
-        // The servers of deployed models do not end, so waiting for their slots is useless.
-        let mut servers = Load::new();
-        for (slot, id) in worker.attempts() {
-            if let Some(sweep) = cluster.sweep(id.trial.sweep)
-                && is_server(&sweep.spec)
-            {
-                add_load(&mut servers, &sweep.spec, Some(worker), slot_id(slot));
-            }
-        }
-        for first in 0..worker.info.slots.len() {
-            let info = &worker.info;
-            let count = check_slot(spec, &info.labels, &info.slots, first).unwrap_or(0);
-            let slots = (first..first + count).map(|slot| slot_id(Slot(slot as u16)));
-            let slots: Vec<SlotId> = slots.collect();
-            let attempts = slots.iter().filter_map(|slot| load.get(slot)).sum();
-            let is_possible = count > 0 && !slots.iter().any(|slot| servers.contains_key(slot));
-            ranges.extend(is_possible.then_some((attempts, slots)));
-        }
-    }
-    ranges.sort_by_key(|(attempts, ..)| *attempts);
-    let members_min = usize::from(spec.resources.min_workers());
-    let members_max = usize::from(spec.resources.workers);
-    while let Some(beside) = ranges.first().map(|(_, slots)| slots[0]) {
-        let (alike, others): (Vec<_>, Vec<_>) = ranges
-            .into_iter()
-            .partition(|(_, slots)| can_train_together(cluster, spec, beside, slots[0]));
-        let mut reserved: BTreeSet<SlotId> = BTreeSet::new();
-        let mut members = 0;
-        for (_, slots) in alike {
-            if members < members_max && slots.iter().all(|slot| !reserved.contains(slot)) {
-                members += 1;
-                reserved.extend(slots);
-            }
-        }
-        if members >= members_min {
-            load.extend(reserved.into_iter().map(|slot| (slot, QUEUE_PER_SLOT)));
-            return true;
-        }
-        ranges = others;
-    }
-    false
 }
 
 /// How many members of attempts of this spec a worker can run at a time; at least one. `memory` is in bytes.

@@ -96,6 +96,9 @@ pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     {
         return Ok(newest.id);
     }
+    if let Some(id) = cluster.sweep_named(text) {
+        return Ok(id);
+    }
     let name = choose("sweep", text, cluster.sweeps().map(|s| s.name.as_str()))?;
     cluster.sweep_named(name).ok_or_else(|| SelectError::None {
         kind: "sweep",

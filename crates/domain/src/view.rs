@@ -24,7 +24,7 @@ pub use crate::spec::{parameters_json, value_from_json, value_json};
 pub use artifacts::ArtifactDocument;
 pub use attempts::AttemptDocument;
 pub use datasets::{DatasetDocument, dataset, datasets};
-pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, workers};
+pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, lost_workers, workers};
 pub use reported::reported_values;
 pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};

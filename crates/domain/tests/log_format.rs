@@ -364,6 +364,7 @@ fn examples() -> Vec<(&'static str, Command)> {
             },
         ),
         ("resize", Command::Resize { id }),
+        ("interrupt", Command::Interrupt { id, at }),
         (
             "control-sweep-retry",
             Command::ControlSweep {

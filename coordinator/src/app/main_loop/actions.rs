@@ -35,7 +35,8 @@ impl MainLoop {
                     count,
                     seen,
                 } => {
-                    self.suggesters.suggest(sweep, first, count, seen);
+                    let cluster = self.host.machine().cluster();
+                    self.suggesters.suggest(cluster, sweep, first, count, seen);
                 }
                 Action::Answer {
                     sweep,

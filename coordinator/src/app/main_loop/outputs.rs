@@ -82,15 +82,8 @@ impl MainLoop {
             Effect::Refused(_) => {
                 self.metrics.refused.inc();
             }
-            Effect::SweepCreated { sweep } => {
-                // When a coordinator begins to lead, it creates all samplers from the state.
-                if let Some(sweep) = cluster.sweep(*sweep).filter(|_| self.leader.is_some()) {
-                    self.suggesters.add(sweep);
-                }
-            }
-            Effect::SweepEnded { sweep } => self.suggesters.remove(*sweep),
-            Effect::SweepExtended { sweep } if self.leader.is_some() => {
-                self.suggesters.restart(*sweep, cluster);
+            Effect::SweepEnded { sweep } | Effect::SweepExtended { sweep } => {
+                self.suggesters.remove(*sweep);
             }
             Effect::TimesShifted { by_ms } => self.times_shifted(*by_ms),
             Effect::SamplerEvent { sweep, event } => {

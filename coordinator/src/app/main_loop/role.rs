@@ -30,7 +30,7 @@ impl MainLoop {
                 if let Some(group) = &self.group {
                     group.leader.send_replace(Some(group.id));
                 }
-                self.suggesters.rebuild(cluster);
+                self.suggesters.clear();
                 let (leader, actions) = Leader::new(time, self.leader_config, cluster);
                 self.leader = Some(leader);
                 self.leader_config.workers_gone = false; // only true for workers from before the start

@@ -163,12 +163,10 @@ impl Cluster {
     }
 
     fn delete_sweep(&mut self, id: SweepId) -> Vec<Effect> {
-        let Some(sweep) = self.sweeps.all.remove(&id) else {
+        let Some(sweep) = self.sweeps.remove(id, self.applied) else {
             return vec![];
         };
-        self.sweeps.names.remove(&sweep.name);
         self.library.origins.remove(&id);
-        self.sweeps.acts.remove(&id);
         for trial in sweep.trials() {
             self.release_checkpoints(&trial.checkpoints);
         }

@@ -100,7 +100,11 @@ impl Cluster {
 
     /// Moves the times from which time limits are measured. The start times that users see stay as they are.
     pub(super) fn shift_times(&mut self, by_ms: i64) -> Vec<Effect> {
-        for sweep in self.sweeps.all.values_mut() {
+        let open = self.sweeps().filter(|sweep| !sweep.state.is_terminal());
+        for id in open.map(|sweep| sweep.id).collect::<Vec<_>>() {
+            let Ok(sweep) = self.sweep_mut(id) else {
+                continue;
+            };
             if let Some(since) = &mut sweep.running_since {
                 since.0 = since.0.saturating_add_signed(by_ms);
             }

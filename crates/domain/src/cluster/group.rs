@@ -95,6 +95,22 @@ impl Cluster {
         is_built_in && should_run && concerns_one_member && others >= members_min
     }
 
+    /// Records that an attempt counts as yielded, however its first member ends. That one may exit with 0 only because another member has
+    /// saved and left, before its own order to stop arrives.
+    pub(super) fn interrupt(&mut self, id: AttemptId, at: WallMs) -> Outcome {
+        let is_unfinished = self.current(id).is_some_and(|trial| {
+            matches!(trial.stop_request, None | Some(StopRequest::Yield))
+                && trial.epochs() < trial.target_epoch
+        });
+        if is_unfinished {
+            let trial = self.sweep_mut(id.trial.sweep)?.live_mut(id.trial.number)?;
+            if let Some(record) = trial.history.last_mut() {
+                record.end(at, AttemptEnd::Yielded);
+            }
+        }
+        Ok(vec![])
+    }
+
     /// Handles the end of one member. The attempt ends with its last member. If one fails, the others are stopped.
     pub(super) fn end_member(
         &mut self,
@@ -164,9 +180,7 @@ impl Cluster {
         if id.attempt.member() == 0 {
             pauses = end == AttemptEnd::Reached && trial.epochs() >= trial.target_epoch;
             pauses &= trial.target_epoch < last_target;
-            if let Some(record) = trial.history.last_mut() {
-                record.end(at, end.clone());
-            }
+            trial.record_end(at, end.clone()); // unless the attempt was interrupted
         }
         // The worker is leaving: the other members save a checkpoint and wait for another worker.
         let leaves = end != AttemptEnd::Reached && trial.stop_request.is_none();

@@ -26,10 +26,9 @@ mod retry;
 mod snapshot;
 mod source;
 mod sweep;
+mod sweeps;
 mod trial;
 mod trial_metrics;
-
-use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +46,9 @@ pub(crate) use program::program_blobs;
 pub use snapshot::SnapshotError;
 pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};
+pub use sweeps::Revision;
+#[cfg(test)]
+pub(crate) use sweeps::SWEEPS_READ;
 pub use trial::{ATTEMPTS_KEPT, AttemptRecord, Observation, StopRequest, Trial, TrialState};
 pub use trial_metrics::{Metrics, TrialMetrics};
 
@@ -54,6 +56,7 @@ use crate::command::Command;
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, LogIndex, SweepId, TrialId, WorkerId};
 use crate::origin::Origin;
+use sweeps::Sweeps;
 
 /// The state of the whole fleet. Snapshots have the fields of these structs in this order.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -63,17 +66,6 @@ pub struct Cluster {
     sweeps: Sweeps,
     fleet: Fleet,
     library: Library,
-}
-
-/// The sweeps, by id and by name.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Sweeps {
-    next: u32,
-    all: BTreeMap<SweepId, Sweep>,
-    names: BTreeMap<String, SweepId>,
-    /// What users did to each sweep. Snapshots store it after the state.
-    #[serde(skip)]
-    acts: BTreeMap<SweepId, Vec<Act>>,
 }
 
 /// What a command changed, or why it was refused.
@@ -139,6 +131,7 @@ impl Cluster {
             Command::By { command, .. } => Ok(self.apply_one(index, *command)),
             Command::JoinAttempt { id, slot, .. } => self.join_attempt(id, slot),
             Command::Resize { id } => Ok(self.resize(id)),
+            Command::Interrupt { id, at } => self.interrupt(id, at),
             Command::Report {
                 worker,
                 sequence,
@@ -197,7 +190,7 @@ impl Cluster {
         let effects = outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)]);
         let effects = self.stop_each_member(effects);
         self.record_last_events(&effects);
-        self.pack_finished_trials();
+        self.sweeps.pack_finished_trials();
         debug_assert_eq!(crate::invariant::check_touched(self, &effects), Ok(()));
         effects
     }
@@ -216,30 +209,9 @@ impl Cluster {
         self.applied
     }
 
-    pub fn sweeps(&self) -> impl DoubleEndedIterator<Item = &Sweep> {
-        self.sweeps.all.values()
-    }
-
-    pub fn sweep(&self, sweep: SweepId) -> Option<&Sweep> {
-        self.sweeps.all.get(&sweep)
-    }
-
     /// How a sweep was submitted, if that was recorded.
     pub fn origin(&self, sweep: SweepId) -> Option<&Origin> {
         self.library.origins.get(&sweep)
-    }
-
-    pub fn sweep_named(&self, name: &str) -> Option<SweepId> {
-        self.sweeps.names.get(name).copied()
-    }
-
-    /// The sweep that was submitted with this request.
-    pub fn sweep_requested(&self, request: u64) -> Option<&Sweep> {
-        self.sweeps
-            .all
-            .values()
-            .rev()
-            .find(|s| s.request == request)
     }
 
     /// A trial, also one that is packed (see `history.rs`).
@@ -270,9 +242,5 @@ impl Cluster {
     /// Datasets, artifacts and other data that is stored in blobs.
     pub fn library(&self) -> &Library {
         &self.library
-    }
-
-    pub(crate) fn sweep_mut(&mut self, sweep: SweepId) -> Result<&mut Sweep, Refusal> {
-        self.sweeps.all.get_mut(&sweep).ok_or(Refusal::NoSuchSweep)
     }
 }

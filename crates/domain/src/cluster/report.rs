@@ -226,7 +226,10 @@ impl Cluster {
         }
         let is_lost = |c: &Checkpoint| c.blobs().any(|blob| chunks.contains(&blob.digest));
         let mut removed = Vec::new();
-        for sweep in self.sweeps.all.values_mut() {
+        for id in self.sweeps().map(|sweep| sweep.id).collect::<Vec<_>>() {
+            let Ok(sweep) = self.sweep_mut(id) else {
+                continue;
+            };
             let trials = sweep.trials().into_iter();
             let affected = trials.filter(|t| t.checkpoints.iter().any(is_lost));
             let affected: Vec<u32> = affected.map(|t| t.number).collect();

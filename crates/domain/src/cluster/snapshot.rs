@@ -79,6 +79,7 @@ impl Cluster {
         let (state, rest) = postcard::take_from_bytes(body).map_err(damaged)?;
         let (mut cluster, later, newest): (Cluster, Vec<LaterFields>, Option<String>) = state;
         cluster.library.newest = newest;
+        cluster.sweeps.rebuild_indexes(cluster.applied);
         if format != WITHOUT_ACTS {
             let (acts, rest) = postcard::take_from_bytes(rest).map_err(damaged)?;
             cluster.sweeps.acts = acts;

@@ -325,12 +325,13 @@ impl Sweep {
         Some((Effect::SamplerEvent { sweep, event }, value))
     }
 
-    /// Packs the finished trials with the lowest numbers when there are enough of them, or when the sweep has ended.
-    pub(crate) fn pack_finished_trials(&mut self) {
+    /// Packs the finished trials with the lowest numbers when there are enough of them, or when the sweep has ended. Returns whether it
+    /// has packed any; then more may be left.
+    pub(crate) fn pack_finished_trials(&mut self) -> bool {
         let finished = self.finished_live as usize;
         let is_due = finished >= 2 * PACKED_TRIALS || (self.state.is_terminal() && finished > 0);
         if !is_due {
-            return;
+            return false;
         }
         let numbers: Vec<u32> = self
             .live
@@ -343,6 +344,7 @@ impl Sweep {
         self.finished_live = self.finished_live.saturating_sub(trials.len() as u32);
         self.packed
             .push(PackedTrials::pack(trials.iter().map(Arc::as_ref)));
+        true
     }
 }
 
@@ -393,7 +395,7 @@ impl Cluster {
         self.sweeps.next += 1;
         let sweep = Sweep {
             id,
-            name: name.clone(),
+            name,
             request,
             spec: Arc::new(spec),
             spec_text: spec_text.into(),
@@ -422,8 +424,7 @@ impl Cluster {
             promoted_early: BTreeSet::new(),
             report_times: BTreeMap::new(),
         };
-        self.sweeps.names.insert(name, id);
-        self.sweeps.all.insert(id, sweep);
+        self.sweeps.insert(sweep, self.applied);
         Ok(vec![Effect::SweepCreated { sweep: id }])
     }
 
@@ -484,11 +485,5 @@ impl Cluster {
         sweep.set_state(trial.number, TrialState::Pending);
         sweep.apply_due_promotions(); // the results of this trial may promote others
         Ok(vec![Effect::TrialReady { trial, tries: 0 }])
-    }
-
-    pub(super) fn pack_finished_trials(&mut self) {
-        for sweep in self.sweeps.all.values_mut() {
-            sweep.pack_finished_trials();
-        }
     }
 }

@@ -235,17 +235,7 @@ impl Leader {
     /// Asks the sampler whether it has more points, so that a sweep with a finite space can end. Asks once for each number of trials, when
     /// no trial runs or waits.
     fn check_exhausted(&mut self, sweep: &Sweep) -> Vec<Action> {
-        let is_busy = sweep.count(TrialState::Running) + sweep.count(TrialState::Pending) > 0;
-        if is_busy || sweep.trials_left() == 0 || self.probed.get(&sweep.id) == Some(&sweep.next) {
-            return vec![];
-        }
-        // If requirements exclude points, only the sampler knows how many are left.
-        let search = sweep.spec.search.as_ref();
-        let has_all_points = |search: &&SearchSpec| !search.require.constrain_parameters();
-        let points = search
-            .filter(has_all_points)
-            .map(|search| search.space.size());
-        if points.is_some_and(|points| points.is_none_or(|n| u128::from(sweep.sampled) < n)) {
+        if !may_be_exhausted(sweep) || self.probed.get(&sweep.id) == Some(&sweep.next) {
             return vec![];
         }
         self.probed.insert(sweep.id, sweep.next);
@@ -311,6 +301,21 @@ impl Leader {
             _ => "waits for a client to ask for it".to_owned(),
         }
     }
+}
+
+/// Whether no trial runs or waits, and only the sampler knows if there are more points.
+pub(super) fn may_be_exhausted(sweep: &Sweep) -> bool {
+    let is_busy = sweep.count(TrialState::Running) + sweep.count(TrialState::Pending) > 0;
+    if is_busy || sweep.trials_left() == 0 {
+        return false;
+    }
+    // If requirements exclude points, only the sampler knows how many are left.
+    let search = sweep.spec.search.as_ref();
+    let has_all_points = |search: &&SearchSpec| !search.require.constrain_parameters();
+    let points = search
+        .filter(has_all_points)
+        .map(|search| search.space.size());
+    points.is_none_or(|points| points.is_some_and(|n| u128::from(sweep.sampled) >= n))
 }
 
 fn give(time: Time, sweep: &Sweep, number: u32, attempt: Attempt, request: u64) -> Command {

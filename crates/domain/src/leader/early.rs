@@ -48,7 +48,7 @@ pub(super) fn decide_idle(sweep: &Sweep, is_alone: bool, is_suggesting: bool) ->
 }
 
 impl Leader {
-    /// Uses the slots that are left when every sweep has what it needs.
+    /// Uses the slots that are left when every sweep has what it needs. `open`: the sweeps that have had a turn.
     pub(super) fn use_idle_slots(
         &mut self,
         time: Time,
@@ -60,8 +60,7 @@ impl Leader {
             return vec![]; // the proposed commands may change the decision
         }
         let running = open.iter().copied().filter(|s| s.runs_on_workers());
-        let running: Vec<&Sweep> = running.collect();
-        let is_alone = running.len() == 1;
+        let is_alone = self.agenda.on_workers() == 1;
         let mut actions = Vec::new();
         for sweep in running {
             match decide_idle(sweep, is_alone, self.is_suggesting(sweep.id)) {

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::vec::IntoIter;
 
 use super::groups::awaits_old_members;
-use super::place::{needs_slots, start_command};
+use super::place::start_command;
 use super::servers::{hold_slots, keeps_slot};
 use super::slots::{is_empty, take_slots};
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep};
+use crate::cluster::{AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep, WorkerState};
 use crate::command::Command;
 use crate::id::{Attempt, AttemptId, SlotId, TrialId};
-use crate::placement::{Load, Skip, add_load, reserve, takes_several};
+use crate::placement::{Load, Skip, add_load, decide_reservation, takes_several};
 
 /// Slots are given out in two rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,9 @@ struct Starts<'a> {
 
 impl Leader {
     /// Starts trials of a sweep on free slots, and asks its sampler for more.
+    ///
+    /// # Errors
+    /// Why no slot is free for it.
     pub(super) fn fill_slots(
         &mut self,
         time: Time,
@@ -45,21 +48,15 @@ impl Leader {
         sweep: &Sweep,
         round: Round,
         load: &mut Load,
-    ) -> Vec<Action> {
+    ) -> Result<Vec<Action>, Skip> {
         let starts_max = match round {
             Round::First { share: Some(share) } => self.starts_left(sweep, share),
             _ => usize::MAX,
         };
         if starts_max == 0 {
-            return vec![];
+            return Ok(vec![]);
         }
-        let free = match self.find_slots(cluster, sweep, load) {
-            Ok(free) => free,
-            Err(Skip::AllBusy { .. } | Skip::TooFew { .. }) if round != Round::Leftover => {
-                return Vec::from_iter(self.make_room(time, cluster, sweep, load));
-            }
-            Err(_) => return vec![],
-        };
+        let free = self.find_slots(cluster, sweep, load)?;
         let capacity = free.len().min(starts_max);
         let mut starts = Starts {
             time,
@@ -85,9 +82,9 @@ impl Leader {
             actions.extend(self.ask_sampler(sweep, left, capacity, waiting));
         }
         if round != Round::Leftover {
-            reserve_for_sampler(cluster, sweep, starts.load, starts.free.take(left));
+            self.reserve_for_sampler(cluster, sweep, starts.load, starts.free.take(left));
         }
-        actions
+        Ok(actions)
     }
 
     /// The free slots, grouped by attempt. If trials may queue, an empty slot takes two at once: one to run, and one to queue.
@@ -106,19 +103,49 @@ impl Leader {
         Ok(free)
     }
 
-    /// Reserves busy slots for a sweep that waits, and takes one back from a sweep with lower priority.
-    fn make_room(
+    /// The slots that a trial of this sweep would reserve; `None` if it can never start. Waiting for a full disk is useless.
+    pub(super) fn reservation(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &Load,
+    ) -> Option<BTreeSet<SlotId>> {
+        let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
+        decide_reservation(cluster, &sweep.spec, load, usable)
+    }
+
+    /// Keeps slots for a trial that needs several: nothing else starts on them. Returns whether this has changed the load; `None` if the
+    /// trial can never start.
+    pub(super) fn reserve(
         &mut self,
-        time: Time,
         cluster: &Cluster,
         sweep: &Sweep,
         load: &mut Load,
-    ) -> Option<Action> {
-        let can_start = needs_slots(sweep)
-            && (!takes_several(&sweep.spec) || reserve(cluster, &sweep.spec, load));
-        match can_start {
-            true => self.remove_member(time, cluster, sweep),
-            false => None,
+    ) -> Option<bool> {
+        let mut has_changed = false;
+        for slot in self.reservation(cluster, sweep, load)? {
+            let attempts = load.insert(slot, QUEUE_PER_SLOT).unwrap_or(0);
+            has_changed |= attempts != QUEUE_PER_SLOT;
+            if attempts == 0 {
+                self.reserved.insert(slot, sweep.id);
+            }
+        }
+        Some(has_changed)
+    }
+
+    /// Reserves slots for the next trials of the sampler. `free`: those that are left of the sweep's share.
+    fn reserve_for_sampler(
+        &mut self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &mut Load,
+        free: impl Iterator<Item = Vec<SlotId>>,
+    ) {
+        if takes_several(&sweep.spec) && sweep.trials_left() > 0 {
+            self.reserve(cluster, sweep, load);
+        } else {
+            let next = free.take(sweep.trials_left() as usize);
+            load.extend(next.flatten().map(|slot| (slot, QUEUE_PER_SLOT)));
         }
     }
 
@@ -214,21 +241,6 @@ impl Starts<'_> {
             self.pending.starts.push((id.trial, *slot));
         }
         self.commands.push(start_command(id, slots, self.time));
-    }
-}
-
-/// Reserves slots for the next trials of the sampler. `free`: those that are left of the sweep's share.
-fn reserve_for_sampler(
-    cluster: &Cluster,
-    sweep: &Sweep,
-    load: &mut Load,
-    free: impl Iterator<Item = Vec<SlotId>>,
-) {
-    if takes_several(&sweep.spec) && sweep.trials_left() > 0 {
-        reserve(cluster, &sweep.spec, load);
-    } else {
-        let next = free.take(sweep.trials_left() as usize);
-        load.extend(next.flatten().map(|slot| (slot, QUEUE_PER_SLOT)));
     }
 }
 

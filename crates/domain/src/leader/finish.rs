@@ -3,6 +3,7 @@
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, REOPENED, Sweep, SweepState, TrialState};
 use crate::command::{Command, SweepAction, SweepEnding};
+use crate::id::WallMs;
 
 /// Decides whether a sweep can end now. Returns its final state and the reason.
 pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
@@ -52,6 +53,18 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     Some((ending, reason))
 }
 
+/// When `search.limit.time` of a running sweep is over. Trials for which a user has reopened a sweep may take any time.
+pub(super) fn time_limit_end(sweep: &Sweep) -> Option<WallMs> {
+    let limit = sweep.spec.search.as_ref()?.limit.time?;
+    if sweep.state != SweepState::Running || sweep.exhausted.as_deref() == Some(REOPENED) {
+        return None;
+    }
+    match limit.0.saturating_sub(sweep.ran_ms) {
+        0 => Some(WallMs(0)),
+        left_ms => Some(WallMs(sweep.running_since?.0.saturating_add(left_ms))),
+    }
+}
+
 impl Leader {
     /// Proposes the end of a sweep, if it has ended and no proposal may change that.
     pub(super) fn finish_if_over(
@@ -60,6 +73,7 @@ impl Leader {
         cluster: &Cluster,
         sweep: &Sweep,
     ) -> Option<Action> {
+        let (ending, reason) = decide_ending(sweep)?;
         let may_change = self.pending.values().any(|p| {
             p.closes == Some(sweep.id)
                 || p.creates == Some(sweep.id)
@@ -68,7 +82,6 @@ impl Leader {
         if may_change {
             return None;
         }
-        let (ending, reason) = decide_ending(sweep)?;
         // Other members of a failed attempt may still be stopping. If the sweep were deleted before they end, their slots would stay taken.
         let mut attempts = cluster.workers().flat_map(|worker| worker.attempts());
         if attempts.any(|(_, id)| id.trial.sweep == sweep.id) {
@@ -87,20 +100,17 @@ impl Leader {
         Some(self.propose(vec![command], pending))
     }
 
-    /// Stops sweeps that have run for longer than `search.limit.time`. Trials for which a user has reopened a sweep may take any time.
+    /// Stops sweeps that have run for longer than `search.limit.time`.
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
-        for sweep in cluster.sweeps() {
+        self.update_agenda(cluster);
+        let overdue = self.agenda.overdue(time.wall).into_iter();
+        for sweep in overdue.filter_map(|id| cluster.sweep(id)) {
             let limit = sweep.spec.search.as_ref().and_then(|s| s.limit.time);
-            let is_reopened = sweep.exhausted.as_deref() == Some(REOPENED);
-            let Some(limit) = limit.filter(|_| sweep.state == SweepState::Running && !is_reopened)
-            else {
+            let is_closing = self.pending.values().any(|p| p.closes == Some(sweep.id));
+            let Some(limit) = limit.filter(|_| !is_closing) else {
                 continue;
             };
-            let is_closing = self.pending.values().any(|p| p.closes == Some(sweep.id));
-            if is_closing || sweep.running_ms(time.wall) < limit.0 {
-                continue;
-            }
             let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
             let command = Command::ControlSweep {
                 sweep: sweep.id,

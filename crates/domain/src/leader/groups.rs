@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, MEMBERS_MAX, Sweep, Trial, WorkerState};
 use crate::command::Command;
 use crate::id::{AttemptId, SlotId, WorkerId};
 use crate::order::{Listening, Order, Peer, WorkerStatus};
-use crate::placement::{Load, can_use, decide_joins, reserve};
+use crate::placement::{Load, can_use, decide_joins};
 
 impl Leader {
     /// Connects the members of all attempts for which this worker is ready.
@@ -72,6 +72,8 @@ impl Leader {
     }
 
     /// Adds a member to an attempt that can use one more worker, on an idle slot that no other trial waits for.
+    ///
+    /// - `open`: the sweeps that have had a turn. They include the first one of each queue.
     pub(super) fn add_member(
         &mut self,
         time: Time,
@@ -83,7 +85,7 @@ impl Leader {
             return None;
         }
         // Some trials can never start, because the fleet is too small for them.
-        let can_start = |sweep: &Sweep| reserve(cluster, &sweep.spec, &mut Load::new());
+        let can_start = |sweep: &Sweep| self.reservation(cluster, sweep, &Load::new()).is_some();
         let is_needed = |slot: &SlotId| {
             let mut waiting = open.iter().filter(|sweep| needs_slots(sweep));
             waiting.any(|sweep| can_use(cluster, &sweep.spec, *slot) && can_start(sweep))
@@ -147,7 +149,13 @@ impl Leader {
             let resources = &other.spec.resources;
             resources.priority < priority && resources.min_workers() < resources.workers
         };
-        for other in cluster.sweeps().filter(can_shrink) {
+        let active = self
+            .agenda
+            .active()
+            .filter_map(|rank| cluster.sweep(rank.sweep));
+        let mut others: Vec<&Sweep> = active.filter(can_shrink).collect();
+        others.sort_by_key(|other| other.id);
+        for other in others {
             let members_min = usize::from(other.spec.resources.min_workers());
             for number in other.running() {
                 let trial = other.live_trial(*number)?;

@@ -1,8 +1,9 @@
 //! Handles connections, heartbeats and events of workers, and removes workers that are lost.
 
-use super::{Action, Leader, Pending, Time, orders};
+use super::{Action, Leader, Loss, Pending, Time, orders};
 use crate::cluster::Cluster;
 use crate::command::{Admission, Command};
+use crate::fault::AttemptEnd;
 use crate::id::{Now, WorkerId};
 use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
 use crate::placement::is_server;
@@ -16,6 +17,7 @@ pub struct Contact {
     /// When it last sent something. A new leader starts with a time in the future, which gives workers longer to connect.
     pub last_message: Now,
     pub status: WorkerStatus,
+    pub disk_full_since: Option<Now>,
 }
 
 impl Contact {
@@ -25,6 +27,7 @@ impl Contact {
             info: None,
             last_message,
             status: WorkerStatus::default(),
+            disk_full_since: None,
         }
     }
 }
@@ -48,6 +51,7 @@ impl Leader {
             info: Some(info.clone()),
             last_message: time.now,
             status: status.clone(),
+            disk_full_since: None,
         };
         self.contacts.insert(worker, contact);
         let mut actions = Vec::new();
@@ -55,6 +59,7 @@ impl Leader {
             .replaces
             .filter(|id| self.can_be_removed(cluster, *id))
         {
+            self.record_loss(time, cluster, replaced, Loss::Restarted);
             actions.push(self.lose(time, replaced));
         }
         if !has_joined {
@@ -78,6 +83,8 @@ impl Leader {
         };
         contact.last_message = time.now;
         contact.status = status.clone();
+        let since = contact.disk_full_since.unwrap_or(time.now);
+        contact.disk_full_since = status.disk_full.then_some(since);
         let info = contact.info.clone();
         let must_join = match cluster.worker(worker) {
             // It was declared lost.
@@ -168,6 +175,7 @@ impl Leader {
         contact.connected = false;
         if contact.status.leaving && contact.status.attempts.is_empty() {
             // It has left as planned, so there is no need to wait for it.
+            self.lost.retain(|lost| lost.info.worker != worker);
             return vec![self.lose(time, worker)];
         }
         vec![]
@@ -182,13 +190,16 @@ impl Leader {
                 .contacts
                 .entry(id)
                 .or_insert_with(|| Contact::absent(time.now));
-            let limit = if contact.connected {
-                self.config.silent_ms_max
-            } else {
-                self.config.reconnect_ms_max
+            let (silent_ms, reconnect_ms) =
+                (self.config.silent_ms_max, self.config.reconnect_ms_max);
+            let (limit, loss) = match (contact.connected, &contact.info) {
+                (true, _) => (silent_ms, Loss::Silent { ms: silent_ms }),
+                (false, Some(_)) => (reconnect_ms, Loss::Disconnected),
+                (false, None) => (reconnect_ms, Loss::NeverConnected),
             };
             let is_silent = time.now.since(contact.last_message) >= limit;
             if is_silent && !self.is_changing(id) {
+                self.record_loss(time, cluster, id, loss);
                 actions.push(self.lose(time, id));
             }
         }
@@ -222,6 +233,16 @@ impl Leader {
                 && !is_server(&sweep.spec)
             {
                 pending.ends.push((id.trial, slot));
+            }
+            if let WorkerEvent::Ended { id, end } = &event
+                && matches!(end, AttemptEnd::Yielded | AttemptEnd::Stopped)
+                && id.attempt.member() > 0
+                && cluster.current(*id).is_some()
+                && let Some(sweep) = cluster.sweep(id.trial.sweep)
+                && sweep.spec.program.is_some()
+            {
+                let (id, at) = (id.without_member(), time.wall);
+                commands.push(Command::Interrupt { id, at });
             }
             commands.push(Command::Report {
                 worker,

@@ -3,29 +3,34 @@
 //! `pending` contains the proposals that are not applied yet, so that decisions take them into account. A new leader starts from the
 //! replicated state and finds out from heartbeats which orders are missing.
 
+mod agenda;
 mod asks;
+mod disks;
 mod early;
 mod fill;
 mod finish;
 mod groups;
 mod input;
 mod liveness;
+mod lost;
 mod orders;
 mod place;
 mod servers;
 mod slots;
 mod why;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use input::{Action, Answer, Input, Time};
 pub use liveness::Contact;
+pub use lost::{Loss, LostWorker};
 
 use crate::cluster::{Cluster, Sweep};
 use crate::command::{Admission, Command};
 use crate::effect::Effect;
-use crate::id::{AttemptId, Digest, LogIndex, Now, SlotId, SweepId, TrialId, WorkerId};
+use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
 use crate::order::Order;
+use agenda::Agenda;
 
 /// Limits and times of the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,15 +103,15 @@ pub struct Leader {
     next_tag: u64,
     pending: BTreeMap<u64, Pending>,
     contacts: BTreeMap<WorkerId, Contact>,
+    /// Workers that were lost recently, oldest first.
+    lost: VecDeque<LostWorker>,
     /// Sweeps whose sampler was asked for trials, until these are created.
     suggesting: BTreeSet<SweepId>,
-    /// Open sweeps, and whether their sampler uses results.
+    /// Open sweeps that have had a turn, and whether their sampler uses results.
     uses_results: BTreeMap<SweepId, bool>,
-    /// The log entry in which an attempt of each open sweep started last. Of sweeps with equal priority, the one with the oldest entry gets
-    /// slots first.
-    last_starts: BTreeMap<SweepId, LogIndex>,
-    /// Whether several sweeps need slots. Then no trials are queued in advance, because slots with a queue never become free for others.
-    is_contended: bool,
+    agenda: Agenda,
+    /// Idle slots that are kept for a trial that needs several, and its sweep.
+    reserved: BTreeMap<SlotId, SweepId>,
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
     not_before: BTreeMap<TrialId, Now>,
     /// Whether blobs are being deleted.
@@ -120,6 +125,8 @@ pub struct Leader {
     probed: BTreeMap<SweepId, u32>,
     /// Attempts and members that were ordered to give back their slot, and when.
     taken_back: BTreeMap<AttemptId, Now>,
+    /// Attempts that are ended because they wait for a disk, and so cannot save a checkpoint.
+    moving: BTreeSet<AttemptId>,
 }
 
 impl Leader {
@@ -130,16 +137,18 @@ impl Leader {
             next_tag: 0,
             pending: BTreeMap::new(),
             contacts: BTreeMap::new(),
+            lost: VecDeque::new(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
-            last_starts: BTreeMap::new(),
-            is_contended: false,
+            agenda: Agenda::default(),
+            reserved: BTreeMap::new(),
             not_before: BTreeMap::new(),
             deleting: false,
             unreported: Vec::new(),
             asks: Vec::new(),
             probed: BTreeMap::new(),
             taken_back: BTreeMap::new(),
+            moving: BTreeSet::new(),
         };
         let grace = Now(time.now.0.saturating_add(config.start_grace_ms));
         for worker in cluster.workers() {
@@ -162,6 +171,7 @@ impl Leader {
         match input {
             Input::Tick => {
                 let mut actions = self.remove_silent_workers(time, cluster);
+                self.forget_old_losses(time);
                 actions.extend(self.stop_overdue_sweeps(time, cluster));
                 actions.extend(self.condemn_garbage(cluster));
                 if !self.unreported.is_empty() {
@@ -259,14 +269,15 @@ impl Leader {
     fn handle_effect(&mut self, time: Time, cluster: &Cluster, effect: Effect) -> Vec<Action> {
         match effect {
             Effect::Start { slot, id } => {
-                self.last_starts.insert(id.trial.sweep, cluster.applied());
+                self.agenda.record_start(cluster, id.trial.sweep);
                 let start = orders::start(cluster, slot, id);
                 start.into_iter().collect()
             }
-            Effect::Stop { slot, id, save } => vec![Action::Order {
-                worker: slot.worker,
-                order: Order::Stop { id, save },
-            }],
+            Effect::Stop { slot, id, save } => {
+                let save = save && !self.moving.contains(&id.without_member());
+                let (worker, order) = (slot.worker, Order::Stop { id, save });
+                vec![Action::Order { worker, order }]
+            }
             Effect::Order { worker, order } => vec![Action::Order { worker, order }],
             Effect::MembersChanged { id } => {
                 self.delay_joins(time, cluster, id);

@@ -1,7 +1,10 @@
 //! Decides which sweep gets free slots, and asks samplers for the trials that can start.
 
+use std::collections::BTreeSet;
+
 use bonfire_search::SchedulerKind;
 
+use super::agenda::Rank;
 use super::fill::Round;
 use super::servers::started_servers;
 use super::slots::is_empty;
@@ -10,7 +13,9 @@ use crate::cluster::{Cluster, Sweep, SweepState, WorkerState};
 use crate::command::Command;
 use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::Order;
-use crate::placement::{Load, Skip, add_load, check_fit, decide_starts, is_server, takes_several};
+use crate::placement::{
+    Load, Skip, add_load, check_fit, decide_starts, has_idle_slot, is_server, takes_several,
+};
 
 /// Time after which a trial that waits behind another one may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
@@ -21,28 +26,25 @@ impl Leader {
     /// Does everything that is possible now: ends sweeps, starts and promotes trials, and asks for new ones.
     pub(super) fn schedule(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = self.answer_without_trial(cluster);
-        let mut open: Vec<&Sweep> = cluster
-            .sweeps()
-            .filter(|s| !s.state.is_terminal())
-            .collect();
-        let is_open = |id: &SweepId| open.iter().any(|sweep| sweep.id == *id);
-        self.uses_results.retain(|id, _| is_open(id));
-        self.last_starts.retain(|id, _| is_open(id));
+        self.update_agenda(cluster);
         self.taken_back
             .retain(|id, _| cluster.current(*id).is_some());
-        if open.is_empty() {
+        self.moving.retain(|id| cluster.current(*id).is_some());
+        self.reserved.clear();
+        let asked = self.asks.iter().filter_map(|(id, _)| self.agenda.rank(*id));
+        let mut turns: BTreeSet<Rank> = self.first_turns().chain(asked).collect();
+        if turns.is_empty() {
             return actions;
         }
-        open.sort_by_key(|s| {
-            let last_start = self.last_starts.get(&s.id).copied();
-            let priority = (-i32::from(s.spec.resources.priority), !is_server(&s.spec));
-            (priority, last_start, s.id)
-        });
-        self.is_contended = open.iter().filter(|sweep| needs_slots(sweep)).count() > 1;
-        let shares = open.iter().map(|sweep| fair_share(cluster, sweep, &open));
-        let shares: Vec<Option<usize>> = shares.collect();
         let mut load = self.load(cluster);
-        for (sweep, share) in open.iter().copied().zip(shares.iter().copied()) {
+        let has_queued = sweeps_with_queued_attempts(cluster);
+        let (mut open, mut sharing) = (Vec::new(), Vec::new());
+        let mut may_reserve = true;
+        while let Some(rank) = turns.pop_first() {
+            let Some(sweep) = cluster.sweep(rank.sweep) else {
+                continue;
+            };
+            open.push(sweep);
             let uses_results = self.uses_results.entry(sweep.id);
             uses_results.or_insert_with(|| sampler_uses_results(sweep));
             actions.extend(self.finish_if_over(time, cluster, sweep));
@@ -51,20 +53,84 @@ impl Leader {
             }
             if sweep.spec.is_external() {
                 actions.extend(self.assign_trials(time, sweep));
-            } else {
-                let round = Round::First { share };
-                actions.extend(self.fill_slots(time, cluster, sweep, round, &mut load));
+                continue;
+            }
+            let is_waiting = self.agenda.is_queued(sweep.id);
+            if !is_waiting && !has_queued.contains(&sweep.id) {
+                continue;
+            }
+            let share = self.fair_share(cluster, sweep);
+            sharing.extend(share.map(|_| sweep));
+            // If this sweep can neither use nor reserve a slot, those behind it in its queue cannot either.
+            let round = Round::First { share };
+            let has_effect = match self.fill_slots(time, cluster, sweep, round, &mut load) {
+                Ok(filled) => {
+                    actions.extend(filled);
+                    true
+                }
+                Err(Skip::AllBusy { .. } | Skip::TooFew { .. }) if is_waiting => {
+                    let has_reserved = match takes_several(&sweep.spec) {
+                        true => self.reserve(cluster, sweep, &mut load),
+                        false => Some(false),
+                    };
+                    if has_reserved.is_some() {
+                        actions.extend(self.remove_member(time, cluster, sweep));
+                    }
+                    has_reserved == Some(true) && {
+                        may_reserve = may_reserve && self.can_reserve_idle_slot(cluster, &load);
+                        may_reserve
+                    }
+                }
+                Err(_) => false,
+            };
+            if has_effect {
+                turns.extend(self.agenda.behind(rank));
             }
         }
         // Slots that are left after the fair shares go to any sweep that can use them.
-        for (sweep, share) in open.iter().zip(shares) {
-            if share.is_some() {
-                actions.extend(self.fill_slots(time, cluster, sweep, Round::Leftover, &mut load));
-            }
+        for sweep in sharing {
+            let filled = self.fill_slots(time, cluster, sweep, Round::Leftover, &mut load);
+            actions.extend(filled.unwrap_or_default());
         }
+        actions.extend(self.move_from_full_disk(time, cluster, &load));
         actions.extend(self.use_idle_slots(time, cluster, &open, &load));
         actions.extend(self.add_member(time, cluster, &open, &load));
         actions
+    }
+
+    pub(super) fn update_agenda(&mut self, cluster: &Cluster) {
+        for closed in self.agenda.update(cluster) {
+            self.uses_results.remove(&closed);
+        }
+    }
+
+    /// The sweeps that always get a turn: the active ones, and the first one of each queue. A sweep may appear twice.
+    pub(super) fn first_turns(&self) -> impl Iterator<Item = Rank> + '_ {
+        self.agenda.active().chain(self.agenda.heads())
+    }
+
+    /// Whether any waiting sweep could still reserve an idle slot. If not, further reservations keep no trial from starting.
+    fn can_reserve_idle_slot(&self, cluster: &Cluster, load: &Load) -> bool {
+        let mut heads = self
+            .agenda
+            .heads()
+            .filter_map(|rank| cluster.sweep(rank.sweep));
+        heads.any(|sweep| takes_several(&sweep.spec) && has_idle_slot(cluster, &sweep.spec, load))
+    }
+
+    /// How many members of attempts a sweep may run, if others of the same priority need slots, too.
+    fn fair_share(&self, cluster: &Cluster, sweep: &Sweep) -> Option<usize> {
+        let sharing = self.agenda.sharing(sweep.spec.resources.priority);
+        if sharing <= 1 {
+            return None;
+        }
+        // A member may need several slots, such as all those of a GPU, and some workers may be unsuitable.
+        let members_max = |worker: &WorkerState| {
+            let info = &worker.info;
+            check_fit(&sweep.spec, &info.labels, info.memory, &info.slots).unwrap_or(0)
+        };
+        let members: usize = cluster.workers().map(members_max).sum();
+        Some(members.div_ceil(sharing).max(started_servers(sweep)))
     }
 
     /// The attempts on each slot, including proposed ones.
@@ -94,11 +160,11 @@ impl Leader {
     }
 
     /// Whether trials of this sweep may be queued behind running ones. Only if its sampler does not use results, and no scheduler pauses or
-    /// stops trials.
+    /// stops trials. Not while several sweeps need slots, because slots with a queue never become free for others.
     pub(super) fn may_queue(&self, sweep: &Sweep) -> bool {
         match &sweep.spec.search {
             None => false,
-            Some(_) if self.is_contended || takes_several(&sweep.spec) => false,
+            Some(_) if self.agenda.is_contended() || takes_several(&sweep.spec) => false,
             Some(_) if is_server(&sweep.spec) => false,
             Some(search) => {
                 search.scheduler == SchedulerKind::None && !self.sampler_uses_results(sweep)
@@ -110,9 +176,10 @@ impl Leader {
         self.uses_results.get(&sweep.id).copied().unwrap_or(true)
     }
 
+    /// Whether attempts can start on a worker now.
     pub(super) fn is_reachable(&self, worker: WorkerId) -> bool {
         let contact = self.contacts.get(&worker);
-        contact.is_some_and(|c| c.connected && !c.status.leaving)
+        contact.is_some_and(|c| c.connected && !c.status.leaving && !c.status.disk_full)
     }
 
     /// The slots where attempts of this sweep can start now, grouped by attempt, or why there are none.
@@ -234,24 +301,11 @@ pub(super) fn needs_slots(sweep: &Sweep) -> bool {
         && (!sweep.waiting().is_empty() || sweep.trials_left() > 0 || sweep.next_move().is_some())
 }
 
-/// How many members of attempts a sweep may run, if others of the same priority need slots, too.
-fn fair_share(cluster: &Cluster, sweep: &Sweep, open: &[&Sweep]) -> Option<usize> {
-    let shares = |other: &&&Sweep| {
-        let has_same_priority = other.spec.resources.priority == sweep.spec.resources.priority;
-        let is_running = other.runs_on_workers() && !other.running().is_empty();
-        has_same_priority && (is_running || needs_slots(other))
-    };
-    let sharing = open.iter().filter(shares).count();
-    if sharing <= 1 || !sweep.runs_on_workers() {
-        return None;
-    }
-    // A member may need several slots, such as all those of a GPU, and some workers may be unsuitable.
-    let members_max = |worker: &WorkerState| {
-        let info = &worker.info;
-        check_fit(&sweep.spec, &info.labels, info.memory, &info.slots).unwrap_or(0)
-    };
-    let members: usize = cluster.workers().map(members_max).sum();
-    Some(members.div_ceil(sharing).max(started_servers(sweep)))
+/// The sweeps with an attempt that waits behind another one on its slot.
+fn sweeps_with_queued_attempts(cluster: &Cluster) -> BTreeSet<SweepId> {
+    let queues = cluster.workers().flat_map(|worker| worker.slots.values());
+    let queued = queues.flat_map(|queue| queue.iter().skip(1));
+    queued.map(|id| id.trial.sweep).collect()
 }
 
 /// Whether the sampler of a sweep uses results. False without a sampler.

@@ -1,44 +1,147 @@
 //! Explains what a trial or a sweep is waiting for.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::{Leader, Time};
-use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, TrialState};
-use crate::id::{SlotId, TrialId};
-use crate::order::Preparing;
-use crate::placement::Skip;
+use crate::cluster::{Cluster, QUEUE_PER_SLOT, StopRequest, Sweep, SweepState, TrialState};
+use crate::id::{SlotId, SweepId, TrialId, WorkerId};
+use crate::order::{Preparing, Unreachable};
+use crate::placement::{Load, Needs, Skip, check_fit};
+
+const WHEN_BUSY: &str = "wait, add a worker, or pause another sweep";
 
 impl Leader {
-    /// Why a running sweep does not train: a disk is full, its data is being prepared, or no slot fits.
+    /// Why a running sweep does not train: its workers have a problem, its data is being prepared, or it gets no slot.
     pub fn why_sweep(&self, cluster: &Cluster, sweep: &Sweep) -> Option<String> {
-        let full = self.full_disk(cluster, |trial| trial.sweep == sweep.id);
-        if full.is_some() && sweep.state == SweepState::Running {
-            return full;
-        }
-        let preparing = self.preparing().find(|p| p.id.trial.sweep == sweep.id);
-        if let Some(preparing) = preparing.filter(|_| sweep.state == SweepState::Running) {
-            return Some(preparing.to_string());
-        }
-        if !sweep.runs_on_workers() || sweep.count(TrialState::Running) > 0 {
-            return None;
-        }
-        match self.free_slots(cluster, sweep, &self.load(cluster)) {
-            Ok(_) | Err(Skip::AllBusy { .. }) => None,
-            Err(skip) => Some(format!("waits: {skip}")),
-        }
+        self.why_sweeps(cluster, [sweep]).remove(&sweep.id)
     }
 
-    /// The worker on which a trial waits for space on the disk.
-    fn full_disk(
+    /// [`Leader::why_sweep`] for many sweeps. Looks for slots only once for each kind of needs.
+    pub fn why_sweeps<'a>(
         &self,
         cluster: &Cluster,
-        is_selected: impl Fn(TrialId) -> bool,
+        sweeps: impl IntoIterator<Item = &'a Sweep>,
+    ) -> BTreeMap<SweepId, String> {
+        let mut of_attempts = BTreeMap::new();
+        let preparing = self.preparing().map(|p| (p.id.trial, p.to_string()));
+        for (trial, reason) in self.worker_problems(cluster).into_iter().chain(preparing) {
+            of_attempts.entry(trial.sweep).or_insert(reason);
+        }
+        let starts = self.pending.values().flat_map(|pending| &pending.starts);
+        let starting: BTreeSet<SweepId> = starts.map(|(trial, _)| trial.sweep).collect();
+        let keepers: BTreeSet<SweepId> = self.reserved.values().copied().collect();
+        let load = self.load(cluster);
+        let mut by_needs = BTreeMap::new();
+        let reason = |sweep: &Sweep| {
+            let id = sweep.id;
+            if let Some(reason) = of_attempts.remove(&id) {
+                return Some((id, reason));
+            }
+            if !self.agenda.is_queued(id) || !sweep.running().is_empty() || starting.contains(&id) {
+                return None;
+            }
+            let reason = by_needs.entry((Needs::of(&sweep.spec), keepers.get(&id)));
+            let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
+            Some((id, format!("waits: {}", reason.as_ref()?)))
+        };
+        let running = sweeps
+            .into_iter()
+            .filter(|sweep| sweep.state == SweepState::Running);
+        running.filter_map(reason).collect()
+    }
+
+    /// The sweeps that have running trials, and of those that wait with the same needs, the first one.
+    pub fn foremost_sweeps(&self) -> BTreeSet<SweepId> {
+        self.first_turns().map(|rank| rank.sweep).collect()
+    }
+
+    /// Why no trial of a sweep can start now, and what to do; `None` if one can.
+    fn why_no_slot(&self, cluster: &Cluster, sweep: &Sweep, load: &Load) -> Option<String> {
+        let slots = sweep.spec.resources.slots;
+        let full_disk = || {
+            let mut workers = cluster
+                .workers()
+                .filter(|worker| self.is_disk_full(worker.id()));
+            workers.find_map(|worker| {
+                let info = &worker.info;
+                check_fit(&sweep.spec, &info.labels, info.memory, &info.slots).ok()?;
+                self.why_disk_full(cluster, worker.id())
+            })
+        };
+        let reason = match self.free_slots(cluster, sweep, load) {
+            Ok(free) => return self.why_kept(cluster, sweep, load, &free),
+            Err(Skip::AllBusy { .. }) if slots > 1 => {
+                format!("it needs {slots} slots of one worker, and some are busy; {WHEN_BUSY}")
+            }
+            Err(skip @ Skip::AllBusy { .. }) => format!("{skip}; {WHEN_BUSY}"),
+            Err(skip @ (Skip::TooFew { .. } | Skip::AllDraining | Skip::AllQuarantined { .. })) => {
+                skip.to_string()
+            }
+            // These say that no worker fits, which is not true of one with a full disk.
+            Err(skip) => return Some(full_disk().unwrap_or_else(|| skip.to_string())),
+        };
+        Some(match full_disk() {
+            Some(full_disk) => format!("{reason}; {full_disk}"),
+            None => reason,
+        })
+    }
+
+    /// Names the sweep for which the free slots are kept, unless enough are left.
+    fn why_kept(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        load: &Load,
+        free: &[Vec<SlotId>],
     ) -> Option<String> {
-        let contacts = self.contacts.iter();
-        let full = contacts.filter(|(_, c)| c.connected && c.status.disk_full);
-        let mut workers = full.filter_map(|(worker, _)| cluster.worker(*worker));
-        let worker = workers.find(|w| w.attempts().any(|(_, id)| is_selected(id.trial)))?;
-        let name = &worker.info.name;
+        let keeper = |slot: &SlotId| self.reserved.get(slot).filter(|id| **id != sweep.id);
+        let name = &cluster
+            .sweep(*free.iter().flatten().find_map(keeper)?)?
+            .name;
+        let mut load = load.clone();
+        let kept = self.reserved.keys().filter(|slot| keeper(slot).is_some());
+        load.extend(kept.map(|slot| (*slot, QUEUE_PER_SLOT)));
+        self.free_slots(cluster, sweep, &load).is_err().then(|| {
+            format!(
+                "the free slots are kept for a larger trial of {name}; wait, add a worker, or let others go first with bonfire sweep pause {name}"
+            )
+        })
+    }
+
+    /// Trials that a problem of their workers holds up, each with the cause and the remedy.
+    fn worker_problems(&self, cluster: &Cluster) -> Vec<(TrialId, String)> {
+        let mut problems = Vec::new();
+        for worker in cluster.workers() {
+            let Some(contact) = self.contact(worker.id()).filter(|c| c.connected) else {
+                continue;
+            };
+            if let Some(reason) = self.why_disk_full(cluster, worker.id()) {
+                problems.extend(worker.attempts().map(|(_, id)| (id.trial, reason.clone())));
+            }
+            let name = &worker.info.name;
+            for Unreachable { id, address, error } in &contact.status.unreachable {
+                let reason = format!(
+                    "worker {name} cannot reach the worker at {address} ({error}): allow TCP between workers in the firewall \
+                     (bonfire worker --ports sets the range), or give each one an --address that the others can reach"
+                );
+                problems.extend(cluster.current(*id).map(|_| (id.trial, reason)));
+            }
+        }
+        problems
+    }
+
+    /// The cause and the remedy, if the disk of a connected worker cannot be written.
+    pub fn why_disk_full(&self, cluster: &Cluster, worker: WorkerId) -> Option<String> {
+        let contact = self
+            .contact(worker)
+            .filter(|c| c.connected && c.status.disk_full)?;
+        let name = &cluster.worker(worker)?.info.name;
+        let cause = match contact.status.disk_error.as_str() {
+            "" => "is full: free some space there".to_owned(),
+            error => format!("is full or read-only ({error}): free some space there or repair it"),
+        };
         Some(format!(
-            "the disk of worker {name} is full: free some space there, then it continues by itself"
+            "the disk of worker {name} {cause}, then it continues by itself"
         ))
     }
 
@@ -75,7 +178,9 @@ impl Leader {
                 });
                 let is_for_trial = |p: &&Preparing| p.id == sweep.attempt_of(&trial);
                 reasons.extend(self.preparing().find(is_for_trial).map(ToString::to_string));
-                reasons.extend(self.full_disk(cluster, |trial| trial == id));
+                let problems = self.worker_problems(cluster).into_iter();
+                reasons.extend(problems.filter_map(|(of, text)| (of == id).then_some(text)));
+                reasons.dedup(); // a worker may have several members
                 if sweep.promoted_early().contains(&id.number) {
                     let reason = "trains ahead of its promotion, because a slot was idle";
                     reasons.push(reason.to_owned());
@@ -89,6 +194,9 @@ impl Leader {
                     }
                     Some(StopRequest::Limit) => {
                         reasons.push("ends: a limit was reached".to_owned())
+                    }
+                    Some(StopRequest::Yield) if self.moving.contains(&sweep.attempt_of(&trial)) => {
+                        reasons.push("moves to another worker".to_owned())
                     }
                     Some(StopRequest::Yield) => {
                         reasons.push("saves and yields its slot".to_owned())
@@ -105,10 +213,8 @@ impl Leader {
                     let last = trial.reason.clone().unwrap_or_default();
                     reasons.push(format!("starts again in {ms} ms ({last})"));
                 }
-                match self.free_slots(cluster, sweep, &self.load(cluster)) {
-                    Ok(_) => reasons.push("a slot is free: it starts soon".to_owned()),
-                    Err(skip) => reasons.push(skip.to_string()),
-                }
+                let reason = self.why_no_slot(cluster, sweep, &self.load(cluster));
+                reasons.push(reason.unwrap_or_else(|| "a slot is free: it starts soon".to_owned()));
             }
             TrialState::Paused if trial.epochs() >= trial.target_epoch => {
                 let target = trial.target_epoch;

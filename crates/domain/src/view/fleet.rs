@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::time_text;
 use crate::cluster::{Cluster, WorkerState};
 use crate::command::Admission;
-use crate::leader::Leader;
-use crate::order::GpuLoad;
+use crate::leader::{Leader, LostWorker};
+use crate::order::{GpuLoad, WorkerInfo};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkerDocument {
@@ -27,6 +28,9 @@ pub struct WorkerDocument {
     /// From its last heartbeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gpus: Vec<GpuLoad>,
+    /// When it was lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -43,6 +47,12 @@ pub struct FleetDocument {
     pub term: u64,
     pub nodes: Vec<NodeDocument>,
     pub workers: Vec<WorkerDocument>,
+    /// Workers that were lost recently, and have not come back.
+    #[serde(default)]
+    pub lost: Vec<WorkerDocument>,
+    /// What may keep workers from joining, with the remedy.
+    #[serde(default)]
+    pub notices: Vec<String>,
 }
 
 /// The workers. Only the leader knows which are connected, and how busy their GPUs are.
@@ -50,9 +60,11 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
     let row = |w: &WorkerState| {
         let contact = leader.and_then(|leader| leader.contact(w.id()));
         let status = contact.filter(|c| c.connected).map(|c| &c.status);
+        let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, w.id()));
         let (state, reason) = match &w.admission {
             Admission::Quarantined { reason } => ("quarantined", Some(reason.clone())),
             Admission::Draining => ("draining", None),
+            Admission::Open if disk_full.is_some() => ("disk-full", disk_full),
             Admission::Open if status.is_some() => ("ready", None),
             Admission::Open => ("unreachable", None),
         };
@@ -63,20 +75,39 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         let mut running: Vec<String> = running.collect();
         running.dedup(); // an attempt may have several members here
         WorkerDocument {
-            worker: w.info.name.clone(),
-            id: w.id().to_string(),
-            state: state.to_owned(),
-            reason,
-            slots: w.info.slots.len() as u32,
             used: crate::placement::used_slots(cluster, w) as u32,
             running,
-            labels: w.info.labels.clone(),
-            memory: w.info.memory,
-            version: w.info.version.clone(),
-            numerics: w.info.numerics.clone(),
-            devices: w.info.slots.iter().map(|s| s.device.clone()).collect(),
             gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
+            ..idle_worker(&w.info, state, reason)
         }
     };
     cluster.workers().map(row).collect()
+}
+
+/// The workers that were lost recently, oldest first.
+pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
+    let row = |lost: &LostWorker| WorkerDocument {
+        lost: Some(time_text(lost.at)),
+        ..idle_worker(&lost.info, "lost", Some(lost.loss.to_string()))
+    };
+    leader.lost_workers(cluster).map(row).collect()
+}
+
+fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> WorkerDocument {
+    WorkerDocument {
+        worker: info.name.clone(),
+        id: info.worker.to_string(),
+        state: state.to_owned(),
+        reason,
+        slots: info.slots.len() as u32,
+        used: 0,
+        running: Vec::new(),
+        labels: info.labels.clone(),
+        memory: info.memory,
+        version: info.version.clone(),
+        numerics: info.numerics.clone(),
+        devices: info.slots.iter().map(|s| s.device.clone()).collect(),
+        gpus: Vec::new(),
+        lost: None,
+    }
 }

@@ -12,6 +12,7 @@ mod groups;
 mod population;
 mod programs;
 mod story;
+mod waiting;
 mod workers;
 
 use bonfire_domain::command::{Command, SweepAction, TrialAction};

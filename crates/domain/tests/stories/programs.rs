@@ -14,11 +14,11 @@ const SEARCH: &str = "search:\n  objective: { metric: loss, goal: minimize }\n  
     scheduler: { kind: median }\n  limit: { trials: 10 }\n  parameters: { x: { min: 0.0, max: 1.0 } }\n";
 const ELASTIC: &str = "resources: { workers: { min: 1, max: 3 } }\n";
 
-fn program(rest: &str) -> String {
+pub fn program(rest: &str) -> String {
     format!("kind: sweep\nversion: 1\nname: story\ncommand: [train]\n{rest}")
 }
 
-fn join(story: &mut Story, number: u64, slots: usize) {
+pub fn join(story: &mut Story, number: u64, slots: usize) {
     let mut info = worker_info(number, slots);
     info.labels.insert(PROGRAMS.to_owned(), "yes".to_owned());
     story.join_as(info, None);
@@ -244,4 +244,21 @@ fn the_load_of_gpus_is_shown_while_their_worker_is_connected() {
     assert_eq!(shown(&story), gpus);
     story.event("w1 disconnects", Input::Disconnected { worker });
     assert_eq!(shown(&story), []);
+}
+
+#[test]
+fn a_program_is_not_complete_if_rank_0_exits_with_0_because_another_worker_leaves() {
+    let (leaves, exits) = ((2, 1, AttemptEnd::Yielded), (1, 0, AttemptEnd::Reached));
+    let check = |ends: [&(u64, u16, AttemptEnd); 2], state: &str, attempts: u32| {
+        let mut story = Story::new();
+        (1..=2).for_each(|number| join(&mut story, number, 1));
+        story.submit(&program("resources: { workers: 2 }\n"));
+        for (worker, member, end) in ends {
+            end_member(&mut story, *worker, *member, end.clone());
+        }
+        check_attempts(&story, state, &[attempts]);
+    };
+    check([&leaves, &exits], "running", 2);
+    check([&exits, &leaves], "running", 2);
+    check([&exits, &(2, 1, AttemptEnd::Reached)], "completed", 1);
 }

@@ -1,0 +1,37 @@
+//! Measures how long the log takes to store entries.
+
+use std::time::Instant;
+
+use bonfire_consensus::{Batch, DiskLog, LogError, LogStore, SnapshotFile};
+use prometheus_client::metrics::histogram::Histogram;
+
+pub(super) struct TimedLog {
+    pub(super) log: DiskLog,
+    /// Gets the seconds of each append: one write and one sync.
+    pub(super) seconds: Histogram,
+}
+
+impl LogStore for TimedLog {
+    fn append(&mut self, batches: &[Batch]) -> Result<(), LogError> {
+        let began = Instant::now();
+        self.log.append(batches)?;
+        self.seconds.observe(began.elapsed().as_secs_f64());
+        Ok(())
+    }
+
+    fn store_snapshot(&mut self, snapshot: &SnapshotFile) -> Result<(), LogError> {
+        self.log.store_snapshot(snapshot)
+    }
+
+    fn compact(&mut self, upto: u64) -> Result<(), LogError> {
+        self.log.compact(upto)
+    }
+
+    fn close(&mut self) {
+        self.log.close();
+    }
+
+    fn prepare(&mut self) {
+        self.log.prepare();
+    }
+}

@@ -1,0 +1,58 @@
+//! What placement uses of a spec.
+
+use std::collections::BTreeMap;
+
+use super::{is_server, trains_on_gpu};
+use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec};
+
+/// Specs with equal needs can use the same slots, and have the same claim to them. So if one finds no slot, the others find none either.
+///
+/// Whatever a function of this module reads of a spec must be a field here.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Needs {
+    priority: i16,
+    is_server: bool,
+    /// Minimum and maximum.
+    workers: (u16, u16),
+    slots: u16,
+    gpu_bits: u64,
+    memory: Option<u64>,
+    labels: BTreeMap<String, String>,
+    is_program: bool,
+    custom_model: Option<String>,
+    uses_torch: bool,
+    trains_on_gpu: bool,
+    uses_bf16: bool,
+    cuda_device: Option<u16>,
+    gpu_device: Option<u16>,
+}
+
+impl Needs {
+    pub fn of(spec: &Spec) -> Needs {
+        let (resources, train) = (&spec.resources, &spec.train);
+        let (cuda_device, gpu_device) = match train.device {
+            DeviceSpec::Cuda(number) => (Some(number), None),
+            DeviceSpec::Gpu(Some(number)) => (None, Some(number)),
+            _ => (None, None),
+        };
+        Needs {
+            priority: resources.priority,
+            is_server: is_server(spec),
+            workers: (resources.min_workers(), resources.workers),
+            slots: resources.slots,
+            gpu_bits: resources.gpu.to_bits(),
+            memory: resources.memory,
+            labels: resources.labels.clone(),
+            is_program: spec.program.is_some(),
+            custom_model: match &spec.model {
+                ModelSpec::Custom { name, .. } => Some(name.clone()),
+                _ => None,
+            },
+            uses_torch: train.engine == EngineSpec::Torch,
+            trains_on_gpu: trains_on_gpu(spec),
+            uses_bf16: train.precision == Precision::Bf16,
+            cuda_device,
+            gpu_device,
+        }
+    }
+}

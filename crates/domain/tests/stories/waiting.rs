@@ -1,0 +1,209 @@
+//! Why sweeps wait, what happens with full disks, and which workers are listed as lost.
+
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::leader::Input;
+use bonfire_domain::order::{Unreachable, WorkerEvent, WorkerStatus};
+use bonfire_domain::{AttemptId, SweepId, WorkerId, view};
+
+use super::noop;
+use super::programs::{join, program};
+use super::story::Story;
+
+const FULL: &str = "the disk of worker w1 is full or read-only (/data: no space): free some space there or repair it, then it continues by itself";
+
+fn submit(story: &mut Story, name: &str, resources: &str) {
+    let rest = format!("resources: {{ {resources} }}\n");
+    let spec = match resources.contains("slots") {
+        true => program(&rest),
+        false => noop(&rest),
+    };
+    story.submit(&spec.replace("name: story", &format!("name: {name}")));
+}
+
+fn why(story: &Story, sweep: u32) -> String {
+    let sweep = story.cluster.sweep(SweepId(sweep)).unwrap();
+    let why = story.leader.why_sweep(&story.cluster, sweep);
+    why.unwrap_or_default()
+}
+
+fn why_trial(story: &Story) -> Vec<String> {
+    let trial = story.current(0).trial;
+    story.leader.why_trial(story.time(), &story.cluster, trial)
+}
+
+/// A heartbeat of a worker that runs what it should.
+fn heartbeat(story: &mut Story, worker: u64, mut status: WorkerStatus) {
+    let worker = WorkerId(worker);
+    let attempts = story.cluster.worker(worker).unwrap().attempts();
+    status.attempts = attempts.map(|(_, id)| id).collect();
+    story.event("a heartbeat", Input::Heartbeat { worker, status });
+}
+
+fn full_disk(waiting_for_disk: Vec<AttemptId>) -> WorkerStatus {
+    WorkerStatus {
+        disk_full: true,
+        disk_error: "/data: no space".to_owned(),
+        waiting_for_disk,
+        ..WorkerStatus::default()
+    }
+}
+
+#[test]
+fn all_sweeps_that_wait_for_busy_slots_say_so() {
+    let mut story = Story::new();
+    story.join(1, 1);
+    for name in ["runs", "next", "last"] {
+        submit(&mut story, name, "");
+    }
+    let busy = "waits: the only suitable slot is busy; wait, add a worker, or pause another sweep";
+    assert_eq!([0, 1, 2].map(|sweep| why(&story, sweep)), ["", busy, busy]);
+}
+
+#[test]
+fn a_trial_says_for_whom_the_free_slots_are_kept() {
+    let mut story = Story::new();
+    join(&mut story, 1, 4);
+    submit(&mut story, "small", "");
+    submit(&mut story, "long", "");
+    submit(&mut story, "big", "slots: 4");
+    story.end(1, 0, AttemptEnd::Yielded);
+    let kept = "the free slots are kept for a larger trial of big; wait, add a worker, or let others go first with bonfire sweep pause big";
+    assert_eq!(why_trial(&story), [kept]);
+    assert_eq!(why(&story, 0), format!("waits: {kept}"));
+    let needs = "waits: it needs 4 slots of one worker, and some are busy";
+    assert!(why(&story, 2).starts_with(needs), "{}", why(&story, 2));
+    story.join(2, 1);
+    assert_eq!(why_trial(&story), ["attempt 2 runs on w2"]);
+}
+
+#[test]
+fn nothing_starts_on_a_full_disk_until_it_has_space() {
+    let mut story = Story::new();
+    story.join(1, 1);
+    heartbeat(&mut story, 1, full_disk(vec![]));
+    submit(&mut story, "job", "");
+    assert_eq!(why(&story, 0), format!("waits: {FULL}"));
+    let worker = view::workers(&story.cluster, Some(&story.leader)).remove(0);
+    assert_eq!(
+        (&*worker.state, worker.reason.as_deref()),
+        ("disk-full", Some(FULL))
+    );
+    heartbeat(&mut story, 1, WorkerStatus::default());
+    story.pass(100);
+    assert_eq!(why_trial(&story), ["attempt 1 runs on w1"]);
+}
+
+#[test]
+fn a_large_trial_does_not_wait_for_the_slots_of_a_full_disk() {
+    let mut story = Story::new();
+    join(&mut story, 1, 2);
+    join(&mut story, 2, 2);
+    heartbeat(&mut story, 1, full_disk(vec![]));
+    submit(&mut story, "long", "");
+    submit(&mut story, "big", "slots: 2");
+    submit(&mut story, "small", "");
+    assert!(
+        why(&story, 2).contains("kept for a larger trial of big"),
+        "{}",
+        story.text
+    );
+}
+
+#[test]
+fn a_trial_that_waits_for_a_disk_moves_when_a_slot_is_free_and_has_not_failed() {
+    let mut story = Story::new();
+    story.join(1, 3);
+    for name in ["waits", "waits-too", "trains"] {
+        submit(&mut story, name, "");
+    }
+    let attempts = story.cluster.worker(WorkerId(1)).unwrap().attempts();
+    let waiting = attempts.map(|(_, id)| id).take(2).collect();
+    heartbeat(&mut story, 1, full_disk(waiting));
+    story.pass(3_000);
+    assert_eq!(why_trial(&story), ["attempt 1 runs on w1", FULL]);
+    let stops = |story: &Story| story.text.matches("Stop 0#1 save false").count();
+    story.join(2, 1);
+    story.pass(100);
+    assert_eq!(stops(&story), 1, "one for each free slot: {}", story.text);
+    story.end(1, 0, AttemptEnd::Stopped);
+    assert_eq!(why_trial(&story), ["attempt 2 runs on w2"]);
+    let trial = story.cluster.trial(story.current(0).trial).unwrap();
+    assert_eq!((trial.faults, trial.lost), (0, 0));
+    story.join(3, 5);
+    assert_eq!(stops(&story), 2, "not the one that trains: {}", story.text);
+}
+
+#[test]
+fn all_members_move_if_one_waits_for_a_disk_for_long_enough() {
+    let mut story = Story::new();
+    (1..=3).for_each(|number| story.join(number, 1));
+    submit(&mut story, "pair", "workers: 2");
+    let id = story.current(0);
+    heartbeat(&mut story, 2, full_disk(vec![id.of_member(1)]));
+    story.pass(2_900);
+    assert!(!story.text.contains("Stop"), "{}", story.text);
+    story.pass(100);
+    for (worker, member) in [(2, 1), (1, 0)] {
+        let (id, end) = (id.of_member(member), AttemptEnd::Stopped);
+        story.report(worker, "a member ended", WorkerEvent::Ended { id, end });
+    }
+    let members = story.cluster.fleet().members(story.current(0));
+    let workers: Vec<u64> = members.iter().map(|(_, slot)| slot.worker.0).collect();
+    assert_eq!(workers, [1, 3], "{}", story.text);
+}
+
+#[test]
+fn a_trial_names_the_address_that_its_worker_cannot_reach() {
+    let mut story = Story::new();
+    (1..=2).for_each(|number| story.join(number, 1));
+    submit(&mut story, "pair", "workers: 2");
+    let unreachable = vec![Unreachable {
+        id: story.current(0).of_member(1),
+        address: "m1:7500".to_owned(),
+        error: "refused".to_owned(),
+    }];
+    let status = WorkerStatus {
+        unreachable,
+        ..WorkerStatus::default()
+    };
+    heartbeat(&mut story, 2, status);
+    let reason = why(&story, 0);
+    let cause = "worker w2 cannot reach the worker at m1:7500 (refused): allow TCP";
+    assert!(reason.starts_with(cause), "{reason}");
+    assert_eq!(why_trial(&story)[1], reason);
+    heartbeat(&mut story, 2, WorkerStatus::default());
+    assert_eq!(why(&story, 0), "");
+}
+
+#[test]
+fn lost_workers_are_listed_for_an_hour_unless_they_come_back_or_have_left_as_planned() {
+    let mut story = Story::new();
+    (1..=4).for_each(|number| story.join(number, 1));
+    let lost = |story: &Story| {
+        let line = |w: view::WorkerDocument| {
+            let reason = w.reason.unwrap();
+            let cause = reason.split(':').next().unwrap();
+            format!("{} {} {}: {cause}", w.worker, w.state, w.lost.unwrap())
+        };
+        let lost = view::lost_workers(&story.cluster, &story.leader);
+        lost.into_iter().map(line).collect::<Vec<_>>()
+    };
+    let leaving = WorkerStatus {
+        leaving: true,
+        ..WorkerStatus::default()
+    };
+    heartbeat(&mut story, 3, leaving);
+    for worker in [1, 3].map(WorkerId) {
+        story.lead(Input::Disconnected { worker });
+    }
+    story.pass(5_000);
+    story.pass(5_000);
+    story.join(4, 1);
+    let expected = [
+        "w1 lost 1970-01-01T00:16:45.000Z: its connection ended, and it did not come back",
+        "w2 lost 1970-01-01T00:16:50.000Z: it sent nothing for 10 s",
+    ];
+    assert_eq!(lost(&story), expected);
+    story.pass(3_595_000);
+    assert!(lost(&story)[0].starts_with("w2"), "{:?}", lost(&story));
+}
