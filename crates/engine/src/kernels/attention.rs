@@ -18,20 +18,20 @@ use super::panels::{Line, Panels};
 use super::vector::{LANES, exp, larger, map_tasks};
 
 /// The positions that a query must not attend to.
-#[derive(Clone, Debug)]
-pub enum Mask {
+#[derive(Clone, Copy, Debug)]
+pub enum Mask<'a> {
     /// It attends to all.
     None,
     /// Later positions.
     Causal,
     /// Positions that are `true`. Shape `[rows, positions]`.
-    Padding(Tensor<2, Bool>),
+    Padding(&'a Tensor<2, Bool>),
 }
 
 /// The `context` that `layer` computes with `x` as query, key and value. burn computes it with `quiet_softmax`.
 ///
 /// - `x`: shape `[rows, positions, width]`.
-pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: &Mask) -> Tensor<3> {
+pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) -> Tensor<3> {
     let ([rows, positions, width], device) = (x.dims(), x.device());
     let fits = !matches!(mask, Mask::Padding(padding) if padding.dims() != [rows, positions]);
     if !has_kernels(&x) || layer.quiet_softmax || !fits {

@@ -128,14 +128,14 @@ proptest! {
         // A row may be all padding.
         let padding: Vec<bool> = (0..rows * positions).map(|at| at % positions >= length * (at / positions)).collect();
         let padding = Tensor::<2, Bool>::from_data(TensorData::new(padding, [rows, positions]), &device());
-        for mask in [Mask::None, Mask::Causal, Mask::Padding(padding)] {
-            let burns = |x| match &mask {
+        for mask in [Mask::None, Mask::Causal, Mask::Padding(&padding)] {
+            let burns = |x| match mask {
                 Mask::None => MhaInput::self_attn(x),
                 Mask::Causal => MhaInput::self_attn(x).mask_attn(generate_autoregressive_mask(rows, positions, &device())),
                 Mask::Padding(padding) => MhaInput::self_attn(x).mask_pad(padding.clone()),
             };
             let x = numbers([rows, positions, heads * width], 0) * 3.0;
-            check(&layer, x, |x| self_attention(&layer, x, &mask), |x| layer.forward(burns(x)).context);
+            check(&layer, x, |x| self_attention(&layer, x, mask), |x| layer.forward(burns(x)).context);
         }
     }
 
@@ -201,7 +201,7 @@ fn large_inputs_equal_burns_and_threads_do_not_change_bits() {
         let (x, _) = batch_norm_train(x, numbers([24], 2), numbers([24], 3), 1e-5);
         let x = gelu(linear(
             &dense,
-            self_attention(&attention, tokens(x), &Mask::None),
+            self_attention(&attention, tokens(x), Mask::None),
         ));
         log_softmax(layer_norm(
             x,
@@ -272,7 +272,7 @@ fn attention_drops_the_same_weights_in_both_passes() {
     device().seed(1);
     let layer = config.with_initializer(large).init(&device());
     let (x, direction) = (numbers([2, 20, 8], 0), numbers([2, 20, 8], 4));
-    let attend = |x| self_attention(&layer, x, &Mask::Causal);
+    let attend = |x| self_attention(&layer, x, Mask::Causal);
     assert_ne!(values(attend(x.clone())), values(attend(x.clone())));
     let seeded = |x| {
         device().seed(2);

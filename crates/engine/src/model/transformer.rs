@@ -84,7 +84,7 @@ impl Transformer {
     /// Applies the layers of the encoder.
     ///
     /// - `positions`: 0, 1, 2 and so on, shape `[1, context]`.
-    fn encode(&self, mut x: Tensor<3>, mask: Mask, positions: Tensor<2, Int>) -> Tensor<3> {
+    fn encode(&self, mut x: Tensor<3>, mask: Mask<'_>, positions: Tensor<2, Int>) -> Tensor<3> {
         if !has_kernels(&x) {
             let [_, context] = positions.dims();
             let input = TransformerEncoderInput::new(x);
@@ -94,12 +94,12 @@ impl Transformer {
                     let is_later = positions.clone().greater(positions.transpose());
                     input.mask_attn(is_later.reshape([1, context, context]))
                 }
-                Mask::Padding(is_pad) => input.mask_pad(is_pad),
+                Mask::Padding(is_pad) => input.mask_pad(is_pad.clone()),
             });
         }
         // As in burn's layer, `norm_2` comes first.
         for layer in &self.encoder.layers {
-            let attended = self_attention(&layer.mha, layer_norm(&layer.norm_2, x.clone()), &mask);
+            let attended = self_attention(&layer.mha, layer_norm(&layer.norm_2, x.clone()), mask);
             x = x + dropout(&layer.dropout, attended);
             let dense = &layer.pwff;
             let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
@@ -127,7 +127,7 @@ impl Net for Transformer {
             return linear(&self.output, x.reshape([rows * context, width]));
         }
         let is_pad = tokens.equal_elem(i64::from(PAD));
-        let x = self.encode(x, Mask::Padding(is_pad.clone()), positions);
+        let x = self.encode(x, Mask::Padding(&is_pad), positions);
         let format: FloatDType = x.dtype().into();
         let x = layer_norm(&self.norm, x).cast(FloatDType::F32);
         let keep = is_pad.bool_not().float().reshape([rows, context, 1]);
