@@ -342,11 +342,13 @@ async fn a_coordinator_on_loopback_says_so_until_it_has_a_worker() {
     assert!(notice.contains("--listen 0.0.0.0"), "{notice}");
     let mut worker = FakeWorker::join(&coordinator.fleet, 1, 1).await;
     worker.next_start().await;
-    let reason = coordinator.json("/v1/sweeps").await[1]["reason"].to_string();
-    assert!(
-        reason.contains("busy") && !reason.contains("--listen"),
-        "{reason}"
-    );
+    let is_busy = |sweeps: &Value| {
+        sweeps[1]["reason"]
+            .to_string()
+            .contains("until first/0 has ended")
+    };
+    let reason = coordinator.wait_for("/v1/sweeps", is_busy).await[1]["reason"].to_string();
+    assert!(!reason.contains("--listen"), "{reason}");
     coordinator.stop().await;
 }
 

@@ -24,7 +24,11 @@ impl Leader {
     ) -> BTreeMap<SweepId, String> {
         let mut of_attempts = BTreeMap::new();
         let preparing = self.preparing().map(|p| (p.id.trial, p.to_string()));
-        for (trial, reason) in self.worker_problems(cluster).into_iter().chain(preparing) {
+        let problems = self.worker_problems(cluster).into_iter();
+        for (trial, reason) in problems
+            .chain(preparing)
+            .chain(behind_other_sweeps(cluster))
+        {
             of_attempts.entry(trial.sweep).or_insert(reason);
         }
         let starts = self.pending.values().flat_map(|pending| &pending.starts);
@@ -234,6 +238,25 @@ impl Leader {
         }
         reasons
     }
+}
+
+/// The trials of sweeps that have slots, but only behind the trials of other sweeps, each with the reason.
+fn behind_other_sweeps(cluster: &Cluster) -> Vec<(TrialId, String)> {
+    let queues = || cluster.workers().flat_map(|worker| worker.slots.values());
+    let firsts = queues().filter_map(|queue| queue.first());
+    let training: BTreeSet<SweepId> = firsts.map(|id| id.trial.sweep).collect();
+    let mut found = Vec::new();
+    for queue in queues() {
+        if let [first, next] = queue.as_slice()
+            && !training.contains(&next.trial.sweep)
+            && let Some(sweep) = cluster.sweep(first.trial.sweep)
+        {
+            let ahead = sweep.label_of(first.trial.number);
+            let reason = format!("waits: its slot is busy until {ahead} has ended; {WHEN_BUSY}");
+            found.push((next.trial, reason));
+        }
+    }
+    found
 }
 
 /// The name of the trial that runs on this slot, unless it is the trial `waiting` itself.
