@@ -38,8 +38,10 @@ esac
 
 if [ "$name" = torch ]; then
   export CARGO_TARGET_DIR="$CARGO_TARGET_DIR/torch"
-  cargo test --locked --features torch --package bonfire-engine --test torch
-  cargo build --locked --features torch --package bonfire
+  # The same packages in both commands, so that the tensor crates are built once.
+  torch_build=(--locked --workspace --features bonfire/torch)
+  cargo test "${torch_build[@]}" --test torch
+  cargo build "${torch_build[@]}" --bin bonfire
   folder="$(mktemp -d)"
   trap 'rm -rf "$folder"' EXIT
   "$CARGO_TARGET_DIR/debug/bonfire" run configs/digits-cnn.yaml --set train.engine=torch --data "$folder"

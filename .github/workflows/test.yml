@@ -20,4 +20,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv npm
       - run: rustup component add clippy rustfmt
+      - run: cargo install --locked cargo-deny@0.19.0
       - run: .ci/run
+        env:
+          BONFIRE_ADVISORIES: "1"
