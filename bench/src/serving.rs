@@ -122,11 +122,16 @@ fn ask(wrk: &Path, folder: &Path, url: &str, connections: u32) -> anyhow::Result
         .current_dir(folder);
     let text = output(&mut wrk)?;
     ensure!(!text.contains("Non-2xx"), "requests failed: {text}");
-    let after = |what: &str| text.split(what).nth(1)?.split_whitespace().next();
-    let speed = after("Requests/sec:").and_then(|text| text.parse().ok());
-    let late = after("99%").and_then(milliseconds);
-    let both = speed.zip(late);
-    both.with_context(|| format!("wrk printed {text:?}"))
+    read_report(&text).with_context(|| format!("wrk printed {text:?}"))
+}
+
+fn read_report(text: &str) -> Option<(f64, f64)> {
+    let after = |word: &str| {
+        let mut words = text.split_whitespace();
+        words.find(|found| *found == word).and(words.next())
+    };
+    let speed = after("Requests/sec:")?.parse().ok()?;
+    Some((speed, milliseconds(after("99%")?)?))
 }
 
 /// `750.00us`, `2.46ms` or `1.02s`.
@@ -145,4 +150,10 @@ fn milliseconds(text: &str) -> Option<f64> {
 fn times_have_units() {
     let found = ["750.00us", "2.46ms", "1.02s", "3"].map(milliseconds);
     assert_eq!(found, [Some(0.75), Some(2.46), Some(1020.0), None]);
+}
+
+#[test]
+fn other_percentages_are_not_taken_for_the_percentile() {
+    let text = "Latency 404.17us 96.99%\n 90% 652.00us\n 99% 1.48ms\nRequests/sec: 2667.69\n";
+    assert_eq!(read_report(text), Some((2667.69, 1.48)));
 }
