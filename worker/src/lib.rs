@@ -35,4 +35,6 @@ pub use machine::host_name;
 pub use ports::PortRange;
 
 /// Custom models, see `docs/your-own-model.md`.
-pub use bonfire_engine::{About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register};
+pub use bonfire_engine::{
+    About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
+};

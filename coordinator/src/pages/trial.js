@@ -22,7 +22,6 @@ function logView(path) {
   let lines = [];
   const box = h("pre", { tabindex: 0, "aria-label": "Log" });
   const field = h("input", { type: "search", placeholder: "Search the log", "aria-label": "Search the log" });
-  const mayChange = () => ["pending", "running", "paused"].includes(trial.state);
   const draw = () => {
     const wanted = field.value.toLowerCase();
     const found = lines.filter((line) => line.text.toLowerCase().includes(wanted));
@@ -69,6 +68,7 @@ export async function trialPage(sweep, wanted) {
   const path = `/v1/trials/${escaped(sweep)}/${escaped(wanted)}`;
   const read = () => Promise.all([call(path), call(`${path}/metrics`), call(`${path}/why`)]);
   let [trial, points, why] = await read();
+  const mayChange = () => ["pending", "running", "paused"].includes(trial.state);
   const files = fileList(() => trial.artifacts);
   await files.refresh();
   const log = logView(path);
