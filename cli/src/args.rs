@@ -268,7 +268,7 @@ pub struct SpecArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct Init {
-    /// Table: a CSV, Excel, Parquet or JSON file
+    /// Table (a CSV, Excel, Parquet or JSON file), or a folder with a folder of images for each class
     #[arg(required_unless_present = "example")]
     pub file: Option<PathBuf>,
     /// Column to predict [default: a column with a common name, such as label or target, otherwise the last column that can be predicted

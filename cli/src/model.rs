@@ -6,6 +6,7 @@ pub mod checkpoint_data;
 pub mod deploy;
 mod evaluate;
 mod explain;
+mod mistakes;
 mod monitor;
 mod overlap;
 pub mod package;

@@ -107,6 +107,10 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     };
     let description = describe(&trained);
     let started = ServedModel::start(&trained, limits)?;
+    let example = match started.model.columns.encoded_images() {
+        Some(_) => "--data-binary @IMAGE.jpg",
+        None => r#"-d '{"rows": [{...}]}'"#,
+    };
     drop(trained); // its weights have been copied
     let versions = Arc::new(RwLock::new(Versions::only(started)));
     // The address at which the coordinator reaches this server, if it belongs to a deployment.
@@ -148,9 +152,7 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         "{} {description} is served at http://{address}",
         args.model
     ));
-    note(&format!(
-        "try: curl http://{address}/v1/predict -d '{{\"rows\": [{{...}}]}}'"
-    ));
+    note(&format!("try: curl http://{address}/v1/predict {example}"));
     if let Some(token) = token.filter(|_| deployment.is_none() && own_token.is_empty()) {
         // Also with --quiet, because nothing else shows it.
         say(&format!(

@@ -12,6 +12,7 @@ pub mod left_out;
 pub mod logs;
 pub mod origin;
 pub mod plot;
+mod pretrained;
 pub mod preview;
 pub mod program;
 pub mod refit;

@@ -1,6 +1,7 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
 
 mod blob_server;
+mod pretrained;
 mod program;
 mod resources;
 mod rows;
@@ -279,7 +280,10 @@ impl Loader {
             true => self.fetch_files(files, &mut pins).await,
             false => Ok(Vec::new()),
         };
-        let files = files.map_err(from_data_error)?;
+        let mut files = files.map_err(from_data_error)?;
+        let features = self
+            .load_network(preparation, slot, &mut files, &mut pins)
+            .await?;
         let server = self.start_blob_server()?;
         let preparation = serde_json::to_string(preparation).map_err(|e| failed(Failure::Io, e))?;
         let job = Box::new(PrepareJob {
@@ -287,7 +291,9 @@ impl Loader {
             preparation,
             dataset,
             valid,
+            features,
             files,
+            threads: self.host.cores,
             socket: server.socket.clone(),
         });
         let (result, prepared) = oneshot::channel();

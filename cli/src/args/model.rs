@@ -9,10 +9,10 @@ pub struct Predict {
     /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
     /// NAME@VERSION), or an exported file
     pub model: String,
-    /// File with the rows, in any format that datasets support, such as CSV
+    /// File with the rows, in any format that datasets support, such as CSV; or an image, or a folder of images
     pub file: PathBuf,
-    /// File for the predictions: .csv, .jsonl or .parquet
-    pub to: PathBuf,
+    /// File for the predictions: .csv, .jsonl or .parquet [default: print them]
+    pub to: Option<PathBuf>,
     /// Language models: number of bytes to generate for each text
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub bytes: u32,
@@ -46,7 +46,7 @@ pub struct Evaluate {
     /// Model: a trial (its best checkpoint), a sweep (its best trial; `best` is that of the newest sweep), a registered model (NAME, NAME@ALIAS or
     /// NAME@VERSION), or an exported file
     pub model: String,
-    /// File with labelled rows
+    /// File with labelled rows, or a folder with a folder of images for each class
     pub file: PathBuf,
     /// Also write a report as a web page
     #[arg(long, value_name = "FILE")]

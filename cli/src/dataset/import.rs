@@ -29,6 +29,8 @@ use crate::output::{self, note, text};
 const KEEP_PAUSE: Duration = Duration::from_secs(600);
 /// The files of a version are assumed to be at most this many times as large as its source, which may be compressed better.
 const GROWTH_MAX: u64 = 4;
+/// Maximum number of unreadable rows whose problems are printed.
+const LISTED_MAX: usize = 10;
 
 /// A source for a dataset version.
 pub struct Import<'a> {
@@ -273,6 +275,9 @@ pub fn note_unreadable(name: &str, left_out: &[Unreadable]) {
         unreadable_name(name),
         first.problem
     ));
+    for row in left_out.iter().take(LISTED_MAX).skip(1) {
+        note(&format!("  {}", text::visible(&row.problem)));
+    }
 }
 
 /// Uploads missing files of a version, and makes it the newest one of its dataset.

@@ -34,7 +34,7 @@ use crate::dataset::sql;
 use crate::output::errors::Failure;
 use crate::output::note;
 
-pub use self::http::credentials;
+pub use self::http::{Server as HttpServer, credentials};
 pub use cursor::HighWaterMarks;
 pub use identity::Identity;
 pub use pages::Pages;

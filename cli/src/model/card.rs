@@ -55,9 +55,25 @@ impl Card {
             .version
             .as_ref()
             .map_or_else(String::new, |version| format!(", version {version}"));
+        let model = &description["spec"]["model"];
+        let is_pretrained = model["kind"] == "pretrained";
+        let of_network = |value: &Value, otherwise: &str| match is_pretrained {
+            true => value.as_str().unwrap_or(otherwise).into(),
+            false => Value::Null,
+        };
         let facts = [
             ("Task", &description["spec"]["task"]),
-            ("Model", &description["spec"]["model"]["kind"]),
+            ("Model", &model["kind"]),
+            ("Network", &of_network(&model["name"], "")),
+            (
+                "Source of the network",
+                &of_network(&model["network"]["source"], "a folder"),
+            ),
+            (
+                "Licence of the network",
+                &of_network(&model["network"]["license"], "not stated"),
+            ),
+            ("Trained part", &model["train"]),
             ("Predicts", &description["spec"]["data"]["label"]),
             ("Trial", &description["trial"]),
             ("Epochs", &description["epoch"]),
@@ -81,6 +97,8 @@ impl Card {
                     let names: Vec<String> = values.iter().take(20).map(value_text).collect();
                     format!("{} values: {}", values.len(), names.join(", "))
                 }
+                Some("encoded_image") => format!("{0} by {0} pixels", column["size"]),
+                Some("tokens") => format!("the first {} tokens", column["context"]),
                 _ => String::new(),
             };
             vec![

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bonfire_data::{EncodedRows, ModelColumns};
+use bonfire_data::{DataError, EncodedRows, ModelColumns};
 use bonfire_domain::dataset::OutputShape;
 use bonfire_engine::{Batch, Predictor};
 use serde::Serialize;
 
+use super::mistakes::{Mistakes, Predicted};
 use super::overlap::Overlap;
 use super::{ClassRule, TrainedModel, check_output, explain, report};
 use crate::args::{Evaluate, Global};
 use crate::output::errors::{Failure, Outcome};
+use crate::output::progress::Transfer;
 use crate::output::{notices, print_result, save_report, table, text};
 
 /// Number of bins for the calibration: probabilities from 0 to 0.1, and so on.
@@ -41,6 +43,9 @@ pub struct Evaluation {
     /// True and predicted values of the first [`CHART_ROWS_MAX`] rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub values: Vec<(f32, f32)>,
+    /// Only for the report about a model that reads images.
+    #[serde(skip)]
+    pub mistakes: Option<Mistakes>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -69,7 +74,13 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
         .with_features(global, &args.file, &mut columns)
         .await?;
     let rule = ClassRule::of(&trained, &columns.output);
-    let mut evaluation = measure(&mut predictor, &columns, &file, rule, overlap)?;
+    let mut evaluation = measure(
+        &mut predictor,
+        &columns,
+        &file,
+        (rule, overlap),
+        args.html.is_some(),
+    )?;
     evaluation.notes.extend(trained.threshold_note());
     let explanation = match args.html {
         Some(_) => explain::for_report(&trained, &columns, &file)?,
@@ -137,10 +148,13 @@ fn measure(
     predictor: &mut Predictor,
     columns: &ModelColumns,
     file: &Path,
-    rule: ClassRule,
-    mut overlap: Overlap,
+    (rule, mut overlap): (ClassRule, Overlap),
+    has_report: bool,
 ) -> Result<Evaluation, Failure> {
-    let mut evaluation = Evaluation::default();
+    let mut evaluation = Evaluation {
+        mistakes: Mistakes::of(columns).filter(|_| has_report),
+        ..Evaluation::default()
+    };
     if let OutputShape::Classes { names, .. } = &columns.output {
         evaluation.classes.clone_from(names);
         if names.len() <= CONFUSION_CLASSES_MAX {
@@ -148,30 +162,33 @@ fn measure(
         }
         evaluation.calibration = vec![CalibrationBin::default(); BINS];
     }
+    // Images and pretrained networks take long, so their predictions are kept for the metrics. Other rows are read twice.
+    let is_slow = columns
+        .encodings
+        .iter()
+        .any(|encoding| encoding.input().is_some());
+    let mut kept = Vec::new();
     let mut rows = EncodedRows::open(file, columns.clone(), true)?;
-    let mut read_error = None;
-    let mut next = |into: &mut Batch| match rows.next_block() {
-        Ok(Some(batch)) => {
-            *into = batch;
-            true
-        }
-        Ok(None) => false,
-        Err(error) => {
-            read_error = Some(error);
-            false
-        }
-    };
-    let metrics = predictor.evaluate(&mut next);
-    if let Some(read_error) = read_error {
-        return Err(read_error.into());
-    }
-    evaluation.metrics = metrics?.into_iter().collect();
-    let mut rows = EncodedRows::open(file, columns.clone(), true)?;
-    while let Some(batch) = rows.next_block()? {
-        evaluation.rows += batch.rows as u64;
+    let mut transfer = Transfer::new("evaluating", "bytes");
+    while let Some(mut batch) = rows.next_block()? {
+        let original = evaluation.mistakes.as_ref().map(|_| batch.clone());
         overlap.add(&batch);
         let labels = predictor.targets(&batch);
-        let predictions = predictor.predict(batch)?;
+        let predictions = predictor.predict_keeping(&mut batch)?;
+        if let (Some(mistakes), Some(batch)) = (&mut evaluation.mistakes, &original) {
+            let predicted = Predicted {
+                batch,
+                first: evaluation.rows,
+                names: &rows.take_kept(),
+                labels: &labels,
+                predictions: &predictions,
+            };
+            mistakes.add(columns, rule, &predicted);
+        }
+        evaluation.rows += batch.rows as u64;
+        kept.extend(is_slow.then_some(batch));
+        let (done, total) = rows.bytes();
+        transfer.update(done, Some(total));
         match evaluation.classes.len() {
             0 => {
                 let pairs = labels.into_iter().zip(predictions);
@@ -194,6 +211,14 @@ fn measure(
             }
         }
     }
+    drop(transfer);
+    evaluation.metrics = match is_slow {
+        true => metrics(predictor, || Ok(kept.pop())),
+        false => {
+            let mut rows = EncodedRows::open(file, columns.clone(), true)?;
+            metrics(predictor, || rows.next_block())
+        }
+    }?;
     notices(&rows.assumptions());
     evaluation.notes = rows.notes();
     evaluation.notes.extend(overlap.note());
@@ -207,4 +232,21 @@ fn measure(
         (bin.probability, bin.accuracy) = (bin.probability / rows, bin.accuracy / rows);
     }
     Ok(evaluation)
+}
+
+/// The metrics over the batches that `next` returns.
+fn metrics(
+    predictor: &mut Predictor,
+    mut next: impl FnMut() -> Result<Option<Batch>, DataError>,
+) -> Result<BTreeMap<&'static str, f64>, Failure> {
+    let mut read = Ok(());
+    let metrics = predictor.evaluate(&mut |into: &mut Batch| match next() {
+        Ok(batch) => batch.map(|batch| *into = batch).is_some(),
+        Err(error) => {
+            read = Err(error);
+            false
+        }
+    });
+    read?;
+    Ok(metrics?.into_iter().collect())
 }

@@ -2,17 +2,23 @@
 
 use bonfire_data::{Cell, EncodedRows, Table, TableWriter};
 use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::spec::value_json;
 use bonfire_engine::BatchInput;
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::{ClassRule, TrainedModel, check_output};
 use crate::args::{Global, Predict};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::progress::Transfer;
-use crate::output::{notices, print_result, text};
+use crate::output::{self, notices, print_result, text};
+
+/// Maximum number of predictions without a file for them.
+const PRINTED_MAX: u64 = 10_000;
 
 pub async fn predict(global: &Global, args: &Predict) -> Outcome {
-    check_output(&args.file, &args.to)?;
+    if let Some(to) = &args.to {
+        check_output(&args.file, to)?;
+    }
     let (mut trained, link) = TrainedModel::find_with_link(global, &args.model).await?;
     trained.set_threshold(link.as_ref(), args.threshold).await?;
     drop(link); // other commands can use the data directory meanwhile
@@ -25,12 +31,13 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
         .await?;
     // Both files are checked before anything is computed.
     let mut rows = EncodedRows::open_keeping(&from, columns.clone(), false, &keep)?;
-    let mut writer = TableWriter::create(&args.to)?;
+    let mut writer = args.to.as_deref().map(TableWriter::create).transpose()?;
+    let mut printed = Vec::new();
     let mut transfer = Transfer::new("predicting", "bytes");
     let mut count = 0;
     while let Some(batch) = rows.next_block()? {
         let mut all = rows.take_kept();
-        if count == 0 {
+        if let (0, Some(writer)) = (count, &mut writer) {
             // The first block decides the types in a Parquet file.
             let is_number = |cell: &Cell| matches!(cell, Cell::Int(_) | Cell::Real(_));
             let texts = all.iter().filter(|(_, cells)| {
@@ -39,6 +46,14 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             writer.set_text_columns(texts.map(|(name, _)| name.clone()));
         }
         count += batch.rows as u64;
+        if writer.is_none() && count > PRINTED_MAX {
+            let text = format!(
+                "{} has more than {PRINTED_MAX} rows, too many to print",
+                args.file.display()
+            );
+            return Err(Failure::invalid(text)
+                .hint("name a file for the predictions, such as predictions.csv"));
+        }
         let table = match (&columns.output, &batch.input) {
             (OutputShape::NextByte, BatchInput::Tokens(prompts)) => {
                 let texts = predictor.next_bytes(prompts, args.bytes as usize)?;
@@ -52,21 +67,63 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
             (output, _) => table(output, rule, &predictor.predict(batch)?),
         };
         all.extend(table);
-        writer.write(&all)?;
+        match &mut writer {
+            Some(writer) => writer.write(&all)?,
+            None => printed.extend(objects(&all)),
+        }
         let (done, total) = rows.bytes();
         transfer.update(done, Some(total));
     }
-    writer.finish()?;
+    writer.map(TableWriter::finish).transpose()?;
     drop(transfer);
     let notes = rows.notes();
     notices(&rows.assumptions());
     notices(&notes);
     notices(trained.threshold_note().as_slice());
-    let file = args.to.display().to_string();
-    let document = json!({ "model": trained.name, "version": trained.version, "file": file, "rows": count, "notes": notes, "threshold": trained.description["threshold"] });
+    let file = args.to.as_ref().map(|to| to.display().to_string());
+    let mut document = json!({ "model": trained.name, "version": trained.version, "file": file, "rows": count, "notes": notes, "threshold": trained.description["threshold"] });
+    let Some(file) = file else {
+        document["predictions"] = json!(printed);
+        return print_result(&document, || describe(&printed));
+    };
     print_result(&document, || {
         format!("{} written to {file}", text::count(count, "prediction"))
     })
+}
+
+fn objects(table: &Table) -> impl Iterator<Item = Map<String, Value>> {
+    let rows = table.first().map_or(0, |(_, cells)| cells.len());
+    (0..rows).map(move |row| {
+        table
+            .iter()
+            .map(|(name, cells)| (name.clone(), value_json(&cells[row])))
+            .collect()
+    })
+}
+
+/// The predictions as a table. Of the probabilities, it only has that of the predicted class.
+fn describe(rows: &[Map<String, Value>]) -> String {
+    let shown = |row: &Map<String, Value>| {
+        let others = row
+            .iter()
+            .filter(|(name, _)| !name.starts_with("probability."));
+        let mut cells: Vec<_> = others
+            .map(|(name, value)| (name.clone(), text::exact(value)))
+            .collect();
+        let probability = row.get(&format!("probability.{}", text::exact(&row["prediction"])));
+        cells.extend(probability.map(|p| ("probability".to_owned(), text::optional(p.as_f64()))));
+        cells
+    };
+    let rows: Vec<Vec<(String, String)>> = rows.iter().map(shown).collect();
+    let header: Vec<&str> = rows
+        .first()
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| name.as_str())
+        .collect();
+    let cells =
+        |row: &Vec<(String, String)>| row.iter().map(|(_, cell)| text::visible(cell)).collect();
+    output::table::table(&header, &[], rows.iter().map(cells))
 }
 
 /// The columns of `--keep`, each once.

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::evaluate::Evaluation;
 use super::explain::Explanation;
+use super::mistakes::Mistakes;
 use crate::output::drift::escape;
 use crate::output::text::number;
 use crate::sweep::plot::{Chart, Line};
@@ -85,8 +86,30 @@ pub fn page(
         };
         out.push_str(&chart.svg());
     }
+    out.extend(evaluation.mistakes.as_ref().map(pictures));
     out.extend(explanation.map(importance));
     out.push_str("</body></html>\n");
+    out
+}
+
+fn pictures(Mistakes(mistakes): &Mistakes) -> String {
+    let about = match mistakes.is_empty() {
+        true => "There are none.",
+        false => "The worst one comes first. The pictures show what the model sees.",
+    };
+    let mut out = format!("<h2>The worst mistakes</h2>\n<p>{about}</p>\n");
+    for mistake in mistakes {
+        let name = escape(&mistake.name);
+        let _ = writeln!(
+            out,
+            "<figure style=\"display: inline-block; vertical-align: top; width: 12rem; margin: .5rem; overflow-wrap: anywhere\">\
+             <img src=\"{}\" alt=\"{name}\" style=\"width: 100%; image-rendering: pixelated\">\
+             <figcaption>{name}<br>label: {}<br>prediction: {}</figcaption></figure>",
+            mistake.picture,
+            escape(&mistake.label),
+            escape(&mistake.prediction),
+        );
+    }
     out
 }
 

@@ -169,7 +169,7 @@ impl TrainedModel {
         let mut scores = Vec::new();
         for batch in rows.validation() {
             let labels = predictor.targets(&batch);
-            let probabilities = predictor.predict(batch)?;
+            let probabilities = predictor.predict_prepared(batch)?;
             let rows = probabilities.chunks_exact(2).zip(labels);
             scores.extend(rows.map(|(row, label)| (row[positive], label as usize == positive)));
         }

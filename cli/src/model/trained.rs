@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use bonfire_data::{ImportOptions, ModelColumns};
+use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::spec::{DataSpec, Reading, Spec};
 use bonfire_domain::view::TrialDocument;
+use bonfire_engine::pretrained::tokenizer_of;
 use bonfire_engine::{Predictor, export};
 use bytes::Bytes;
 use http::Method;
@@ -219,6 +220,10 @@ impl TrainedModel {
             self.field("output")?,
             self.data()?.as_ref(),
         );
+        if let [Encoding::Tokens { context, .. }] = columns.encodings[..] {
+            let json = tokenizer_of(&self.weights).unwrap_or_default();
+            columns.tokenizer = Some(Tokenizer::new(json.as_bytes(), context)?);
+        }
         columns.default_decimal = self.description["decimal"].as_str().map(str::to_owned);
         columns.accept(export::accepted(&self.description));
         Ok(columns)
@@ -322,8 +327,12 @@ async fn fetch(link: &Link, checkpoint: &str, best: bool) -> Result<TrainedModel
         }
         None => (weights::weights_part(&manifest, &document)?, None),
     };
+    let weights = match weights::read_pretrained(link, &document, part, &trial).await? {
+        Some(weights) => weights,
+        None => weights::read(link, &document, part).await?,
+    };
     Ok(TrainedModel {
-        weights: weights::read(link, &document, part).await?.into(),
+        weights: weights.into(),
         name: document.trial,
         version: None,
         files,

@@ -7,12 +7,15 @@ use std::path::{Path, PathBuf};
 
 use bonfire_data::ModelColumns;
 use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart};
-use bonfire_domain::view::CheckpointDocument;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::network::Network;
+use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use bonfire_engine::export::{onnx, pytorch};
+use bonfire_engine::pretrained;
 use bonfire_store::AtomicFile;
 use safetensors::tensor::TensorView;
 use safetensors::{Dtype, SafeTensors};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::args::{ExportWeights, Global, WeightsFormat};
@@ -80,22 +83,28 @@ async fn export_model(
     let part = weights_part(manifest, document)?;
     let failed = cannot_write(&args.file);
     let mut output = AtomicFile::create(&args.file).map_err(&failed)?;
-    match args.format {
+    let pretrained = match args.format {
+        WeightsFormat::Onnx => None,
+        _ => read_pretrained(link, document, part, &trial).await?,
+    };
+    match (args.format, pretrained) {
+        // The same file serves bonfire and PyTorch.
+        (_, Some(weights)) => output.write_all(&weights).map_err(&failed)?,
         // The weights may be larger than the memory.
-        WeightsFormat::Bonfire => {
+        (WeightsFormat::Bonfire, _) => {
             let write = |chunk: &[u8]| output.write_all(chunk).map_err(&failed);
             read_part(link, &document.trial, part, write).await?;
         }
-        WeightsFormat::Pytorch if trial.spec["model"]["kind"] == "trees" => {
+        (WeightsFormat::Pytorch, _) if trial.spec["model"]["kind"] == "trees" => {
             return Err(Failure::invalid("PyTorch has no trees").hint("use --format onnx"));
         }
-        WeightsFormat::Pytorch => {
+        (WeightsFormat::Pytorch, _) => {
             let weights = pytorch::convert(&read(link, document, part).await?)
                 .map_err(|e| Failure::failed(format!("the weights are damaged: {e}")))?;
             output.write_all(&weights).map_err(&failed)?;
             description["format"] = json!("pytorch");
         }
-        WeightsFormat::Onnx => {
+        (WeightsFormat::Onnx, _) => {
             let weights = read(link, document, part).await?;
             let weights = onnx::convert(&weights, &description, ModelColumns::null_texts)
                 .map_err(Failure::failed)?;
@@ -119,6 +128,39 @@ fn is_description(path: &Path) -> bool {
     let text = std::fs::read(path).unwrap_or_default();
     let found: Value = serde_json::from_slice(&text).unwrap_or_default();
     found.get("checkpoint").is_some() && found.get("spec_digest").is_some()
+}
+
+/// The weights of a pretrained model in one file with its network and its tokenizer. `None` for other models.
+///
+/// # Errors
+/// A file is missing or damaged.
+pub async fn read_pretrained(
+    link: &Link,
+    of: &CheckpointDocument,
+    part: &CheckpointPart,
+    trial: &TrialDocument,
+) -> Result<Option<Vec<u8>>, Failure> {
+    let Ok(network) = Network::deserialize(&trial.spec["model"]["network"]) else {
+        return Ok(None);
+    };
+    let get = async |blob: BlobRef| {
+        let content = link.fleet.blobs().get(blob.digest, blob.bytes).await;
+        content.map_err(|e| Failure::from(e).context("the pretrained network"))
+    };
+    let tokenizer = match network.tokenizer {
+        Some(blob) => Some(String::from_utf8_lossy(&get(blob).await?).into_owned()),
+        None => None,
+    };
+    let (published, trained) = (get(network.weights).await?, read(link, of, part).await?);
+    let weights = pretrained::export(
+        &network.architecture,
+        &published,
+        &trained,
+        tokenizer.as_deref(),
+    );
+    weights
+        .map(Some)
+        .map_err(|e| Failure::failed(format!("the weights are damaged: {e}")))
 }
 
 pub async fn read(

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_data::{ModelColumns, RequestEncoder};
-use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::meaning::Categories;
 use bonfire_engine::{Batch, BatchInput, BatchTarget, FastPredictor, Predictor};
 use serde_json::{Map, Value, json};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::Problem;
 use super::features::JoinedViews;
@@ -20,6 +20,8 @@ use crate::output::errors::Failure;
 
 /// Maximum number of waiting requests.
 const QUEUE_MAX: usize = 1_024;
+/// Maximum number of requests whose images are decoded at the same time. A small one may need hundreds of megabytes.
+const ENCODING_MAX: usize = 4;
 /// Maximum number of notes in a response.
 const NOTES_MAX: usize = 20;
 const PREDICT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +40,7 @@ pub struct ModelMetadata {
     pub classes: Categories,
     pub rule: ClassRule,
     /// `None` for a program, which gets the rows as they are.
-    pub encoder: Option<RequestEncoder>,
+    pub encoder: Option<Arc<RequestEncoder>>,
 }
 
 impl ModelMetadata {
@@ -127,7 +129,8 @@ impl ServedModel {
                 _ => Categories::default(),
             },
             rule: ClassRule::of(trained, &columns.output),
-            encoder: (!trained.is_program()).then(|| RequestEncoder::new(columns.clone())),
+            encoder: (!trained.is_program())
+                .then(|| Arc::new(RequestEncoder::new(columns.clone()))),
             columns,
             version,
         });
@@ -171,10 +174,14 @@ impl ServedModel {
                 }
                 Input::Raw(rows)
             }
-            Some(encoder) => {
-                let batch = encoder.encode(rows);
-                Input::Encoded(batch.map_err(|e| Problem::bad_request(e.to_string()))?)
-            }
+            Some(encoder) => Input::Encoded(
+                match model.columns.encodings.first().and_then(Encoding::input) {
+                    Some(_) => encode_slowly(Arc::clone(encoder), rows).await?,
+                    None => encoder
+                        .encode(rows)
+                        .map_err(|e| Problem::bad_request(e.to_string()))?,
+                },
+            ),
         };
         let predictions = self.compute(count, input).await?;
         model
@@ -202,6 +209,20 @@ impl ServedModel {
             Err(_) => Err(PredictError::Timeout),
         }
     }
+}
+
+/// Decodes images or divides texts into tokens on another thread, so that the server stays responsive.
+async fn encode_slowly(encoder: Arc<RequestEncoder>, rows: Rows) -> Result<Batch, Problem> {
+    static TURNS: Semaphore = Semaphore::const_new(ENCODING_MAX);
+    let turn = TURNS.acquire().await;
+    let encoded = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        encoder.encode(rows)
+    });
+    let encoded = encoded
+        .await
+        .map_err(|e| PredictError::Failed(e.to_string()))?;
+    encoded.map_err(|e| Problem::bad_request(e.to_string()))
 }
 
 fn run_batches(

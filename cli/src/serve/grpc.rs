@@ -20,7 +20,9 @@ use serde_json::Value;
 use tonic::{Code, Request, Response, Status};
 
 use super::limits::check_id;
-use super::tensors::read::{ExpectedInputs, TOO_MANY_VALUES, decode, decode_content, float};
+use super::tensors::read::{
+    ExpectedInputs, TOO_MANY_VALUES, bytes_value, decode, decode_content, float,
+};
 use super::tensors::{self, InferRequest, Tensor};
 use super::versions::Prediction;
 use super::{BODY_BYTES_MAX, ModelPath, Problem, Server, requested_versions};
@@ -50,7 +52,7 @@ impl From<Problem> for Status {
 fn values_of(contents: InferTensorContents, values_max: usize) -> Result<Vec<Value>, String> {
     let texts = contents.bytes_contents.iter();
     let values: Vec<Value> = texts
-        .map(|text| Value::from(String::from_utf8_lossy(text)))
+        .map(|bytes| bytes_value(bytes))
         .chain(contents.bool_contents.into_iter().map(Value::from))
         .chain(contents.int_contents.into_iter().map(Value::from))
         .chain(contents.int64_contents.into_iter().map(Value::from))

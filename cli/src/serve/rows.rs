@@ -1,15 +1,17 @@
-//! `/v1/predict` and `/v1/labels`: predictions for plain JSON rows, and their labels.
+//! `/v1/predict` and `/v1/labels`: predictions for plain JSON rows or an image, and their labels.
 
 use std::sync::atomic::Ordering;
 
 use axum::Json;
 use axum::extract::State;
+use bonfire_data::is_encoded_image;
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::body::Unpacked;
 use super::limits::{self, Limited, RequestId};
+use super::tensors::read::bytes_value;
 use super::versions::Prediction;
 use super::{Problem, Server, features, recent};
 
@@ -23,12 +25,23 @@ pub(super) async fn predict(
         id: RequestId,
         rows: Limited<Map<String, Value>>,
     }
-    let body = limits::standard_json(&body);
-    let Body { id, rows } = limits::parse(&body).map_err(|e| {
-        Problem::bad_request(format!("the body needs \"rows\", a list of objects: {e}"))
-    })?;
-    let mut rows = rows.0;
     let versions = server.versions();
+    let (id, mut rows) = match versions.current.model.columns.encoded_images() {
+        Some(column) if is_encoded_image(&body) => {
+            let row = Map::from_iter([(column.to_owned(), bytes_value(&body))]);
+            (RequestId::default(), vec![row])
+        }
+        images => {
+            let body = limits::standard_json(&body);
+            let Body { id, rows } = limits::parse(&body).map_err(|e| {
+                let or_image = images.map_or("", |_| "must be a JPEG, PNG or WebP image, or ");
+                Problem::bad_request(format!(
+                    "the body {or_image}needs \"rows\", a list of objects: {e}"
+                ))
+            })?;
+            (id, rows.0)
+        }
+    };
     let fleet = server.fleet.as_ref();
     features::fill(fleet, &versions.current.model, &mut rows).await?;
     if let Some(candidate) = &versions.candidate {

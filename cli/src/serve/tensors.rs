@@ -86,7 +86,7 @@ impl InferRequest {
             }
             for (row, values) in rows.iter_mut().zip(input.data.chunks(width.max(1))) {
                 let value = match kind {
-                    ColumnKind::Image => Value::Array(values.to_vec()),
+                    ColumnKind::Image if !is_text => Value::Array(values.to_vec()),
                     _ => values[0].clone(),
                 };
                 row.insert(name.to_owned(), value);
@@ -213,7 +213,7 @@ pub fn output_tensors(model: &ModelMetadata, predictions: &[f32]) -> Vec<Tensor>
 /// Data type and shape of a column's tensor; -1 is the number of rows.
 fn describe(columns: &ModelColumns, kind: ColumnKind) -> (&'static str, Vec<i64>) {
     match (kind, &columns.input) {
-        (ColumnKind::Image, InputShape::Image(sides)) => {
+        (ColumnKind::Image, InputShape::Image(sides)) if columns.encoded_images().is_none() => {
             let pixels: u32 = sides.iter().product();
             ("FP32", vec![-1, pixels.into()])
         }

@@ -1,10 +1,10 @@
-//! `init`: creates a spec for a table, or an example that is included in the binary.
+//! `init`: creates a spec for a table or a folder of images, or an example that is included in the binary.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use bonfire_data::{ImportOptions, peek};
+use bonfire_data::{ImportOptions, Peek, peek};
 use bonfire_domain::draft::{Draft, Table, draft};
 use bonfire_domain::spec::{Reading, check};
 use serde_json::json;
@@ -56,16 +56,22 @@ fn for_table(
     label: Option<&str>,
     reading: Reading,
 ) -> Result<(String, serde_json::Value, String), Failure> {
-    let dataset = file.to_str();
-    let dataset =
-        dataset.ok_or_else(|| Failure::invalid("a spec can only contain paths in UTF-8"))?;
+    let name_of = |path: &Path| {
+        let name = path.to_str().map(str::to_owned);
+        name.ok_or_else(|| Failure::invalid("a spec can only contain paths in UTF-8"))
+    };
     let title = file.file_name().and_then(|name| name.to_str());
     let title = title.map_or("", |name| name.split('.').next().unwrap_or(name));
     let options = ImportOptions {
         reading,
+        needs_images: true,
         ..ImportOptions::default()
     };
-    let peeked = peek(file, &options)?;
+    let (source, valid, peeked) = match image_splits(file, &options) {
+        Some((train, valid, peeked)) => (train, Some(name_of(&valid)?), peeked),
+        None => (file.to_owned(), None, peek(file, &options)?),
+    };
+    let dataset = &name_of(&source)?;
     // Notes about single columns follow when the spec is run.
     let of_file = peeked
         .notices
@@ -74,6 +80,7 @@ fn for_table(
     notices(&of_file.map(ToString::to_string).collect::<Vec<_>>());
     let table = Table {
         dataset,
+        valid: valid.as_deref(),
         title,
         reading: &options.reading,
         columns: &peeked.columns,
@@ -87,7 +94,14 @@ fn for_table(
         text,
     } = draft(&table, label).map_err(|why| {
         let failure = Failure::invalid(format!("{dataset}: {why}"));
+        let names = peeked.columns.iter().map(|column| column.name.as_str());
         match label {
+            _ if names.filter(|name| *name != "label").eq(["image", "file"]) => {
+                failure.hint(format!(
+                    "put at least two images of each class into a folder of its own, such as {}",
+                    source.join("cat").display()
+                ))
+            }
             Some(_) => failure,
             None => failure.hint("name the column to predict with --label COLUMN"),
         }
@@ -111,6 +125,26 @@ fn for_table(
     };
     let document = json!({ "spec": path, "label": label, "task": task.name() });
     Ok((path, document, summary))
+}
+
+/// The folders with the training and the validation images, and what the first contains, if `folder` has both.
+fn image_splits(folder: &Path, options: &ImportOptions) -> Option<(PathBuf, PathBuf, Peek)> {
+    let first = |names: &[&str]| {
+        names
+            .iter()
+            .map(|name| folder.join(name))
+            .find(|path| path.is_dir())
+    };
+    let (train, valid) = (
+        first(&["train", "training"])?,
+        first(&["valid", "validation", "val", "dev", "test"])?,
+    );
+    let with_labels = |folder: &Path| {
+        let has_labels = |peeked: &Peek| matches!(&peeked.columns[..], [images, _label, _file] if images.has_encoded_images());
+        peek(folder, options).ok().filter(has_labels)
+    };
+    let peeked = with_labels(&valid).and_then(|_| with_labels(&train))?;
+    Some((train, valid, peeked))
 }
 
 /// Creates a new file. Fails if it exists.

@@ -225,7 +225,11 @@ fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
     image.is_relative().then(|| file.folder().join(image))
 }
 
-async fn send(
+/// Uploads a file.
+///
+/// # Errors
+/// It cannot be read, the fleet cannot store it, Ctrl-C.
+pub async fn send(
     link: &Link,
     path: &Path,
     title: &'static str,

@@ -252,8 +252,7 @@ impl SpecFile {
 
     /// Import options in the spec.
     pub fn import_options(&self) -> ImportOptions {
-        let data = self.spec.data.as_ref();
-        data.map(ImportOptions::of).unwrap_or_default()
+        ImportOptions::of_spec(&self.spec)
     }
 
     /// Assumptions about the data, one sentence each.

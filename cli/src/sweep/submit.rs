@@ -18,7 +18,7 @@ use crate::dataset::{feature, not_from_files};
 use crate::output::errors::{Exit, Failure};
 use crate::output::notices;
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, origin, program};
+use crate::sweep::{findings, origin, pretrained, program};
 
 /// A spec whose rows are in the fleet.
 #[derive(Clone, Debug)]
@@ -39,8 +39,9 @@ pub async fn prepare(
     file: &SpecFile,
     signals: &mut Signals,
 ) -> Result<Submission, Failure> {
-    let mut spec = file.spec.clone();
     check_names(link, file).await?;
+    let file = &pretrained::upload(link, file, signals).await?;
+    let mut spec = file.spec.clone();
     for view in file.join_settings().map_or(&[][..], |data| &data.join) {
         feature::find(link, view)
             .await

@@ -10,7 +10,7 @@ use crate::dataset::files::total_bytes;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{json, note, notices, print_result};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, submit};
+use crate::sweep::{findings, pretrained, submit};
 
 /// Checks a spec, alone and against its data.
 ///
@@ -41,6 +41,7 @@ pub async fn check_data(
     global: &Global,
     file: &SpecFile,
 ) -> Result<Option<DatasetSummary>, Failure> {
+    let file = &pretrained::find(file).await?.file;
     let summary = match file.check_data()? {
         Some(summary) => {
             notices(&file.notices(&summary));

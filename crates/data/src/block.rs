@@ -1,16 +1,29 @@
 //! Typed access to the columns of a block of rows, for hashing, statistics and preparation.
 
+use bonfire_spec::dataset::{BLOCK_ROWS, ENCODED, IMAGE_BLOCK_ROWS};
+
 use crate::arrow::array::{
-    Array, AsArray, FixedSizeBinaryArray, Float64Array, LargeStringArray, RecordBatch,
+    Array, AsArray, FixedSizeBinaryArray, Float64Array, LargeBinaryArray, LargeStringArray,
+    RecordBatch,
 };
 use crate::arrow::datatypes::{DataType, Float64Type};
 use crate::number;
+
+/// The number of rows in the blocks of a dataset whose columns have these widths.
+pub(crate) fn block_rows(mut widths: impl Iterator<Item = u32>) -> usize {
+    match widths.any(|width| width == ENCODED) {
+        true => IMAGE_BLOCK_ROWS as usize,
+        false => BLOCK_ROWS as usize,
+    }
+}
 
 /// A column of a block.
 pub(crate) enum Values<'a> {
     Numbers(&'a Float64Array),
     Texts(&'a LargeStringArray),
     Pixels(Pixels<'a>),
+    /// JPEG, PNG or WebP images.
+    Encoded(&'a LargeBinaryArray),
 }
 
 impl<'a> Values<'a> {
@@ -22,6 +35,7 @@ impl<'a> Values<'a> {
         match array.data_type() {
             DataType::Float64 => Some(Values::Numbers(array.as_primitive::<Float64Type>())),
             DataType::LargeUtf8 => Some(Values::Texts(array.as_string::<i64>())),
+            DataType::LargeBinary => Some(Values::Encoded(array.as_binary::<i64>())),
             DataType::FixedSizeBinary(size) => {
                 let size = u32::try_from(*size).ok()?;
                 let pixel_bytes = size.checked_div(width)?;
@@ -41,6 +55,7 @@ impl<'a> Values<'a> {
             Values::Numbers(a) => a.is_null(row),
             Values::Texts(a) => a.is_null(row),
             Values::Pixels(p) => p.array.is_null(row),
+            Values::Encoded(a) => a.is_null(row),
         }
     }
 
@@ -49,7 +64,7 @@ impl<'a> Values<'a> {
         match self {
             Values::Numbers(numbers) => number::text(numbers.value(row)),
             Values::Texts(texts) => texts.value(row).to_owned(),
-            Values::Pixels(_) => String::new(),
+            Values::Pixels(_) | Values::Encoded(_) => String::new(),
         }
     }
 }

@@ -4,18 +4,19 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use crate::arrow::array::RecordBatch;
-use bonfire_spec::dataset::{BLOCK_ROWS, DatasetFile, DatasetManifest};
+use bonfire_spec::dataset::{DatasetFile, DatasetManifest};
 use bonfire_spec::id::Digest;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
+use crate::block::block_rows;
 use crate::error::DataError;
 use crate::source::run_decoder;
 
 /// Returns the local path of a file by its digest.
 pub type BlobPath<'a> = &'a dyn Fn(&Digest) -> PathBuf;
 
-/// Reads some columns of a dataset in blocks of 4,096 rows.
+/// Reads some columns of a dataset in blocks of 4,096 rows, or fewer if one of them has encoded images.
 pub(crate) struct BlockReader<'a> {
     dataset: &'a DatasetManifest,
     blob: BlobPath<'a>,
@@ -92,11 +93,9 @@ impl<'a> BlockReader<'a> {
         let path = (self.blob)(&file.blob.digest);
         let opened = File::open(&path).map_err(|e| DataError::read(&path, e))?;
         check_size(&path, &opened, file.blob.bytes)?;
-        let names = self
-            .columns
-            .iter()
-            .filter_map(|c| self.dataset.columns.get(*c))
-            .map(|c| c.name.as_str());
+        let columns = (self.columns.iter()).filter_map(|c| self.dataset.columns.get(*c));
+        let rows = block_rows(columns.clone().map(|c| c.width));
+        let names = columns.map(|c| c.name.as_str());
         let reader = run_decoder(&path, || {
             let builder = ParquetRecordBatchReaderBuilder::try_new(opened)?;
             let schema = builder.parquet_schema();
@@ -104,10 +103,7 @@ impl<'a> BlockReader<'a> {
                 .filter(|i| self.columns.contains(i))
                 .collect::<Vec<_>>();
             let mask = ProjectionMask::leaves(schema, leaves);
-            builder
-                .with_projection(mask)
-                .with_batch_size(BLOCK_ROWS as usize)
-                .build()
+            builder.with_projection(mask).with_batch_size(rows).build()
         });
         let reader = reader.map_err(|e| DataError::damaged(&path, e))?;
         let schema = crate::arrow::array::RecordBatchReader::schema(&reader);

@@ -2,27 +2,33 @@
 //! kind's type.
 //!
 //! Numeric columns become f64 (missing values and NaN become null), categorical and text columns UTF-8, and images fixed-size bytes: one
-//! byte per pixel if the source has bytes, otherwise an f32.
+//! byte per pixel if the source has bytes, otherwise an f32. Encoded images are stored as they are.
 
+mod encoded;
 mod image;
 mod infer;
+mod planner;
 mod profile;
 mod values;
 
 use std::sync::Arc;
 
-use crate::arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch};
+use crate::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use crate::arrow::compute::{concat_batches, filter_record_batch};
 use crate::arrow::datatypes::{DataType, Field, Schema as ArrowSchema, SchemaRef};
 use crate::arrow::error::ArrowError;
+use bonfire_spec::dataset::ENCODED;
 use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::{Map, Value};
 
+pub(crate) use self::encoded::{Images, is_image_struct};
 pub(crate) use self::infer::SchemaInference;
+pub(crate) use self::profile::is_bytes;
 use self::values::InvalidRows;
 pub use self::values::bytes_as_text;
 pub(crate) use self::values::{as_text, json_text, text_as_number};
+use crate::block::block_rows;
 use crate::date::DateFormat;
 use crate::error::DataError;
 use crate::nulls::NullValues;
@@ -34,7 +40,7 @@ use crate::source::{ImportLog, RawChunk, RawColumn, RawRows};
 pub(crate) struct ColumnPlan {
     pub name: String,
     pub kind: ColumnKind,
-    /// Numbers per row: 1, or the number of pixels of an image.
+    /// Numbers per row: 1, the number of pixels of an image, or [`ENCODED`].
     pub width: u32,
     /// Whether the user chose the kind. Integers may then be rounded to f64.
     pub forced: bool,
@@ -57,10 +63,15 @@ pub(crate) enum NumberFormat {
 }
 
 impl ColumnPlan {
+    pub fn is_encoded(&self) -> bool {
+        self.width == ENCODED
+    }
+
     pub fn stored_type(&self) -> DataType {
         match self.kind {
             ColumnKind::Numeric => DataType::Float64,
             ColumnKind::Categorical | ColumnKind::Text => DataType::LargeUtf8,
+            ColumnKind::Image if self.is_encoded() => DataType::LargeBinary,
             ColumnKind::Image => {
                 let pixel = if self.has_byte_pixels { 1 } else { 4 };
                 DataType::FixedSizeBinary(i32::try_from(self.width).unwrap_or(i32::MAX / 4) * pixel)
@@ -76,6 +87,7 @@ pub(crate) struct Schema {
     pub file_schema: SchemaRef,
     /// The decimal separator of numbers that are written as text. `None` if all of them are the same with either separator.
     pub decimal: Option<Decimal>,
+    pub images: Images,
 }
 
 impl Schema {
@@ -89,7 +101,16 @@ impl Schema {
             plans,
             file_schema,
             decimal: None,
+            images: Images::OfSource,
         }
+    }
+
+    pub fn has_encoded_images(&self) -> bool {
+        self.plans.iter().any(ColumnPlan::is_encoded)
+    }
+
+    pub fn block_rows(&self) -> usize {
+        block_rows(self.plans.iter().map(|plan| plan.width))
     }
 
     /// Whether dates begin with the day, such as 25/02/2024. False if the dates in any column begin with the month.
@@ -105,7 +126,7 @@ impl Schema {
 
     /// Converts the chunks of one block into a batch of the stored types.
     ///
-    /// - `log`: collects the rows that are skipped because of an invalid value, if that is allowed.
+    /// - `log`: collects the rows that are skipped because of an unreadable image, or of an invalid value if that is allowed.
     ///
     /// # Errors
     /// The first value that does not fit its column, with its position.
@@ -122,12 +143,16 @@ impl Schema {
                 continue;
             };
             let mut arrays: Vec<ArrayRef> = Vec::with_capacity(columns.len());
-            let mut invalid_rows = InvalidRows::new(log.is_some_and(ImportLog::skips_rows));
+            let mut invalid_rows =
+                InvalidRows::new(log.is_some_and(ImportLog::skips_rows), log.is_some());
             for (plan, raw) in self.plans.iter().zip(columns) {
                 let array = match plan.kind {
                     ColumnKind::Numeric => values::to_numbers(raw, plan, &mut invalid_rows),
                     ColumnKind::Categorical | ColumnKind::Text => {
                         values::to_texts(raw, plan, &mut invalid_rows)
+                    }
+                    ColumnKind::Image if plan.is_encoded() => {
+                        encoded::to_images(raw, plan, (&chunk, self.images), &mut invalid_rows)
                     }
                     ColumnKind::Image => image::pixels(raw, plan),
                 };
@@ -136,13 +161,20 @@ impl Schema {
             let batch = RecordBatch::try_new(self.file_schema.clone(), arrays);
             let failed = |e: ArrowError| DataError::source(&chunk.file, e.to_string());
             let mut batch = batch.map_err(failed)?;
-            if let Some(log) = log.filter(|_| !invalid_rows.rows.is_empty()) {
-                for (row, (column, problem)) in &invalid_rows.rows {
+            let InvalidRows { rows, images, .. } = invalid_rows;
+            if let Some(log) = log.filter(|_| rows.len() + images.len() > 0) {
+                for (row, (column, problem)) in
+                    rows.iter().filter(|(row, _)| !images.contains_key(row))
+                {
                     let error = chunk.error(*row, column, problem);
                     log.skip_row(error, || row_as_json(columns, &names, *row))?;
                 }
-                let is_kept =
-                    (0..chunk.rows).map(|row| Some(!invalid_rows.rows.contains_key(&row)));
+                for (row, (column, problem)) in &images {
+                    let error = chunk.error(*row, column, problem);
+                    log.skip_image(error, row_as_json(columns, &names, *row))?;
+                }
+                let is_kept = |row| Some(!rows.contains_key(&row) && !images.contains_key(&row));
+                let is_kept = (0..chunk.rows).map(is_kept);
                 batch = filter_record_batch(&batch, &BooleanArray::from_iter(is_kept))
                     .map_err(failed)?;
             }
@@ -190,6 +222,10 @@ fn row_as_json(columns: &[RawColumn], names: &[String], row: usize) -> String {
     let value = |column: &RawColumn| match column {
         RawColumn::Cells(cells) if cells.is_valid(row) => cells.value(row).into(),
         RawColumn::Json(values) => values[row].clone(),
+        RawColumn::Array(array) if array.is_valid(row) => array
+            .as_string_opt::<i64>()
+            .map(|texts| texts.value(row))
+            .into(),
         _ => Value::Null,
     };
     let values = names.iter().cloned().zip(columns.iter().map(value));

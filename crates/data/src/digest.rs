@@ -5,16 +5,19 @@ use std::path::Path;
 use bonfire_spec::Digest;
 
 use crate::error::DataError;
-use crate::source::{ImportLog, find_files};
+use crate::source::{Format, ImportLog, find_files, images_digest};
 
 /// The digest of a source's bytes, as stored in `source_digest` of the manifest.
 ///
 /// # Errors
 /// The source does not exist, or a file cannot be read.
 pub fn source_digest(source: &Path) -> Result<Digest, DataError> {
-    let (_, files) = find_files(source)?;
+    let files = find_files(source, false)?;
+    if files.format == Format::Images {
+        return Ok(images_digest(source, &files.paths));
+    }
     let log = ImportLog::default();
-    for file in &files {
+    for file in &files.paths {
         log.hash_file(file)?;
     }
     Ok(log.digest())

@@ -11,7 +11,7 @@ use bonfire_spec::dataset::{BLOCK_ROWS, Column, DatasetManifest};
 
 use self::pipeline::Pipeline;
 use crate::blob::{Output, OutputDir};
-use crate::convert::{Schema, SchemaInference};
+use crate::convert::{Images, Schema, SchemaInference};
 use crate::error::{DataError, SkippedRow};
 use crate::notice::Notice;
 use crate::options::ImportOptions;
@@ -30,10 +30,11 @@ pub enum Progress {
 
 /// Reads a source as a stream and writes it as a dataset version. Also returns its assumptions and the rows that it skipped.
 ///
-/// - `source`: a file (CSV, Parquet, JSON, a workbook or text), or a folder or pattern of files in one format, read in path order.
+/// - `source`: a file (CSV, Parquet, JSON, a workbook, text or an image), or a folder or pattern of files in one format, read in path order.
 ///
 /// Column kinds are inferred from the first 4,096 rows. If one of the columns is missing or empty there, or a later row does not fit, they
-/// are inferred from all rows, and the import starts again. Memory does not grow with the number of rows.
+/// are inferred from all rows, and the import starts again. Memory does not grow with the number of rows. Rows whose
+/// encoded image cannot be read are always skipped.
 ///
 /// # Errors
 /// The first file, row and column that cannot be read or whose kind is unclear, an empty source, an unwritable `out`, or
@@ -50,7 +51,7 @@ pub fn import(
 
 /// The size of the files of a source; 0 if there are none.
 pub fn source_bytes(source: &Path) -> u64 {
-    let (_, files) = find_files(source).ok().unzip();
+    let files = find_files(source, false).ok().map(|files| files.paths);
     let sizes = files
         .into_iter()
         .flatten()
@@ -70,23 +71,26 @@ fn import_into(
     let mut rows = SourceReader::open(source, options)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let inference = infer_from_block(&rows, &mut block)?;
-    let is_all = row_count(&block) < BLOCK_ROWS;
+    let is_all = rows.has_ended();
     let mut typed = options.types.keys();
     let has_all_columns =
         !rows.may_have_more_columns() || typed.all(|name| inference.has_column(name));
     if is_all || (has_all_columns && inference.all_columns_have_values()) {
         let schema = inference.finish(&rows, options)?;
-        // Unless all rows have been seen, a value that does not fit may mean that the column has another kind.
-        match write(rows, &schema, block, is_all, options, out()?, progress) {
-            Err(DataError::Cell(_)) if !is_all => {}
-            result => return result,
+        // Encoded images need smaller blocks, and take so long that they should be read only once.
+        if !schema.has_encoded_images() {
+            // Unless all rows have been seen, a value that does not fit may mean that the column has another kind.
+            match write(rows, &schema, block, is_all, options, out()?, progress) {
+                Err(DataError::Cell(_)) if !is_all => {}
+                result => return result,
+            }
         }
     }
     let mut rows = SourceReader::open(source, options)?;
     let schema = infer_from_all(&mut rows, progress)?.finish(&rows, options)?;
     let notices = rows.log().notices();
     let mut rows = SourceReader::open(source, options)?;
-    let block = rows.read_block(BLOCK_ROWS as usize)?;
+    let block = rows.read_block(schema.block_rows())?;
     let (manifest, _, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
     Ok((manifest, notices, skipped))
 }
@@ -130,7 +134,7 @@ fn write(
     while !block.is_empty() {
         pipeline.add(schema.convert(block, log)?)?;
         report(&rows, progress)?;
-        block = rows.read_block(BLOCK_ROWS as usize)?;
+        block = rows.read_block(schema.block_rows())?;
     }
     let written = pipeline.finish()?;
     let manifest = DatasetManifest {
@@ -139,16 +143,19 @@ fn write(
         files: written.files,
         columns: written.columns,
         source: rows.path().display().to_string(),
-        source_digest: rows.log().digest(),
+        source_digest: rows.digest(),
         day_first: schema.is_day_first(),
         decimal: schema.decimal.map(|decimal| decimal.setting().to_owned()),
     };
     let log = rows.log();
-    let skipped = log.take_skipped();
+    let mut skipped = log.take_skipped();
+    if manifest.rows > 0 {
+        check_skipped(rows.path(), options, manifest.rows, &skipped)?;
+    }
+    skipped.extend(log.take_skipped_images());
     if manifest.rows == 0 && !skipped.is_empty() {
         return Err(unreadable(&rows, skipped));
     }
-    check_skipped(rows.path(), options, manifest.rows, &skipped)?;
     written.out.keep()?;
     Ok((manifest, log.notices(), skipped))
 }
@@ -167,10 +174,6 @@ fn report(
         true => Ok(()),
         false => Err(DataError::Cancelled),
     }
-}
-
-fn row_count(block: &[RawChunk]) -> u64 {
-    block.iter().map(|chunk| chunk.rows as u64).sum()
 }
 
 fn infer_from_block(
@@ -228,14 +231,22 @@ pub struct Peek {
     pub sample: RowSample,
 }
 
-/// Reads the beginning of a source.
+/// Reads the beginning of a source. Encoded images are not checked.
 ///
 /// # Errors
 /// See [`import`], for the rows read.
 pub fn peek(source: &Path, options: &ImportOptions) -> Result<Peek, DataError> {
     let mut rows = SourceReader::open(source, options)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
-    let schema = infer_from_block(&rows, &mut block)?.finish(&rows, options)?;
+    let mut schema = infer_from_block(&rows, &mut block)?.finish(&rows, options)?;
+    if options.needs_images && rows.other_images > 0 && !schema.has_encoded_images() {
+        rows.log().note(Notice::source(format!(
+            "the images in {0} are not read, because it also has {1}; to read them instead, use the pattern '{0}/**/*'",
+            source.display(),
+            rows.first_file().display()
+        )));
+    }
+    schema.images = Images::Unread;
     let batch = schema.convert(block, Some(rows.log()))?;
     let mut statistics = DatasetStatistics::new(&schema.plans);
     statistics.add(&batch);
@@ -248,7 +259,7 @@ pub fn peek(source: &Path, options: &ImportOptions) -> Result<Peek, DataError> {
     };
     let estimate =
         u128::from(bytes) * u128::from(rows_read) / u128::from(rows.log().bytes().max(1));
-    let is_all = seen < BLOCK_ROWS || rows.read_block(1)?.is_empty();
+    let is_all = rows.read_block(1)?.is_empty();
     let expected = if is_all {
         seen
     } else {

@@ -7,6 +7,7 @@
 
 mod arrow;
 mod asof;
+mod augment;
 mod blob;
 mod block;
 mod block_reader;
@@ -18,6 +19,7 @@ mod derive;
 mod digest;
 mod error;
 mod import;
+mod input_format;
 mod ipc;
 mod loader;
 mod notice;
@@ -26,6 +28,7 @@ mod number;
 mod options;
 mod order;
 mod permute;
+mod picture;
 mod prepare;
 mod prepared;
 mod remote;
@@ -33,9 +36,11 @@ mod sample;
 mod source;
 mod stats;
 mod table;
+mod tokenizer;
 mod version;
 
 pub use asof::{FeatureView, TimedDataset, join};
+pub use augment::Augmenter;
 pub use blob::{Output, Sink};
 pub use block_reader::BlobPath;
 pub use changes::changes;
@@ -49,9 +54,13 @@ pub use loader::{BatchRequest, Loader};
 pub use notice::Notice;
 pub use options::ImportOptions;
 pub use order::{Order, shard_positions, window_blocks};
-pub use prepare::{EncodedRows, ModelColumns, RequestEncoder, prepare};
+pub use picture::is_encoded_image;
+pub use prepare::{
+    EncodedRows, ModelColumns, RequestEncoder, prepare, prepare_features, prepare_from_features,
+};
 pub use prepared::Prepared;
 pub use remote::{BlobReader, PieceLimits, RemotePart};
 pub use sample::{RowSample, SampleLabels};
 pub use source::{COMPRESSED, EXTENSIONS};
 pub use table::{Cell, Table, TableFormat, TableWriter, read_table, write_table};
+pub use tokenizer::Tokenizer;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bonfire_spec::batch::Batch;
 
+use crate::augment::Augmenter;
 use crate::error::DataError;
 use crate::order::Order;
 use crate::prepared::Prepared;
@@ -55,11 +56,16 @@ impl Loader {
     pub fn start(
         prepared: Arc<Prepared>,
         order: Order,
+        augmenter: Option<Augmenter>,
         requests: impl Iterator<Item = BatchRequest> + Send + 'static,
     ) -> std::io::Result<Loader> {
-        let row_bytes = prepared.row_bytes();
+        let row_bytes = prepared.batch_row_bytes();
         Loader::spawn(requests, row_bytes, Arc::default(), move |request| {
-            Ok(prepared.train_batch(&order, request.epoch, request.positions.clone()))
+            let mut batch = prepared.train_batch(&order, request.epoch, request.positions.clone());
+            if let Some(augmenter) = augmenter {
+                augmenter.apply(&order, request, &mut batch);
+            }
+            Ok(batch)
         })
     }
 
@@ -74,12 +80,17 @@ impl Loader {
     pub fn start_remote(
         part: Arc<RemotePart>,
         order: Option<Order>,
+        augmenter: Option<Augmenter>,
         requests: impl Iterator<Item = BatchRequest> + Clone + Send + 'static,
     ) -> std::io::Result<Loader> {
-        let (row_bytes, is_dropped) = (part.row_bytes(), Arc::<AtomicBool>::default());
+        let (row_bytes, is_dropped) = (part.batch_row_bytes(), Arc::<AtomicBool>::default());
         let mut rows = RowStream::start(part, order, requests.clone(), Arc::clone(&is_dropped))?;
         Loader::spawn(requests, row_bytes, is_dropped, move |request| {
-            rows.next_batch(request.positions.end - request.positions.start)
+            let mut batch = rows.next_batch(request.positions.end - request.positions.start)?;
+            if let Some((augmenter, order)) = augmenter.zip(order) {
+                augmenter.apply(&order, request, &mut batch);
+            }
+            Ok(batch)
         })
     }
 
@@ -224,7 +235,7 @@ mod tests {
     #[test]
     fn batches_come_in_the_requested_order() {
         let (prepared, order) = (prepared(), Order::new(10, 1, 3));
-        let mut loader = Loader::start(prepared.clone(), order, requests(600)).unwrap();
+        let mut loader = Loader::start(prepared.clone(), order, None, requests(600)).unwrap();
         for request in requests(600) {
             let (answered, batch) = loader.next().unwrap();
             assert_eq!(answered, request);
@@ -255,7 +266,7 @@ mod tests {
     #[test]
     fn dropping_the_loader_stops_its_thread() {
         let order = Order::new(10, 1, 3);
-        let mut loader = Loader::start(prepared(), order, requests(u64::MAX)).unwrap();
+        let mut loader = Loader::start(prepared(), order, None, requests(u64::MAX)).unwrap();
         assert_eq!(loader.next().unwrap().0.positions, 0..2);
         drop(loader); // returns, or the test never ends
     }

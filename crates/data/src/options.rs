@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_spec::dataset::DatasetManifest;
 use bonfire_spec::glob;
-use bonfire_spec::spec::{self, ColumnKind, DataSpec};
+use bonfire_spec::spec::{self, ColumnKind, DataSpec, ModelSpec, Spec};
 
 use crate::nulls::NullValues;
 use crate::number::Decimal;
@@ -30,6 +30,10 @@ pub struct ImportOptions {
     pub label: Option<String>,
     /// The column with the images. All its lists must have the same length. Other columns become text if their lists differ.
     pub image: Option<String>,
+    /// Whether a model needs encoded images. Names of image files in the column `image` are then replaced by the files. Without this
+    /// column and any other images, that is done in the first column that names existing files. A folder is read as images even if it also
+    /// has text files.
+    pub needs_images: bool,
     /// Columns or patterns to use. If empty, all columns are used.
     pub features: Vec<String>,
     /// Columns or patterns that are not used. Problems in them do not cause an error.
@@ -62,12 +66,28 @@ impl ImportOptions {
             default_decimal: None,
             label: data.label.clone(),
             image: data.image.as_ref().map(|image| image.column.clone()),
+            needs_images: data
+                .image
+                .as_ref()
+                .is_some_and(spec::ImageColumn::is_encoded),
             features,
             drop: data.drop.clone(),
             named: named.cloned().collect(),
             unreadable_max: None,
             keeps_lines: data.label.is_none(),
         }
+    }
+
+    /// The options of a spec with data. A model that needs images may leave it to the data in which column they are.
+    pub fn of_spec(spec: &Spec) -> ImportOptions {
+        let Some(data) = &spec.data else {
+            return ImportOptions::default();
+        };
+        let mut options = ImportOptions::of(data);
+        let may_read_images =
+            matches!(spec.model, ModelSpec::Cnn { .. } | ModelSpec::Pretrained(_));
+        options.needs_images |= may_read_images && data.image.is_none() && data.text.is_none();
+        options
     }
 
     /// Reads ambiguous dates and numbers, such as `05/02/2024` and `9,072`, as in another version. The settings in `reading` and the other
@@ -125,6 +145,8 @@ impl ImportOptions {
             encoding: given.encoding.clone(),
             sheet: given.sheet.clone(),
             named: named.chain(&self.named).cloned().collect(),
+            image: self.image.clone(),
+            label: self.label.clone(),
         }
     }
 }
@@ -144,6 +166,9 @@ pub(crate) struct Reading {
     pub lists: BTreeSet<String>,
     /// Columns that the user names.
     named: BTreeSet<String>,
+    /// The names for the columns of a folder with images.
+    pub image: Option<String>,
+    pub label: Option<String>,
 }
 
 impl Reading {

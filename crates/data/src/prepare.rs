@@ -5,6 +5,7 @@
 
 mod columns;
 mod encode;
+mod features;
 mod file;
 mod fit;
 mod groups;
@@ -22,6 +23,7 @@ mod value_map;
 mod windows;
 mod write;
 
+pub use features::prepare_features;
 pub use file::EncodedRows;
 pub use request::RequestEncoder;
 pub use unseen::ModelColumns;
@@ -33,6 +35,7 @@ use crate::blob::{Output, OutputDir};
 use crate::block_reader::BlobPath;
 use crate::error::DataError;
 use crate::import::Progress;
+use crate::prepared::Prepared;
 
 /// Prepares the training, validation and test rows of a dataset version.
 ///
@@ -54,6 +57,36 @@ pub fn prepare(
     out: impl Into<Output>,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
+    prepare_from_features(dataset, valid, preparation, &[], blob, out, progress)
+}
+
+/// Like [`prepare`], also for rows that have the features of a pretrained network.
+///
+/// - `features`: the results of [`prepare_features`] for each of [`Preparation::sources_of_features`].
+///
+/// # Errors
+/// As there.
+pub fn prepare_from_features(
+    dataset: &DatasetManifest,
+    valid: Option<&DatasetManifest>,
+    preparation: &Preparation,
+    features: &[PreparedManifest],
+    blob: BlobPath<'_>,
+    out: impl Into<Output>,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<PreparedManifest, DataError> {
+    let sources = preparation.sources_of_features();
+    if !sources
+        .iter()
+        .map(Preparation::key)
+        .eq(features.iter().map(|found| found.key))
+    {
+        return Err(DataError::request("the features belong to other rows"));
+    }
+    let features = features
+        .iter()
+        .map(|manifest| Prepared::open(manifest, blob));
+    let features = features.collect::<Result<Vec<_>, _>>()?;
     if dataset.version != preparation.version {
         let (have, want) = (dataset.version.short(), preparation.version.short());
         return Err(DataError::request(format!(
@@ -70,6 +103,7 @@ pub fn prepare(
         dataset,
         preparation,
         blob,
+        features: &features,
     };
     let manifest = if preparation.task == Task::LanguageModel {
         windows::prepare(&job, valid, &mut out, progress)?
@@ -86,6 +120,8 @@ struct Job<'a> {
     dataset: &'a DatasetManifest,
     preparation: &'a Preparation,
     blob: BlobPath<'a>,
+    /// The features of the dataset's rows, followed by those of the validation dataset. Empty if the rows need none.
+    features: &'a [Prepared],
 }
 
 /// Reports the progress of a job that reads the rows several times.

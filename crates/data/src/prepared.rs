@@ -9,6 +9,7 @@ use memmap2::Mmap;
 
 use crate::block_reader::{BlobPath, check_size};
 use crate::error::DataError;
+use crate::input_format::{InputFormat, floats};
 use crate::order::Order;
 
 /// Random access to training, validation and test rows. Processes that open the same files share the memory.
@@ -23,8 +24,9 @@ pub struct Prepared {
 /// How the bytes of a row become a part of a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
-    /// Input and target of a batch without rows.
-    empty: (Input, Target),
+    input: InputFormat,
+    /// That of a batch without rows.
+    target: Target,
     pub row_bytes: usize,
 }
 
@@ -60,9 +62,9 @@ impl Prepared {
         self.train.count
     }
 
-    /// Bytes of a row. A row takes about as much memory in a batch.
-    pub fn row_bytes(&self) -> u64 {
-        self.layout.row_bytes as u64
+    /// See [`Layout::batch_row_bytes`].
+    pub(crate) fn batch_row_bytes(&self) -> u64 {
+        self.layout.batch_row_bytes()
     }
 
     pub fn valid_rows(&self) -> u64 {
@@ -96,13 +98,19 @@ impl Prepared {
         self.batch(&self.train, rows)
     }
 
+    /// The stored bytes of a training row, without its target.
+    pub(crate) fn train_input(&self, row: u64) -> Option<&[u8]> {
+        let bytes = self.train.row(row, self.layout.row_bytes)?;
+        Some(&bytes[..bytes.len() - TARGET_BYTES])
+    }
+
     fn batch(&self, part: &Rows, rows: impl Iterator<Item = u64>) -> Batch {
         let mut batch = self.layout.empty_batch();
         for row in rows {
             let Some(bytes) = part.row(row, self.layout.row_bytes) else {
                 break;
             };
-            add_row(&mut batch, row, bytes);
+            self.layout.add_row(&mut batch, row, bytes);
         }
         batch
     }
@@ -112,9 +120,13 @@ impl Layout {
     /// # Errors
     /// The manifest contradicts itself.
     pub fn of(manifest: &PreparedManifest) -> Result<Layout, DataError> {
-        let (empty, bytes) = layout(&manifest.input, &manifest.output).ok_or_else(|| {
-            DataError::request("the input and the output of the prepared data do not fit together")
-        })?;
+        let input = InputFormat::of(&manifest.input, &manifest.encodings);
+        let (target, bytes) =
+            layout(&manifest.input, &input, &manifest.output).ok_or_else(|| {
+                DataError::request(
+                    "the input and the output of the prepared data do not fit together",
+                )
+            })?;
         if bytes != u64::from(manifest.row_bytes) {
             return Err(DataError::request(format!(
                 "prepared rows have {} bytes, but their shape needs {bytes}",
@@ -122,53 +134,47 @@ impl Layout {
             )));
         }
         let row_bytes = manifest.row_bytes as usize;
-        Ok(Layout { empty, row_bytes })
+        Ok(Layout {
+            input,
+            target,
+            row_bytes,
+        })
+    }
+
+    /// About how many bytes a row takes in a batch.
+    pub fn batch_row_bytes(&self) -> u64 {
+        (self.row_bytes * size_of::<f32>() / self.input.value_bytes()) as u64
     }
 
     pub fn empty_batch(&self) -> Batch {
-        let (input, target) = self.empty.clone();
         Batch {
-            input,
-            target,
+            input: self.input.empty(),
+            target: self.target.clone(),
             ..Batch::default()
         }
     }
-}
 
-/// Appends the row with this number to a batch from [`Layout::empty_batch`].
-pub(crate) fn add_row(batch: &mut Batch, row: u64, bytes: &[u8]) {
-    batch.rows += 1;
-    batch.marks += mark(row);
-    match (&mut batch.input, &mut batch.target) {
-        (Input::Tokens(tokens), Target::Tokens(next)) => {
-            tokens.extend(bytes[..bytes.len() - 1].iter().map(|b| i32::from(*b)));
-            next.extend(bytes[1..].iter().map(|b| i32::from(*b)));
-        }
-        (input, target) => {
-            let (input_bytes, target_bytes) = bytes.split_at(bytes.len() - TARGET_BYTES);
-            match input {
-                Input::Values(values) => values.extend(floats(input_bytes)),
-                Input::Tokens(ids) => ids.extend(tokens(input_bytes)),
+    /// Appends the row with this number to a batch from [`Layout::empty_batch`].
+    pub fn add_row(&self, batch: &mut Batch, row: u64, bytes: &[u8]) {
+        batch.rows += 1;
+        batch.marks += mark(row);
+        match (&mut batch.input, &mut batch.target) {
+            (Input::Tokens(tokens), Target::Tokens(next)) => {
+                tokens.extend(bytes[..bytes.len() - 1].iter().map(|b| i32::from(*b)));
+                next.extend(bytes[1..].iter().map(|b| i32::from(*b)));
             }
-            match target {
-                Target::Values(values) => values.extend(floats(target_bytes)),
-                Target::Classes(ids) | Target::Tokens(ids) => {
-                    ids.extend(target_bytes.first_chunk().map(|b| i32::from_le_bytes(*b)));
+            (input, target) => {
+                let (input_bytes, target_bytes) = bytes.split_at(bytes.len() - TARGET_BYTES);
+                self.input.append(input, input_bytes);
+                match target {
+                    Target::Values(values) => values.extend(floats(target_bytes)),
+                    Target::Classes(ids) | Target::Tokens(ids) => {
+                        ids.extend(target_bytes.first_chunk().map(|b| i32::from_le_bytes(*b)));
+                    }
                 }
             }
         }
     }
-}
-
-pub(crate) fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
-    let chunks = bytes.as_chunks().0.iter();
-    chunks.map(|bytes| f32::from_le_bytes(*bytes))
-}
-
-/// Tokens are stored as u16.
-pub(crate) fn tokens(bytes: &[u8]) -> impl Iterator<Item = i32> {
-    let chunks = bytes.as_chunks().0.iter();
-    chunks.map(|bytes| u16::from_le_bytes(*bytes).into())
 }
 
 impl Rows {
@@ -214,33 +220,27 @@ impl Rows {
     }
 }
 
-/// Input and target of a batch without rows, and the size of a row in bytes. `None` if input and output do not fit together.
+/// The target of a batch without rows, and the size of a row in bytes. `None` if input and output do not fit together.
 ///
-/// A row has the model's input (f32 values or u16 tokens), then its target (a u32 class or an f32). For a language model it is a window of
-/// context + 1 bytes. See also [`PreparedManifest`].
-fn layout(input: &InputShape, output: &OutputShape) -> Option<((Input, Target), u64)> {
-    let (values, tokens) = (Input::Values(Vec::new()), Input::Tokens(Vec::new()));
-    let target = match output {
-        OutputShape::Classes { .. } => Target::Classes(Vec::new()),
-        OutputShape::Value { .. } => Target::Values(Vec::new()),
-        OutputShape::NextByte => {
-            let InputShape::Bytes { context } = input else {
-                return None;
-            };
-            return Some((
-                (tokens, Target::Tokens(Vec::new())),
-                u64::from(*context) + 1,
-            ));
+/// A row has the model's input, then its target (a u32 class or an f32). For a language model it is a window of context + 1 bytes. See
+/// also [`PreparedManifest`].
+fn layout(input: &InputShape, format: &InputFormat, output: &OutputShape) -> Option<(Target, u64)> {
+    let target = match (output, input) {
+        (OutputShape::Classes { .. }, _) => Target::Classes(Vec::new()),
+        (OutputShape::Value { .. }, _) => Target::Values(Vec::new()),
+        (OutputShape::NextByte, InputShape::Bytes { context }) => {
+            return Some((Target::Tokens(Vec::new()), u64::from(*context) + 1));
         }
+        (OutputShape::NextByte, _) => return None,
     };
-    let (input, bytes) = match input {
-        InputShape::Features(n) => (values, u64::from(*n) * 4),
-        InputShape::Image(shape) => {
-            let mut sides = shape.iter();
-            let bytes = sides.try_fold(4_u64, |n, d| n.checked_mul((*d).into()))?;
-            (values, bytes)
+    let mut sides = match input {
+        InputShape::Features(count) | InputShape::Bytes { context: count } => {
+            std::slice::from_ref(count).iter()
         }
-        InputShape::Bytes { context } => (tokens, u64::from(*context) * 2),
+        InputShape::Image(shape) => shape.iter(),
     };
-    Some(((input, target), bytes.checked_add(TARGET_BYTES as u64)?))
+    let bytes = sides.try_fold(format.value_bytes() as u64, |n, d| {
+        n.checked_mul((*d).into())
+    })?;
+    Some((target, bytes.checked_add(TARGET_BYTES as u64)?))
 }

@@ -24,7 +24,7 @@ use crate::checksums::chunk_rows;
 use crate::error::DataError;
 use crate::loader::BatchRequest;
 use crate::order::Order;
-use crate::prepared::{Layout, add_row};
+use crate::prepared::Layout;
 
 /// A piece has further windows until it has this size, if its limits allow that.
 const PIECE_BYTES_MIN: u64 = 16 << 20;
@@ -108,6 +108,11 @@ impl RemotePart {
 
     pub(crate) fn row_bytes(&self) -> u64 {
         self.layout.row_bytes as u64
+    }
+
+    /// See [`Layout::batch_row_bytes`].
+    pub(crate) fn batch_row_bytes(&self) -> u64 {
+        self.layout.batch_row_bytes()
     }
 
     /// Maximum number of rows of a piece in memory.
@@ -230,7 +235,8 @@ impl RowStream {
                 && let Some(row) = piece.unused.next()
             {
                 let (Ok(index) | Err(index)) = piece.stored.binary_search(&row);
-                add_row(&mut batch, row, &piece.bytes[index * size..][..size]);
+                self.layout
+                    .add_row(&mut batch, row, &piece.bytes[index * size..][..size]);
                 continue;
             }
             self.current = None; // frees it before the download of a third one begins

@@ -121,7 +121,7 @@ struct ColumnStatistics {
     first_null: Option<u64>,
     first_infinite: Option<u64>,
     moments: Moments,
-    /// Total bytes of all texts.
+    /// Total bytes of all texts or encoded images.
     bytes: u64,
     value_counts: ValueCounts,
     /// The values of the sampled rows. NaN where the value is missing.
@@ -254,6 +254,15 @@ impl ColumnStatistics {
                     }
                 }
             }
+            (Values::Encoded(images), _) => {
+                for (row, image) in images.iter().enumerate() {
+                    self.bytes += image.map_or(0, |image| image.len() as u64);
+                    if image.is_none() {
+                        self.nulls += 1;
+                        self.first_null.get_or_insert(row_number(row));
+                    }
+                }
+            }
             (Values::Pixels(pixels), ValueCounts::Pixels) => {
                 for row in 0..pixels.array.len() {
                     if values.is_null(row) {
@@ -295,6 +304,7 @@ impl ColumnStatistics {
         };
         let if_finite = |x: f64| (self.moments.count > 0 && x.is_finite()).then_some(x);
         let is_listed = distinct == Some(top.len() as u64);
+        let has_bytes = plan.is_encoded() || matches!(self.value_counts, ValueCounts::Texts(_));
         Column {
             name: plan.name,
             kind: plan.kind,
@@ -312,7 +322,7 @@ impl ColumnStatistics {
                 false => distribution(&self.sample, &self.moments),
             },
             top,
-            bytes: matches!(self.value_counts, ValueCounts::Texts(_)).then_some(self.bytes),
+            bytes: has_bytes.then_some(self.bytes),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The encoding is little-endian: a tag; the number of columns; for each column its name (length, bytes), kind (one byte) and width; then
 //! for each block of 4,096 rows its columns in order. Numbers are f64 bits (a missing one is the canonical NaN), texts are length and bytes
 //! (a missing one has the length 2^64 - 1), and images are one byte (1, or 0 if missing) and f32 bits. The number of rows comes last.
+//! Encoded images are like texts, and a dataset that has them has blocks of 32 rows.
 
 use crate::arrow::array::{Array, RecordBatch};
 use bonfire_spec::id::Digest;
@@ -76,6 +77,13 @@ impl VersionHasher {
                         }
                         self.hasher.update(buffer);
                         buffer.clear();
+                    }
+                }
+                Some(Values::Encoded(images)) => {
+                    for image in images {
+                        let length = image.map_or(u64::MAX, |image| image.len() as u64);
+                        self.hasher.update(&length.to_le_bytes());
+                        self.hasher.update(image.unwrap_or_default());
                     }
                 }
                 None => {}

@@ -206,9 +206,7 @@ fn check_references(cluster: &Cluster) -> Result<(), Broken> {
     let mut uses: BTreeMap<Digest, u32> = BTreeMap::new();
     let mut count = |digest: Digest| *uses.entry(digest).or_insert(0) += 1;
     for sweep in cluster.sweeps() {
-        crate::cluster::program_blobs(&sweep.spec)
-            .into_iter()
-            .for_each(&mut count);
+        sweep.spec.blobs().into_iter().for_each(&mut count);
         for trial in sweep.trials() {
             let blobs = trial.checkpoints.iter().flat_map(|c| c.blobs());
             blobs.for_each(|blob| count(blob.digest));

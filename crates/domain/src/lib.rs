@@ -26,7 +26,7 @@ pub mod view;
 
 pub use bonfire_search as search;
 pub use bonfire_spec::{
-    batch, dataset, draft, drift, glob, id, json, meaning, numerics, spec, validate,
+    batch, dataset, draft, drift, glob, id, json, meaning, network, numerics, spec, validate,
 };
 pub use cluster::Cluster;
 pub use id::{

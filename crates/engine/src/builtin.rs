@@ -118,6 +118,10 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError>
             check_dropout(*dropout).map_err(refuse)?;
             build_trainer(config, loss_function, device, |d| model.init(d))?
         }
+        ModelSpec::Pretrained(model) => {
+            check_dropout(model.dropout).map_err(refuse)?;
+            crate::pretrained::build(model, config, loss_function, device)?
+        }
         ModelSpec::Custom { name, .. } => {
             crate::custom::build_named(name, config, loss_function, device)?
         }
@@ -205,6 +209,7 @@ fn check_layers(model: &ModelSpec, input: &InputShape, outputs: usize) -> Result
     let (widths, problem) = match model {
         ModelSpec::Trees(_)
         | ModelSpec::Linear
+        | ModelSpec::Pretrained(_)
         | ModelSpec::Custom { .. }
         | ModelSpec::Noop { .. } => (vec![], None),
         ModelSpec::Mlp { hidden, .. } => (hidden.clone(), None),

@@ -10,7 +10,8 @@ use crate::codec;
 use crate::error::TrainError;
 use crate::flat::sum_of_squares;
 use crate::loss_function::LossFunction;
-use crate::model_step::{ModelInfo, ModelStep};
+use crate::model_info::ModelInfo;
+use crate::model_step::ModelStep;
 use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::Optimizer;
@@ -210,9 +211,13 @@ impl<N: Net> Trainer for BurnTrainer<N> {
         let scale = (clip / reduced.weight) as f32;
         let lr = self.model_step.learning_rate(step);
 
-        let mut update = self.optimizer.begin(lr);
+        let (body_end, body_share) = self.model_step.body().unwrap_or((0, 1.0));
+        let mut update = self.optimizer.begin(lr * body_share);
         let net = self.model_step.take_net()?;
         let mut net = module::update_parameters(net, &mut self.weights, |range, values| {
+            if range.start == body_end {
+                update.set_lr(lr);
+            }
             update.apply(values, &reduced.sum[range], scale);
         });
         if !reduced.statistics.is_empty() {

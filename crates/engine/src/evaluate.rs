@@ -3,7 +3,7 @@
 use bonfire_spec::Batch;
 
 use crate::error::TrainError;
-use crate::model_step::ModelInfo;
+use crate::model_info::ModelInfo;
 use crate::ranking::Ranking;
 use crate::trainer::MetricName;
 

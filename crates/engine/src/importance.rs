@@ -23,7 +23,7 @@ pub fn feature_ranges(encodings: &[Encoding]) -> Option<Vec<Range<usize>>> {
         end += match encoding {
             Encoding::Standardise { .. } => 1,
             Encoding::OneHot { values, .. } => values.len(),
-            Encoding::Image { .. } | Encoding::Bytes { .. } => return None,
+            _ => return None,
         };
         Some(start..end)
     };

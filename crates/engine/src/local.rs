@@ -18,7 +18,7 @@ use crate::codec;
 use crate::error::TrainError;
 use crate::flat::sum_of_squares;
 use crate::int8;
-use crate::model_step::ModelInfo;
+use crate::model_info::ModelInfo;
 use crate::net::Net;
 use crate::trainer::{
     MetricName, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,
@@ -123,6 +123,7 @@ impl<N: Net> Trainer for LocalTrainer<N> {
         part.sum = changes
             .map(|(start, value)| (start - value) * weight)
             .collect();
+        let buffers = &buffers[..self.statistics()];
         part.statistics = buffers.iter().map(|value| value * samples).collect();
         if self.config.codec == Codec::Int8 && sum_of_squares(&part.sum).is_finite() {
             int8::round(&mut part.sum);

@@ -11,10 +11,11 @@ use crate::error::TrainError;
 use crate::flat::Layout;
 use crate::half;
 use crate::loss_function::{LossFunction, Target};
+use crate::model_info::ModelInfo;
 use crate::module;
-use crate::net::{Net, NetInput, OwnMetric, Pass};
+use crate::net::{Net, NetInput, Pass};
 use crate::optimizer::Optimizer;
-use crate::ranking::Ranking;
+use crate::pretrained::BODY;
 use crate::schedule::learning_rate;
 use crate::trainer::{MetricName, ShardGradient, TrainerConfig};
 
@@ -31,13 +32,6 @@ pub(crate) struct ModelStep<N> {
     half_format: Option<FloatDType>,
     /// `None` only while the model is updated or loaded.
     net: Option<N>,
-}
-
-/// What the metrics and the flat vectors of a model need: its layout and its loss function.
-pub struct ModelInfo {
-    pub(crate) layout: Layout,
-    pub(crate) loss_function: LossFunction,
-    custom_metrics: &'static [OwnMetric],
 }
 
 /// The result of a pass over a micro-batch.
@@ -108,6 +102,11 @@ impl<N: Net> ModelStep<N> {
             steps_per_epoch: config.steps_per_epoch,
             input: config.input.clone(),
             info: ModelInfo {
+                statistics: if N::UPDATES_BUFFERS {
+                    layout.buffer_count()
+                } else {
+                    0
+                },
                 layout,
                 loss_function,
                 custom_metrics: N::custom_metrics(),
@@ -150,6 +149,16 @@ impl<N: Net> ModelStep<N> {
             self.steps_per_epoch,
             step,
         )
+    }
+
+    /// The number of values at the start of the flat vector that belong to a pretrained body, and the factor for their learning rate.
+    pub fn body(&self) -> Option<(usize, f64)> {
+        let share = self.spec.body_lr_share()?;
+        let parameters = self.info.layout.parameters.iter();
+        let last = parameters
+            .take_while(|entry| entry.path.starts_with(BODY))
+            .last()?;
+        Some((last.range.end, share))
     }
 
     /// The seed for random numbers in a virtual shard's part of a step.
@@ -394,78 +403,5 @@ impl<N: Net> ModelStep<N> {
         predict: &mut dyn FnMut(&mut Batch) -> Result<Vec<f32>, TrainError>,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
         self.info.evaluate(step, next, predict)
-    }
-}
-
-impl ModelInfo {
-    /// For a model that has no tensors.
-    pub(crate) fn without_tensors(loss_function: LossFunction) -> ModelInfo {
-        ModelInfo {
-            layout: Layout::default(),
-            loss_function,
-            custom_metrics: &[],
-        }
-    }
-
-    /// A tally without observations: that of the task, followed by the sums of the model's custom metrics and their number of rows.
-    pub(crate) fn empty_tally(&self) -> Vec<f64> {
-        let mut tally = self.loss_function.empty_tally();
-        if !self.custom_metrics.is_empty() {
-            tally.resize(tally.len() + self.custom_metrics.len() + 1, 0.0);
-        }
-        tally
-    }
-
-    /// Like [`LossFunction::count`], with the model's custom metrics.
-    pub(crate) fn count(
-        &self,
-        tally: &mut [f64],
-        ranking: Option<&mut Ranking>,
-        predictions: &[f32],
-        batch_target: &BatchTarget,
-    ) {
-        let (task, custom) = tally.split_at_mut(self.loss_function.empty_tally().len());
-        self.loss_function
-            .count(task, ranking, predictions, batch_target);
-        let Some((rows, sums)) = custom.split_last_mut() else {
-            return;
-        };
-        let mut add_row = |output: &[f32], target: f32| {
-            *rows += 1.0;
-            for (sum, (_, metric)) in sums.iter_mut().zip(self.custom_metrics) {
-                *sum += metric(output, target);
-            }
-        };
-        match batch_target {
-            BatchTarget::Values(values) => {
-                let pairs = predictions.chunks(1).zip(values);
-                pairs.for_each(|(output, target)| add_row(output, *target));
-            }
-            BatchTarget::Classes(labels) => {
-                // The log probabilities of the labels come first.
-                let outputs = predictions.get(labels.len()..).unwrap_or_default();
-                let pairs = outputs.chunks(self.loss_function.outputs()).zip(labels);
-                pairs.for_each(|(output, label)| add_row(output, *label as f32));
-            }
-            BatchTarget::Tokens(_) => {}
-        }
-    }
-
-    pub(crate) fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
-        let length = self.loss_function.empty_tally().len();
-        let (task, custom) = tally.split_at(length.min(tally.len()));
-        let mut metrics = self.loss_function.metrics(task);
-        if let Some((rows, sums)) = custom.split_last().filter(|(rows, _)| **rows > 0.0) {
-            let custom = self.custom_metrics.iter().zip(sums);
-            metrics.extend(custom.map(|((name, _), sum)| (*name, sum / rows)));
-        }
-        metrics
-    }
-
-    /// See [`crate::Trainer::metrics_of`].
-    pub(crate) fn metrics_of(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
-        let mut metrics = self.metrics(tally);
-        metrics.retain(|(name, _)| *name != "loss");
-        metrics
     }
 }

@@ -14,6 +14,9 @@ pub type OwnMetric = (&'static str, fn(&[f32], f32) -> f64);
 pub(crate) trait Net: Module + 'static {
     type Input: NetInput;
 
+    /// Whether training changes the tensors that have no gradient, by the statistics that a pass returns.
+    const UPDATES_BUFFERS: bool = true;
+
     /// The outputs of the model, shape `[targets, outputs]`. There is one target per row or, for a language model, one per position.
     ///
     /// On an autodiff device this is a pass for training, with dropout and normalisation by the batch, otherwise for inference.

@@ -15,7 +15,8 @@ use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
 use crate::flat::Entry;
 use crate::loss_function::LossFunction;
-use crate::model_step::{ModelInfo, ModelStep};
+use crate::model_info::ModelInfo;
+use crate::model_step::ModelStep;
 use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::{Rule, SharedState, state_names};
@@ -31,10 +32,12 @@ pub(crate) struct DeviceTrainer<N> {
     device: Device,
     /// All parameters. The tensors of the model are parts of this vector.
     weights: Tensor<1>,
-    /// The running statistics, if the model has any. The model gets them only for predictions, since training does not read them.
+    /// The running statistics, if the model has any. Those that training updates are given to the model only for predictions.
     buffers: Option<Tensor<1>>,
     /// The first and second state of the optimiser, if it has them.
     states: [Option<Tensor<1>>; 2],
+    /// For each parameter, the factor for its learning rate, if these differ.
+    lr_shares: Option<Tensor<1>>,
     steps_taken: u64,
     /// What was accumulated since the last [`Trainer::take_shard`].
     accumulated: ShardGradient,
@@ -59,8 +62,15 @@ impl<N: Net> DeviceTrainer<N> {
         let weights = flat::upload_padded(concat(&weights), &inner);
         let zeros = |_| weights.zeros_like();
         let net = flat::replace(net.fork(&device), Kind::Parameters, &weights);
+        let model_step = ModelStep::new(config, loss_function, device, net, layout)?;
+        let lr_shares = model_step.body().map(|(end, share)| {
+            let mut shares = vec![share as f32; end];
+            shares.resize(weights.dims()[0], 1.0);
+            flat::upload(shares, &inner)
+        });
         Ok(DeviceTrainer {
-            model_step: ModelStep::new(config, loss_function, device, net, layout)?,
+            model_step,
+            lr_shares,
             buffers: (!buffers.is_empty()).then(|| flat::upload(buffers, &inner)),
             states: state_names(&config.spec.optimizer).map(|name| name.map(zeros)),
             device: inner,
@@ -80,7 +90,7 @@ impl<N: Net> DeviceTrainer<N> {
 
     /// The model with its current running statistics.
     fn for_predictions(&mut self) -> Result<&ModelStep<N>, TrainError> {
-        if let Some(buffers) = &self.buffers {
+        if let Some(buffers) = self.buffers.as_ref().filter(|_| N::UPDATES_BUFFERS) {
             let net = flat::replace(self.model_step.take_net()?, Kind::Buffers, buffers);
             self.model_step.put_net(net);
         }
@@ -176,9 +186,15 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
         }
         let lr = self.model_step.learning_rate(step);
         let rule = Rule::new(spec, lr, self.steps_taken + 1);
-        let weights = rule.step(self.weights.clone(), gradient, &mut self.states);
+        let mut weights = rule.step(self.weights.clone(), gradient, &mut self.states);
+        if let Some(shares) = &self.lr_shares {
+            // With every optimiser, the change is proportional to the learning rate.
+            weights = self.weights.clone() + (weights - self.weights.clone()) * shares.clone();
+        }
         self.steps_taken += 1;
-        if let Some((old, sums)) = self.buffers.take().zip(sums.statistics.clone()) {
+        if let Some(sums) = sums.statistics.clone()
+            && let Some(old) = self.buffers.take()
+        {
             let share = STATISTICS_MOMENTUM / reduced.samples as f32;
             self.buffers = Some(old.mul_scalar(1.0 - STATISTICS_MOMENTUM) + sums.mul_scalar(share));
         }

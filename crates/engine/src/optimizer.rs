@@ -104,6 +104,8 @@ impl Optimizer {
         self.steps_taken += 1;
         Update {
             rule: Rule::new(&self.spec, lr, self.steps_taken),
+            spec: self.spec,
+            step: self.steps_taken,
             first: self.first.iter_mut(),
             second: self.second.iter_mut(),
         }
@@ -156,11 +158,18 @@ impl Rule {
 /// A step in progress. Each parameter is updated once, in the layout's order.
 pub(crate) struct Update<'a> {
     rule: Rule,
+    spec: OptimizerSpec,
+    step: u64,
     first: slice::IterMut<'a, Vec<Block>>,
     second: slice::IterMut<'a, Vec<Block>>,
 }
 
 impl Update<'_> {
+    /// Sets the learning rate for the next parameters.
+    pub fn set_lr(&mut self, lr: f64) {
+        self.rule = Rule::new(&self.spec, lr, self.step);
+    }
+
     /// Updates the next parameter.
     ///
     /// - `values`, `gradient`: those of the parameter, of equal length.
@@ -362,6 +371,7 @@ mod tests {
 
     fn spec(kind: OptimizerKind, decay: f64, momentum: f64, nesterov: bool) -> OptimizerSpec {
         OptimizerSpec {
+            body_lr: None,
             kind,
             lr: 0.01,
             weight_decay: decay,

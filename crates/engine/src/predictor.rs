@@ -1,20 +1,27 @@
 //! Uses a trained model for predictions only.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bonfire_spec::dataset::{InputShape, OutputShape, PAD, VOCABULARY};
-use bonfire_spec::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec};
+use bonfire_spec::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec, TrainedPart};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::builtin::build;
 use crate::dense::{Dense, ROWS_MAX};
 use crate::error::TrainError;
+use crate::pretrained::{Frozen, head_of};
 use crate::tally::argmax;
 use crate::trainer::{MetricName, Trainer, TrainerConfig};
 
 /// A trained model, for predictions and evaluations on the CPU.
 pub struct Predictor {
+    /// Of a pretrained model, only the head.
     trainer: Box<dyn Trainer>,
+    /// The body of a pretrained model.
+    body: Option<Frozen>,
+    /// Whether the prepared rows of its training have the features of the body.
+    has_prepared_features: bool,
     /// `None` if the model has other layers than dense ones.
     fast: Option<Arc<FastPredictor>>,
     output: OutputShape,
@@ -26,7 +33,7 @@ pub struct Predictor {
 const TOKENS_MAX: usize = 1 << 14;
 
 impl Predictor {
-    /// - `weights`: a safetensors file, as in checkpoints.
+    /// - `weights`: a safetensors file, as in checkpoints. For a pretrained model, the result of [`crate::pretrained::export`].
     ///
     /// # Errors
     /// The weights do not belong to the spec's model.
@@ -40,18 +47,32 @@ impl Predictor {
         spec.train.engine = EngineSpec::Burn;
         spec.train.precision = Precision::F32;
         spec.train.strategy = None;
+        let has_prepared_features = spec.model.is_head();
+        let (mut body, mut trained_input, mut weights) =
+            (None, input.clone(), Cow::Borrowed(weights));
+        if let ModelSpec::Pretrained(model) = &mut spec.model
+            && let Some(network) = &model.network
+        {
+            body = Some(Frozen::open(&network.architecture, input, &weights)?);
+            weights = head_of(&network.architecture, &weights)?.into();
+            trained_input = InputShape::Features(network.architecture.features());
+            model.train = TrainedPart::Head;
+        }
         let mut trainer = build(&TrainerConfig {
             spec: &spec,
-            input,
+            input: &trained_input,
             output,
             total_steps: 1,
             steps_per_epoch: 1,
             device: DeviceSpec::Cpu,
+            pretrained: &[],
         })?;
-        trainer.load_weights(weights)?;
+        trainer.load_weights(&weights)?;
         Ok(Predictor {
             trainer,
-            fast: FastPredictor::new(&spec.model, weights, output).map(Arc::new),
+            body,
+            has_prepared_features,
+            fast: FastPredictor::new(&spec.model, &weights, output).map(Arc::new),
             output: output.clone(),
             context: match (input, output) {
                 (InputShape::Bytes { context }, OutputShape::NextByte) => Some(*context as usize),
@@ -65,11 +86,32 @@ impl Predictor {
     /// # Errors
     /// The rows have another shape, or the model is a language model.
     pub fn predict(&mut self, mut batch: Batch) -> Result<Vec<f32>, TrainError> {
-        let rows = batch.rows;
         if let Some(results) = self.fast.as_ref().and_then(|fast| fast.predict(&batch)) {
             return Ok(results);
         }
-        let predictions = self.trainer.predict(&mut batch)?;
+        self.predict_keeping(&mut batch)
+    }
+
+    /// Like [`Predictor::predict`], for rows that were prepared for its training.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn predict_prepared(&mut self, batch: Batch) -> Result<Vec<f32>, TrainError> {
+        let body = self.body.take_if(|_| self.has_prepared_features);
+        let predictions = self.predict(batch);
+        self.body = self.body.take().or(body);
+        predictions
+    }
+
+    /// Like [`Predictor::predict`]. Replaces the input of the batch by what [`Predictor::evaluate`] needs to skip the model.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn predict_keeping(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
+        let rows = batch.rows;
+        apply_body(self.body.as_ref(), batch)?;
+        let predictions = self.trainer.predict(batch)?;
+        let predictions = batch.predictions.insert(predictions);
         match &self.output {
             OutputShape::Classes { names, .. } => {
                 // The log probabilities of the labels come first.
@@ -163,7 +205,15 @@ impl Predictor {
         &mut self,
         next: &mut dyn FnMut(&mut Batch) -> bool,
     ) -> Result<Vec<(MetricName, f64)>, TrainError> {
-        self.trainer.evaluate(next)
+        let mut applied = Ok(());
+        let metrics = self.trainer.evaluate(&mut |batch| {
+            let has_more = next(batch);
+            if has_more && batch.predictions.is_none() {
+                applied = apply_body(self.body.as_ref(), batch);
+            }
+            has_more && applied.is_ok()
+        });
+        applied.and(metrics)
     }
 
     /// The targets of a batch: the index of each class, or the values in the same units as the result of [`Predictor::predict`].
@@ -177,6 +227,14 @@ impl Predictor {
             _ => Vec::new(),
         }
     }
+}
+
+/// Replaces the input of a batch by its features.
+fn apply_body(body: Option<&Frozen>, batch: &mut Batch) -> Result<(), TrainError> {
+    if let Some(body) = body {
+        batch.input = BatchInput::Values(body.features(&batch.input, batch.rows)?);
+    }
+    Ok(())
 }
 
 /// Predicts a few rows without the tensor library. Any number of threads can use it at the same time.

@@ -43,6 +43,7 @@ mod tests {
     #[track_caller]
     fn check(kind: ScheduleKind, warmup: f64, step: u64, expected: f64) {
         let optimizer = OptimizerSpec {
+            body_lr: None,
             kind: OptimizerKind::Adamw,
             lr: 0.5,
             weight_decay: 0.0,

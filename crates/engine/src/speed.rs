@@ -23,6 +23,7 @@ pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
         // These have no default that is large enough.
         ModelSpec::Trees(_)
         | ModelSpec::Linear
+        | ModelSpec::Pretrained(_)
         | ModelSpec::Custom { .. }
         | ModelSpec::Noop { .. } => "mlp",
         model => model.kind(),
@@ -64,6 +65,7 @@ fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64,
         total_steps: STEPS,
         steps_per_epoch: STEPS,
         device: DeviceSpec::Cpu,
+        pretrained: &[],
     })?;
     let values = |count: u32| (0..rows as u32 * count).map(|position| position % 7);
     let numbers = |count| BatchInput::Values(values(count).map(|value| value as f32).collect());

@@ -93,7 +93,7 @@ pub fn each_shard(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model_step::ModelInfo;
+    use crate::model_info::ModelInfo;
     use crate::trainer::{MetricName, Saved, Snapshot};
 
     /// Records its calls. The gradient of a batch is its number of rows.

@@ -9,7 +9,7 @@ use self::net::TorchNet;
 use crate::burn_trainer::BurnTrainer;
 use crate::error::TrainError;
 use crate::loss_function::LossFunction;
-use crate::model_step::ModelInfo;
+use crate::model_info::ModelInfo;
 use crate::net::Net;
 use crate::trainer::{
     MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,

@@ -9,7 +9,7 @@ use bonfire_spec::{Batch, BatchInput};
 
 use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
-use crate::model_step::ModelInfo;
+use crate::model_info::ModelInfo;
 use crate::trees::Booster;
 
 /// The name of a metric without `train.` or `valid.`: `loss`, `accuracy`, `macro_f1`, `roc_auc`, `average_precision`, `rmse`, `mae`, `r2`,
@@ -27,6 +27,8 @@ pub struct TrainerConfig<'a> {
     pub total_steps: u64,
     pub steps_per_epoch: u64,
     pub device: DeviceSpec,
+    /// The published weights, if the body of a pretrained model is trained. Otherwise empty.
+    pub pretrained: &'a [u8],
 }
 
 /// Trains one model. A step consists of [`Trainer::accumulate`] and [`Trainer::take_shard`] for each virtual shard, their sum along the
@@ -40,10 +42,10 @@ pub trait Trainer: Send {
         self.info().layout.parameter_count()
     }
 
-    /// Number of running statistics of normalisation layers. The batch statistics, which are summed together with the gradient, are as
+    /// Number of running statistics that training updates. The batch statistics, which are summed together with the gradient, are as
     /// many.
     fn statistics(&self) -> usize {
-        self.info().layout.buffer_count()
+        self.info().statistics
     }
 
     /// Set for trees, which take their steps with [`Booster::round`] instead of gradients.
@@ -193,7 +195,7 @@ impl ShardGradient {
             return Err(TrainError::EmptyStep { step });
         }
         let (left, right) = (model.layout.parameter_count(), self.sum.len());
-        let fits = left == right && self.statistics.len() == model.layout.buffer_count();
+        let fits = left == right && self.statistics.len() == model.statistics;
         if !fits && self.on_device.is_none() {
             return Err(ReduceError::Length { left, right }.into());
         }

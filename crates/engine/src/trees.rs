@@ -15,7 +15,7 @@ use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::error::TrainError;
 use crate::loss_function::LossFunction;
-use crate::model_step::ModelInfo;
+use crate::model_info::ModelInfo;
 use crate::module::hash;
 use crate::net::check_length;
 use crate::random::Random;

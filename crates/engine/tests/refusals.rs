@@ -207,6 +207,7 @@ fn models_that_do_not_fit_the_data_are_refused() {
     let toy = mlp_for(&image);
     let config = TrainerConfig {
         device: DeviceSpec::Cuda(0),
+        pretrained: &[],
         ..toy.config()
     };
     let refused = build(&config).err();

@@ -86,6 +86,7 @@ fn train(
         total_steps: 100,
         steps_per_epoch: 1,
         device: DeviceSpec::Cpu,
+        pretrained: &[],
     })
     .unwrap();
     if let Some(saved) = from {

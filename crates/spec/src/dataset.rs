@@ -5,10 +5,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
-use crate::spec::{ColumnKind, Split, is_default};
+use crate::network::{Architecture, ImagePreprocessing, Network};
+use crate::spec::{ColumnKind, Missing, Spec, Split, SplitBy, Task, is_default};
 
 /// Rows in a block, the unit for addressing, shuffling and preparing.
 pub const BLOCK_ROWS: u64 = 4_096;
+
+/// Rows in a block of a dataset with encoded images, each of which may have many megabytes.
+pub const IMAGE_BLOCK_ROWS: u64 = 32;
+/// The `width` of a column of encoded images, whose sizes differ.
+pub const ENCODED: u32 = 0;
 
 /// A blob, identified by its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -22,7 +28,7 @@ pub struct BlobRef {
 pub struct DatasetManifest {
     pub version: Digest,
     pub rows: u64,
-    /// Parquet files with [`BLOCK_ROWS`] rows in each row group, except for the last one.
+    /// Parquet files with a block of rows in each row group, except for the last one.
     pub files: Vec<DatasetFile>,
     pub columns: Vec<Column>,
     /// The source, as the user gave it.
@@ -48,7 +54,7 @@ pub struct DatasetFile {
 pub struct Column {
     pub name: String,
     pub kind: ColumnKind,
-    /// Values in a row: 1, or the number of pixels in an image.
+    /// Values in a row: 1, the number of pixels in an image, or [`ENCODED`].
     pub width: u32,
     pub nulls: u64,
     /// The first row without a value, counted from 1.
@@ -67,9 +73,16 @@ pub struct Column {
     /// For numbers that are not all in `top`: some values in ascending order, each with the share of values that are not larger.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub distribution: Vec<(f64, f64)>,
-    /// Total length of all values in bytes. Only for categorical and text columns, and unknown in old versions.
+    /// Total length of all values in bytes. Only for categories, texts and encoded images, and unknown in old versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+}
+
+impl Column {
+    /// Whether it has JPEG, PNG or WebP images.
+    pub fn has_encoded_images(&self) -> bool {
+        self.width == ENCODED
+    }
 }
 
 /// Distinct values are counted exactly up to this number.
@@ -89,7 +102,8 @@ pub enum InputShape {
     Features(u32),
     /// f32 pixels: channels, height, width.
     Image([u32; 3]),
-    /// Bytes (0 to 255) and their number. For classification, shorter texts are padded with [`PAD`].
+    /// Bytes (0 to 255) and their number. For classification, shorter texts are padded with [`PAD`]. A pretrained model gets
+    /// the tokens of its own vocabulary instead, padded with [`NO_TOKEN`].
     Bytes { context: u32 },
 }
 
@@ -97,6 +111,9 @@ pub enum InputShape {
 pub const PAD: u16 = 256;
 /// Byte values and [`PAD`].
 pub const VOCABULARY: u32 = 257;
+
+/// The padding after the tokens of a pretrained model.
+pub const NO_TOKEN: i32 = -1;
 
 /// The output of a model for one row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -120,7 +137,7 @@ pub struct Preparation {
     /// The version with separate validation rows, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<Digest>,
-    pub task: crate::spec::Task,
+    pub task: Task,
     pub label: Option<String>,
     pub split: Split,
     /// The fold for validation, counted from 0.
@@ -130,16 +147,22 @@ pub struct Preparation {
     pub text: Option<crate::spec::TextColumn>,
     pub features: Vec<String>,
     pub drop: Vec<String>,
-    pub missing: crate::spec::Missing,
+    pub missing: Missing,
     /// Whether missing numbers become NaN instead of the mean.
     #[serde(default, skip_serializing_if = "is_default")]
     pub keeps_missing: bool,
+    /// The pretrained network that determines the preprocessing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<Network>,
+    /// Whether the rows have the features that this network computes, instead of its input.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_features: bool,
 }
 
 impl Preparation {
     /// The settings in a spec for a dataset version, with its first fold if there are several. `None` for a spec without data, or if
     /// `data.valid` is not a dataset version yet.
-    pub fn of(spec: &crate::spec::Spec, version: Digest) -> Option<Preparation> {
+    pub fn of(spec: &Spec, version: Digest) -> Option<Preparation> {
         let data = spec.data.as_ref()?;
         Some(Preparation {
             version,
@@ -156,7 +179,14 @@ impl Preparation {
             features: data.features.clone(),
             drop: data.drop.clone(),
             missing: data.missing,
-            keeps_missing: spec.model.is_trees() && data.missing == crate::spec::Missing::Fill,
+            keeps_missing: spec.model.is_trees() && data.missing == Missing::Fill,
+            // Where the network came from does not change the rows.
+            network: spec.model.network().map(|network| Network {
+                source: None,
+                license: None,
+                ..network.clone()
+            }),
+            has_features: spec.model.is_head(),
         })
     }
 
@@ -167,6 +197,63 @@ impl Preparation {
             ..self.clone()
         };
         (0..self.split.models()).map(fold).collect()
+    }
+
+    /// Where the rows get their features from: the settings for the dataset, and for the validation dataset if there is one. These have
+    /// neither a label nor a split, so all sweeps on a dataset version share them. Empty if the rows need no features.
+    pub fn sources_of_features(&self) -> Vec<Preparation> {
+        let of_version = |version| Preparation {
+            version,
+            valid: None,
+            task: Task::Regression,
+            label: None,
+            split: Split {
+                train: 1.0,
+                valid: 0.0,
+                test: 0.0,
+                folds: 0,
+                seed: 0,
+                by: SplitBy::None,
+                column: None,
+            },
+            fold: None,
+            features: Vec::new(),
+            drop: Vec::new(),
+            missing: Missing::Fill,
+            ..self.clone()
+        };
+        let versions = std::iter::once(self.version).chain(self.valid);
+        let is_needed = self.has_features && !self.computes_features();
+        versions.filter(|_| is_needed).map(of_version).collect()
+    }
+
+    /// Whether these settings come from [`Preparation::sources_of_features`].
+    pub fn computes_features(&self) -> bool {
+        self.has_features && self.label.is_none()
+    }
+
+    /// The encoding of encoded images, or of the texts of a pretrained model. It does not depend on the rows. `None` for other input.
+    pub fn fixed_encoding(&self) -> Option<Encoding> {
+        let network = self.network.as_ref();
+        if let Some(image) = self.image.as_ref().filter(|image| image.is_encoded()) {
+            let preprocessing = match network.map(|network| &network.architecture) {
+                Some(Architecture::Resnet(resnet)) => ImagePreprocessing {
+                    size: image.size.unwrap_or(resnet.preprocessing.size),
+                    ..resnet.preprocessing
+                },
+                _ => ImagePreprocessing::plain(image.size?),
+            };
+            return Some(Encoding::EncodedImage {
+                column: image.column.clone(),
+                preprocessing,
+            });
+        }
+        let text = self.text.as_ref()?;
+        Some(Encoding::Tokens {
+            column: text.column.clone(),
+            context: text.context,
+            tokenizer: network?.tokenizer?.digest,
+        })
     }
 
     /// The key of the prepared data.
@@ -183,7 +270,8 @@ pub fn parse_version(text: &str) -> Option<Digest> {
 /// Training, validation and test rows in blocks of fixed width, prepared once for all trials.
 ///
 /// A row has `row_bytes` bytes. Features and images: little-endian f32 values, then the target (u32 class or f32 value). Language models:
-/// the `context + 1` bytes of a window. Classified texts: `context` u16 tokens, then the u32 class.
+/// the `context + 1` bytes of a window. Classified texts: `context` u16 tokens, then the u32 class. Encoded images have one byte for each
+/// value instead of an f32, and the tokens of a pretrained model are i32.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PreparedManifest {
     pub key: Digest,
@@ -228,6 +316,33 @@ pub enum Encoding {
     Image { column: String, scale: f64 },
     /// UTF-8 bytes.
     Bytes { column: String },
+    /// JPEG, PNG or WebP.
+    EncodedImage {
+        column: String,
+        #[serde(flatten)]
+        preprocessing: ImagePreprocessing,
+    },
+    /// The first `context` tokens that a `tokenizer.json` gives.
+    Tokens {
+        column: String,
+        context: u32,
+        tokenizer: Digest,
+    },
+}
+
+impl Encoding {
+    /// The input that this encoding gives, if it determines that alone.
+    pub fn input(&self) -> Option<InputShape> {
+        match self {
+            Encoding::EncodedImage { preprocessing, .. } => Some(InputShape::Image([
+                3,
+                preprocessing.size,
+                preprocessing.size,
+            ])),
+            Encoding::Tokens { context, .. } => Some(InputShape::Bytes { context: *context }),
+            _ => None,
+        }
+    }
 }
 
 impl PreparedManifest {

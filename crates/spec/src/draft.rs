@@ -1,9 +1,10 @@
-//! Creates the first spec for a table (`bonfire init`).
+//! Creates the first spec for a table, images or texts (`bonfire init`).
 //!
 //! [`draft`] selects label, task, columns and a small search, and explains its choices in comments. The spec always passes [`check`] and
 //! [`validate`].
 
 mod choose;
+mod networks;
 mod objective;
 mod text;
 mod trees;
@@ -19,14 +20,19 @@ use choose::{Choice, Input, choose};
 pub use text::quoted;
 use text::{comment, name_of};
 
-/// Tables with more rows get larger batches.
-const LARGE_TABLE_ROWS: u64 = 20_000;
+/// The networks for images and for texts.
+const IMAGE_NETWORK: &str =
+    "timm/resnet18.a1_in1k # from huggingface.co, or a folder; timm/resnet50.a1_in1k is larger";
+const TEXT_NETWORK: &str =
+    "sentence-transformers/all-MiniLM-L6-v2 # for English; from huggingface.co, or a folder";
 
 /// A table for which a spec is created.
 #[derive(Clone, Copy, Debug)]
 pub struct Table<'a> {
     /// Name of the dataset in the spec.
     pub dataset: &'a str,
+    /// The same for separate validation rows, if there are any.
+    pub valid: Option<&'a str>,
     /// The text from which the sweep's name is made, such as the file name.
     pub title: &'a str,
     /// The settings with which the user has asked to read it.
@@ -55,22 +61,30 @@ pub struct Draft {
 /// The table or the label is unsuitable.
 pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, String> {
     let choice = choose(table, label)?;
-    let draft = Draft {
-        name: name_of(table.title),
-        label: choice.label.map(|label| label.name.clone()),
-        task: choice.task,
-        text: write(table, &choice),
-    };
     let first_message = |problems: Vec<Problem>| {
         let problem = problems.into_iter().next();
         problem.map_or_else(String::new, |p| format!("{}: {}", p.path, p.message))
     };
-    let spec = check(draft.text.as_bytes(), &[]).map_err(first_message)?;
-    validate(&spec, table.columns, table.rows).map_err(first_message)?;
-    Ok(draft)
+    let valid_text = |batch| -> Result<String, String> {
+        let text = write(table, &choice, batch);
+        let spec = check(text.as_bytes(), &[]).map_err(first_message)?;
+        validate(&spec, table.columns, table.rows).map_err(first_message)?;
+        Ok(text)
+    };
+    let has_pixels = matches!(choice.input, Input::Image(column) if !column.has_encoded_images());
+    let batch = networks::batch(table.rows_expected, |batch| {
+        !has_pixels || valid_text(batch).is_ok()
+    });
+    Ok(Draft {
+        name: name_of(table.title),
+        label: choice.label.map(|label| label.name.clone()),
+        task: choice.task,
+        text: valid_text(batch)?,
+    })
 }
 
-fn write(table: &Table<'_>, choice: &Choice<'_>) -> String {
+/// - `batch`: the batch size of a network.
+fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
     let name = name_of(table.title);
     let mut out = format!(
         "# Written by `bonfire init`. Change what you like, then start it:\n#\n#   bonfire run {name}.yaml\n#\n\
@@ -83,6 +97,12 @@ fn write(table: &Table<'_>, choice: &Choice<'_>) -> String {
         out.push_str(&text);
         out.push('\n');
     };
+    if let Some(valid) = table.valid {
+        line(format!(
+            "  valid: {} # the rows on which trials are compared",
+            quoted(valid)
+        ));
+    }
     if let Ok(serde_json::Value::Object(settings)) = serde_json::to_value(table.reading) {
         for (key, value) in settings {
             line(format!("  {key}: {value}"));
@@ -97,6 +117,12 @@ fn write(table: &Table<'_>, choice: &Choice<'_>) -> String {
     }
     match &choice.input {
         Input::Table => {}
+        Input::Image(column) if column.has_encoded_images() => {
+            let column = quoted(&column.name);
+            line(format!(
+                "  image: {{ column: {column} }} # size: 128 would be faster than the network's own size"
+            ));
+        }
         Input::Image(column) => {
             let note = "the column with the images; its shape is channels, height, width";
             let shape = square_shape(column.width).unwrap_or_default();
@@ -107,8 +133,13 @@ fn write(table: &Table<'_>, choice: &Choice<'_>) -> String {
         }
         Input::Text(column) => {
             let column = quoted(&column.name);
+            let unit = if choice.label.is_some() {
+                "tokens"
+            } else {
+                "bytes"
+            };
             line(format!(
-                "  text: {{ column: {column}, context: 128 }} # the column with the text, and how many bytes of it are read"
+                "  text: {{ column: {column}, context: 128 }} # the column with the text, and how many {unit} of it are read"
             ));
         }
     }
@@ -124,12 +155,14 @@ fn write(table: &Table<'_>, choice: &Choice<'_>) -> String {
     }
     line("  # missing: drop # leaves out rows with an empty cell; fill, the default, fills these cells".into());
     let is_table = matches!(choice.input, Input::Table);
-    line(match is_table && trees::has_folds(table.rows_expected) {
-        true => "  split: { folds: 5 } # cross-validation, because with few rows one split would rank the trials by chance".into(),
-        false => "  # split: { train: 0.8, valid: 0.2 } # the shares of the rows for training and for validation".into(),
-    });
-    if table.rows_expected > LARGE_TABLE_ROWS && !is_table {
-        line("  batch: 256 # samples in a training step".into());
+    if table.valid.is_none() {
+        line(match is_table && trees::has_folds(table.rows_expected) {
+            true => "  split: { folds: 5 } # cross-validation, because with few rows one split would rank the trials by chance".into(),
+            false => "  # split: { train: 0.8, valid: 0.2 } # the shares of the rows for training and for validation".into(),
+        });
+    }
+    if !is_table {
+        line(format!("  batch: {batch} # samples in a training step"));
     }
     line(format!(
         "\ntask: {} # {}",
@@ -137,22 +170,19 @@ fn write(table: &Table<'_>, choice: &Choice<'_>) -> String {
         comment(&choice.why_task)
     ));
     let objective = objective::line(choice, table.rows);
-    let (model, epochs) = match &choice.input {
-        Input::Table => {
-            line(trees::search(table.rows_expected, choice.task, &objective));
-            return out;
-        }
-        Input::Image(_) => ("model: { kind: cnn } # a convolutional network", 9),
-        Input::Text(_) => ("model: { kind: transformer }", 3),
-    };
-    line(format!(
-        "{model}\ntrain: {{ epochs: {epochs} }} # passes over the data, for trials that are not stopped early\n\n\
-         search:\n  \
-           {objective}\n  \
-           scheduler: {{ kind: auto }} # stops trials early if their learning curves promise little\n  \
-           limit: {{ trials: 27, time: 10m }} # ends at whichever comes first\n  \
-           parameters: # what to vary: the path of a setting, and its range\n    \
-             optimizer.lr: {{ min: 3.0e-4, max: 1.0e-2, log: true }} # learning rate"
-    ));
+    let epochs = |usual| networks::epochs(usual, table.rows_expected, batch);
+    let head = |name| networks::head(name, choice.task, epochs(30), &objective);
+    line(match &choice.input {
+        Input::Table => trees::search(table.rows_expected, choice.task, &objective),
+        Input::Image(column) if column.has_encoded_images() => head(IMAGE_NETWORK),
+        Input::Image(_) => networks::from_scratch(
+            "model: { kind: cnn } # a convolutional network",
+            epochs(9),
+            &objective,
+        ),
+        Input::Text(_) if choice.label.is_some() => head(TEXT_NETWORK),
+        // The rows of a language model are lines, which do not show the number of its steps.
+        Input::Text(_) => networks::from_scratch("model: { kind: transformer }", 3, &objective),
+    });
     out
 }

@@ -13,6 +13,7 @@ pub mod glob;
 pub mod id;
 pub mod json;
 pub mod meaning;
+pub mod network;
 pub mod numerics;
 pub mod spec;
 pub mod validate;

@@ -5,6 +5,7 @@
 mod columns;
 mod cost;
 mod features;
+mod input;
 mod label;
 mod layers;
 mod notices;
@@ -17,10 +18,10 @@ mod valid_notices;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use columns::square_shape;
 pub use columns::{Rows, complete, feature_columns, validate};
 pub use cost::{Cost, Size, cost, training_operations};
 pub(crate) use features::{ID_ROWS_MIN, identifies_rows};
+pub(crate) use input::square_shape;
 pub use layers::layer_problem;
 pub use notices::notices;
 pub use prepared::{ModelPlan, validate_prepared};

@@ -136,6 +136,8 @@ pub struct LocalData {
     pub files: Vec<LocalBlob>,
     /// Set if some of its files are not in `files`.
     pub remote: Option<RemoteData>,
+    /// The published weights, if the body of a pretrained model is trained.
+    pub pretrained: Option<PathBuf>,
 }
 
 /// How to read rows that do not fit on this machine. See [`bonfire_data::PieceLimits`].
@@ -194,8 +196,12 @@ pub struct PrepareJob {
     pub dataset: String,
     /// Manifest of the version with separate validation rows, if there is one.
     pub valid: Option<String>,
-    /// Files of both versions. Empty if they do not fit on this machine.
+    /// The manifests of the features that the rows need, as JSON.
+    pub features: Vec<String>,
+    /// Files of the features, of the network, and of both versions unless these do not fit on this machine.
     pub files: Vec<LocalBlob>,
+    /// The cores of this worker. Its other slots usually wait for the same data, so decoding and a network use all of them.
+    pub threads: usize,
     /// Takes the prepared files, and has the files that are not in `files`.
     pub socket: BlobSocket,
 }

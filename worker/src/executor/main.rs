@@ -5,10 +5,8 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use bonfire_data::Progress;
-use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::ModelSpec;
 use bonfire_engine::{TrainError, numerics_class};
@@ -19,18 +17,15 @@ use super::allocator::exit_if_out_of_memory;
 use super::frame::{Begin, ExecutorMessage, ExecutorOrder, PrepareJob};
 use super::inbox::Inbox;
 use super::memory;
-use super::model_data;
 use super::noop;
 use super::outbox::Outbox;
+use super::prepare;
 use super::program;
 use super::sigterm;
 use super::train;
 use super::trial::Trial;
 use crate::gpus;
 use crate::specs::{SpecCache, with_parameters};
-
-/// Time between two reports of progress while data is prepared.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs an executor until its agent ends it or is gone.
 pub fn executor_main() -> ExitCode {
@@ -154,7 +149,7 @@ impl Executor {
     }
 
     fn prepare(&mut self, job: &PrepareJob) {
-        let prepared = catch_unwind(AssertUnwindSafe(|| prepare(job, &self.outbox)));
+        let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(job, &self.outbox)));
         let manifest = prepared.unwrap_or_else(|panic| Err(from_panic(panic.as_ref())));
         memory::return_freed();
         self.outbox.send(&ExecutorMessage::Prepared {
@@ -174,30 +169,6 @@ fn from_panic(panic: &(dyn std::any::Any + Send)) -> AttemptEnd {
         TrainError::Backend(text) => failed(Failure::Panicked, text),
         full_gpu => train::from_train_error(full_gpu),
     }
-}
-
-/// Prepares a dataset version, and returns the prepared manifest as JSON.
-fn prepare(job: &PrepareJob, outbox: &Outbox) -> Result<String, AttemptEnd> {
-    let json_error = |e: serde_json::Error| failed(Failure::Io, e);
-    let preparation: Preparation = serde_json::from_str(&job.preparation).map_err(json_error)?;
-    let dataset: DatasetManifest = serde_json::from_str(&job.dataset).map_err(json_error)?;
-    let valid = job.valid.as_deref().map(serde_json::from_str);
-    let valid: Option<DatasetManifest> = valid.transpose().map_err(json_error)?;
-    let mut last_report = Instant::now();
-    let mut progress = |progress: Progress| {
-        if let Progress::Rows {
-            done: rows,
-            total: Some(total),
-        } = progress
-            && last_report.elapsed() >= PROGRESS_INTERVAL
-        {
-            last_report = Instant::now();
-            outbox.send(&ExecutorMessage::Preparing { rows, total });
-        }
-        true
-    };
-    let prepared = model_data::prepare(&dataset, valid.as_ref(), &preparation, job, &mut progress)?;
-    serde_json::to_string(&prepared).map_err(json_error)
 }
 
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

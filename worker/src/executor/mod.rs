@@ -18,6 +18,7 @@ mod models;
 mod noop;
 mod outbox;
 mod peers;
+mod prepare;
 mod process;
 mod program;
 mod sigterm;

@@ -1,32 +1,24 @@
 //! The rows of a model, in batches. Which rows are in which batch depends only on the spec, the data and the step.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bonfire_data::Progress;
 use bonfire_data::{
-    BatchRequest, DataError, Loader, Order, PieceLimits, Prepared, RemotePart, shard_positions,
-    window_blocks,
+    Augmenter, BatchRequest, DataError, Loader, Order, PieceLimits, Prepared, RemotePart,
+    shard_positions, window_blocks,
 };
 use bonfire_domain::Digest;
 use bonfire_domain::batch::Batch;
-use bonfire_domain::dataset::{
-    BLOCK_ROWS, DatasetManifest, Preparation, PreparedManifest, PreparedPart,
-};
+use bonfire_domain::dataset::{BLOCK_ROWS, PreparedManifest, PreparedPart};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
-use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::batches;
-use super::frame::{LocalBlob, LocalData, PrepareJob};
+use super::frame::{LocalBlob, LocalData};
 use super::trial::Trial;
-use crate::load::damaged_dataset;
 
 /// The training, validation or test rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +38,7 @@ pub(super) struct ModelData {
     /// The other splits, in the order of [`EvalSplit`].
     remote: [Option<Arc<RemotePart>>; 3],
     order: Order,
+    augmenter: Option<Augmenter>,
     batch_size: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
@@ -101,6 +94,7 @@ impl ModelData {
         Ok(ModelData {
             digest: manifest.digest(),
             order: Order::new(rows, window, spec.train.seed),
+            augmenter: Augmenter::new(data_spec.augment, &manifest.input, spec.train.seed),
             prepared: Arc::new(prepared),
             remote,
             batch_size: u64::from(data_spec.batch.max(1)),
@@ -154,8 +148,8 @@ impl ModelData {
             })
         });
         let loader = match self.remote[EvalSplit::Train as usize].clone() {
-            Some(part) => Loader::start_remote(part, Some(self.order), plan),
-            None => Loader::start(Arc::clone(&self.prepared), self.order, plan),
+            Some(part) => Loader::start_remote(part, Some(self.order), self.augmenter, plan),
+            None => Loader::start(Arc::clone(&self.prepared), self.order, self.augmenter, plan),
         };
         loader.map_err(cannot_start)
     }
@@ -198,7 +192,7 @@ impl ModelData {
             positions: start..end.min(start + size),
         });
         let remote = self.remote[split as usize].clone();
-        let loader = remote.map(|part| Loader::start_remote(part, None, requests.clone()));
+        let loader = remote.map(|part| Loader::start_remote(part, None, None, requests.clone()));
         let mut loader = loader.transpose().map_err(cannot_start)?;
         Ok(requests.map(move |BatchRequest { positions, .. }| {
             let Some(loader) = &mut loader else {
@@ -240,48 +234,6 @@ fn rows_of(rows: u64, batch_size: u64, shards: u32, batch: u64, shard: u32) -> B
     }
 }
 
-/// Prepares a dataset version, and uploads the results. Of the files that are not on this machine, one at a time is in memory.
-///
-/// # Errors
-/// How the attempt that needs the data ends.
-pub(super) fn prepare(
-    dataset: &DatasetManifest,
-    valid: Option<&DatasetManifest>,
-    preparation: &Preparation,
-    job: &PrepareJob,
-    progress: &mut dyn FnMut(Progress) -> bool,
-) -> Result<PreparedManifest, AttemptEnd> {
-    let local = by_digest(&job.files);
-    let downloaded: RefCell<io::Result<Option<(Digest, File)>>> = RefCell::new(Ok(None));
-    let path = |digest: &Digest| {
-        let mut files = valid.into_iter().chain([dataset]).flat_map(|d| &d.files);
-        let file = files.find(|file| file.blob.digest == *digest);
-        let Some(file) = file.filter(|_| !local.contains_key(digest)) else {
-            return path_of(&local, digest);
-        };
-        let mut downloaded = downloaded.borrow_mut();
-        if !matches!(&*downloaded, Ok(Some((current, _))) if current == digest) {
-            *downloaded = Ok(None); // frees the memory of the previous file
-            let memory = memfd_create("rows", MFdFlags::MFD_CLOEXEC).map(File::from);
-            *downloaded = memory.map_err(io::Error::from).and_then(|mut memory| {
-                job.socket.download(file.blob, None, &mut memory)?;
-                Ok(Some((*digest, memory)))
-            });
-        }
-        match &*downloaded {
-            Ok(Some((_, memory))) => format!("/proc/self/fd/{}", memory.as_raw_fd()).into(),
-            _ => PathBuf::new(), // cannot be opened, which ends the preparation
-        }
-    };
-    let out = job.socket.output();
-    let prepared = bonfire_data::prepare(dataset, valid, preparation, &path, out, progress);
-    match downloaded.into_inner() {
-        Ok(_) => prepared.map_err(from_data_error),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged_dataset(error)),
-        Err(error) => Err(from_data_error(DataError::Download(error))),
-    }
-}
-
 /// How an attempt ends if its data cannot be prepared or opened.
 pub(super) fn from_data_error(error: DataError) -> AttemptEnd {
     let failure = match error.is_user_error() {
@@ -291,7 +243,7 @@ pub(super) fn from_data_error(error: DataError) -> AttemptEnd {
     failed(failure, error)
 }
 
-fn by_digest(files: &[LocalBlob]) -> BTreeMap<Digest, PathBuf> {
+pub(super) fn by_digest(files: &[LocalBlob]) -> BTreeMap<Digest, PathBuf> {
     files
         .iter()
         .map(|file| (file.blob.digest, file.path.clone()))
@@ -299,7 +251,7 @@ fn by_digest(files: &[LocalBlob]) -> BTreeMap<Digest, PathBuf> {
 }
 
 /// The path of a file. If the worker did not pass on the file, only its name, so that opening it fails with this name in the error.
-fn path_of(files: &BTreeMap<Digest, PathBuf>, digest: &Digest) -> PathBuf {
+pub(super) fn path_of(files: &BTreeMap<Digest, PathBuf>, digest: &Digest) -> PathBuf {
     files
         .get(digest)
         .cloned()

@@ -60,6 +60,13 @@ impl Models {
         for files in data {
             let data = ModelData::open(spec, files).map_err(from_data_error)?;
             let batches = data.batches_per_epoch();
+            let pretrained = files.pretrained.as_ref().map(std::fs::read).transpose();
+            let pretrained = pretrained.map_err(|e| {
+                failed(
+                    Failure::Io,
+                    format!("cannot read the pretrained weights: {e}"),
+                )
+            })?;
             let trainer = build(&TrainerConfig {
                 spec,
                 input: &data.manifest.input,
@@ -67,6 +74,7 @@ impl Models {
                 total_steps: batches.saturating_mul(spec.budget()),
                 steps_per_epoch: batches,
                 device: device.clone(),
+                pretrained: &pretrained.unwrap_or_default(),
             });
             let steps = data.steps_per_epoch();
             models.push(Model {

@@ -21,7 +21,7 @@ const PIECE_MEMORY_MAX: u64 = 64 << 20;
 
 /// Which files are downloaded before the attempt begins.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Download {
+pub(super) enum Download {
     All,
     /// Those with validation and test rows.
     Evaluated,
@@ -66,6 +66,10 @@ impl Loader {
         if spec.model.is_trees() {
             check_memory(&manifests, machine::memory())?;
         }
+        let pretrained = match spec.model.network().filter(|_| spec.model.trains_body()) {
+            Some(network) => Some(self.fetch_network_file(network.weights, pins).await?.path),
+            None => None,
+        };
         let download = self.decide_download(&manifests, pins).await?;
         let (mut server, mut remote) = (None, None);
         if download != Download::All {
@@ -85,6 +89,7 @@ impl Loader {
                     .fetch_fold(fold, manifest, download, order.slot, pins)
                     .await?,
                 remote: remote.clone(),
+                pretrained: pretrained.clone(),
             });
         }
         Ok((data, server))
@@ -148,7 +153,7 @@ impl Loader {
     }
 
     /// Downloads files of a fold. If the fleet has lost some, the data is prepared again, which gives the same files.
-    async fn fetch_fold(
+    pub(super) async fn fetch_fold(
         &self,
         fold: &Preparation,
         manifest: &PreparedManifest,

@@ -52,6 +52,7 @@ fn digits(dir: &Path, order: &mut StartOrder) -> LocalData {
         manifest: serde_json::to_string(&manifest).unwrap(),
         files,
         remote: None,
+        pretrained: None,
     }
 }
 

@@ -113,16 +113,37 @@ pub struct Server {
     http: Client,
     transfer: Transfer,
     has_answered: bool,
+    /// Those of the first response, which may be a redirect.
+    pub first_headers: Option<HeaderMap>,
 }
 
 impl Server {
     fn new(remote: &Remote) -> Result<Server, Failure> {
         let name = remote.display_name();
+        let access = Access::new(remote, &variable).map_err(|f| f.context(&name))?;
+        Server::with(access, name)
+    }
+
+    /// A server that is no source of rows, and has a token of its own.
+    ///
+    /// # Errors
+    /// The address or the token is invalid.
+    pub fn at(url: &str, token: Option<String>, name: String) -> Result<Server, Failure> {
+        let remote = Remote {
+            url: url.to_owned(),
+            ..Remote::default()
+        };
+        let token = |name: &str| token.clone().filter(|_| name == TOKEN);
+        Server::with(Access::new(&remote, &token)?, name)
+    }
+
+    fn with(access: Access, name: String) -> Result<Server, Failure> {
         Ok(Server {
-            access: Access::new(remote, &variable).map_err(|f| f.context(&name))?,
+            access,
             http: web::client()?,
             transfer: Transfer::new(format!("reading {name}"), "bytes"),
             has_answered: false,
+            first_headers: None,
             name,
         })
     }
@@ -256,6 +277,8 @@ impl Server {
                 }
             })?;
             self.has_answered = true;
+            self.first_headers
+                .get_or_insert_with(|| response.headers().clone());
             let target = response.headers().get(header::LOCATION);
             let target =
                 target.and_then(|target| url.join(str::from_utf8(target.as_bytes()).ok()?).ok());

@@ -4,7 +4,9 @@ use std::collections::HashSet;
 
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::CheckpointManifest;
-use bonfire_domain::dataset::{DatasetManifest, Encoding, Preparation, PreparedManifest};
+use bonfire_domain::dataset::{
+    DatasetManifest, Encoding, InputShape, Preparation, PreparedManifest,
+};
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::meaning::Accepted;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
@@ -43,7 +45,7 @@ pub async fn describe(
         "dataset_version": trial.dataset,
         "source_digest": dataset.as_ref().map(|dataset| dataset.source_digest.hex()),
         "prepared": manifest.prepared,
-        "input": prepared.as_ref().map(|p| &p.input),
+        "input": prepared.as_ref().map(input),
         "output": prepared.as_ref().map(|p| &p.output),
         "statistics": dataset.as_ref().map_or_else(Vec::new, statistics),
         "accepts": dataset.as_ref().zip(prepared.as_ref()).map(|(dataset, prepared)| accepts(dataset, prepared)),
@@ -55,6 +57,12 @@ pub async fn describe(
     }))
 }
 
+/// The input of the whole model. If only a head was trained, the prepared rows have its features instead.
+fn input(prepared: &PreparedManifest) -> InputShape {
+    let encoded = prepared.encodings.first().and_then(Encoding::input);
+    encoded.unwrap_or_else(|| prepared.input.clone())
+}
+
 /// What the numeric and categorical features accept.
 fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
     let features = prepared
@@ -62,7 +70,7 @@ fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accept
         .iter()
         .filter_map(|encoding| match encoding {
             Encoding::Standardise { column, .. } | Encoding::OneHot { column, .. } => Some(column),
-            Encoding::Image { .. } | Encoding::Bytes { .. } => None,
+            _ => None,
         });
     let features: HashSet<&String> = features.collect();
     let columns = dataset

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::fmt;
 
-use bonfire_data::ModelColumns;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use bonfire_data::{ModelColumns, is_encoded_image};
 use bonfire_domain::meaning::beginning;
 use bonfire_domain::spec::ColumnKind;
 use serde::de::{DeserializeSeed, Error, SeqAccess, Visitor};
@@ -165,6 +167,14 @@ pub fn decode_content(content_type: Option<&str>, data: Vec<Value>) -> Result<Ve
     data.into_iter().enumerate().map(parse).collect()
 }
 
+/// Bytes as they are in JSON: an encoded image in base64, and anything else as text.
+pub fn bytes_value(bytes: &[u8]) -> Value {
+    match is_encoded_image(bytes) {
+        true => BASE64_STANDARD.encode(bytes).into(),
+        false => String::from_utf8_lossy(bytes).into(),
+    }
+}
+
 /// A binary number with the meaning that it has in JSON; see [`limits::standard_json`].
 pub fn float(number: f64) -> Value {
     match number.is_infinite() {
@@ -210,7 +220,7 @@ pub fn decode(datatype: &str, bytes: &[u8], values_max: usize) -> Result<Vec<Val
             let (length, after) = rest.split_first_chunk::<4>().ok_or_else(truncated)?;
             let length = u32::from_le_bytes(*length) as usize;
             let (text, after) = after.split_at_checked(length).ok_or_else(truncated)?;
-            texts.push(String::from_utf8_lossy(text).into_owned().into());
+            texts.push(bytes_value(text));
             rest = after;
         }
         return Ok(texts);

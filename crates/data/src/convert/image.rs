@@ -79,7 +79,7 @@ pub(super) fn set_image_size(
     )) = first
     else {
         let problem = format!(
-            "column {}: no list of numbers, so it holds no images",
+            "column {}: no list of numbers and no name of an image file, so it holds no images",
             plan.name
         );
         return Err(match plan.forced {
@@ -113,17 +113,13 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
     };
     let mut out = FixedSizeBinaryBuilder::new(i32::try_from(size).unwrap_or(i32::MAX));
     let mut image = Vec::with_capacity(size);
-    let wrong_length = |row: usize, length: usize, is_binary: bool| {
+    let wrong_length = |row: usize, length: usize| {
         let expected = match plan.is_for_model {
             true => "the model needs",
             false => "the first one has",
         };
         let numbers = if length == 1 { "number" } else { "numbers" };
-        let hint = match is_binary {
-            true => "; encoded images (PNG, JPEG) are not supported",
-            false => "",
-        };
-        let problem = format!("the image has {length} {numbers}, but {expected} {width}{hint}");
+        let problem = format!("the image has {length} {numbers}, but {expected} {width}");
         (row, problem)
     };
     match raw {
@@ -144,7 +140,7 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
                 }
                 let list = list(value).map_err(|e| (row, e))?;
                 if list.len() != width {
-                    return Err(wrong_length(row, list.len(), false));
+                    return Err(wrong_length(row, list.len()));
                 }
                 image.clear();
                 for pixel in list {
@@ -166,7 +162,7 @@ pub(super) fn pixels(raw: &RawColumn, plan: &ColumnPlan) -> RowResult<ArrayRef> 
                 }
                 let range = images.range(row);
                 if range.len() != width {
-                    return Err(wrong_length(row, range.len(), images.has_byte_pixels));
+                    return Err(wrong_length(row, range.len()));
                 }
                 image.clear();
                 images

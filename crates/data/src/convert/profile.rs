@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::Value;
 
+use super::encoded::{find_file, has_encoded_image, is_image_struct};
 use super::image::{NumberList, number_list, number_lists, written_list};
 use super::values::json_number;
 use crate::arrow::array::{
@@ -18,7 +19,7 @@ use crate::date::PossibleFormats;
 use crate::error::DataError;
 use crate::nulls::{Missing, NullValues};
 use crate::number::{Decimal, is_inexact, parse};
-use crate::source::{RawChunk, RawColumn};
+use crate::source::{RawChunk, RawColumn, is_image_name};
 
 /// If a column has at least this many numbers per other value (90 %), it is probably a numeric column with a mistake in it.
 pub(super) const NUMBERS_PER_TEXT: u64 = 9;
@@ -26,6 +27,8 @@ pub(super) const NUMBERS_PER_TEXT: u64 = 9;
 const PROSE_BYTES: usize = 40;
 /// Number of texts from which prose is recognised.
 const PROSE_TEXTS: usize = 4_096;
+/// Number of names of image files that are looked for.
+const CHECKED_NAMES: u64 = 32;
 
 /// A value and its position in the source.
 #[derive(Clone, Debug)]
@@ -106,6 +109,12 @@ pub(super) struct ColumnProfile {
     pub digit_text: Option<CellExample>,
     /// The first value that is not a number, or is an integer without an exact f64.
     pub first_non_number: Option<CellExample>,
+    /// Whether it has the bytes of a JPEG, PNG or WebP image.
+    pub has_encoded_images: bool,
+    /// Number of texts that end like the name of an image file.
+    image_names: u64,
+    /// Whether one of the first of these files exists.
+    pub names_image_file: bool,
     prose: Prose,
 }
 
@@ -246,6 +255,11 @@ impl ColumnProfile {
             self.first_non_date = Some(CellExample::new(chunk, row, text));
         }
         self.prose.add(text);
+        if is_image_name(text) {
+            self.image_names += 1;
+            self.names_image_file |=
+                self.image_names <= CHECKED_NAMES && find_file(&chunk.file, text.trim()).is_ok();
+        }
         if text.trim_start().starts_with(|c: char| c.is_numeric()) {
             self.digit_text_count += 1;
             self.digit_text
@@ -261,13 +275,7 @@ impl ColumnProfile {
         }
         // The kind of bytes depends on their content.
         if let DataType::Dictionary(_, value) = array.data_type()
-            && matches!(
-                **value,
-                DataType::Binary
-                    | DataType::LargeBinary
-                    | DataType::BinaryView
-                    | DataType::FixedSizeBinary(_)
-            )
+            && is_bytes(value)
             && let Ok(plain) = super::values::cast_checked(array, value)
         {
             return self.add_array(chunk, &plain);
@@ -279,10 +287,12 @@ impl ColumnProfile {
             DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View => {
                 self.add_texts(chunk, array);
             }
-            DataType::Binary
-            | DataType::LargeBinary
-            | DataType::BinaryView
-            | DataType::FixedSizeBinary(_) => match binary_as_text(array) {
+            kind if (is_image_struct(kind) || is_bytes(kind))
+                && (self.has_encoded_images || has_encoded_image(array)) =>
+            {
+                self.has_encoded_images = true;
+            }
+            kind if is_bytes(kind) => match binary_as_text(array) {
                 Some(texts) => {
                     for (row, text) in texts.iter().enumerate() {
                         if let Some(text) = text {
@@ -331,6 +341,11 @@ impl ColumnProfile {
         }
     }
 
+    /// Whether most values look like names of image files.
+    pub fn has_image_names(&self) -> bool {
+        2 * self.image_names > self.values
+    }
+
     /// Whether the values are sentences or the like rather than categories.
     pub fn is_prose(&self) -> bool {
         self.prose.is_prose()
@@ -373,6 +388,16 @@ impl ColumnProfile {
             && self.first_rounded.is_none();
         has_only_texts && self.date_formats.choose(None).is_some()
     }
+}
+
+pub(crate) fn is_bytes(kind: &DataType) -> bool {
+    matches!(
+        kind,
+        DataType::Binary
+            | DataType::LargeBinary
+            | DataType::BinaryView
+            | DataType::FixedSizeBinary(_)
+    )
 }
 
 /// Whether a text consists of digits and begins with 0, as postal codes and article numbers may.

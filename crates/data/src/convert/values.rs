@@ -27,14 +27,38 @@ pub(crate) type RowResult<T> = Result<T, (usize, String)>;
 /// The rows of a chunk that have a value that does not fit its column, each with the column and problem of the first such value.
 pub(super) struct InvalidRows {
     are_skipped: bool,
+    pub skips_images: bool,
     pub rows: BTreeMap<usize, (String, String)>,
+    /// The rows whose encoded image cannot be read. They are skipped also if other invalid rows are an error.
+    pub images: BTreeMap<usize, (String, String)>,
 }
 
 impl InvalidRows {
     /// - `are_skipped`: whether such rows are skipped. Otherwise the first one is an error.
-    pub fn new(are_skipped: bool) -> InvalidRows {
-        let rows = BTreeMap::new();
-        InvalidRows { are_skipped, rows }
+    /// - `skips_images`: the same for rows whose image cannot be read.
+    pub fn new(are_skipped: bool, skips_images: bool) -> InvalidRows {
+        InvalidRows {
+            are_skipped,
+            skips_images,
+            rows: BTreeMap::new(),
+            images: BTreeMap::new(),
+        }
+    }
+
+    /// Like [`InvalidRows::or_none`], for an encoded image.
+    pub fn image_or_none<T>(
+        &mut self,
+        plan: &ColumnPlan,
+        row: usize,
+        image: Result<Option<T>, String>,
+    ) -> RowResult<Option<T>> {
+        image.or_else(|problem| match self.skips_images {
+            true => {
+                self.images.insert(row, (plan.name.clone(), problem));
+                Ok(None)
+            }
+            false => Err((row, problem)),
+        })
     }
 
     /// Returns the value, or `None` if the row will be skipped.

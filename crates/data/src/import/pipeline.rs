@@ -4,7 +4,7 @@ use std::panic::resume_unwind;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-use bonfire_spec::dataset::{BLOCK_ROWS, Column, DatasetFile};
+use bonfire_spec::dataset::{Column, DatasetFile};
 use bonfire_spec::id::Digest;
 
 use super::writer::DatasetWriter;
@@ -24,6 +24,7 @@ const QUEUED_BLOCKS_MAX: usize = 4;
 
 pub(crate) struct Pipeline {
     schema: SchemaRef,
+    block_rows: usize,
     statistics: Stage<(VersionHasher, DatasetStatistics)>,
     files: Stage<(DatasetWriter, OutputDir)>,
     /// Rows that do not fill a block yet, and their number.
@@ -45,14 +46,19 @@ impl Pipeline {
     /// A thread cannot be started.
     pub fn new(schema: &Schema, out: OutputDir) -> Result<Pipeline, DataError> {
         let widths = schema.plans.iter().map(|plan| plan.width as usize);
-        let values = widths.sum::<usize>().max(1) * BLOCK_ROWS as usize;
-        let queue_length = (QUEUED_VALUES_MAX / values).min(QUEUED_BLOCKS_MAX);
+        let block_rows = schema.block_rows();
+        let queue_length = match schema.has_encoded_images() {
+            true => 0,
+            false => QUEUED_VALUES_MAX / (widths.sum::<usize>().max(1) * block_rows),
+        };
+        let queue_length = queue_length.min(QUEUED_BLOCKS_MAX);
         let statistics = (
             VersionHasher::new(&schema.plans),
             DatasetStatistics::new(&schema.plans),
         );
         Ok(Pipeline {
             schema: schema.file_schema.clone(),
+            block_rows,
             rest: Vec::new(),
             rest_rows: 0,
             statistics: Stage::start(queue_length, statistics, |(version, statistics), block| {
@@ -73,12 +79,12 @@ impl Pipeline {
     /// # Errors
     /// An earlier block could not be written.
     pub fn add(&mut self, batch: RecordBatch) -> Result<(), DataError> {
-        if self.rest_rows == 0 && batch.num_rows() == BLOCK_ROWS as usize {
+        if self.rest_rows == 0 && batch.num_rows() == self.block_rows {
             return self.add_block(batch);
         }
         self.rest_rows += batch.num_rows();
         self.rest.push(batch);
-        match self.rest_rows >= BLOCK_ROWS as usize {
+        match self.rest_rows >= self.block_rows {
             true => self.flush(false),
             false => Ok(()),
         }
@@ -91,9 +97,9 @@ impl Pipeline {
         self.rest.clear();
         let (mut start, rows) = (0, all.num_rows());
         while start < rows {
-            let length = (rows - start).min(BLOCK_ROWS as usize);
+            let length = (rows - start).min(self.block_rows);
             let block = all.slice(start, length);
-            if length < BLOCK_ROWS as usize && !is_end {
+            if length < self.block_rows && !is_end {
                 self.rest.push(block);
                 break;
             }

@@ -92,7 +92,7 @@ pub(super) fn input_columns(
             check_image(&dataset.columns[column], image.shape)?;
             Ok(InputColumns::Image {
                 column,
-                shape: image.shape,
+                shape: image.sides(),
             })
         }
         (None, Some(text)) => {

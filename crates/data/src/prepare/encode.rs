@@ -2,12 +2,17 @@
 
 use std::collections::HashMap;
 
-use bonfire_spec::dataset::{Encoding, MISSING_CATEGORY, PAD};
+use bonfire_spec::dataset::{Encoding, InputShape, MISSING_CATEGORY, PAD};
 use bonfire_spec::meaning::{Accepted, Categories, Tally, canonical, truth};
+use rayon::prelude::*;
 
 use super::unseen::name;
 use crate::block::Values;
+use crate::block_reader::BlobPath;
+use crate::error::DataError;
 use crate::nulls::{Missing, NullValues};
+use crate::picture;
+use crate::tokenizer::Tokenizer;
 
 /// Writes the features of prepared rows, one column at a time.
 pub(super) struct Encoder {
@@ -16,6 +21,8 @@ pub(super) struct Encoder {
     pixels: usize,
     /// Tokens of a text, if the model reads one.
     context: usize,
+    /// For the texts of a pretrained model.
+    pub tokenizer: Option<Tokenizer>,
     /// Whether texts are prompts that a language model is to continue. A line feed is put before each, as in training, and only the last
     /// `context` bytes are used.
     pub has_prompts: bool,
@@ -48,7 +55,45 @@ pub(super) enum Category {
 }
 
 impl Encoder {
-    pub fn new(encodings: &[Encoding], pixels: usize, context: usize) -> Encoder {
+    /// Like [`Encoder::new`], with the tokenizer if one is needed.
+    ///
+    /// # Errors
+    /// The tokenizer cannot be read.
+    pub fn open(
+        encodings: &[Encoding],
+        input: &InputShape,
+        blob: BlobPath<'_>,
+    ) -> Result<Encoder, DataError> {
+        let mut encoder = Encoder::new(encodings, input);
+        if let [
+            Encoding::Tokens {
+                context, tokenizer, ..
+            },
+        ] = encodings
+        {
+            let path = blob(tokenizer);
+            let json = std::fs::read(&path).map_err(|e| DataError::read(&path, e))?;
+            encoder.tokenizer = Some(Tokenizer::new(&json, *context)?);
+        }
+        Ok(encoder)
+    }
+
+    /// Leaves room for features that were computed in advance, and writes nothing.
+    pub fn of_features(width: u32) -> Encoder {
+        Encoder {
+            bytes: 4 * width as usize,
+            width,
+            ..Encoder::new(&[], &InputShape::Features(width))
+        }
+    }
+
+    /// - `input`: only matters for an image or a text.
+    pub fn new(encodings: &[Encoding], input: &InputShape) -> Encoder {
+        let (pixels, context) = match input {
+            InputShape::Features(_) => (0, 0),
+            InputShape::Image(sides) => (sides.iter().product::<u32>() as usize, 0),
+            InputShape::Bytes { context } => (0, *context as usize),
+        };
         let (mut bytes, mut width) = (0, 0);
         let column = |encoding: &Encoding| {
             let (numbers, size) = match encoding {
@@ -56,6 +101,8 @@ impl Encoder {
                 Encoding::OneHot { values, .. } => (values.len(), 4),
                 Encoding::Image { .. } => (pixels, 4),
                 Encoding::Bytes { .. } => (context, 2),
+                Encoding::EncodedImage { .. } => (pixels, 1),
+                Encoding::Tokens { .. } => (context, 4),
             };
             let names = match encoding {
                 Encoding::OneHot { values, .. } => &values[..],
@@ -76,6 +123,7 @@ impl Encoder {
             columns: encodings.iter().map(column).collect(),
             pixels,
             context,
+            tokenizer: None,
             has_prompts: false,
             nulls: None,
             converts_dates: false,
@@ -146,22 +194,28 @@ impl Encoder {
         &self,
         index: usize,
         values: &Values<'_>,
-        is_selected: impl Fn(usize) -> bool,
+        is_selected: impl Fn(usize) -> bool + Sync,
         rows: &mut [u8],
         row_bytes: usize,
     ) -> Result<(), (usize, String)> {
         let Some(column) = self.columns.get(index) else {
             return Ok(());
         };
-        for (i, row) in rows
-            .chunks_exact_mut(row_bytes)
-            .enumerate()
-            .filter(|(i, _)| is_selected(*i))
-        {
-            let row = &mut row[column.offset..];
-            self.write(index, values, i, row).map_err(|e| (i, e))?;
+        let write = |(i, row): (usize, &mut [u8])| match is_selected(i) {
+            true => self
+                .write(index, values, i, &mut row[column.offset..])
+                .map_err(|e| (i, e)),
+            false => Ok(()),
+        };
+        // Only decoding and tokenising are worth other threads.
+        if column.encoding.input().is_none() {
+            return rows
+                .chunks_exact_mut(row_bytes)
+                .enumerate()
+                .try_for_each(write);
         }
-        Ok(())
+        let results = rows.par_chunks_exact_mut(row_bytes).enumerate().map(write);
+        results.find_first(Result::is_err).unwrap_or(Ok(()))
     }
 
     fn write(
@@ -232,6 +286,23 @@ impl Encoder {
                 } else {
                     write_tokens(text.bytes(), row);
                 }
+            }
+            (Encoding::EncodedImage { preprocessing, .. }, Values::Encoded(images))
+                if !values.is_null(i) =>
+            {
+                picture::write_square(images.value(i), preprocessing, &mut row[..self.pixels])?;
+            }
+            (Encoding::Tokens { .. }, Values::Texts(texts)) => {
+                let tokenizer = self
+                    .tokenizer
+                    .as_ref()
+                    .ok_or("the model has no tokenizer")?;
+                let text = if values.is_null(i) {
+                    ""
+                } else {
+                    texts.value(i)
+                };
+                tokenizer.write(text, &mut row[..4 * self.context])?;
             }
             _ => {}
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use bonfire_spec::dataset::{BLOCK_ROWS, Encoding, OutputShape};
+use bonfire_spec::dataset::{Encoding, OutputShape};
 use bonfire_spec::meaning::{Categories, Tally, beginning, truth};
 use bonfire_spec::spec::ColumnKind;
 use bonfire_spec::{Batch, BatchTarget};
@@ -13,7 +13,7 @@ use super::encode::{Encoder, standardised};
 use super::kept::KeptColumns;
 use super::unseen::ModelColumns;
 use crate::arrow::array::{Float64Array, RecordBatch};
-use crate::block::Values;
+use crate::block::{Values, block_rows};
 use crate::convert::{ColumnPlan, NumberFormat, Schema, SchemaInference, join_names};
 use crate::error::DataError;
 use crate::import::infer_from_all;
@@ -26,6 +26,8 @@ use crate::table::Table;
 
 /// Maximum size in bytes of the rows that are encoded at a time, and of their predictions, unless a single row has more.
 const BATCH_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of unreadable image files that the notes name.
+const UNREADABLE_MAX: usize = 100;
 
 /// The kind of the column with the correct answers. Classes are numbers if all their names are, so that the class 1 may be written `1.0`.
 fn label_kind(output: &OutputShape) -> ColumnKind {
@@ -65,6 +67,8 @@ pub struct EncodedRows {
     kept: KeptColumns,
     /// The values of the kept columns in the rows that were returned last.
     kept_values: Table,
+    /// The problems of the image files that were left out.
+    unreadable: Vec<String>,
 }
 
 impl EncodedRows {
@@ -82,7 +86,8 @@ impl EncodedRows {
         EncodedRows::open_keeping(source, model, with_label, &[])
     }
 
-    /// Like [`EncodedRows::open`]. The columns in `keep` are also copied: see [`EncodedRows::take_kept`].
+    /// Like [`EncodedRows::open`]. The columns in `keep` are also copied: see [`EncodedRows::take_kept`]. Image files
+    /// always keep their names.
     ///
     /// # Errors
     /// As there.
@@ -93,7 +98,13 @@ impl EncodedRows {
         keep: &[String],
     ) -> Result<EncodedRows, DataError> {
         let mut rows = EncodedRows::open_any_form(source, model, with_label, keep)?;
-        rows.kept = KeptColumns::find(keep, &rows.names)
+        let mut keep = keep.to_vec();
+        if let (Format::Images, Some(file)) = (rows.rows.format(), rows.names.last())
+            && !keep.contains(file)
+        {
+            keep.insert(0, file.clone());
+        }
+        rows.kept = KeptColumns::find(&keep, &rows.names)
             .map_err(|problem| DataError::source(rows.rows.first_file(), problem))?;
         Ok(rows)
     }
@@ -151,6 +162,8 @@ impl EncodedRows {
             default_decimal: model.default_decimal.clone(),
             label: label.clone(),
             named: keep.to_vec(),
+            image: model.encoded_images().map(str::to_owned),
+            needs_images: model.encoded_images().is_some(),
             ..ImportOptions::default()
         };
         let encoder = model.encoder();
@@ -159,8 +172,14 @@ impl EncodedRows {
             _ => 1,
         };
         let row_bytes = encoder.bytes.max(4 * outputs).max(1);
-        let rows_max = (BATCH_BYTES_MAX / row_bytes).clamp(1, BLOCK_ROWS as usize);
+        let rows_max =
+            (BATCH_BYTES_MAX / row_bytes).clamp(1, block_rows([model.pixels()].into_iter()));
         let mut rows = SourceReader::open(source, &options)?;
+        if rows.format() == Format::Images && !options.needs_images {
+            let problem =
+                "the model was not trained on JPEG, PNG or WebP images, so it cannot read them";
+            return Err(DataError::source(source, problem));
+        }
         let mut block = rows.read_block(rows_max)?;
         if block.is_empty() {
             return Err(DataError::source(
@@ -239,6 +258,7 @@ impl EncodedRows {
             names: all_names,
             kept: KeptColumns::default(),
             kept_values: Table::new(),
+            unreadable: Vec::new(),
         })
     }
 
@@ -274,11 +294,16 @@ impl EncodedRows {
         of_file.map(|notice| notice.text).collect()
     }
 
-    /// Notes about columns whose values so far are unknown, far out or missing.
+    /// Notes about columns whose values so far are unknown, far out or missing, and about image files that were left out.
     pub fn notes(&self) -> Vec<String> {
         let tallies = self.tallies.iter().enumerate();
         let notes = tallies.flat_map(|(index, tally)| tally.notes(self.encoder.accepted(index)));
-        notes.collect()
+        let unreadable = self.unreadable.iter().take(UNREADABLE_MAX);
+        let unreadable = unreadable.map(|problem| format!("left out: {problem}"));
+        let more = self.unreadable.len().saturating_sub(UNREADABLE_MAX);
+        let more =
+            (more > 0).then(|| format!("{more} more images cannot be read, and are left out"));
+        notes.chain(unreadable).chain(more).collect()
     }
 
     /// The next rows, or `None` at the end.
@@ -286,15 +311,9 @@ impl EncodedRows {
     /// # Errors
     /// A value that does not fit, with its position.
     pub fn next_block(&mut self) -> Result<Option<Batch>, DataError> {
-        let mut block = std::mem::take(&mut self.block);
-        if block.is_empty() {
+        let Some(batch) = self.next_readable()? else {
             return Ok(None);
-        }
-        self.kept_values = self.kept.copy(&block)?;
-        for chunk in &mut block {
-            self.remove_unused(chunk);
-        }
-        let batch = self.schema.convert(block, None)?;
+        };
         let batch = self.read_values(&batch)?;
         let in_file = |error: DataError| error.in_file(self.rows.path());
         let encoded = self
@@ -308,6 +327,39 @@ impl EncodedRows {
         self.first += batch.num_rows() as u64;
         self.block = self.rows.read_block(self.rows_max)?;
         Ok(Some(encoded))
+    }
+
+    /// The next block that has rows. Image files that cannot be read are left out. In a table, such a row is an error, because the
+    /// predictions would no longer be in the rows of the table.
+    fn next_readable(&mut self) -> Result<Option<RecordBatch>, DataError> {
+        while let Some(rows_before) = self.block.first().map(|chunk| chunk.rows_before) {
+            let mut block = std::mem::take(&mut self.block);
+            self.kept_values = self.kept.copy(&block)?;
+            for chunk in &mut block {
+                self.remove_unused(chunk);
+            }
+            let log = Some(self.rows.log()).filter(|_| self.rows.format() == Format::Images);
+            let batch = self.schema.convert(block, log)?;
+            let skipped = self.rows.log().take_skipped_images();
+            for row in skipped.iter().rev() {
+                for (_, cells) in &mut self.kept_values {
+                    cells.remove((row.error.row - 1 - rows_before) as usize);
+                }
+            }
+            self.unreadable
+                .extend(skipped.into_iter().map(|row| row.error.problem));
+            if batch.num_rows() > 0 {
+                return Ok(Some(batch));
+            }
+            self.block = self.rows.read_block(self.rows_max)?;
+        }
+        match self.unreadable.first().filter(|_| self.first == 0) {
+            Some(problem) => Err(DataError::source(
+                self.rows.path(),
+                format!("no image can be read; {problem}"),
+            )),
+            None => Ok(None),
+        }
     }
 
     /// Counts the values of the features, and converts dates into the unit of the training data.

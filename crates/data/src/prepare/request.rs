@@ -10,11 +10,14 @@ use serde_json::{Map, Value};
 
 use super::encode::{Category, Encoder, standardised};
 use super::unseen::{ModelColumns, name};
-use crate::convert::{NumberFormat, Schema, json_text};
+use crate::convert::{Images, NumberFormat, Schema, json_text};
 use crate::error::DataError;
 use crate::nulls::NullValues;
 use crate::number::Decimal;
 use crate::source::{RawChunk, RawRows};
+
+/// Maximum number of values in all encoded images of a request, after they are resized. Tiny files would otherwise fill the memory.
+const IMAGE_VALUES_MAX: usize = 1 << 25;
 
 /// Encodes rows given as JSON objects. `null` is a missing value, and keys that the model does not use are ignored.
 pub struct RequestEncoder {
@@ -64,7 +67,13 @@ impl RequestEncoder {
     /// - `index`: that of the encoding.
     fn read_value(&self, index: usize, value: &mut Value, tally: &mut Tally) {
         match (&self.model.encodings[index], &*value) {
-            (Encoding::Image { .. } | Encoding::Bytes { .. }, _) => {}
+            (
+                Encoding::Image { .. }
+                | Encoding::EncodedImage { .. }
+                | Encoding::Bytes { .. }
+                | Encoding::Tokens { .. },
+                _,
+            ) => {}
             (_, Value::Array(_) | Value::Object(_)) => {}
             (_, Value::Null) => tally.add_missing(1),
             (Encoding::Standardise { std, .. }, given) => {
@@ -104,11 +113,18 @@ impl RequestEncoder {
         if let Some(values) = self.encode_fast(&rows) {
             return Ok(model.batch(rows.len(), BatchInput::Values(values)));
         }
+        let rows_max = IMAGE_VALUES_MAX / self.encoder.bytes.max(1);
+        if model.encoded_images().is_some() && rows.len() > rows_max {
+            return Err(DataError::request(format!(
+                "a request can have at most {rows_max} images for this model; send them in several requests"
+            )));
+        }
         let columns = model.columns();
         // The decimal separator does not matter any more, because all numbers were converted.
         let format = NumberFormat::Number(Decimal::Point);
         let plan = |(name, kind): &(&str, ColumnKind)| model.plan(name, *kind, format);
-        let schema = Schema::of(columns.iter().map(plan).collect());
+        let mut schema = Schema::of(columns.iter().map(plan).collect());
+        schema.images = Images::OfRequest;
         let mut objects = Vec::with_capacity(rows.len());
         for (row, mut given) in rows.into_iter().enumerate() {
             let mut object = Map::new();

@@ -1,7 +1,7 @@
 //! Preparation for classification and regression: each usable row becomes one prepared row.
 
 use crate::arrow::array::RecordBatch;
-use bonfire_spec::dataset::{DatasetManifest, InputShape, OutputShape, PreparedManifest};
+use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, PreparedManifest};
 use bonfire_spec::meaning::{Accepted, beginning};
 use bonfire_spec::spec::{Missing, SplitBy, Task};
 
@@ -110,7 +110,7 @@ impl Selection {
     ) -> Result<bool, DataError> {
         for (position, column) in values.iter().enumerate() {
             let is_label = position == self.label;
-            let is_image = matches!(column, Values::Pixels(_));
+            let is_image = matches!(column, Values::Pixels(_) | Values::Encoded(_));
             if !column.is_null(row) || (self.is_text && !is_label) {
                 continue;
             }
@@ -224,6 +224,7 @@ pub(super) fn prepare(
         Some(valid) => {
             let valid_job = Job {
                 dataset: valid,
+                features: job.features.get(1..).unwrap_or_default(),
                 ..*job
             };
             let label_column = columns::same_columns(dataset, valid, &[label_column])?[0];
@@ -257,23 +258,31 @@ pub(super) fn prepare(
         }
     }
 
-    let encodings = statistics
-        .fit
-        .finish(&dataset.columns, preparation.keeps_missing)?;
-    let (input, pixels, context) = match &input_columns {
-        InputColumns::Table(_) => (None, 0, 0),
-        InputColumns::Image { shape, .. } => (
-            Some(InputShape::Image(*shape)),
-            shape.iter().product::<u32>() as usize,
-            0,
-        ),
-        InputColumns::Text { context, .. } => (
-            Some(InputShape::Bytes { context: *context }),
-            0,
-            *context as usize,
-        ),
+    let fixed = preparation.fixed_encoding();
+    let input = fixed
+        .as_ref()
+        .and_then(Encoding::input)
+        .or(match input_columns {
+            InputColumns::Table(_) => None,
+            InputColumns::Image { shape, .. } => Some(InputShape::Image(shape)),
+            InputColumns::Text { context, .. } => Some(InputShape::Bytes { context }),
+        });
+    let encodings = match fixed {
+        Some(encoding) => vec![encoding],
+        None => statistics
+            .fit
+            .finish(&dataset.columns, preparation.keeps_missing)?,
     };
-    let mut encoder = Encoder::new(&encodings, pixels, context);
+    let network = preparation
+        .network
+        .as_ref()
+        .filter(|_| preparation.has_features);
+    let computed = network.map(|network| network.architecture.features());
+    let no_shape = InputShape::Features(0);
+    let mut encoder = match computed {
+        Some(features) => Encoder::of_features(features),
+        None => Encoder::open(&encodings, input.as_ref().unwrap_or(&no_shape), job.blob)?,
+    };
     let accepted = |column: &usize| Accepted::of(&dataset.columns[*column], dataset.rows);
     encoder.accept(&features.iter().map(accepted).collect::<Vec<_>>());
     if encoder.width == 0 {
@@ -292,6 +301,7 @@ pub(super) fn prepare(
         }
     };
 
+    let input = input.filter(|_| computed.is_none());
     let input = input.unwrap_or(InputShape::Features(encoder.width));
     let mut writer = Writer::new(encoder, &label, &output)?;
     writer.write(job, &selection, splitter, out, progress)?;

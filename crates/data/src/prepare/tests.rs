@@ -66,6 +66,8 @@ impl TestDataset {
             },
             fold: None,
             keeps_missing: false,
+            network: None,
+            has_features: false,
             image: None,
             text: None,
             features: Vec::new(),
@@ -177,6 +179,7 @@ fn image_pixels_are_scaled() {
     let data = TestDataset::shipped("digits-images.parquet");
     let mut preparation = data.preparation(Task::Classification, "label");
     preparation.image = Some(ImageColumn {
+        size: None,
         column: "image".to_owned(),
         shape: [1, 8, 8],
     });
@@ -372,6 +375,7 @@ fn requests_that_do_not_fit_the_data_are_refused() {
         VALID_CSV,
         |p| {
             p.image = Some(ImageColumn {
+                size: None,
                 column: "n".to_owned(),
                 shape: [1, 1, 1],
             })

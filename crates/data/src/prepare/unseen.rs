@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bonfire_spec::dataset::{Encoding, InputShape, OutputShape};
+use bonfire_spec::dataset::{ENCODED, Encoding, InputShape, OutputShape};
 use bonfire_spec::meaning::Accepted;
 use bonfire_spec::spec::{ColumnKind, DataSpec, Reading};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
@@ -12,8 +12,10 @@ use crate::arrow::array::RecordBatch;
 use crate::block::Values;
 use crate::convert::{ColumnPlan, NumberFormat};
 use crate::error::DataError;
+use crate::input_format::InputFormat;
 use crate::nulls::NullValues;
-use crate::prepared::{floats, tokens};
+use crate::picture;
+use crate::tokenizer::Tokenizer;
 
 /// The columns that a model reads, and its output.
 #[derive(Clone, Debug)]
@@ -27,6 +29,8 @@ pub struct ModelColumns {
     pub reading: Reading,
     /// The decimal separator of the dataset, `.` or `,`, if known. Ambiguous numbers in new rows are read accordingly.
     pub default_decimal: Option<String>,
+    /// For the texts of a pretrained model.
+    pub tokenizer: Option<Tokenizer>,
     /// What is known about the columns from the training data.
     accepted: Vec<Accepted>,
 }
@@ -45,6 +49,7 @@ impl ModelColumns {
             label: data.and_then(|data| data.label.clone()),
             reading: data.map_or_else(Reading::default, |data| data.reading.clone()),
             default_decimal: None,
+            tokenizer: None,
             accepted: Vec::new(),
         }
     }
@@ -64,8 +69,8 @@ impl ModelColumns {
         let column = |encoding: &'_ Encoding| match encoding {
             Encoding::Standardise { .. } => ColumnKind::Numeric,
             Encoding::OneHot { .. } => ColumnKind::Categorical,
-            Encoding::Image { .. } => ColumnKind::Image,
-            Encoding::Bytes { .. } => ColumnKind::Text,
+            Encoding::Image { .. } | Encoding::EncodedImage { .. } => ColumnKind::Image,
+            Encoding::Bytes { .. } | Encoding::Tokens { .. } => ColumnKind::Text,
         };
         self.encodings
             .iter()
@@ -73,19 +78,47 @@ impl ModelColumns {
             .collect()
     }
 
+    /// The name of the column, if the model reads JPEG, PNG or WebP images.
+    pub fn encoded_images(&self) -> Option<&str> {
+        match &self.encodings[..] {
+            [Encoding::EncodedImage { column, .. }] => Some(column),
+            _ => None,
+        }
+    }
+
+    /// A picture of the image in a row of a batch, as an address for a web page. `None` if the model reads no image.
+    pub fn picture(&self, batch: &Batch, row: usize) -> Option<String> {
+        let (InputShape::Image([channels, height, width]), BatchInput::Values(values)) =
+            (&self.input, &batch.input)
+        else {
+            return None;
+        };
+        let (channels, pixels) = (*channels as usize, (height * width) as usize);
+        let image = values.chunks_exact(channels * pixels).nth(row)?;
+        let (mean, std) = match &self.encodings[..] {
+            [Encoding::EncodedImage { preprocessing, .. }] => {
+                (preprocessing.mean, preprocessing.std)
+            }
+            _ => ([0.0; 3], [1.0; 3]),
+        };
+        picture::data_url([*height, *width], |colour, pixel| {
+            let channel = if channels < 3 { 0 } else { colour };
+            f64::from(image[channel * pixels + pixel]) * std[colour] + mean[colour]
+        })
+    }
+
+    /// The width of a column with images.
     pub(super) fn pixels(&self) -> u32 {
         match &self.input {
+            _ if self.encoded_images().is_some() => ENCODED,
             InputShape::Image(sides) => sides.iter().product(),
             _ => 1,
         }
     }
 
     pub(super) fn encoder(&self) -> Encoder {
-        let context = match &self.input {
-            InputShape::Bytes { context } => *context as usize,
-            _ => 0,
-        };
-        let mut encoder = Encoder::new(&self.encodings, self.pixels() as usize, context);
+        let mut encoder = Encoder::new(&self.encodings, &self.input);
+        encoder.tokenizer.clone_from(&self.tokenizer);
         encoder.has_prompts = self.output == OutputShape::NextByte;
         encoder.nulls = Some(self.nulls());
         encoder.accept(&self.accepted);
@@ -143,7 +176,7 @@ impl ModelColumns {
                     "column {name} is not of the kind that the model needs"
                 ))
             })?;
-            if matches!(encoding, Encoding::Image { .. })
+            if matches!(values, Values::Pixels(_) | Values::Encoded(_))
                 && let Some(row) = (0..rows).find(|row| values.is_null(*row))
             {
                 let problem = "no image, and the model needs one: remove such rows";
@@ -153,10 +186,7 @@ impl ModelColumns {
             encoded
                 .map_err(|(row, problem)| DataError::value(first + row as u64, name, problem))?;
         }
-        let input = match &self.input {
-            InputShape::Bytes { .. } => BatchInput::Tokens(tokens(&bytes).collect()),
-            _ => BatchInput::Values(floats(&bytes).collect()),
-        };
+        let input = InputFormat::of(&self.input, &self.encodings).read(&bytes, encoder.bytes);
         Ok(self.batch(rows, input))
     }
 
@@ -180,6 +210,8 @@ pub(super) fn name(encoding: &Encoding) -> &str {
         Encoding::Standardise { column, .. }
         | Encoding::OneHot { column, .. }
         | Encoding::Image { column, .. }
+        | Encoding::EncodedImage { column, .. }
+        | Encoding::Tokens { column, .. }
         | Encoding::Bytes { column } => column,
     }
 }

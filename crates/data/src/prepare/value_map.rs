@@ -26,7 +26,7 @@ impl ValueMap<u64> {
                 Some(count) => *count += 1,
                 None => _ = self.texts.insert(texts.value(row).to_owned(), 1),
             },
-            Values::Pixels(_) => {
+            Values::Pixels(_) | Values::Encoded(_) => {
                 return Err("an image cannot be a class, a group or a time".to_owned());
             }
         }
@@ -39,7 +39,7 @@ impl<T: Copy> ValueMap<T> {
         let found = match values {
             Values::Numbers(numbers) => self.numbers.get(&bits(numbers.value(row))),
             Values::Texts(texts) => self.texts.get(texts.value(row)),
-            Values::Pixels(_) => None,
+            Values::Pixels(_) | Values::Encoded(_) => None,
         };
         found.copied()
     }

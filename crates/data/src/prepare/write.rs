@@ -98,6 +98,16 @@ impl<'a> Writer<'a> {
                     .encode(index, &values[*position], is_used, &mut rows, row_bytes)
                     .map_err(|(row, e)| selection.error(job, *position, first + row as u64, e))?;
             }
+            if let Some(features) = job.features.first() {
+                for (row, bytes) in (first..).zip(rows.chunks_exact_mut(row_bytes)) {
+                    let input = features
+                        .train_input(row)
+                        .filter(|input| input.len() == self.encoder.bytes);
+                    let input = input
+                        .ok_or_else(|| DataError::request(format!("row {row} has no features")))?;
+                    bytes[..input.len()].copy_from_slice(input);
+                }
+            }
             for (part, row) in parts.iter().zip(rows.chunks_exact(row_bytes)) {
                 if let Some(writer) = self.parts.get_mut(*part as usize) {
                     writer.write(out, row)?;

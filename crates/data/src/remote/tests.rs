@@ -145,7 +145,7 @@ fn check(
 ) {
     let local = Prepared::open(&data.1, &|digest| data.0.path(digest)).unwrap();
     let order = window.map(|window| Order::new(ROWS, window, 3));
-    let mut loader = Loader::start_remote(part, order, requests(rows)).unwrap();
+    let mut loader = Loader::start_remote(part, order, None, requests(rows)).unwrap();
     for request in requests(rows) {
         while !loader.wait(Duration::from_secs(1)).unwrap() {}
         let positions = request.positions.clone();
@@ -209,7 +209,7 @@ fn damaged_rows_are_never_used() {
     data.1.checksums.clear(); // as in earlier versions
     check(&data, part(&data, (1 << 20, 0), ""), Some(2), BATCH);
     let part = part(&stored(Fault::DamagedFiles), (1 << 30, 0), "");
-    let mut loader = Loader::start_remote(part, None, requests(BATCH)).unwrap();
+    let mut loader = Loader::start_remote(part, None, None, requests(BATCH)).unwrap();
     let error = loader.wait(Duration::from_secs(600)).unwrap_err();
     assert_eq!(error.to_string(), "cannot download rows: damaged");
 }
@@ -217,7 +217,7 @@ fn damaged_rows_are_never_used() {
 #[test]
 fn a_loader_can_be_dropped_while_the_store_is_away() {
     let part = part(&stored(Fault::Away), (1 << 20, 0), "");
-    let mut loader = Loader::start_remote(part, None, requests(BATCH)).unwrap();
+    let mut loader = Loader::start_remote(part, None, None, requests(BATCH)).unwrap();
     assert!(!loader.wait(Duration::from_millis(10)).unwrap());
     drop(loader); // returns, or the test never ends
 }

@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use bonfire_spec::glob::is_pattern;
 use percent_encoding::percent_decode_str;
 
+use super::images::{DECODED, OTHERS};
 use crate::error::DataError;
 use crate::options::Reading;
 
@@ -22,6 +23,7 @@ pub(crate) enum Format {
     Json,
     Text,
     Workbook,
+    Images,
 }
 
 /// File extensions that can be read.
@@ -32,7 +34,7 @@ pub const EXTENSIONS: [&str; 15] = [
 /// Extensions of compressed text files, after the extension of the format.
 pub const COMPRESSED: [&str; 4] = ["gz", "gzip", "zst", "zstd"];
 
-const READABLE: &str = "files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst";
+const READABLE: &str = "files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst, and the images .jpg, .png and .webp";
 
 impl Format {
     pub fn of(path: &Path) -> Option<Format> {
@@ -42,6 +44,7 @@ impl Format {
             "json" | "jsonl" | "ndjson" => Some(Format::Json),
             "txt" => Some(Format::Text),
             "xlsx" | "xlsm" | "xlsb" | "xls" | "ods" => Some(Format::Workbook),
+            other if DECODED.contains(&other) || OTHERS.contains(&other) => Some(Format::Images),
             _ => None,
         }
     }
@@ -53,6 +56,7 @@ impl Format {
             Format::Json => "JSON",
             Format::Text => "text",
             Format::Workbook => "a workbook",
+            Format::Images => "an image",
         }
     }
 }
@@ -79,22 +83,52 @@ const NOTES: [&str; 8] = [
     "citation",
 ];
 
-/// The files of a source, sorted by path. There is at least one.
+/// The files of a source.
+pub(crate) struct Files {
+    pub format: Format,
+    /// Sorted. There is at least one.
+    pub paths: Vec<PathBuf>,
+    /// Number of images that are left out, because the folder also has a table.
+    pub other_images: usize,
+}
+
+/// Finds the files of a source.
+///
+/// - `needs_images`: whether text and JSON files in a folder that has more images are taken for notes.
 ///
 /// # Errors
 /// Nothing is found, an extension is unknown, there is more than one format, or a folder cannot be listed.
-pub(crate) fn find_files(source: &Path) -> Result<(Format, Vec<PathBuf>), DataError> {
+pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, DataError> {
+    let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
+    let mut other_images = 0;
     let text = source.to_string_lossy();
     let mut files = if source.is_file() {
         // A file that the user names is read if its content is a table.
         let is_table = || super::csv::is_table(source, &Reading::default());
         let format = Format::of(source).or_else(|| is_table().then_some(Format::Csv));
         let format = format.ok_or_else(|| unknown_extension(source))?;
-        return Ok((format, vec![source.to_owned()]));
+        let paths = vec![source.to_owned()];
+        return Ok(Files {
+            format,
+            paths,
+            other_images,
+        });
     } else if source.is_dir() {
         let mut found = Vec::new();
         list_folder(source, DEPTH_MAX, &mut found)?;
         found.retain(|f| Format::of(f).is_some());
+        let (images, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(is_image);
+        let is_text = |f: &PathBuf| matches!(extension(f).as_deref(), Some("txt" | "json"));
+        let prefers_images = needs_images && images.len() >= found.len();
+        if !images.is_empty()
+            && found
+                .iter()
+                .all(|f| is_note(f) || (prefers_images && is_text(f)))
+        {
+            found = images;
+        } else {
+            other_images = images.len();
+        }
         // Beside files of a clear format, these may be anything.
         let is_unclear = |f: &PathBuf| matches!(extension(f).as_deref(), Some("data" | "dat"));
         if !found.iter().all(|f| is_unclear(f) || is_note(f)) {
@@ -105,7 +139,11 @@ pub(crate) fn find_files(source: &Path) -> Result<(Format, Vec<PathBuf>), DataEr
         let problem = "neither a file nor a folder: a pipe or a device cannot be read twice";
         return Err(DataError::source(source, problem));
     } else if is_pattern(&text) {
-        expand_pattern(source, &text)?
+        let mut found = expand_pattern(source, &text)?;
+        if most_common(&found) == Some(Format::Images) {
+            found.retain(is_image);
+        }
+        found
     } else {
         let error = std::io::Error::new(std::io::ErrorKind::NotFound, "no such file or directory");
         return Err(DataError::read(source, error));
@@ -131,7 +169,12 @@ pub(crate) fn find_files(source: &Path) -> Result<(Format, Vec<PathBuf>), DataEr
         );
         return Err(DataError::source(other, problem));
     }
-    Ok((format, files))
+    let paths = files;
+    Ok(Files {
+        format,
+        paths,
+        other_images,
+    })
 }
 
 fn unknown_extension(file: &Path) -> DataError {

@@ -28,6 +28,8 @@ struct Inner {
     notices: Vec<Notice>,
     /// `None` if an invalid row is an error.
     skipped: Option<Vec<SkippedRow>>,
+    /// The rows whose image cannot be read.
+    skipped_images: Vec<SkippedRow>,
 }
 
 impl ImportLog {
@@ -67,7 +69,30 @@ impl ImportLog {
         }
     }
 
-    /// Returns the rows that were skipped since the last call, in the order of the source.
+    /// Like [`ImportLog::skip_row`], for a row whose image cannot be read. That is always allowed.
+    ///
+    /// # Errors
+    /// Returns `error` if too many were skipped.
+    pub fn skip_image(&self, error: DataError, text: String) -> Result<(), DataError> {
+        match (error, &mut self.0.borrow_mut().skipped_images) {
+            (DataError::Cell(error), rows) if rows.len() < SKIPPED_ROWS_MAX => {
+                let text = text.chars().take(TEXT_MAX).collect();
+                rows.push(SkippedRow {
+                    error: *error,
+                    text,
+                });
+                Ok(())
+            }
+            (error, _) => Err(error),
+        }
+    }
+
+    /// Returns the rows of [`ImportLog::skip_image`] since the last call.
+    pub fn take_skipped_images(&self) -> Vec<SkippedRow> {
+        std::mem::take(&mut self.0.borrow_mut().skipped_images)
+    }
+
+    /// Returns the other rows that were skipped since the last call, in the order of the source.
     pub fn take_skipped(&self) -> Vec<SkippedRow> {
         let skipped = &mut self.0.borrow_mut().skipped;
         let mut rows = skipped.as_mut().map(std::mem::take).unwrap_or_default();

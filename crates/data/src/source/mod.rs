@@ -2,9 +2,11 @@
 //!
 //! A reader only knows its format, and reads one chunk at a time. `convert` decides the types of the columns.
 
+mod chunk;
 mod csv;
 mod files;
 mod headings;
+mod images;
 mod import_log;
 mod json;
 mod lines;
@@ -16,16 +18,18 @@ mod workbook;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use crate::arrow::array::{ArrayRef, LargeStringArray};
+use crate::arrow::array::LargeStringArray;
 use bonfire_spec::excerpt;
+use bonfire_spec::id::Digest;
 use bonfire_spec::spec::ColumnKind;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
+pub(crate) use self::chunk::{RawChunk, RawColumn, RawRows};
 pub use self::files::{COMPRESSED, EXTENSIONS};
-pub(crate) use self::files::{Format, find_files};
+pub(crate) use self::files::{Files, Format, find_files};
 use self::headings::{NewColumns, match_headings};
+pub(crate) use self::images::{digest as images_digest, is_image_name};
 pub(crate) use self::import_log::ImportLog;
 pub(crate) use self::parquet::run_decoder;
 use crate::error::DataError;
@@ -36,68 +40,11 @@ use crate::options::{ImportOptions, Reading};
 /// Maximum size of a row of text in bytes, so that an unclosed quote does not read the whole file into memory.
 pub(crate) const ROW_BYTES_MAX: u64 = 64 << 20;
 
+/// A block ends once its columns of bytes, such as encoded images, have this size.
+const BLOCK_BYTES_MAX: usize = 256 << 20;
+
 /// Maximum number of columns of a source.
 const COLUMNS_MAX: usize = 65_536;
-
-/// The values of a column in the file's own types.
-pub(crate) enum RawColumn {
-    /// Cells of a CSV file. A missing value is an empty cell.
-    Cells(LargeStringArray),
-    /// A Parquet column in its own type.
-    Array(ArrayRef),
-    Json(Vec<Value>),
-}
-
-pub(crate) enum RawRows {
-    /// In the order of the headings.
-    Columns(Vec<RawColumn>),
-    Objects(Vec<Map<String, Value>>),
-}
-
-/// Some rows of one file.
-pub(crate) struct RawChunk {
-    pub file: Arc<Path>,
-    /// Number of data rows of the file before this chunk. Not used if there are `positions`.
-    pub rows_before: u64,
-    /// For each row its line and its row number in the file, both from 1. Skipped rows are counted, too. Empty for formats without lines.
-    pub positions: Vec<(u64, u64)>,
-    pub rows: usize,
-    pub content: RawRows,
-}
-
-impl RawChunk {
-    /// A chunk of a format with lines, or `None` if it has no rows.
-    ///
-    /// - `positions`: line and row number of each row.
-    fn with_lines(
-        file: &Arc<Path>,
-        positions: Vec<(u64, u64)>,
-        content: RawRows,
-    ) -> Option<RawChunk> {
-        let rows = positions.len();
-        (rows > 0).then(|| RawChunk {
-            file: file.clone(),
-            rows_before: 0,
-            positions,
-            rows,
-            content,
-        })
-    }
-
-    /// The line of a row, if the format has lines, and its row number in the file.
-    pub fn position(&self, row: usize) -> (Option<u64>, u64) {
-        match self.positions.get(row) {
-            Some((line, number)) => (Some(*line), *number),
-            None => (None, self.rows_before + row as u64 + 1),
-        }
-    }
-
-    /// An error about a row of this chunk, with its position in the file.
-    pub fn error(&self, row: usize, column: &str, problem: impl Into<String>) -> DataError {
-        let (line, row) = self.position(row);
-        DataError::at(&self.file, line, row, Some(column), problem)
-    }
-}
 
 /// The name of a column, and its kind if the format has one.
 #[derive(Clone, Debug, PartialEq)]
@@ -153,6 +100,10 @@ pub(crate) struct SourceReader {
     decimal: Decimal,
     log: ImportLog,
     pub bytes_total: u64,
+    /// The files, if they are images.
+    images: Vec<PathBuf>,
+    /// See [`Files`].
+    pub other_images: usize,
 }
 
 struct OpenFile {
@@ -169,15 +120,24 @@ impl SourceReader {
     /// # Errors
     /// Nothing is found, there is more than one format, or a file cannot be read.
     pub fn open(source: &Path, options: &ImportOptions) -> Result<SourceReader, DataError> {
-        let (format, files) = files::find_files(source)?;
+        let Files {
+            format,
+            paths: mut files,
+            other_images,
+        } = find_files(source, options.needs_images)?;
         let log = ImportLog::new(options.unreadable_max.is_some());
         let format = true_format(format, &files[0], options, &log)?;
         let mut bytes_total = 0;
         for file in &files {
-            bytes_total += std::fs::metadata(file)
-                .map_err(|e| DataError::read(file, e))?
-                .len();
+            bytes_total += match std::fs::metadata(file) {
+                Ok(metadata) => metadata.len(),
+                Err(_) if format == Format::Images => 0, // reported with its row
+                Err(error) => return Err(DataError::read(file, error)),
+            };
         }
+        // All images together are like one file.
+        let images = (format == Format::Images)
+            .then(|| std::mem::replace(&mut files, vec![source.to_owned()]));
         let mut source = SourceReader {
             format,
             path: source.to_owned(),
@@ -196,6 +156,8 @@ impl SourceReader {
             decimal: Decimal::Point,
             log,
             bytes_total,
+            images: images.unwrap_or_default(),
+            other_images,
         };
         source.open_next_file()?;
         Ok(source)
@@ -237,17 +199,31 @@ impl SourceReader {
         &self.reading
     }
 
-    /// Reads exactly `rows` rows, or fewer at the end of the source. Each chunk comes from one file.
+    /// The digest of the files, once all rows have been read.
+    pub fn digest(&self) -> Digest {
+        match self.format {
+            Format::Images => images_digest(&self.path, &self.images),
+            _ => self.log.digest(),
+        }
+    }
+
+    /// Whether the last block was not full, because the source has ended.
+    pub fn has_ended(&self) -> bool {
+        self.open.is_none()
+    }
+
+    /// Reads `rows` rows, or fewer at the end of the source or if they have many bytes. Each chunk comes from one file.
     pub fn read_block(&mut self, rows: usize) -> Result<Vec<RawChunk>, DataError> {
         let mut chunks = Vec::new();
-        let mut have = 0;
-        while have < rows {
+        let (mut have, mut bytes) = (0, 0);
+        while have < rows && bytes < BLOCK_BYTES_MAX {
             let Some(open) = &mut self.open else {
                 break;
             };
             match open.reader.read(rows - have)? {
                 Some(mut chunk) => {
                     have += chunk.rows;
+                    bytes += chunk.binary_bytes();
                     open.arrange_columns(&mut chunk);
                     chunks.push(chunk);
                 }
@@ -264,8 +240,7 @@ impl SourceReader {
     fn open_next_file(&mut self) -> Result<(), DataError> {
         while let Some(path) = self.files.next() {
             // Spark writes files without rows, and even without a header.
-            let bytes = std::fs::metadata(&path).map_err(|e| DataError::read(&path, e))?;
-            if bytes.len() == 0 && self.file_count > 1 {
+            if self.file_count > 1 && path.metadata().is_ok_and(|file| file.len() == 0) {
                 continue;
             }
             let Some(mut reader) = self.open_reader(&path, self.log.clone())? else {
@@ -341,6 +316,7 @@ impl SourceReader {
                 Box::new(json::JsonRows::open(path, log, encoding, may_be_document)?)
             }
             Format::Text => Box::new(lines::TextRows::open(path, log, encoding)?),
+            Format::Images => Box::new(images::ImageRows::new(path, &self.images, reading, log)),
         }))
     }
 }

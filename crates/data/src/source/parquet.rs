@@ -10,6 +10,7 @@ use bonfire_spec::dataset::BLOCK_ROWS;
 use parquet::arrow::ProjectionMask;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 use parquet::errors::ParquetError;
+use parquet::file::metadata::ParquetMetaData;
 
 use self::types::ColumnTypes;
 use super::import_log::ImportLog;
@@ -18,6 +19,9 @@ use crate::arrow::array::{RecordBatch, RecordBatchReader};
 use crate::error::DataError;
 use crate::notice::Notice;
 use crate::options::Reading;
+
+/// Approximate maximum size of the rows that are decoded at a time.
+const BATCH_BYTES: i64 = 128 << 20;
 
 pub(super) struct ParquetRows {
     path: Arc<Path>,
@@ -50,9 +54,8 @@ impl ParquetRows {
             let kept = fields.filter(|(_, field)| !excluded.contains(field.name()));
             let kept: Vec<usize> = kept.map(|(i, _)| i).collect();
             let mask = ProjectionMask::roots(builder.parquet_schema(), kept);
-            let builder = builder
-                .with_projection(mask)
-                .with_batch_size(BLOCK_ROWS as usize);
+            let batch_rows = batch_rows(builder.metadata());
+            let builder = builder.with_projection(mask).with_batch_size(batch_rows);
             Ok((rows, builder.build()?, types, excluded))
         });
         let (rows, reader, types, excluded) = opened?;
@@ -129,7 +132,7 @@ impl RowReader for ParquetRows {
             columns.map(
                 |(heading, array)| match self.types.integers_as_text(heading, array) {
                     Some(cells) => RawColumn::Cells(cells),
-                    None => RawColumn::Array(array.clone()),
+                    None => RawColumn::Array(self.types.with_class_names(heading, array)),
                 },
             );
         Ok(Some(RawChunk {
@@ -144,6 +147,14 @@ impl RowReader for ParquetRows {
     fn close(&mut self) -> Result<(), DataError> {
         self.log.hash_file(&self.path)
     }
+}
+
+/// The number of rows that are decoded at a time: a block, or fewer if rows are large, as with encoded images.
+fn batch_rows(metadata: &ParquetMetaData) -> usize {
+    let groups = metadata.row_groups().iter();
+    let row_bytes = groups.map(|group| group.total_byte_size() / group.num_rows().max(1));
+    let rows = BATCH_BYTES / row_bytes.max().unwrap_or(0).max(1);
+    rows.clamp(1, BLOCK_ROWS.cast_signed()) as usize
 }
 
 /// Runs the Parquet decoder. If it fails or panics, because the file is damaged, the error names the file.

@@ -5,7 +5,7 @@ use bonfire_search::{Assignment, Ending, Event};
 use super::early::NOT_ITS_TURN;
 use super::sweep::{Sweep, SweepState};
 use super::trial::{StopRequest, TrialState};
-use super::{Cluster, Outcome, program_blobs};
+use super::{Cluster, Outcome};
 use crate::command::{SweepAction, SweepEnding, TrialAction};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs};
@@ -171,7 +171,7 @@ impl Cluster {
             self.release_checkpoints(&trial.checkpoints);
         }
         self.library.remove_artifacts(id);
-        self.library.blobs.release(&program_blobs(&sweep.spec));
+        self.library.blobs.release(&sweep.spec.blobs());
         vec![Effect::SweepDeleted { sweep: id }]
     }
 

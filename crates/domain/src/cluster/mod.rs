@@ -49,7 +49,6 @@ pub use fork::check_program_parameters;
 pub use group::MEMBERS_MAX;
 pub use library::Library;
 pub use population::Move;
-pub(crate) use program::program_blobs;
 pub use snapshot::SnapshotError;
 pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};

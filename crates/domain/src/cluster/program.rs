@@ -5,18 +5,11 @@ use super::{Cluster, Sweep};
 use crate::dataset::BlobRef;
 use crate::effect::Effect;
 use crate::fault::{AttemptEnd, Failure};
-use crate::id::{AttemptId, Digest, WallMs};
+use crate::id::{AttemptId, WallMs};
 use crate::spec::Spec;
 
 /// A sweep gives up when this many trials have ended without the objective, and none has reported it.
 const WITHOUT_OBJECTIVE_MAX: usize = 3;
-
-/// The uploaded files and image of a spec.
-pub(crate) fn program_blobs(spec: &Spec) -> Vec<Digest> {
-    let programs = spec.program.iter();
-    let blobs = programs.flat_map(|program| [program.archive, program.image_file]);
-    blobs.flatten().map(|blob| blob.digest).collect()
-}
 
 impl Cluster {
     /// Attaches the files of an attempt to its trial. They also count if the attempt has just ended with the failure of another member.

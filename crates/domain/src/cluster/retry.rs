@@ -2,7 +2,7 @@
 
 use super::sweep::SweepState;
 use super::trial::TrialState;
-use super::{Cluster, Outcome, program_blobs};
+use super::{Cluster, Outcome};
 use crate::command::TrialAction;
 use crate::effect::{Effect, Refusal};
 use crate::id::{SweepId, TrialId, WallMs};
@@ -23,7 +23,7 @@ impl Cluster {
         if failed.is_empty() {
             return Err(refused("none of its trials has failed"));
         }
-        let old_blobs = program_blobs(&sweep.spec);
+        let old_blobs = sweep.spec.blobs();
         let mut spec = Spec::clone(&sweep.spec);
         if let Some(corrected) = corrected {
             replace_program(&mut spec, corrected)?;
@@ -31,9 +31,7 @@ impl Cluster {
         if let Some(search) = &mut spec.search {
             search.limit.forgiven = 0; // no failed trial is left
         }
-        self.library
-            .blobs
-            .try_add_references(&program_blobs(&spec))?;
+        self.library.blobs.try_add_references(&spec.blobs())?;
         self.library.blobs.release(&old_blobs);
         let sweep = self.sweep_mut(id)?;
         sweep.set_spec(spec);

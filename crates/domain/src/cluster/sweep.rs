@@ -12,7 +12,7 @@ use super::source::EarlierSweep;
 use super::steering::Steering;
 use super::trial::{Trial, TrialState};
 use super::trial_metrics::TrialMetrics;
-use super::{Cluster, Outcome, program_blobs};
+use super::{Cluster, Outcome};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, Digest, LogIndex, SweepId, TrialId, WallMs};
 use crate::origin::Origin;
@@ -395,9 +395,7 @@ impl Cluster {
         let scheduler = Scheduler::new(kind, spec.objective.goal, spec.budget())
             .map_err(|e| unreadable(e.to_string()))?;
         let sources = self.sources(&spec)?;
-        self.library
-            .blobs
-            .try_add_references(&program_blobs(&spec))?;
+        self.library.blobs.try_add_references(&spec.blobs())?;
         let id = SweepId(self.sweeps.next);
         self.sweeps.next += 1;
         let sweep = Sweep {

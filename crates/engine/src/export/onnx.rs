@@ -41,6 +41,9 @@ pub fn convert(
     let input: InputShape = part(description, "input")?;
     let output: OutputShape = part(description, "output")?;
     let encodings: Vec<Encoding> = part(description, "preprocessing")?;
+    if encodings.iter().any(|encoding| encoding.input().is_some()) {
+        return Err("pretrained models, and models that decode images, cannot be converted to ONNX; use --format pytorch".to_owned());
+    }
     let mut builder = Builder::new(tensors);
     let reading = spec.data.as_ref().map(|data| &data.reading);
     let null_texts = reading.map(null_texts).unwrap_or_default();
@@ -100,14 +103,14 @@ fn prepare(
         let (column, kind, shape) = match encoding {
             Encoding::Standardise { column, .. } => (column, DOUBLE, vec![0]),
             Encoding::OneHot { column, .. } => (column, STRING, vec![0]),
-            Encoding::Image { column, .. } => {
+            Encoding::Image { column, .. } | Encoding::EncodedImage { column, .. } => {
                 let pixels = match input {
                     InputShape::Image(sides) => sides.iter().map(|side| i64::from(*side)).product(),
                     _ => 1,
                 };
                 (column, FLOAT, vec![0, pixels])
             }
-            Encoding::Bytes { column } => {
+            Encoding::Bytes { column } | Encoding::Tokens { column, .. } => {
                 let context = match input {
                     InputShape::Bytes { context } => i64::from(*context),
                     _ => 1,
@@ -145,7 +148,7 @@ fn prepare(
                 let scaled = builder.op("Mul", &[&exact, &scale], &[]);
                 cast(builder, &scaled, FLOAT)
             }
-            Encoding::Bytes { column } => column.clone(),
+            _ => column.clone(),
         });
     }
     match parts.as_slice() {

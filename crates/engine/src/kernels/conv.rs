@@ -3,7 +3,8 @@
 
 use burn::nn::PaddingConfig2d;
 use burn::nn::conv::Conv2d;
-use burn::tensor::Tensor;
+use burn::tensor::ops::ConvOptions;
+use burn::tensor::{Tensor, module};
 
 use super::matmul::{Matrix, offsets, product};
 use super::operation::{bias_or_zeros, channels_first, channels_last, has_kernels, operation};
@@ -15,12 +16,51 @@ pub fn conv2d(layer: &Conv2d, x: Tensor<4>) -> Tensor<4> {
     let Some(conv) = Conv::of(layer, x.dims()).filter(|_| has_kernels(&x)) else {
         return layer.forward(x);
     };
+    let bias = bias_or_zeros(layer.bias.as_ref(), conv.outputs);
+    convolve(conv, x, layer.weight.val().permute([2, 3, 1, 0]), bias)
+}
+
+/// A convolution with a square kernel of an odd size, and with the padding that keeps the size of the images if the stride is 1.
+///
+/// - `weight`: shape `[kernel height, kernel width, channels in, channels out]`. The kernel reads it in this order, so it needs no copy.
+pub(crate) fn padded_conv2d(
+    x: Tensor<4>,
+    weight: Tensor<4>,
+    bias: Tensor<1>,
+    stride: usize,
+) -> Tensor<4> {
+    let ([images, _, height, width], [kernel, _, inputs, outputs]) = (x.dims(), weight.dims());
+    if !has_kernels(&x) {
+        let options = ConvOptions::new([stride; 2], [kernel / 2; 2], [1; 2], 1);
+        return module::conv2d(x, weight.permute([3, 2, 0, 1]), Some(bias), options);
+    }
+    let axes = [height, width].map(|size| Axis {
+        size,
+        padding: [kernel / 2; 2],
+        kernel,
+        stride,
+        dilation: 1,
+    });
+    convolve(
+        Conv {
+            images,
+            inputs,
+            outputs,
+            axes,
+        },
+        x,
+        weight,
+        bias,
+    )
+}
+
+/// - `weight`: as in [`padded_conv2d`].
+fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Tensor<4> {
     let [height, width] = conv.axes.map(|axis| axis.outputs());
     let tensors = [
         channels_last(x).into_dispatch(),
-        // Shape `[kernel height, kernel width, channels in, channels out]`.
-        layer.weight.val().permute([2, 3, 1, 0]).into_dispatch(),
-        bias_or_zeros(layer.bias.as_ref(), conv.outputs).into_dispatch(),
+        weight.into_dispatch(),
+        bias.into_dispatch(),
     ];
     let shape = [conv.images, height, width, conv.outputs];
     channels_first(operation(tensors, shape, |[x, weight, bias]| {

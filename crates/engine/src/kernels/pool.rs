@@ -10,29 +10,41 @@ use super::vector::{CHUNK, generate, map_tasks};
 /// Number of channels that are compared together.
 const GROUP: usize = 8;
 
-/// `layer.forward(x)`. burn computes it with padding, dilation or `ceil_mode`.
+/// `layer.forward(x)`. burn computes it with `Same` padding, dilation or `ceil_mode`.
 pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
     let [images, channels, height, width] = x.dims();
-    let ([kernel_height, kernel_width], [down, across]) = (layer.kernel_size, layer.stride);
-    let is_plain = layer.padding == PaddingConfig2d::Valid && layer.dilation == [1; 2];
-    let fits = kernel_height <= height && kernel_width <= width;
-    if !has_kernels(&x) || !is_plain || layer.ceil_mode || !fits {
-        return layer.forward(x);
-    }
-    let sides = [
-        (height - kernel_height) / down + 1,
-        (width - kernel_width) / across + 1,
-    ];
-    let grid = |[rows, columns]: [usize; 2], [down, across]: [usize; 2]| {
-        let offset = |at: usize| (at / columns * down * width + at % columns * across) * channels;
-        (0..rows * columns).map(offset).collect()
+    let padding = match layer.padding {
+        PaddingConfig2d::Valid => [[0; 2]; 2],
+        PaddingConfig2d::Explicit(top, left, bottom, right) => [[top, bottom], [left, right]],
+        PaddingConfig2d::Same => return layer.forward(x),
     };
-    let pool = Pool {
-        starts: grid(sides, layer.stride),
-        window: grid(layer.kernel_size, [1, 1]),
+    let windows = [(0, height), (1, width)].map(|(axis, size)| {
+        windows(
+            size,
+            layer.kernel_size[axis],
+            layer.stride[axis],
+            padding[axis],
+        )
+    });
+    let is_plain = has_kernels(&x) && layer.dilation == [1; 2] && !layer.ceil_mode;
+    let ([Some(rows), Some(columns)], true) = (windows, is_plain) else {
+        return layer.forward(x);
+    };
+    let sides = [rows.len(), columns.len()];
+    let mut pool = Pool {
+        offsets: Vec::new(),
+        window: layer.kernel_size.iter().product(),
         channels,
         image: height * width * channels,
     };
+    for ys in &rows {
+        for xs in &columns {
+            for y in ys {
+                pool.offsets
+                    .extend(xs.iter().map(|x| (y * width + x) * channels));
+            }
+        }
+    }
     let shape = [images, sides[0], sides[1], channels];
     let x = [channels_last(x).into_dispatch()];
     channels_first(operation(x, shape, |[x]| {
@@ -41,11 +53,26 @@ pub fn max_pool2d(layer: &MaxPool2d, x: Tensor<4>) -> Tensor<4> {
     }))
 }
 
+/// The coordinates of the pixels in each window along one axis. Padding never wins, so the nearest pixel takes its place. `None` if there
+/// is no window, or one that only has padding.
+fn windows(
+    size: usize,
+    kernel: usize,
+    stride: usize,
+    [before, after]: [usize; 2],
+) -> Option<Vec<Vec<usize>>> {
+    let last = (before + size + after).checked_sub(kernel)?;
+    let pixel = |at: usize| at.saturating_sub(before).min(size.saturating_sub(1));
+    let starts = (0..=last).step_by(stride);
+    let windows = starts.map(|start| (start..start + kernel).map(pixel).collect());
+    (before.max(after) < kernel).then(|| windows.collect())
+}
+
 struct Pool {
-    /// The offset of each window in an image.
-    starts: Vec<usize>,
-    /// The offset of each pixel in a window.
-    window: Vec<usize>,
+    /// The offset in an image of each pixel of each window.
+    offsets: Vec<usize>,
+    /// Number of pixels in a window.
+    window: usize,
     channels: usize,
     /// Number of values in an image of the input.
     image: usize,
@@ -54,7 +81,7 @@ struct Pool {
 impl Pool {
     /// Number of values in an image of the output.
     fn pooled(&self) -> usize {
-        self.starts.len() * self.channels
+        self.offsets.len() / self.window * self.channels
     }
 
     /// Number of images that a thread processes at a time.
@@ -74,14 +101,14 @@ impl Pool {
             |_, (x, (y, winners))| {
                 let mut at = 0;
                 for image in x.chunks(self.image) {
-                    for start in &self.starts {
+                    for window in self.offsets.chunks_exact(self.window) {
                         let mut channel = 0;
                         while channel < self.channels {
-                            let x = &image[start + channel..];
+                            let x = &image[channel..];
                             let (y, winners) = (&mut y[at..], &mut winners[at..]);
                             let done = match channel + GROUP <= self.channels {
-                                true => self.maxima::<GROUP>(x, y, winners),
-                                false => self.maxima::<1>(x, y, winners),
+                                true => maxima::<GROUP>(window, x, y, winners),
+                                false => maxima::<1>(window, x, y, winners),
                             };
                             (channel, at) = (channel + done, at + done);
                         }
@@ -90,23 +117,6 @@ impl Pool {
             },
         );
         (y, winners)
-    }
-
-    /// Finds the maxima of `N` channels in a window, and returns `N`. Of equal values the first wins, and NaN wins against all.
-    #[inline(always)]
-    fn maxima<const N: usize>(&self, x: &[f32], y: &mut [f32], winners: &mut [u32]) -> usize {
-        let (mut best, mut winner) = ([f32::NEG_INFINITY; N], [0; N]);
-        for (index, offset) in (0..).zip(&self.window) {
-            let x = &x[*offset..][..N];
-            for lane in 0..N {
-                let wins = (x[lane] > best[lane]) | x[lane].is_nan();
-                best[lane] = if wins { x[lane] } else { best[lane] };
-                winner[lane] = if wins { index } else { winner[lane] };
-            }
-        }
-        y[..N].copy_from_slice(&best);
-        winners[..N].copy_from_slice(&winner);
-        N
     }
 
     fn backward(&self, dy: &[f32], winners: &[u32]) -> Vec<f32> {
@@ -119,13 +129,37 @@ impl Pool {
                 let mut pixels = (dy[first..].chunks_exact(self.channels))
                     .zip(winners[first..].chunks_exact(self.channels));
                 for image in dx.chunks_mut(self.image) {
-                    for (start, (dy, winners)) in self.starts.iter().zip(&mut pixels) {
-                        for (at, (dy, winner)) in (*start..).zip(dy.iter().zip(winners)) {
-                            image[at + self.window[*winner as usize]] += dy;
+                    for (window, (dy, winners)) in
+                        self.offsets.chunks_exact(self.window).zip(&mut pixels)
+                    {
+                        for (at, (dy, winner)) in dy.iter().zip(winners).enumerate() {
+                            image[at + window[*winner as usize]] += dy;
                         }
                     }
                 }
             },
         )
     }
+}
+
+/// Finds the maxima of `N` channels in a window, and returns `N`. Of equal values the first wins, and NaN wins against all.
+#[inline(always)]
+fn maxima<const N: usize>(
+    window: &[usize],
+    x: &[f32],
+    y: &mut [f32],
+    winners: &mut [u32],
+) -> usize {
+    let (mut best, mut winner) = ([f32::NEG_INFINITY; N], [0; N]);
+    for (index, offset) in (0..).zip(window) {
+        let x = &x[*offset..][..N];
+        for lane in 0..N {
+            let wins = (x[lane] > best[lane]) | x[lane].is_nan();
+            best[lane] = if wins { x[lane] } else { best[lane] };
+            winner[lane] = if wins { index } else { winner[lane] };
+        }
+    }
+    y[..N].copy_from_slice(&best);
+    winners[..N].copy_from_slice(&winner);
+    N
 }

@@ -42,6 +42,7 @@ impl Toy {
             total_steps: 12,
             steps_per_epoch: 4,
             device: DeviceSpec::Cpu,
+            pretrained: &[],
         }
     }
 

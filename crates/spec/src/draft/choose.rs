@@ -57,8 +57,13 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
     };
     let unusable = |column: &&'a Column| Some((*column, why_unusable(column, table.rows)?));
     let mut dropped: Vec<_> = others.iter().filter_map(unusable).collect();
-    let images = only(ColumnKind::Image).filter(|column| square_shape(column.width).is_some());
-    let input = match (images, only(ColumnKind::Text)) {
+    let has_shape =
+        |column: &&Column| column.has_encoded_images() || square_shape(column.width).is_some();
+    let images = only(ColumnKind::Image).filter(has_shape);
+    // Short texts are read as categories.
+    let mut phrases = others.iter().copied().filter(|column| has_phrases(column));
+    let texts = only(ColumnKind::Text).or(phrases.next().filter(|_| phrases.next().is_none()));
+    let input = match (images, texts) {
         (Some(images), _) => Input::Image(images),
         (None, Some(text)) if dropped.len() == others.len() => Input::Text(text),
         _ => Input::Table,
@@ -77,6 +82,15 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         input,
         dropped,
     })
+}
+
+/// Whether most of the common values of a column have several words.
+fn has_phrases(column: &Column) -> bool {
+    let phrases = column
+        .top
+        .iter()
+        .filter(|(text, _)| text.trim().contains(' '));
+    2 * phrases.count() > column.top.len()
 }
 
 fn choose_label<'a>(
@@ -182,7 +196,9 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
         return Some("has infinite numbers".into());
     }
     match column.kind {
-        ColumnKind::Text => Some("text; a transformer can learn from it, with data.text".into()),
+        ColumnKind::Text => {
+            Some("text; a pretrained model can learn from it, with data.text".into())
+        }
         ColumnKind::Image => Some("images; a cnn can learn from them, with data.image".into()),
         ColumnKind::Numeric => {
             let span = column.max.zip(column.min).map(|(max, min)| max - min);

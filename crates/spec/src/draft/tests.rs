@@ -52,6 +52,7 @@ fn draft_of(columns: &[Column], label: Option<&str>) -> Result<Draft, String> {
 fn draft_of_rows(columns: &[Column], label: Option<&str>, rows: Rows) -> Result<Draft, String> {
     let table = Table {
         dataset: "my data.csv",
+        valid: None,
         title: "my data",
         reading: &Reading::default(),
         columns,
@@ -190,13 +191,35 @@ fn texts_and_images_get_suitable_models() {
         None,
     )
     .unwrap();
-    assert!(found.text.contains("kind: transformer"), "{}", found.text);
+    assert!(found.text.contains("all-MiniLM-L6-v2"), "{}", found.text);
+    let subjects = Column {
+        top: vec![("no sound".to_owned(), 1)],
+        ..classes("subject", ROWS)
+    };
+    let found = draft_of(&[classes("id", ROWS), subjects, classes("team", 5)], None).unwrap();
+    assert!(
+        found.text.contains("text: { column: subject,"),
+        "{}",
+        found.text
+    );
+    let photos = Column {
+        width: crate::dataset::ENCODED,
+        ..column("photo", ColumnKind::Image, 0)
+    };
+    let found = draft_of(&[photos, classes("label", 3)], None).unwrap();
+    assert!(found.text.contains("timm/resnet18"), "{}", found.text);
     let image = Column {
         width: 64,
         ..column("image", ColumnKind::Image, 0)
     };
     let found = draft_of(&[number("a"), image, classes("digit", 10)], None).unwrap();
     assert!(found.text.contains("shape: [1, 8, 8]"), "{}", found.text);
+    // 160 training rows give 300 steps.
+    assert!(
+        found.text.contains("batch: 16 ") && found.text.contains("epochs: 30 "),
+        "{}",
+        found.text
+    );
     let lines = Column {
         bytes: Some(100_000),
         ..text
@@ -210,6 +233,7 @@ fn small_tables_are_cross_validated() {
     for (rows_expected, folds) in [(49, 0), (50, 5), (10_000, 5), (10_001, 0)] {
         let table = Table {
             dataset: "a.csv",
+            valid: None,
             title: "a",
             reading: &Reading::default(),
             columns: &columns,

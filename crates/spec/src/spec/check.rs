@@ -254,7 +254,9 @@ fn find_missing(root: &Node, spec: &Spec, model: Option<&super::ModelSpec>, sink
         if root.find(path).is_none() {
             let hint = match path {
                 "task" => ": classification, regression or language_model",
-                "model.kind" => ": trees, linear, mlp, cnn, transformer, custom or noop",
+                "model.kind" => {
+                    ": trees, linear, mlp, cnn, transformer, pretrained, custom or noop"
+                }
                 "kind" => ": sweep",
                 "version" => ": 1",
                 _ => "",

@@ -3,8 +3,8 @@
 mod split;
 
 use super::{
-    ClassWeights, DataSpec, DeviceSpec, EngineSpec, ModelInput, ModelSpec, Precision,
-    SchedulerKind, SearchSpec, Spec, Task, defaults, field, objectives, suggest,
+    Augment, ClassWeights, DataSpec, DeviceSpec, EngineSpec, ImageColumn, ModelInput, ModelSpec,
+    Precision, SchedulerKind, SearchSpec, Spec, Task, defaults, field, objectives, suggest,
 };
 
 /// Fields with an invalid combination.
@@ -54,6 +54,7 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     let in_model = spec.model.clash();
     found.extend(in_model.map(|(paths, message)| Clash::new(paths, message)));
     super::trees::find_clashes(spec, &mut found);
+    super::pretrained::find_clashes(spec, &mut found);
     find_in_normalisation(spec, &mut found);
     find_in_training(spec, &mut found);
     find_in_objective(spec, &mut found);
@@ -133,9 +134,9 @@ fn find_in_data(data: &DataSpec, task: Task, found: &mut Vec<Clash>) {
     }
     if let Some(image) = &data.image {
         let values: u64 = image.shape.iter().map(|side| u64::from(*side)).product();
-        if image.shape.contains(&0) {
-            let message = "is required with data.image: [channels, height, width]";
-            push(&["data.image.shape"], message.into());
+        if image.size.is_some() && !image.is_encoded() {
+            let message = "is for JPEG, PNG and WebP images, and data.image.shape for lists of pixels; remove one of the two";
+            push(&["data.image.size", "data.image.shape"], message.into());
         } else if values > IMAGE_VALUES_MAX {
             let message = format!("{values} values per image, more than {IMAGE_VALUES_MAX}");
             push(&["data.image.shape"], message);
@@ -158,7 +159,20 @@ fn find_in_input(model: &ModelSpec, data: &DataSpec, task: Task, found: &mut Vec
         return; // already reported by `find_in_data`
     }
     let kind = model.kind();
+    let lacks_size = |image: &ImageColumn| image.is_encoded() && image.size.is_none();
+    if data.image.as_ref().is_some_and(lacks_size) && !model.is_pretrained() {
+        found.push(Clash::new(
+            &["data.image.shape", "data.image.size"],
+            "is required with data.image: [channels, height, width]; for JPEG, PNG and WebP images, set data.image.size instead",
+        ));
+    }
+    if data.augment != Augment::default() && model.is_trees() {
+        let message = "has no effect on trees, which read each row only once; remove it";
+        found.push(Clash::new(&["data.augment", "model.kind"], message));
+    }
     match model.input() {
+        // Its input is checked together with the data.
+        _ if model.is_pretrained() => {}
         ModelInput::Text if data.image.is_some() => found.push(Clash::new(
             &["model.kind", "data.image"],
             format!("{kind} needs text; use cnn or mlp for images, or remove data.image"),

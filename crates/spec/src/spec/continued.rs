@@ -4,7 +4,7 @@ use serde_json::Value as Json;
 
 use super::problem::Sink;
 use super::tree::{self, Node};
-use super::{Limits, Spec, field, hidden_address, overrides};
+use super::{Limits, ModelSpec, Spec, field, hidden_address, overrides};
 
 /// Defaults of earlier releases that have changed since, in the form of canonical specs.
 const OLD_DEFAULTS: [(&str, &str); 1] = [("data.missing", "error")];
@@ -56,6 +56,13 @@ impl SpecText {
             if let (Some(old), Some(new)) = (&old.valid, &mut new.valid) {
                 new.clone_from(old);
             }
+        }
+        if let (ModelSpec::Pretrained(old), ModelSpec::Pretrained(new)) =
+            (&stored.model, &mut wanted.model)
+            && new.may_be_stored_as(&old.name)
+        {
+            new.name.clone_from(&old.name);
+            new.network.clone_from(&old.network);
         }
         if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program) {
             new.complete_from(old);

@@ -19,6 +19,8 @@ pub struct DataSpec {
     pub batch: u32,
     pub shuffle: Shuffle,
     pub image: Option<ImageColumn>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub augment: Augment,
     pub text: Option<TextColumn>,
     pub types: BTreeMap<String, ColumnKind>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -95,14 +97,47 @@ pub enum Shuffle {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageColumn {
     pub column: String,
-    /// Channels, height, width.
+    /// For lists of pixels: channels, height, width. Zeros for encoded images.
     pub shape: [u32; 3],
+    /// For encoded images: the side of the square to which they are resized. `None`: that of the pretrained network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u32>,
+}
+
+impl ImageColumn {
+    /// Whether the images are JPEG, PNG or WebP, and not lists of pixels.
+    pub fn is_encoded(&self) -> bool {
+        self.shape == [0; 3]
+    }
+
+    /// Channels, height and width of what the model gets. Zeros if only the pretrained network says that.
+    pub fn sides(&self) -> [u32; 3] {
+        self.size.map_or(self.shape, |size| [3, size, size])
+    }
+}
+
+/// Random changes to the images of the training rows, which are different in each epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Augment {
+    /// Whether half of the images are mirrored from left to right.
+    pub flip: bool,
+    /// The smallest share of an image's area that is cut out and enlarged to the whole size.
+    pub crop: f64,
+}
+
+impl Default for Augment {
+    fn default() -> Augment {
+        Augment {
+            flip: false,
+            crop: 1.0,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TextColumn {
     pub column: String,
-    /// Bytes in a window.
+    /// Bytes in a window, or tokens for a pretrained model.
     pub context: u32,
 }
 
@@ -112,7 +147,7 @@ pub enum ColumnKind {
     Numeric,
     Categorical,
     Text,
-    /// A list of numbers with a fixed size, or bytes with a shape in the spec.
+    /// An encoded image, a list of numbers with a fixed size, or bytes with a shape in the spec.
     Image,
 }
 

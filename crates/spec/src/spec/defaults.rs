@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bonfire_search::Requirements;
 
 use super::{
-    AttemptLimits, CheckpointSpec, ClassWeights, DataSpec, DeviceSpec, EngineSpec, Goal,
+    AttemptLimits, Augment, CheckpointSpec, ClassWeights, DataSpec, DeviceSpec, EngineSpec, Goal,
     ImageColumn, LossSpec, Millis, Missing, ModelSpec, Notify, Objective, OptimizerKind,
     OptimizerSpec, Period, Precision, Reading, Resources, RetrySpec, SamplerKind, ScheduleKind,
     ScheduleSpec, SchedulerKind, SearchLimit, SearchSpec, Shuffle, Space, Spec, Split, SplitBy,
@@ -129,6 +129,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
 pub(super) const OPTIMIZER: OptimizerSpec = OptimizerSpec {
     kind: OptimizerKind::Adamw,
     lr: 1e-3,
+    body_lr: None,
     weight_decay: 1e-4,
     clip_norm: Some(1.0),
     momentum: 0.9,
@@ -162,6 +163,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         batch: 64,
         shuffle: Shuffle::Auto,
         image: None,
+        augment: Augment::default(),
         text: (task == Some(Task::LanguageModel)).then(text),
         types: BTreeMap::new(),
         reading: Reading::default(),
@@ -174,11 +176,12 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
     }
 }
 
-/// Defaults for a partial `data.image`. The shape has none and must be set.
+/// Defaults for a partial `data.image`. The shape or the size must be set, unless the model is pretrained.
 pub(super) fn image() -> ImageColumn {
     ImageColumn {
         column: "image".into(),
         shape: [0, 0, 0],
+        size: None,
     }
 }
 

@@ -23,7 +23,9 @@ mod models;
 mod names;
 mod notify;
 mod objectives;
+mod optimizer;
 mod overrides;
+mod pretrained;
 mod probe;
 mod problem;
 mod program;
@@ -51,12 +53,15 @@ use bonfire_search::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::id::Digest;
+use crate::network::Network;
+
 pub use check::check;
 pub use clash::is_kept_by_forks;
 pub use confirm::{Confirm, SEED};
 pub use continued::SpecText;
 pub use data::{
-    ColumnKind, DELIMITERS, DataSpec, ImageColumn, Missing, Reading, Shuffle, TextColumn,
+    Augment, ColumnKind, DELIMITERS, DataSpec, ImageColumn, Missing, Reading, Shuffle, TextColumn,
 };
 pub use defaults::{MODEL_PARAMETERS, metrics};
 pub use edit::Edit;
@@ -65,6 +70,10 @@ pub use locate::place;
 pub(crate) use models::{Layer, ModelInput};
 pub use notify::{hidden_address, is_hidden_address, notify_address, with_notify_address};
 pub use objectives::warnings;
+pub use optimizer::{
+    ClassWeights, LossSpec, OptimizerKind, OptimizerSpec, ScheduleKind, ScheduleSpec,
+};
+pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
 pub use program::{Piece, PrintedMetrics, Program, parameter_names, pieces};
@@ -167,6 +176,7 @@ pub enum ModelSpec {
         sleep_ms: Millis,
     },
     Trees(TreesSpec),
+    Pretrained(PretrainedSpec),
 }
 
 /// Milliseconds. Specs write `500ms`, `2s`, `30m`, `2h`, `1d`; the canonical form is the number with `ms`.
@@ -204,69 +214,6 @@ pub enum Norm {
     None,
     Batch,
     Layer,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct LossSpec {
-    /// In [0, 1).
-    pub label_smoothing: f64,
-    pub class_weights: ClassWeights,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ClassWeights {
-    None,
-    /// rows / (classes * rows of the class), in the training data.
-    Balanced,
-    Given(BTreeMap<String, f64>),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum OptimizerKind {
-    Sgd,
-    Adam,
-    Adamw,
-}
-
-/// The fields of all optimizers. Those that do not belong to `kind` have their defaults.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct OptimizerSpec {
-    pub kind: OptimizerKind,
-    /// In (0, 1].
-    pub lr: f64,
-    pub weight_decay: f64,
-    /// Maximum norm of all gradients.
-    pub clip_norm: Option<f64>,
-    /// Only for sgd.
-    pub momentum: f64,
-    /// Only for sgd.
-    pub nesterov: bool,
-    /// Only for adam and adamw.
-    pub betas: [f64; 2],
-    /// Only for adam and adamw.
-    pub eps: f64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ScheduleKind {
-    Constant,
-    Linear,
-    Cosine,
-    Step,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ScheduleSpec {
-    pub kind: ScheduleKind,
-    /// Share of all steps in [0, 1) during which the learning rate increases linearly to `optimizer.lr`.
-    pub warmup: f64,
-    /// Only for `step`: epochs between two changes.
-    pub every: u32,
-    /// Only for `step`: factor for the learning rate.
-    pub factor: f64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -410,6 +357,18 @@ impl Spec {
     /// The position and the problem.
     pub fn from_canonical(text: &str) -> Result<Spec, serde_json::Error> {
         serde_json::from_str(text)
+    }
+
+    /// What was uploaded with the spec: the files and the image of a program, or a pretrained network.
+    pub fn blobs(&self) -> Vec<Digest> {
+        let programs = self.program.iter();
+        let files = programs.flat_map(|program| [program.archive, program.image_file]);
+        let network = self.model.network().into_iter().flat_map(Network::blobs);
+        files
+            .flatten()
+            .chain(network)
+            .map(|blob| blob.digest)
+            .collect()
     }
 
     /// Whether external clients run the trials.

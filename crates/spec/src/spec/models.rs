@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Activation, Millis, ModelSpec, Norm, TreesSpec};
+use super::{Activation, Millis, ModelSpec, Norm, PretrainedSpec, TreesSpec};
 use crate::dataset::{InputShape, VOCABULARY};
 
 /// The kind of input that a model needs.
@@ -14,6 +14,8 @@ pub(crate) enum ModelInput {
     Numbers,
     Images,
     Text,
+    /// A pretrained network that is not known yet.
+    ImagesOrText,
     /// Any of these.
     Any,
     Nothing,
@@ -96,6 +98,7 @@ impl ModelSpec {
                 width: 128,
                 dropout: 0.1,
             },
+            "pretrained" => ModelSpec::Pretrained(PretrainedSpec::default()),
             "custom" => ModelSpec::Custom {
                 name: String::new(),
                 options: BTreeMap::new(),
@@ -116,6 +119,7 @@ impl ModelSpec {
             ModelSpec::Mlp { .. } => "mlp",
             ModelSpec::Cnn { .. } => "cnn",
             ModelSpec::Transformer { .. } => "transformer",
+            ModelSpec::Pretrained(_) => "pretrained",
             ModelSpec::Custom { .. } => "custom",
             ModelSpec::Noop { .. } => "noop",
         }
@@ -126,6 +130,7 @@ impl ModelSpec {
             ModelSpec::Trees(_) | ModelSpec::Linear | ModelSpec::Mlp { .. } => ModelInput::Numbers,
             ModelSpec::Cnn { .. } => ModelInput::Images,
             ModelSpec::Transformer { .. } => ModelInput::Text,
+            ModelSpec::Pretrained(model) => model.input(),
             ModelSpec::Custom { .. } => ModelInput::Any,
             ModelSpec::Noop { .. } => ModelInput::Nothing,
         }
@@ -174,7 +179,8 @@ impl ModelSpec {
         match &mut model {
             ModelSpec::Mlp { dropout, .. }
             | ModelSpec::Cnn { dropout, .. }
-            | ModelSpec::Transformer { dropout, .. } => *dropout = 0.0,
+            | ModelSpec::Transformer { dropout, .. }
+            | ModelSpec::Pretrained(PretrainedSpec { dropout, .. }) => *dropout = 0.0,
             ModelSpec::Noop { x, sleep_ms } => (*x, *sleep_ms) = (0.0, Millis(0)),
             ModelSpec::Trees(trees) => *trees = TreesSpec::default(),
             ModelSpec::Linear | ModelSpec::Custom { .. } => {}
@@ -274,6 +280,7 @@ impl ModelSpec {
                 | ModelSpec::Transformer { .. }
                 | ModelSpec::Custom { .. }
                 | ModelSpec::Noop { .. }
+                | ModelSpec::Pretrained(_)
                 | ModelSpec::Trees(_),
                 _,
             ) => Vec::new(),

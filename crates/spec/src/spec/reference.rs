@@ -33,6 +33,11 @@ const MINIMAL_SPECS: &[(&str, &str, &str)] = &[
         "language_model",
         "data: { dataset: A, text: { column: A } }",
     ),
+    (
+        "pretrained",
+        "classification",
+        "data: { dataset: A, label: A }",
+    ),
 ];
 /// Fields that the examples set. Their values are not defaults.
 const EXAMPLE_FIELDS: &[&str] = &[
@@ -41,6 +46,7 @@ const EXAMPLE_FIELDS: &[&str] = &[
     "data.label",
     "data.image",
     "data.text.column",
+    "model.name",
     "command",
     "search.limit.trials",
     "search.parameters",
@@ -106,7 +112,12 @@ fn examples() -> Vec<Example> {
     let parameters = "  parameters: { optimizer.lr: { min: 0.1, max: 0.2 } }";
     let mut examples = Vec::new();
     for (kind, task, data) in MINIMAL_SPECS {
-        let text = format!("model: {{ kind: {kind} }}\ntask: {task}\n{data}");
+        let name = if *kind == "pretrained" {
+            ", name: A"
+        } else {
+            ""
+        };
+        let text = format!("model: {{ kind: {kind}{name} }}\ntask: {task}\n{data}");
         let parameters = match *kind {
             "trees" => &parameters.replace("optimizer.lr", "model.learning_rate"),
             _ => parameters,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::input::complete_input;
 use super::layers::{expected_shape, layer_problem};
 use super::notices::{drop_unusable, literal};
 use super::prepared::batch_problem;
@@ -9,8 +10,7 @@ use super::search::{is_always_searched, search_problems};
 use crate::dataset::Column;
 use crate::glob::{self, Patterns};
 use crate::spec::{
-    ColumnKind, DataSpec, ImageColumn, Missing, ModelInput, ModelSpec, Problem, Spec, SplitBy,
-    Task, TextColumn, nearest,
+    ColumnKind, DataSpec, Missing, ModelInput, Problem, Spec, SplitBy, Task, nearest,
 };
 
 /// The number of rows from which the statistics of the columns were computed.
@@ -56,24 +56,7 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
         return Vec::new(); // a model without data
     };
     let mut checker = Checker::new(columns);
-    let kind = spec.model.kind();
-    match spec.model.input() {
-        ModelInput::Images if data.image.is_none() => {
-            checker.push_missing_input(
-                "data.image",
-                &format!("a {kind} needs images"),
-                "{ column: image, shape: [1, 28, 28] }",
-            );
-        }
-        ModelInput::Text if data.text.is_none() => {
-            checker.push_missing_input(
-                "data.text",
-                &format!("a {kind} needs text"),
-                "{ column: body, context: 128 }",
-            );
-        }
-        _ => {}
-    }
+    checker.check_kind_of_input(&spec.model, data);
     if !checker.problems.is_empty() {
         return checker.problems;
     }
@@ -84,7 +67,7 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     }
     match (&data.image, &data.text) {
         (Some(image), _) => checker.check_image(&spec.model, data, image),
-        (None, Some(text)) => checker.check_text(data, task, text, rows),
+        (None, Some(text)) => checker.check_text(&spec.model, data, task, text, rows),
         (None, None) => checker.check_features(data, rows),
     }
     if checker.problems.is_empty() {
@@ -97,7 +80,7 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     checker.problems
 }
 
-/// Fills in settings that depend on the data: the image column of a cnn and the text column of a transformer if there is only one, and the
+/// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, and the
 /// columns of a table that cannot be features. Must be called before a dataset is prepared.
 pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = spec.clone();
@@ -108,38 +91,8 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let join_only = data.join_only_columns().map(|name| literal(name));
     let dropped: Vec<String> = join_only.filter(|name| !data.drop.contains(name)).collect();
     data.drop.extend(dropped);
-    let only = |kind: ColumnKind| {
-        let is_used = |column: &&Column| column.kind == kind && !data.drop.contains(&column.name);
-        let mut used = columns.iter().filter(is_used);
-        used.next().filter(|_| used.next().is_none())
-    };
+    complete_input(&spec.model, data, columns);
     match spec.model.input() {
-        ModelInput::Images if data.image.is_none() => {
-            if let Some((column, shape)) = only(ColumnKind::Image)
-                .and_then(|column| Some((column, square_shape(column.width)?)))
-            {
-                data.image = Some(ImageColumn {
-                    column: column.name.clone(),
-                    shape,
-                });
-            }
-        }
-        ModelInput::Text => {
-            let exists = |name: &str| columns.iter().any(|column| column.name == name);
-            match (&mut data.text, only(ColumnKind::Text)) {
-                (None, Some(column)) => {
-                    data.text = Some(TextColumn {
-                        column: column.name.clone(),
-                        context: 128,
-                    });
-                }
-                // The default text column of a language model, which may have another name in a table.
-                (Some(text), Some(column)) if text.column == "text" && !exists("text") => {
-                    text.column.clone_from(&column.name);
-                }
-                _ => {}
-            }
-        }
         ModelInput::Numbers => drop_unusable(data, columns, rows),
         ModelInput::Any if data.image.is_none() && data.text.is_none() => {
             drop_unusable(data, columns, rows);
@@ -202,14 +155,6 @@ impl<'a> Checker<'a> {
         self.problems.push(Problem::at_path(path, message));
     }
 
-    /// Reports that the input column of the model is not known.
-    fn push_missing_input(&mut self, path: &str, need: &str, example: &str) {
-        self.push(
-            path,
-            format!("{need}; choose the column, for example {path}: {example}"),
-        );
-    }
-
     pub(super) fn get(&self, name: &str) -> Option<&Column> {
         self.indexes.get(name).map(|index| &self.columns[*index])
     }
@@ -264,85 +209,6 @@ impl<'a> Checker<'a> {
                 self.push(&path, message);
             }
         }
-    }
-
-    fn check_image(&mut self, model: &ModelSpec, data: &DataSpec, image: &ImageColumn) {
-        if let Some(column) = self.find("data.image.column", &image.column) {
-            let [channels, height, width] = image.shape.map(u64::from);
-            let values = channels * height * width;
-            if column.kind != ColumnKind::Image {
-                let kind = column.kind.name();
-                let message = format!(
-                    "{:?} is {kind}, not an image (a list of numbers of one length, or bytes)",
-                    image.column
-                );
-                self.push("data.image.column", message);
-            } else if u64::from(column.width) != values {
-                let found = column.width;
-                let message = format!(
-                    "[{channels}, {height}, {width}] has {values} values, but an image in {:?} has {found}{}",
-                    image.column,
-                    square_hint(found)
-                );
-                self.push("data.image.shape", message);
-            }
-            self.check_missing("data.image.column", data, &column);
-            self.check_finite("data.image.column", &column);
-        }
-        let [_, height, width] = image.shape;
-        if let Some(kernel) = model.kernel_if_larger_than(height, width) {
-            let message = format!("{kernel} is larger than the image, {height} by {width}");
-            self.push("model.kernel", message);
-        }
-    }
-
-    fn check_text(&mut self, data: &DataSpec, task: Task, text: &TextColumn, rows: Rows) {
-        const PATH: &str = "data.text.column";
-        let Some(column) = self.find(PATH, &text.column) else {
-            return;
-        };
-        if !matches!(column.kind, ColumnKind::Text | ColumnKind::Categorical) {
-            let kind = column.kind.name();
-            self.push(PATH, format!("{:?} is {kind}, not text", column.name));
-        }
-        self.check_missing(PATH, data, &column);
-        if let (Task::LanguageModel, Rows::All(rows), Some(bytes)) = (task, rows, column.bytes) {
-            let dropped = match data.missing {
-                Missing::Drop => column.nulls,
-                _ => 0,
-            };
-            // Texts are joined with line breaks.
-            let line_breaks = rows.saturating_sub(dropped).saturating_sub(1);
-            self.check_windows(data, text, bytes + line_breaks);
-        }
-    }
-
-    /// Checks that each part of a language model's text is long enough for the context and the next byte.
-    fn check_windows(&mut self, data: &DataSpec, text: &TextColumn, bytes: u64) {
-        const PATH: &str = "data.text.context";
-        let context = u64::from(text.context);
-        let shares = data.split.byte_shares(bytes);
-        let parts = [
-            ("train", data.split.train, shares.train),
-            ("valid", data.split.valid, shares.valid),
-            ("test", data.split.test, shares.test),
-        ];
-        let parts = parts.into_iter().filter(|(_, share, _)| *share > 0.0);
-        let Some((part, _, part_bytes)) = parts.min_by_key(|(_, _, bytes)| *bytes) else {
-            return;
-        };
-        if part_bytes > context {
-            return;
-        }
-        let hint = match part_bytes {
-            0 | 1 => "use a longer text".into(),
-            _ => format!("use at most {}", part_bytes - 1),
-        };
-        let message = format!(
-            "a context of {context} needs {} bytes, but {part} has only {part_bytes} of {bytes}; {hint}",
-            context + 1
-        );
-        self.push(PATH, message);
     }
 
     pub(super) fn check_missing(&mut self, path: &str, data: &DataSpec, column: &Column) {
@@ -411,17 +277,5 @@ fn train_rows(spec: &Spec, columns: &[Column], rows: Rows) -> Option<u64> {
         classes
             .map(|(_, rows)| data.split.shares(*rows, true).train)
             .sum()
-    })
-}
-
-fn square_hint(values: u32) -> String {
-    square_shape(values).map_or_else(String::new, |shape| format!("; did you mean {shape:?}?"))
-}
-
-/// Channels, height and width of a square grey or colour image with this number of values.
-pub(crate) fn square_shape(values: u32) -> Option<[u32; 3]> {
-    [1, 3].into_iter().find_map(|channels| {
-        let side = (values / channels).isqrt();
-        (side > 1 && channels * side * side == values).then_some([channels, side, side])
     })
 }

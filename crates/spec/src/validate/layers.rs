@@ -29,7 +29,7 @@ pub(super) fn expected_shape(data: &DataSpec, task: Task, columns: &[Column]) ->
         _ => 1,
     };
     let input = match (&data.image, &data.text) {
-        (Some(image), _) => InputShape::Image(image.shape),
+        (Some(image), _) => InputShape::Image(image.sides()),
         (None, Some(text)) => InputShape::Bytes {
             context: text.context,
         },

@@ -123,6 +123,7 @@ pub(super) fn batch_problem(spec: &Spec, rows: u64) -> Option<Problem> {
 
 fn input_problem(model: &ModelSpec, input: &InputShape) -> Option<String> {
     let found = match (model.input(), input) {
+        (_, InputShape::Features(_)) if model.is_head() => return None,
         (ModelInput::Any, _)
         | (ModelInput::Text, InputShape::Bytes { .. })
         | (ModelInput::Images | ModelInput::Numbers, InputShape::Image(_))

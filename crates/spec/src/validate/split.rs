@@ -203,6 +203,7 @@ fn find_in_valid(checker: &mut Checker<'_>, name: &str) -> Option<Column> {
 
 fn kind_text(column: &Column) -> String {
     match column.kind {
+        ColumnKind::Image if column.has_encoded_images() => "an encoded image".to_owned(),
         ColumnKind::Image => format!("an image of {} numbers", column.width),
         kind => kind.name().to_owned(),
     }

@@ -41,6 +41,7 @@ fn digits(dir: &Path, spec: &Spec) -> LocalData {
         manifest: serde_json::to_string(&manifest).unwrap(),
         files: manifest.files().map(local).collect(),
         remote: None,
+        pretrained: None,
     }
 }
 

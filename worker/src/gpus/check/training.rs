@@ -158,6 +158,7 @@ impl Training {
             total_steps: STEPS,
             steps_per_epoch: STEPS,
             device: self.device.clone(),
+            pretrained: &[],
         })
     }
 

@@ -1,6 +1,6 @@
-//! Finds the types of a Parquet file's columns from its schema and the metadata of pandas, polars and Spark.
+//! Finds the types of a Parquet file's columns from its schema and the metadata of pandas, polars, Spark and Hugging Face's `datasets`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use parquet::file::metadata::ParquetMetaData;
 
 use super::Heading;
 use crate::arrow::array::{Array, ArrayRef, AsArray, LargeStringArray};
-use crate::arrow::datatypes::{DataType, Field, Schema, TimeUnit};
+use crate::arrow::datatypes::{DataType, Field, Int64Type, Schema, TimeUnit};
 
 #[derive(Debug, Default)]
 pub(super) struct ColumnTypes {
@@ -23,6 +23,8 @@ pub(super) struct ColumnTypes {
     /// Columns of 128-bit integers, for which arrow has no type.
     wide_integers: BTreeSet<String>,
     uuids: BTreeSet<String>,
+    /// For columns with numbers that stand for the classes of images, the names of these.
+    classes: BTreeMap<String, Vec<String>>,
 }
 
 impl ColumnTypes {
@@ -46,6 +48,7 @@ impl ColumnTypes {
         };
         let types = ColumnTypes {
             index: pandas_index(&metadata),
+            classes: class_names(&metadata, loaded.schema()),
             wide_integers: integers,
             uuids: columns_where(&metadata, |column| {
                 matches!(column.logical_type_ref(), Some(LogicalType::Uuid))
@@ -59,10 +62,20 @@ impl ColumnTypes {
         if self.wide_integers.contains(field.name()) {
             return None;
         }
-        if self.uuids.contains(field.name()) {
+        if self.uuids.contains(field.name()) || self.classes.contains_key(field.name()) {
             return Some(ColumnKind::Categorical);
         }
         kind_of(field.data_type())
+    }
+
+    /// Replaces the numbers of classes by their names. Other numbers, such as -1, become missing values.
+    pub fn with_class_names(&self, heading: &Heading, array: &ArrayRef) -> ArrayRef {
+        let names = self.classes.get(&heading.name);
+        let Some((names, numbers)) = names.zip(array.as_primitive_opt::<Int64Type>()) else {
+            return array.clone();
+        };
+        let name = |number: Option<i64>| names.get(usize::try_from(number?).ok()?);
+        Arc::new(numbers.iter().map(name).collect::<LargeStringArray>())
     }
 
     /// A column of 128-bit integers as text. `None` for any other column.
@@ -121,6 +134,28 @@ fn pandas_index(metadata: &ParquetMetaData) -> Vec<String> {
     index
         .filter_map(|name| name.as_str().map(str::to_owned))
         .collect()
+}
+
+/// The names of classes, as Hugging Face's `datasets` stores them. Only for a file with images: in other tables, these columns have always
+/// been read as numbers.
+fn class_names(metadata: &ParquetMetaData, schema: &Schema) -> BTreeMap<String, Vec<String>> {
+    let info = metadata_value(metadata, "huggingface");
+    let info = info.or(schema.metadata().get("huggingface").map(String::as_str));
+    let info: serde_json::Value = info
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+    let features = info["info"]["features"].as_object().into_iter().flatten();
+    let has_images = features
+        .clone()
+        .any(|(_, feature)| feature["_type"] == "Image");
+    let classes = features.filter(|(_, feature)| has_images && feature["_type"] == "ClassLabel");
+    let names = |(column, feature): (&String, &serde_json::Value)| {
+        Some((
+            column.clone(),
+            serde_json::from_value(feature["names"].clone()).ok()?,
+        ))
+    };
+    classes.filter_map(names).collect()
 }
 
 /// The value of a key in the file's metadata.

@@ -5,6 +5,7 @@ use serde_json::{Value as Json, from_value};
 use super::super::field::{Field, get, set};
 use super::super::field_type::FieldType;
 use super::super::{ImageColumn, Shuffle, Spec, Split, TextColumn, defaults};
+use crate::network::IMAGE_SIZES;
 
 /// The share of a part. `None` if it is 0 or 1, or follows from the number of folds.
 fn share(spec: &Spec, share: impl Fn(&Split) -> f64) -> Option<Json> {
@@ -136,7 +137,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "data.image.column",
         FieldType::Text,
-        "the column with the images",
+        "the column with the images: encoded images, names of their files, or lists of pixels",
         |s| get(&s.data.as_ref()?.image.as_ref()?.column),
         |s, v| set(&mut image(s).column, v),
     ),
@@ -147,10 +148,34 @@ pub(in super::super) const FIELDS: &[Field] = &[
             min: 3,
             max: 3,
         },
-        "shape of the images: channels, height, width",
-        |s| get(&s.data.as_ref()?.image.as_ref()?.shape),
+        "for lists of pixels, the shape of the images: channels, height, width",
+        |s| get(&s.data.as_ref()?.image.as_ref().filter(|image| !image.is_encoded())?.shape),
         |s, v| set(&mut image(s).shape, v),
     ),
+    Field::custom(
+        "data.image.size",
+        FieldType::int(IMAGE_SIZES.0 as i64, IMAGE_SIZES.1 as i64),
+        "for JPEG, PNG and WebP images, the side of the square to which they are resized and cropped, in pixels; default: that of the pretrained network",
+        |s| get(&s.data.as_ref()?.image.as_ref()?.size),
+        |s, v| set(&mut image(s).size, v),
+    )
+    .searchable(),
+    Field::custom(
+        "data.augment.flip",
+        FieldType::Bool,
+        "whether half of the training images are mirrored from left to right, other ones in each epoch; default: false",
+        |s| s.data.as_ref()?.augment.flip.then_some(true.into()),
+        accessors!(data?.augment.flip).1,
+    )
+    .searchable(),
+    Field::custom(
+        "data.augment.crop",
+        FieldType::real(0.05, 1.0),
+        "each training image is replaced by a random part with at least this share of its area, another one in each epoch; default: 1",
+        |s| get(&Some(s.data.as_ref()?.augment.crop).filter(|crop| *crop < 1.0)),
+        accessors!(data?.augment.crop).1,
+    )
+    .searchable(),
     Field::custom(
         "data.text.column",
         FieldType::Text,
@@ -161,7 +186,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "data.text.context",
         FieldType::int(1, 65_536),
-        "context length in bytes",
+        "context length in bytes; for a pretrained model, in tokens",
         |s| get(&s.data.as_ref()?.text.as_ref()?.context),
         |s, v| set(&mut text(s).context, v),
     ),

@@ -27,6 +27,31 @@ macro_rules! of_trees {
     };
 }
 
+/// A setting of pretrained models.
+macro_rules! of_pretrained {
+    ($setting:ident, $ty:expr, $doc:literal) => {
+        Field::new(
+            concat!("model.", stringify!($setting)),
+            $ty,
+            $doc,
+            accessors!(Spec { model: ModelSpec::Pretrained(model), .. } => model.$setting),
+        )
+        .for_kinds(&["pretrained"])
+    };
+}
+
+const VALUES: FieldType = FieldType::Map {
+    of: &FieldType::Any,
+};
+const NETWORK: FieldType = FieldType::Record(&[
+    ("source", FieldType::Text),
+    ("license", FieldType::Text),
+    ("weights", VALUES),
+    ("tokenizer", VALUES),
+    ("resnet", VALUES),
+    ("bert", VALUES),
+]);
+
 /// Options of custom models.
 pub(in super::super) const OPTIONS: &str = "model.options";
 const LAYER_WIDTH: FieldType = FieldType::int(1, 65_536);
@@ -35,10 +60,10 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "model.kind",
         FieldType::Choice {
-            words: &["trees", "linear", "mlp", "cnn", "transformer", "custom", "noop"],
+            words: &["trees", "linear", "mlp", "cnn", "transformer", "pretrained", "custom", "noop"],
             unsupported: &["torchscript", "command"],
         },
-        "model type; trees are gradient-boosted; a search can compare trees, mlp and linear; noop is a dummy model without data, for testing a fleet",
+        "model type; trees are gradient-boosted; pretrained is a published network with a new last layer; a search can compare trees, mlp and linear; noop is a dummy model without data, for testing a fleet",
         |s| get(&s.model.kind()),
         |s, v| {
             let model = v.as_str().and_then(ModelSpec::of_kind);
@@ -178,6 +203,10 @@ pub(in super::super) const FIELDS: &[Field] = &[
     of_trees!(l2, FieldType::real(0.0, 1e9), "L2 penalty on the values of leaves"),
     of_trees!(row_share, FieldType::above(0.0, 1.0), "share of the rows that each round draws at random"),
     of_trees!(column_share, FieldType::above(0.0, 1.0), "share of the features that each tree draws at random"),
+    of_pretrained!(name, FieldType::Text, "a model of the Hugging Face Hub as NAME or NAME@REVISION, or a folder relative to this file; see pretrained.md"),
+    of_pretrained!(train, FieldType::choice(&["head", "all"]), "what is trained: only the new last layer, or also the network"),
+    of_pretrained!(dropout, FieldType::below(0.0, 1.0), "dropout probability before the last layer").searchable(),
+    of_pretrained!(network, NETWORK, "the files, sizes and licence of the network; set when the spec is submitted, which replaces what the spec says"),
     Field::new(
         "model.x",
         FieldType::real(-1e6, 1e6),

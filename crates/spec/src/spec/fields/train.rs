@@ -77,6 +77,13 @@ pub(in super::super) const OPTIMIZER: &[Field] = &[
     )
     .searchable(),
     Field::new(
+        "optimizer.body_lr",
+        FieldType::above(0.0, 1.0),
+        "learning rate of a pretrained network with model.train: all, whose last layer has optimizer.lr; default: a tenth of that",
+        accessors!(optimizer.body_lr),
+    )
+    .searchable(),
+    Field::new(
         "optimizer.weight_decay",
         FieldType::real(0.0, 1.0),
         "weight decay",

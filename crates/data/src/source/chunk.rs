@@ -1,0 +1,86 @@
+//! Rows as a file has them, before their types are decided.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+
+use crate::arrow::array::{Array, ArrayRef, LargeStringArray};
+use crate::convert::{is_bytes, is_image_struct};
+use crate::error::DataError;
+
+/// The values of a column in the file's own types.
+pub(crate) enum RawColumn {
+    /// Cells of a CSV file. A missing value is an empty cell.
+    Cells(LargeStringArray),
+    /// A Parquet column in its own type.
+    Array(ArrayRef),
+    Json(Vec<Value>),
+}
+
+pub(crate) enum RawRows {
+    /// In the order of the headings.
+    Columns(Vec<RawColumn>),
+    Objects(Vec<Map<String, Value>>),
+}
+
+/// Some rows of one file.
+pub(crate) struct RawChunk {
+    pub file: Arc<Path>,
+    /// Number of data rows of the file before this chunk. Not used if there are `positions`.
+    pub rows_before: u64,
+    /// For each row its line and its row number in the file, both from 1. Skipped rows are counted, too. Empty for formats without lines.
+    pub positions: Vec<(u64, u64)>,
+    pub rows: usize,
+    pub content: RawRows,
+}
+
+impl RawChunk {
+    /// A chunk of a format with lines, or `None` if it has no rows.
+    ///
+    /// - `positions`: line and row number of each row.
+    pub(super) fn with_lines(
+        file: &Arc<Path>,
+        positions: Vec<(u64, u64)>,
+        content: RawRows,
+    ) -> Option<RawChunk> {
+        let rows = positions.len();
+        (rows > 0).then(|| RawChunk {
+            file: file.clone(),
+            rows_before: 0,
+            positions,
+            rows,
+            content,
+        })
+    }
+
+    /// The memory that its columns of bytes take.
+    pub(super) fn binary_bytes(&self) -> usize {
+        let RawRows::Columns(columns) = &self.content else {
+            return 0;
+        };
+        let bytes = |column: &RawColumn| match column {
+            RawColumn::Array(array)
+                if is_bytes(array.data_type()) || is_image_struct(array.data_type()) =>
+            {
+                array.get_buffer_memory_size()
+            }
+            _ => 0,
+        };
+        columns.iter().map(bytes).sum()
+    }
+
+    /// The line of a row, if the format has lines, and its row number in the file.
+    pub fn position(&self, row: usize) -> (Option<u64>, u64) {
+        match self.positions.get(row) {
+            Some((line, number)) => (Some(*line), *number),
+            None => (None, self.rows_before + row as u64 + 1),
+        }
+    }
+
+    /// An error about a row of this chunk, with its position in the file.
+    pub fn error(&self, row: usize, column: &str, problem: impl Into<String>) -> DataError {
+        let (line, row) = self.position(row);
+        DataError::at(&self.file, line, row, Some(column), problem)
+    }
+}

@@ -1,0 +1,183 @@
+//! Image files as rows: each has the image, its class, and the name of its file. The class is the folder of the file.
+
+use std::fs::File;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use bonfire_spec::glob::is_pattern;
+use bonfire_spec::id::Digest;
+use bonfire_spec::spec::ColumnKind;
+
+use super::import_log::ImportLog;
+use super::{Heading, RawChunk, RawColumn, RawRows, RowReader};
+use crate::arrow::array::LargeStringArray;
+use crate::error::DataError;
+use crate::notice::Notice;
+use crate::options::Reading;
+
+/// Extensions of the formats that can be decoded.
+pub(super) const DECODED: [&str; 5] = ["jpg", "jpeg", "jfif", "png", "webp"];
+/// Files in these formats count as images, so that they are listed as unreadable and not left out in silence.
+pub(super) const OTHERS: [&str; 8] = ["avif", "bmp", "gif", "heic", "heif", "jxl", "tif", "tiff"];
+/// Folders with these names contain the folders of the classes.
+const SPLITS: [&str; 8] = [
+    "train",
+    "training",
+    "val",
+    "valid",
+    "validation",
+    "dev",
+    "test",
+    "testing",
+];
+
+/// Whether a text ends like the name of a JPEG, PNG or WebP file.
+pub(crate) fn is_image_name(text: &str) -> bool {
+    let extension = text.trim_end().rsplit_once('.').map_or("", |(_, end)| end);
+    DECODED
+        .iter()
+        .any(|known| known.eq_ignore_ascii_case(extension))
+}
+
+pub(super) struct ImageRows {
+    /// The folder to which the names are relative.
+    root: Arc<Path>,
+    names: Vec<PathBuf>,
+    rows_read: usize,
+    /// The image, the class if any file has one, and the name.
+    headings: Vec<Heading>,
+    log: ImportLog,
+}
+
+impl ImageRows {
+    /// - `source`: the path or pattern in which the files were found.
+    pub fn new(source: &Path, files: &[PathBuf], reading: &Reading, log: ImportLog) -> ImageRows {
+        let (root, names) = relative_names(source, files);
+        let image = reading.image.as_deref().unwrap_or("image");
+        let label = reading.label.as_deref().unwrap_or("label");
+        let mut free = ["file", "file_name"].into_iter();
+        let file = free.find(|name| ![image, label].contains(name));
+        let mut headings = vec![Heading::new(image, Some(ColumnKind::Image))];
+        if names.iter().any(|name| class_of(name).is_some()) {
+            headings.push(Heading::new(label, Some(ColumnKind::Categorical)));
+        }
+        headings.push(Heading::new(file.unwrap_or("path"), Some(ColumnKind::Text)));
+        let mut splits: Vec<String> = names.iter().filter_map(|name| split_of(name)).collect();
+        splits.dedup();
+        if splits.len() > 1 {
+            log.note(Notice::source(format!(
+                "the images in the folders {} are read together; to keep them apart, name one folder in data.dataset and one in data.valid",
+                splits.join(", ")
+            )));
+        }
+        ImageRows {
+            root: root.into(),
+            names,
+            rows_read: 0,
+            headings,
+            log,
+        }
+    }
+}
+
+impl RowReader for ImageRows {
+    fn headings(&self) -> Option<&[Heading]> {
+        Some(&self.headings)
+    }
+
+    fn read(&mut self, rows: usize) -> Result<Option<RawChunk>, DataError> {
+        let rows_before = self.rows_read;
+        self.rows_read = self.names.len().min(rows_before + rows);
+        let names = &self.names[rows_before..self.rows_read];
+        let sizes = names.iter().map(|name| self.root.join(name).metadata());
+        self.log
+            .add_bytes(sizes.flatten().map(|file| file.len()).sum());
+        let column = |text: fn(&Path) -> Option<String>| {
+            let texts: LargeStringArray = names.iter().map(|name| text(name)).collect();
+            RawColumn::Array(Arc::new(texts))
+        };
+        let file = || column(|name| Some(name.to_string_lossy().into_owned()));
+        let class = (self.headings.len() == 3).then(|| column(class_of));
+        let columns = [Some(file()), class, Some(file())];
+        Ok((!names.is_empty()).then(|| RawChunk {
+            file: self.root.clone(),
+            rows_before: rows_before as u64,
+            positions: Vec::new(),
+            rows: names.len(),
+            content: RawRows::Columns(columns.into_iter().flatten().collect()),
+        }))
+    }
+}
+
+/// The digest of the names and the content of image files. Those that cannot be read count as empty.
+pub(crate) fn digest(source: &Path, files: &[PathBuf]) -> Digest {
+    let (root, names) = relative_names(source, files);
+    let mut all = blake3::Hasher::new();
+    for name in names {
+        let (path, mut content) = (root.join(&name), blake3::Hasher::new());
+        if path.is_file() {
+            let _ = File::open(path).and_then(|file| content.update_reader(file).map(drop));
+        }
+        all.update(content.finalize().as_bytes());
+        all.update(name.as_os_str().as_encoded_bytes()).update(&[0]);
+    }
+    Digest(*all.finalize().as_bytes())
+}
+
+/// The folder that the user has named, and the paths of the files below it.
+fn relative_names(source: &Path, files: &[PathBuf]) -> (PathBuf, Vec<PathBuf>) {
+    // The matches of a pattern lack a `./` at its beginning.
+    let parts = |path: &Path| -> Vec<PathBuf> {
+        let parts = path.components().filter(|part| *part != Component::CurDir);
+        parts.map(|part| part.as_os_str().into()).collect()
+    };
+    let mut root = parts(source);
+    if source.is_file() {
+        root.pop();
+    } else if !source.is_dir() {
+        let pattern = root
+            .iter()
+            .position(|part| is_pattern(&part.to_string_lossy()));
+        root.truncate(pattern.unwrap_or(root.len()));
+    }
+    let below = |file: &PathBuf| parts(file).into_iter().skip(root.len()).collect();
+    let names = files.iter().map(below).collect();
+    match root.is_empty() {
+        true => (".".into(), names),
+        false => (root.into_iter().collect(), names),
+    }
+}
+
+fn folders(name: &Path) -> impl Iterator<Item = String> {
+    let folders = name.parent().into_iter().flatten();
+    folders.map(|folder| folder.to_string_lossy().into_owned())
+}
+
+/// The first folder, if it is `train` or the like and has further folders.
+fn split_of(name: &Path) -> Option<String> {
+    let mut folders = folders(name);
+    let first = folders.next().filter(|_| folders.next().is_some());
+    first.filter(|first| SPLITS.contains(&first.to_ascii_lowercase().as_str()))
+}
+
+fn class_of(name: &Path) -> Option<String> {
+    folders(name).nth(split_of(name).is_some().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_class_is_the_first_folder_that_is_no_split() {
+        for (name, expected) in [
+            ("a.jpg", None),
+            ("cat/a.jpg", Some("cat")),
+            ("cat/2024/a.jpg", Some("cat")),
+            ("Train/cat/a.jpg", Some("cat")),
+            ("train/a.jpg", Some("train")), // as opposed to a bus
+        ] {
+            assert_eq!(class_of(Path::new(name)).as_deref(), expected, "{name}");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Pretrained models: a published network, the body, with a new linear layer on top of it, the head.
+//!
+//! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all tensors under their published names.
+
+mod bert;
+mod published;
+mod resnet;
+
+use bonfire_spec::BatchInput;
+use bonfire_spec::dataset::InputShape;
+use bonfire_spec::network::Architecture;
+use bonfire_spec::spec::{PretrainedSpec, TrainedPart};
+use burn::module::{Initializer, Module, ModuleDisplay};
+use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
+use burn::tensor::{Device, Tensor};
+
+use self::bert::Bert;
+use self::published::PublishedFile;
+pub(crate) use self::published::head_of;
+pub use self::published::{export, tokenizer_of};
+use self::resnet::Resnet;
+use crate::builtin::build_trainer;
+use crate::error::{SavedError, TrainError};
+use crate::kernels::{dropout, linear};
+use crate::loss_function::LossFunction;
+use crate::module::{read_floats, replace_floats};
+use crate::net::{Net, NetInput, Pass, check_length, width};
+use crate::trainer::{Trainer, TrainerConfig};
+
+/// The paths of the body's tensors begin with this.
+pub(crate) const BODY: &str = "body.";
+
+/// A family of published networks. Its outputs are the features of each row.
+trait Body: Net + ModuleDisplay + Sync {
+    /// The path of a tensor without [`BODY`], as it is in a published file after [`published::plain_name`].
+    fn published_name(path: &str) -> String;
+
+    /// The features of rows, for which no gradients are needed.
+    ///
+    /// - `compute`: a forward pass over some of the rows.
+    fn features(
+        input: &BatchInput,
+        row_width: usize,
+        compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
+    ) -> Result<Vec<f32>, TrainError>;
+}
+
+/// Evaluates an expression in which `$new` builds the body of this architecture. Its tensors have no values yet.
+macro_rules! with_body {
+    ($architecture:expr, |$new:ident| $work:expr) => {
+        match $architecture {
+            Architecture::Resnet(sizes) => {
+                let $new = |device: &Device| Resnet::new(sizes, device);
+                $work
+            }
+            Architecture::Bert(sizes) => {
+                let $new = |device: &Device| Bert::new(sizes, device);
+                $work
+            }
+        }
+    };
+}
+use with_body;
+
+/// A model whose input is the features of the body.
+#[derive(Module, Debug)]
+struct Head {
+    dropout: Dropout,
+    head: Linear,
+}
+
+/// A model whose body is trained as well.
+#[derive(Module, Debug)]
+struct Whole<B: Module> {
+    body: B,
+    dropout: Dropout,
+    head: Linear,
+}
+
+impl Net for Head {
+    type Input = Tensor<2>;
+
+    fn forward(&self, features: Tensor<2>, _pass: &mut Pass) -> Tensor<2> {
+        linear(&self.head, dropout(&self.dropout, features))
+    }
+}
+
+impl<B: Body> Net for Whole<B> {
+    type Input = B::Input;
+    const UPDATES_BUFFERS: bool = false;
+
+    fn forward(&self, input: B::Input, pass: &mut Pass) -> Tensor<2> {
+        linear(
+            &self.head,
+            dropout(&self.dropout, self.body.forward(input, pass)),
+        )
+    }
+}
+
+/// Builds the trainer of a pretrained model.
+///
+/// # Errors
+/// The spec has no network, or the published weights do not fit it.
+pub(crate) fn build(
+    model: &PretrainedSpec,
+    config: &TrainerConfig<'_>,
+    loss_function: LossFunction,
+    device: Device,
+) -> Result<Box<dyn Trainer>, TrainError> {
+    let network = model
+        .network
+        .as_ref()
+        .ok_or_else(|| TrainError::Unsupported {
+            model: "pretrained",
+            problem: "its files were not uploaded; submit the spec with bonfire run".to_owned(),
+        })?;
+    let (features, outputs) = (
+        network.architecture.features() as usize,
+        loss_function.outputs(),
+    );
+    // With random weights, the first gradients of the body would undo some of what it has learnt.
+    let head = LinearConfig::new(features, outputs).with_initializer(Initializer::Zeros);
+    let dropout = DropoutConfig::new(model.dropout).init();
+    if model.train == TrainedPart::Head {
+        let init = |device: &Device| Head {
+            dropout,
+            head: head.init(device),
+        };
+        return build_trainer(config, loss_function, device, init);
+    }
+    let file = PublishedFile::open(config.pretrained)?;
+    with_body!(&network.architecture, |new| {
+        let values = file.values_for(&new(&Device::flex()))?;
+        let init = |device: &Device| Whole {
+            body: replace_floats(new(device), values),
+            dropout,
+            head: head.init(device),
+        };
+        build_trainer(config, loss_function, device, init)
+    })
+}
+
+/// Checks that a published file has all tensors of a network, in their shapes.
+///
+/// # Errors
+/// The first tensor that does not fit.
+pub fn check_weights(architecture: &Architecture, weights: &[u8]) -> Result<(), SavedError> {
+    let file = PublishedFile::open(weights)?;
+    with_body!(architecture, |new| file.check(&new(&Device::flex())))
+}
+
+type Compute = dyn Fn(&BatchInput, usize) -> Result<Vec<f32>, TrainError> + Send + Sync;
+
+/// A body that is not trained. It computes features on the CPU.
+pub struct Frozen(Box<Compute>);
+
+impl Frozen {
+    /// - `weights`: a published or exported file.
+    ///
+    /// # Errors
+    /// The weights do not fit the architecture.
+    pub fn open(
+        architecture: &Architecture,
+        input: &InputShape,
+        weights: &[u8],
+    ) -> Result<Frozen, SavedError> {
+        let file = PublishedFile::open(weights)?;
+        with_body!(architecture, |new| {
+            let body = new(&Device::flex());
+            let values = file.values_for(&body)?;
+            Ok(Frozen::of(replace_floats(body, values), input.clone()))
+        })
+    }
+
+    fn of<B: Body>(body: B, shape: InputShape) -> Frozen {
+        Frozen(Box::new(move |input, rows| {
+            let invalid = |problem| TrainError::Batch { rows, problem };
+            let length = match input {
+                BatchInput::Values(values) => values.len(),
+                BatchInput::Tokens(tokens) => tokens.len(),
+            };
+            check_length("input", length, rows, width(&shape)).map_err(invalid)?;
+            B::features(input, width(&shape), &|input, rows| {
+                let input = B::Input::on(&Device::flex(), input, rows, &shape).map_err(invalid)?;
+                read_floats(body.forward(input, &mut Pass::default()))
+            })
+        }))
+    }
+
+    /// Shape `[rows, features]`.
+    ///
+    /// # Errors
+    /// The input has another shape.
+    pub fn features(&self, input: &BatchInput, rows: usize) -> Result<Vec<f32>, TrainError> {
+        (self.0)(input, rows)
+    }
+}

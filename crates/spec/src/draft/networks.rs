@@ -1,0 +1,68 @@
+//! The searches that are proposed for images and texts.
+
+use crate::spec::Task;
+
+/// Batch sizes, each with the number of rows up to which it is used.
+const BATCHES: [(u64, u64); 3] = [(1_000, 16), (20_000, 64), (u64::MAX, 256)];
+/// A full training has at least about this many steps, unless that takes more than [`EPOCHS_MAX`].
+const STEPS_MIN: u64 = 300;
+const EPOCHS_MAX: u64 = 100;
+
+/// The batch size. No epoch ends with a single row, which batch normalisation could not use.
+///
+/// - `fits`: whether a size suits the training rows.
+pub(super) fn batch(rows: u64, fits: impl Fn(u64) -> bool) -> u64 {
+    let usual = BATCHES.iter().find(|(max, _)| rows <= *max);
+    let usual = usual.map_or(64, |(_, batch)| *batch);
+    (usual..usual + 8)
+        .find(|batch| fits(*batch))
+        .unwrap_or(usual)
+}
+
+/// The usual number of epochs, or more if there are so few rows that the model would learn too little.
+pub(super) fn epochs(usual: u64, rows: u64, batch: u64) -> u64 {
+    let steps = (rows / 5 * 4).div_ceil(batch).max(1);
+    STEPS_MIN.div_ceil(steps).min(EPOCHS_MAX).max(usual)
+}
+
+/// The sections from `model` on, for a network that begins with random weights.
+///
+/// - `objective`: the line with this setting.
+pub(super) fn from_scratch(model: &str, epochs: u64, objective: &str) -> String {
+    format!(
+        "{model}\ntrain: {{ epochs: {epochs} }} # passes over the data, for trials that are not stopped early\n\n\
+         search:\n  \
+           {objective}\n  \
+           scheduler: {{ kind: auto }} # stops trials early if their learning curves promise little\n  \
+           limit: {{ trials: 27, time: 10m }} # ends at whichever comes first\n  \
+           parameters: # what to vary: the path of a setting, and its range\n    \
+             optimizer.lr: {{ min: 3.0e-4, max: 1.0e-2, log: true }} # learning rate"
+    )
+}
+
+/// The same for the head of a pretrained network. It has no time limit, because computing the features may take most of the time.
+///
+/// - `name`: of the network, with a comment.
+pub(super) fn head(name: &str, task: Task, epochs: u64, objective: &str) -> String {
+    // Adam gives features that are rarely active as much weight as others, which overfits few rows. For a squared error, the rates at
+    // which SGD is stable depend too much on the features.
+    let (optimizer, rates) = match task {
+        Task::Classification => ("sgd", "min: 0.03, max: 0.3"),
+        _ => ("adamw", "min: 3.0e-4, max: 1.0e-2"),
+    };
+    format!(
+        "model:\n  \
+           kind: pretrained # a published network with a new last layer, the head\n  \
+           name: {name}\n  \
+           train: head # the network reads each row only once; docs/pretrained.md shows how to train all of it\n\
+         optimizer: {{ kind: {optimizer} }}\n\
+         train: {{ epochs: {epochs}, evaluate: 10 epochs }} # passes over the data\n\
+         checkpoint: {{ every: 10 epochs }}\n\n\
+         search:\n  \
+           {objective}\n  \
+           limit: {{ trials: 12 }}\n  \
+           parameters: # what to vary: the path of a setting, and its range\n    \
+             optimizer.lr: {{ {rates}, log: true }} # learning rate\n    \
+             model.dropout: {{ min: 0.0, max: 0.3 }}"
+    )
+}
