@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bonfire_proto::web::{Client, Problem, Response, proxy_login_hint, reason, variable};
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use url::Url;
 
 pub use self::access::credentials;
@@ -113,8 +113,8 @@ pub struct Server {
     http: Client,
     transfer: Transfer,
     has_answered: bool,
-    /// Those of the first response, which may be a redirect.
-    pub first_headers: Option<HeaderMap>,
+    /// GET, or HEAD while only the headers of a file are needed.
+    method: Method,
 }
 
 impl Server {
@@ -143,9 +143,20 @@ impl Server {
             http: web::client()?,
             transfer: Transfer::new(format!("reading {name}"), "bytes"),
             has_answered: false,
-            first_headers: None,
+            method: Method::GET,
             name,
         })
+    }
+
+    /// Like [`Server::download`], but leaves the file empty. A redirect to another server is not followed.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn head(&mut self, url: &Url, to: &Path) -> Result<HeaderMap, Failure> {
+        self.method = Method::HEAD;
+        let headers = self.download(url, to).await;
+        self.method = Method::GET;
+        headers
     }
 
     /// Downloads a file, and returns the headers.
@@ -201,6 +212,10 @@ impl Server {
         let is_rest = rest.is_some();
         let mut response = self.request(url, rest).await?;
         match response.status() {
+            status if self.method == Method::HEAD && status < StatusCode::BAD_REQUEST => {
+                partial.headers = response.headers().clone();
+                return Ok(());
+            }
             status @ (StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
                 if is_rest =>
             {
@@ -260,7 +275,7 @@ impl Server {
         for _ in 0..REDIRECTS_MAX {
             let mut request = self
                 .http
-                .get(url.clone())
+                .request(self.method.clone(), url.clone())
                 .headers(self.access.headers(&url));
             if let Some((from, validator)) = rest {
                 request = request.header(header::IF_RANGE, validator);
@@ -277,11 +292,11 @@ impl Server {
                 }
             })?;
             self.has_answered = true;
-            self.first_headers
-                .get_or_insert_with(|| response.headers().clone());
             let target = response.headers().get(header::LOCATION);
             let target =
                 target.and_then(|target| url.join(str::from_utf8(target.as_bytes()).ok()?).ok());
+            let target =
+                target.filter(|to| self.method == Method::GET || to.origin() == url.origin());
             match target.filter(|_| response.status().is_redirection()) {
                 None => return Ok(response),
                 Some(target) => url = target,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::hex;
 use bonfire_proto::web::variable;
-use http::HeaderMap;
+use http::{HeaderMap, Method};
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
@@ -90,8 +90,8 @@ impl Snapshot {
 
     async fn resolve(&mut self, revision: &str) -> Result<(), Failure> {
         let reference = self.cache.join("refs").join(revision);
-        let (config, headers) = match self.download(CONFIG).await {
-            Ok(found) => found,
+        let headers = match self.request(CONFIG, Method::HEAD).await {
+            Ok((_, headers)) => headers,
             Err(failure) => {
                 let known = fs::read_to_string(reference)
                     .ok()
@@ -118,9 +118,6 @@ impl Snapshot {
             .hint("check HF_ENDPOINT")
         })?;
         commit.clone_into(&mut self.commit);
-        if !self.path(CONFIG).is_file() {
-            keep(config, &self.path(CONFIG))?;
-        }
         if revision != self.commit {
             let file = self.temporary_file()?;
             fs::write(&file, &self.commit).map_err(cannot_write(&reference))?;
@@ -144,7 +141,7 @@ impl Snapshot {
         if !path.is_file() {
             match self.download(name).await {
                 Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
-                downloaded => keep(downloaded?.0, &path)?,
+                downloaded => keep(downloaded?, &path)?,
             }
         }
         Ok(Some(path))
@@ -163,8 +160,28 @@ impl Snapshot {
         })
     }
 
-    /// Also returns the headers of the hub itself, which may redirect to another server.
-    async fn download(&self, file: &str) -> Result<(NamedTempFile, HeaderMap), Failure> {
+    async fn download(&self, file: &str) -> Result<NamedTempFile, Failure> {
+        // The hub itself states the digest, and may then redirect to another server.
+        let (_, headers) = self.request(file, Method::HEAD).await?;
+        let (to, _) = self.request(file, Method::GET).await?;
+        let expected = header(&headers, "x-linked-etag").or(header(&headers, "etag"));
+        if let Some(expected) = expected.filter(|digest| is_hex(digest, DIGEST_DIGITS))
+            && sha256(to.path()).map_err(cannot_write(to.path()))? != expected
+        {
+            let text = format!(
+                "{file} of {} does not have the digest that the hub states",
+                self.name
+            );
+            return Err(Failure::failed(text).hint("try again"));
+        }
+        Ok(to)
+    }
+
+    async fn request(
+        &self,
+        file: &str,
+        method: Method,
+    ) -> Result<(NamedTempFile, HeaderMap), Failure> {
         let name = format!("{file} of {}", self.name);
         if self.is_offline {
             let failure = Failure::unreachable(format!(
@@ -180,10 +197,14 @@ impl Snapshot {
             self.name,
             escape(&self.commit)
         );
-        let server = HttpServer::at(&url, self.token.clone(), name.clone());
+        let server = HttpServer::at(&url, self.token.clone(), name);
         let mut server = server.map_err(|failure| failure.context("HF_ENDPOINT or HF_TOKEN"))?;
         let (url, to) = (server.access.url.clone(), self.temporary_file()?);
-        let last = server.download(&url, to.path()).await.map_err(|mut failure| {
+        let headers = match method {
+            Method::HEAD => server.head(&url, to.path()).await,
+            _ => server.download(&url, to.path()).await,
+        };
+        let headers = headers.map_err(|mut failure| {
             let hint = match failure.exit {
                 // The hub does not tell a private model from one that does not exist.
                 Exit::Invalid | Exit::NotFound => "check the name; for a private or gated model, set HF_TOKEN".to_owned(),
@@ -194,17 +215,6 @@ impl Snapshot {
             };
             failure.hint(hint)
         })?;
-        let mut headers = last;
-        headers.extend(server.first_headers.unwrap_or_default());
-        let expected = header(&headers, "x-linked-etag").or(header(&headers, "etag"));
-        if let Some(expected) = expected.filter(|digest| is_hex(digest, DIGEST_DIGITS))
-            && sha256(to.path()).map_err(cannot_write(to.path()))? != expected
-        {
-            let failure = Failure::failed(format!(
-                "{name} does not have the digest that the hub states"
-            ));
-            return Err(failure.hint("try again"));
-        }
         Ok((to, headers))
     }
 }
