@@ -22,12 +22,20 @@ if [ "${1:-}" = store ]; then
   PATH="$PATH:${weed%/*}:${rclone%/*}" PYTHONPATH=tests/python exec scripts/python.sh bench/store.py "${@:2}"
 fi
 
+if [ "${1:-}" = pretrained ]; then
+  # Further arguments are IDs and --pairs N. BONFIRE_BIN may name a binary that is already built.
+  [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}" BONFIRE_PYTHON=tests/pretrained
+  bench/peers/install.sh fortunes >/dev/null
+  PYTHONPATH=tests/pretrained exec scripts/python.sh bench/pretrained.py "${@:2}"
+fi
+
 export BONFIRE_BIN="$CARGO_TARGET_DIR/release/bonfire"
 
 if [ "${1:-}" = gpu ]; then
   # These figures are counts, so they need no optimised build. Further arguments are settings, such as train.precision=f16.
   . scripts/gpu-build.sh
-  PYTHONPATH=tests/gpu exec scripts/python.sh bench/gpu_calls.py "${@:2}"
+  PYTHONPATH=tests/gpu:tests/python exec scripts/python.sh bench/gpu_calls.py "${@:2}"
 fi
 
 # If LIBTORCH is set (docs/gpu.md), T2 also measures the engine torch.

@@ -13,13 +13,14 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
-ruff tests/python tests/clusters tests/gpu tests/spark bench/peers
+ruff tests/python tests/clusters tests/gpu tests/pretrained tests/spark bench/peers
 ruff python examples/{pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/python/ruff.toml examples/spark bench/gpu_calls.py bench/store.py package worker/src/executor/program/stacks
+ruff --config tests/python/ruff.toml examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict python/bonfire package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
-MYPYPATH=tests/gpu scripts/python.sh -m mypy --strict bench/gpu_calls.py
+MYPYPATH=tests/gpu:tests/python scripts/python.sh -m mypy --strict bench/gpu_calls.py
 MYPYPATH=tests/python scripts/python.sh -m mypy --strict bench/store.py
+MYPYPATH=tests/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
 
 export PATH="$PATH:$CARGO_TARGET_DIR/linters/bin"
 if ! command -v actionlint >/dev/null && command -v micromamba >/dev/null; then

@@ -13,6 +13,8 @@
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   programs  the callbacks for Lightning and transformers with a kill and a stop, `trial stacks` on a rank that hangs, and the examples of
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
+#   pretrained  docs/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
+#          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
 #   fleet  the commands of docs/fleet.md and docs/operating.md in network namespaces, with a firewall between two workers and a full disk
@@ -36,7 +38,7 @@ shift || true
 case "$name" in
 gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
-  pytest=(scripts/python.sh -m pytest --quiet)
+  pytest=(scripts/python.sh -m pytest --quiet -o pythonpath=tests/python)
   [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_cuda.py "$@"
   cargo test "${gpu_build[@]}" --test gpu
   [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py "$@"
@@ -63,6 +65,13 @@ if [ "$name" = store ]; then
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:${weed%/*}"
   export BONFIRE_STORE_KILLS="${BONFIRE_STORE_KILLS:-200}" BONFIRE_STORE_OUTAGE="${BONFIRE_STORE_OUTAGE:-600}"
   exec scripts/python.sh -m pytest tests/python/test_store.py "$@"
+fi
+
+if [ "$name" = pretrained ]; then
+  [ -n "$built" ] || cargo build --workspace --all-targets --locked
+  bench/peers/install.sh fortunes >/dev/null
+  export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_PYTHON=tests/pretrained
+  exec scripts/python.sh -m pytest -s -o pythonpath=tests/python tests/pretrained "$@"
 fi
 
 # The same packages as in scripts/test.sh. With others, Cargo would enable other features and build the tensor crates again.

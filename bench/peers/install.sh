@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # install.sh NAME: installs something that a benchmark needs, unless it is there, and prints the path of its program.
-# NAME is etcd, h2load, wrk, weed, rclone, or a file in requirements/ without .txt. For such a file, the program is the Python of an environment with its
-# packages.
+# NAME is etcd, fortunes, h2load, wrk, weed, rclone, or a file in requirements/ without .txt. For such a file, the program is the Python of an
+# environment with its packages.
 set -euo pipefail
 here="$(dirname "$0")"
 name="${1:?usage: install.sh NAME}"
@@ -36,6 +36,16 @@ unpack_etcd() {
   echo "$home/usr/bin/etcd"
 }
 
+# Only the texts are needed.
+install_fortunes() {
+  local texts=/usr/share/games/fortunes
+  if [ ! -f "$texts/law" ] && has_apt_as_root; then
+    { apt-get update && apt-get install --yes --no-install-recommends fortunes; } >/dev/null || true
+  fi
+  [ -f "$texts/law" ] || fail "Debian and Ubuntu have it in the package fortunes"
+  echo "$texts"
+}
+
 install_from_conda() { # PACKAGE
   command -v "$name" && return
   [ -x "$home/bin/$name" ] || micromamba create --quiet --yes --prefix "$home" --channel conda-forge "$1" >&2 ||
@@ -59,6 +69,7 @@ create_environment() {
 
 case "$name" in
   etcd) unpack_etcd ;;
+  fortunes) install_fortunes ;;
   h2load) install_package nghttp2-client ;;
   wrk) install_package wrk ;;
   weed) install_from_conda seaweedfs ;;

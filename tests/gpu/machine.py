@@ -8,11 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from tiny_networks import write_task
+
 HERE = Path(__file__).parent
 DATA = HERE.parents[1] / "configs" / "data"
 # NVIDIA's wheels in this Python environment.
 WHEELS = Path(sysconfig.get_path("purelib")) / "nvidia"
 MODELS = ["linear", "mlp", "cnn", "transformer"]
+FAMILIES = ["resnet", "bert"]
 
 
 def build_stand_ins(folder: Path) -> Path:
@@ -26,7 +29,10 @@ def build_stand_ins(folder: Path) -> Path:
 
 
 def write_spec(folder: Path, kind: str) -> Path:
-    """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps."""
+    """A spec for one trial of a built-in model with its default sizes, on a GPU. An epoch has 12 steps.
+
+    For one of FAMILIES, all of a tiny network is trained.
+    """
     data: dict[str, Any] = {"label": "label", "split": {"train": 0.4, "valid": 0.05, "test": 0.55}}
     task = "classification"
     if kind == "transformer":
@@ -39,6 +45,8 @@ def write_spec(folder: Path, kind: str) -> Path:
     else:
         data["dataset"] = str(DATA / "digits.parquet")
     spec = {"kind": "sweep", "version": 1, "name": kind, "data": data, "task": task, "model": {"kind": kind}}
+    if kind in FAMILIES:
+        spec = write_task(folder, kind)
     spec |= {"train": {"epochs": 1}, "resources": {"gpu": 1}, "retry": {"attempts": 1}}
     path = folder / f"{kind}.yaml"
     path.write_text(json.dumps(spec))

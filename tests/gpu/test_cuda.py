@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from machine import HERE, MODELS, WHEELS, Machine, build_stand_ins, write_spec
+from machine import FAMILIES, HERE, MODELS, WHEELS, Machine, build_stand_ins, write_spec
 
 INSTALL = "run this, and restart the worker: pip install nvidia-cuda-nvrtc"
 # Without the Python environment that has NVIDIA's wheels.
@@ -86,7 +86,7 @@ def arithmetic(machine, passes):
 
 
 @pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
-@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("kind", MODELS + FAMILIES)
 @pytest.mark.parametrize("capability", ["75", "80", "90"])
 def test_kernels_compile_and_have_no_atomics(machine, capability, kind, precision):
     machine = machine(capability)
@@ -104,7 +104,7 @@ def test_kernels_compile_and_have_no_atomics(machine, capability, kind, precisio
         subprocess.run([WHEELS / "cuda_nvcc/bin/ptxas", f"-arch={architecture}", ptx, "-o", f"{ptx}.bin"], check=True)
 
 
-@pytest.mark.parametrize("kind", MODELS)
+@pytest.mark.parametrize("kind", MODELS + FAMILIES)
 def test_a_resumed_trial_has_the_same_arithmetic(machine, kind):
     """Fusion changes the rounding, so it must not depend on what the process has computed before."""
     machine = machine("80")

@@ -8,7 +8,8 @@ import time
 
 import pytest
 
-from machine import write_spec
+from machine import FAMILIES, write_spec
+from tiny_networks import read_weights
 
 BONFIRE = os.environ["BONFIRE_BIN"]
 # Without a GPU, workers then offer the software driver.
@@ -19,6 +20,8 @@ SMALL = {
     "mlp": [],
     "cnn": ["--set=model.channels=[8]"],
     "transformer": ["--set=model.layers=1", "--set=model.width=32"],
+    "resnet": ["--set=data.augment.flip=true"],
+    "bert": [],
 }
 
 
@@ -61,6 +64,23 @@ def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind):
     resumed = weights(tmp_path)
     bonfire(tmp_path, *run)
     assert weights(tmp_path) == resumed
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_a_pretrained_network_changes_as_on_the_cpu(tmp_path, family):
+    run = ["run", write_spec(tmp_path, family), "--quiet", "--set=optimizer.kind=sgd", "--set=optimizer.lr=0.05"]
+    if family == "bert":  # dropout draws other numbers on a GPU
+        config = tmp_path / "bert/config.json"
+        without = {"hidden_dropout_prob": 0, "attention_probs_dropout_prob": 0}
+        config.write_text(json.dumps(json.loads(config.read_text()) | without))
+    published, changes = read_weights(tmp_path / family / "model.safetensors"), []
+    for gpus in "01":
+        bonfire(tmp_path, *run, f"--set=resources.gpu={gpus}")
+        bonfire(tmp_path, "checkpoint", "export", "last", f"{gpus}.safetensors")
+        found = read_weights(tmp_path / f"{gpus}.safetensors")
+        changes.append([a - b for name in published for a, b in zip(found[name][1], published[name][1], strict=True)])
+    largest = max(map(abs, changes[0]))
+    assert largest > 1e-4 and changes[1] == pytest.approx(changes[0], abs=0.01 * largest)
 
 
 def has_checkpoint(folder):

@@ -1,0 +1,310 @@
+"""Photographs and texts with tiny random networks. tests/pretrained has the real ones, and their libraries."""
+
+import base64
+import csv
+import hashlib
+import json
+import os
+import signal
+import subprocess
+import time
+import urllib.error
+import urllib.request
+from contextlib import contextmanager
+from pathlib import Path
+
+import numpy as np
+import pyarrow
+import pyarrow.parquet
+import pytest
+import tritonclient.grpc
+import tritonclient.http
+
+import tiny_networks
+from fleet import BONFIRE, fleet
+from network import web_server
+from tiny_networks import CLASSES, TEXTS, picture, read_weights, write_task
+
+# The outputs of timm and transformers for `picture(0)` to `picture(2)`, and for TEXTS. tests/pretrained checks them.
+FEATURES = json.loads(Path(__file__).with_name("tiny_features.json").read_text())
+COMMIT = "5a" * 20
+HEAD = ["--set=model.train=head", "--set=optimizer.lr=0.1", "--set=train.epochs=10"]
+
+
+class Folder:
+    """Runs commands in a folder with its own fleet and its own home. Nothing listens at the address of the hub."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.variables = {"PATH": os.environ["PATH"], "HOME": str(path), "HF_ENDPOINT": "http://127.0.0.1:1"}
+
+    def start(self, *arguments, **options):
+        return subprocess.Popen([BONFIRE, *arguments], cwd=self.path, env=self.variables, text=True, **options)
+
+    def attempt(self, *arguments):
+        return subprocess.run([BONFIRE, *arguments], cwd=self.path, env=self.variables, capture_output=True, text=True)
+
+    def run(self, *arguments):
+        done = self.attempt(*arguments)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def json(self, *arguments):
+        return json.JSONDecoder().raw_decode(self.run(*arguments, "-o", "json"))[0]
+
+    def refusal(self, *arguments):
+        done = self.attempt(*arguments)
+        assert done.returncode == 2, done.stdout + done.stderr
+        return done.stderr
+
+    def spec(self, family, **data):
+        spec = write_task(self.path, family)
+        spec["data"] |= data
+        (self.path / "spec.yaml").write_text(json.dumps(spec))
+        return "spec.yaml"
+
+    def weights(self):
+        (self.path / "model.safetensors").unlink(missing_ok=True)
+        self.run("checkpoint", "export", "last", "model.safetensors")
+        return read_weights(self.path / "model.safetensors")
+
+    def probabilities(self, model, rows):
+        found = self.json("predict", model, rows)["predictions"]
+        return np.array([[row[f"probability.{name}"] for name in CLASSES] for row in found])
+
+    def write_new(self, family):
+        """The rows of FEATURES."""
+        if family == "bert":
+            (self.path / "new.jsonl").write_text("".join(json.dumps({"text": text}) + "\n" for text in TEXTS))
+            return "new.jsonl"
+        (self.path / "new").mkdir()
+        for number in range(3):
+            (self.path / f"new/{number}.png").write_bytes(picture(number))
+        return "new"
+
+    @contextmanager
+    def served(self, model):
+        process = self.start("serve", model, "--listen", "127.0.0.1:0", "--name", "m", stdout=subprocess.PIPE)
+        try:
+            yield process.stdout.readline().split("http://")[1].strip()
+        finally:
+            process.send_signal(signal.SIGINT)
+            process.wait(60)
+
+
+@pytest.fixture
+def here(tmp_path):
+    return Folder(tmp_path)
+
+
+def post(address, body):
+    body = body if isinstance(body, bytes) else json.dumps(body).encode()
+    try:
+        return json.load(urllib.request.urlopen(f"http://{address}/v1/predict", body))
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+@pytest.mark.parametrize("family", FEATURES)
+def test_a_head_reads_the_features_of_the_libraries(here, family):
+    here.run("run", here.spec(family), *HEAD)
+    assert here.json("trial", "show", "last")["value"] > 0.9
+    weights, new = here.weights(), here.write_new(family)
+    head = "head" if family == "bert" else "fc"
+    (shape, matrix), (_, bias) = weights.pop(f"{head}.weight"), weights.pop(f"{head}.bias")
+    assert weights == read_weights(here.path / family / "model.safetensors")
+    logits = np.array(FEATURES[family]) @ np.reshape(matrix, shape).T + bias
+    expected = logits - np.log(np.exp(logits).sum(axis=1, keepdims=True))
+    assert np.log(here.probabilities("model.safetensors", new)) == pytest.approx(expected, abs=1e-4)
+
+
+@pytest.mark.parametrize("family", ["resnet", "bert"])
+def test_the_body_learns_at_its_own_rate(here, family):
+    here.spec(family)
+    published = read_weights(here.path / family / "model.safetensors")
+
+    def changes(*settings):
+        sgd = ["--set=optimizer.kind=sgd", "--set=optimizer.lr=0.001", "--set=optimizer.weight_decay=0"]
+        here.run("run", "spec.yaml", *sgd, *settings)
+        found = here.weights()
+        assert all(found[name][0] == shape for name, (shape, _) in published.items())
+        return {name: np.abs(np.subtract(found[name][1], values)).max() for name, (_, values) in published.items()}
+
+    default, faster = changes(), changes("--set=optimizer.body_lr=0.001")
+    assert max(faster.values()) / max(default.values()) == pytest.approx(10, rel=0.1)
+    unchanged = {name for name, change in faster.items() if change == 0 and "key.bias" not in name}
+    assert unchanged == {name for name in published if ".running_" in name}
+
+
+@pytest.mark.parametrize("family", ["resnet", "bert"])
+def test_a_kill_and_a_second_worker_change_no_bit(here, family):
+    augment = {} if family == "bert" else {"augment": {"flip": True, "crop": 0.6}}
+    run = ["run", here.spec(family, **augment), "--set=train.epochs=12", "--set=train.virtual_shards=2"]
+    run += ["--set=checkpoint.every=5 steps", "--set=model.dropout=0.1"]
+    killed = here.start(*run, stdout=subprocess.DEVNULL)
+    is_up = (here.path / "bonfire-data/address").exists
+    while not is_up() or "@" not in here.attempt("checkpoint", "list", "last").stdout:
+        assert killed.poll() is None
+        time.sleep(0.02)
+    killed.kill()
+    killed.wait()
+    here.run(*run, "--resume")
+    trial = here.json("trial", "show", "last")
+    assert trial["exact"] and trial["attempt_history"][-1]["from_step"] > 0
+    resumed = here.weights()
+    (here.path / "bonfire-data").rename(here.path / "first")
+    with fleet(here.path / "bonfire-data", "--workers", "2"):
+        here.run(*run, "--set=resources.workers=2")
+        assert "2 workers train it" in here.run("trial", "logs", "last")
+        assert here.weights() == resumed
+        if augment:
+            here.run(*run, "--set=data.augment.flip=false")
+            assert here.weights() != resumed
+
+
+def test_size_and_augmentation_can_be_searched(here):
+    parameters = {"data.image.size": {"values": [16, 24]}, "data.augment.crop": {"values": [0.5, 1.0]}}
+    spec = write_task(here.path, "resnet") | {"search": {"sampler": "grid", "parameters": parameters}}
+    (here.path / "spec.yaml").write_text(json.dumps(spec))
+    here.run("run", "spec.yaml")
+    new = here.write_new("resnet")
+    assert len({here.probabilities(f"last/{number}", new).tobytes() for number in range(4)}) == 4
+
+
+def test_features_are_computed_once_for_all_sweeps(here):
+    def stored():
+        return {file: file.stat().st_mtime_ns for file in (here.path / "bonfire-data").rglob("*") if file.is_file()}
+
+    def with_features():
+        # 120 rows of 12 features and a target.
+        return {file: changed for file, changed in stored().items() if file.stat().st_size == 120 * 13 * 4}
+
+    here.run("run", here.spec("resnet"), *HEAD)
+    first = with_features()
+    assert first
+    here.run("run", "spec.yaml", *HEAD, "--set=data.split.seed=1", "--set=model.dropout=0.2")
+    here.run("trial", "refit", "last")
+    assert with_features() == first
+
+
+def test_a_folder_is_initialised_served_and_evaluated(here):
+    here.spec("resnet")
+    (here.path / "pictures/red/cut.png").write_bytes(picture(2)[:200])
+    (here.path / "pictures/red/<b>.jpg").write_text("no image")
+    here.run("init", "pictures/")
+    said = here.run("run", "pictures.yaml", "--set=model.name=resnet", "--set=search.limit.trials=2")
+    assert "red/cut.png" in said and "red/<b>.jpg: not a JPEG, PNG or WebP image" in said
+    assert here.json("dataset", "show", "pictures")["rows"] == 120
+
+    new = here.write_new("resnet")
+    expected = here.probabilities("best", new)
+    assert expected.argmax(axis=1).tolist() == [0, 1, 2]
+    assert "green" in here.run("predict", "best", "new/1.png")
+    here.run("predict", "best", "new/", "out.csv")
+    with (here.path / "out.csv").open() as file:
+        rows = [(row["file"], row["prediction"]) for row in csv.DictReader(file)]
+    assert rows == [(f"{number}.png", name) for number, name in enumerate(CLASSES)]
+
+    with here.served("best") as address:
+        as_body = post(address, picture(1))
+        assert as_body["predictions"][0]["prediction"] == "green"
+        as_text = post(address, {"rows": [{"image": base64.b64encode(picture(1)).decode()}]})
+        assert as_text["predictions"] == as_body["predictions"]
+        for library in [tritonclient.http, tritonclient.grpc]:
+            images = library.InferInput("image", [3], "BYTES")
+            images.set_data_from_numpy(np.array([picture(number) for number in range(3)], dtype=object))
+            found = library.InferenceServerClient(address).infer("m", [images])
+            assert found.as_numpy("probabilities") == pytest.approx(expected, abs=1e-5)
+        for body in [picture(1)[:200], b"GIF89a", {"rows": [{"image": "new/1.png"}]}]:
+            status, text = post(address, body)
+            assert status == 400 and "image" in text
+
+    (here.path / "pictures/blue/<i>wrong.png").write_bytes(picture(1))
+    here.run("evaluate", "best", "pictures", "--html", "report.html")
+    page = (here.path / "report.html").read_text()
+    assert 'src="data:image/' in page and "&lt;i&gt;wrong.png" in page and "<i>wrong" not in page
+
+
+def test_file_names_and_parquet_give_the_model_of_the_folder(here):
+    here.run("run", here.spec("resnet"), *HEAD)
+    expected = here.weights()
+    files = sorted((here.path / "pictures").glob("*/*.png"), key=str)
+    (here.path / "tables").mkdir()
+    lines = [f"../{file.relative_to(here.path)},{file.parent.name}\n" for file in files]
+    (here.path / "tables/names.csv").write_text("".join(["image,label\n", *lines, "gone.png,red\n"]))
+    columns = {"image": [{"bytes": file.read_bytes(), "path": file.name} for file in files]}
+    columns["label"] = [CLASSES.index(file.parent.name) for file in files]
+    features = {"image": {"_type": "Image"}, "label": {"names": CLASSES, "_type": "ClassLabel"}}
+    table = pyarrow.table(columns, metadata={"huggingface": json.dumps({"info": {"features": features}})})
+    pyarrow.parquet.write_table(table, here.path / "tables/hub.parquet")
+    for name in ["names.csv", "hub.parquet"]:
+        said = here.run("run", here.spec("resnet", dataset=f"./tables/{name}"), *HEAD)
+        assert ("gone.png" in said) == (name == "names.csv")
+        assert here.weights() == expected
+        here.run("init", f"tables/{name}")
+        assert "kind: pretrained" in (here.path / name).with_suffix(".yaml").read_text()
+
+
+def test_other_models_read_image_files_too(here):
+    spec = write_task(here.path, "resnet") | {"model": {"kind": "cnn"}, "train": {"epochs": 3}}
+    spec["data"]["image"]["size"] = 12
+    (here.path / "spec.yaml").write_text(json.dumps(spec))
+    here.run("run", "spec.yaml")
+    assert here.probabilities("last", here.write_new("resnet")).argmax(axis=1).tolist() == [0, 1, 2]
+
+
+def test_the_hub_is_asked_once_and_only_by_the_command(here):
+    here.spec("bert")
+    files = {file.name: file.read_bytes() for file in (here.path / "bert").iterdir()}
+    files["README.md"] = b"---\nlicense: cc0-1.0\n---\n"
+    weights = {"sent": files["model.safetensors"][:-1] + b"?"}
+
+    def hub(request):
+        *_, revision, name = request.path.split("/")
+        if request.headers["Authorization"] != "Bearer secret" or not request.path.startswith("/ann/tiny/resolve/"):
+            return 401, {}, b""
+        assert revision == COMMIT or name == "config.json"
+        if name != "model.safetensors":
+            return 200, {"X-Repo-Commit": COMMIT} if request.command == "HEAD" else {}, files[name]
+        return 302, {"Location": f"{store.url}/a", "X-Linked-ETag": hashlib.sha256(files[name]).hexdigest()}, b""
+
+    run = ["run", "spec.yaml", "--set=model.name=ann/tiny", *HEAD]
+    with web_server(lambda _: weights["sent"]) as store, web_server(hub) as server:
+        here.variables |= {"HF_ENDPOINT": server.url, "HF_HOME": str(here.path / "home")}
+        assert "set HF_TOKEN" in here.refusal(*run)
+        here.variables["HF_TOKEN"] = "secret"
+        assert "does not have the digest that the hub states" in here.attempt(*run).stderr
+        weights["sent"] = files["model.safetensors"]
+        here.run(*run)
+        here.run(*run)
+        assert [request.headers["Authorization"] for request in store.requests] == [None, None]
+    assert (here.path / f"home/hub/models--ann--tiny/snapshots/{COMMIT}/model.safetensors").is_file()
+    here.variables["HF_HUB_OFFLINE"] = "1"
+    here.run(*run)
+    assert here.json("trial", "show", "last")["spec"]["model"]["name"] == f"ann/tiny@{COMMIT}"
+
+    # The fleet has all that a model needs, also after its sweep is gone.
+    (here.path / "home").rename(here.path / "away")
+    here.run("model", "register", "last", "tiny")
+    with here.served("tiny") as address:
+        assert post(address, {"rows": [{"text": "red rose red"}]})["predictions"][0]["prediction"] == "red"
+    here.run("model", "card", "tiny", "card.md")
+    card = (here.path / "card.md").read_text()
+    assert "cc0-1.0" in card and f"{server.url}/ann/tiny/tree/{COMMIT}" in card
+
+
+def test_what_cannot_work_is_refused_before_it_starts(here):
+    run = ["run", here.spec("resnet")]
+    tiny_networks.write_bert(here.path / "bert")
+    assert "data.text" in here.refusal(*run, "--set=model.name=bert")
+    assert "model.train: all" in here.refusal(*run, *HEAD, "--set=data.augment.flip=true")
+    config, weights = here.path / "resnet/config.json", here.path / "resnet/model.safetensors"
+    config.write_text(config.read_text().replace("[2, 1, 1, 1]", "[2, 2, 1, 1]"))
+    assert "layer2.1.conv1.weight" in here.refusal(*run)
+    weights.write_bytes(weights.read_bytes()[:-4])
+    assert "model.safetensors" in here.refusal(*run)
+    weights.rename(weights.with_name("pytorch_model.bin"))
+    assert "never reads pickles" in here.refusal(*run)
+    config.write_text('{"model_type": "vit"}')
+    assert "examples/transformers" in here.refusal(*run)
+    assert here.json("sweep", "list") == []
