@@ -7,9 +7,9 @@ import subprocess
 import time
 
 import pytest
+from tiny_networks import read_weights
 
 from machine import FAMILIES, write_spec
-from tiny_networks import read_weights
 
 BONFIRE = os.environ["BONFIRE_BIN"]
 # Without a GPU, workers then offer the software driver.

@@ -10,7 +10,16 @@ import sklearn.datasets
 from PIL import Image
 
 # Of scikit-image. Each file is a class.
-PHOTOGRAPHS = ["astronaut", "chelsea", "coffee", "rocket", "hubble_deep_field", "immunohistochemistry", "grass", "gravel"]
+PHOTOGRAPHS = [
+    "astronaut",
+    "chelsea",
+    "coffee",
+    "rocket",
+    "hubble_deep_field",
+    "immunohistochemistry",
+    "grass",
+    "gravel",
+]
 FORTUNES = Path("/usr/share/games/fortunes")
 TOPICS = ["computers", "law", "politics", "science", "linux", "work", "art", "men-women"]
 

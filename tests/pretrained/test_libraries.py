@@ -13,13 +13,13 @@ import numpy as np
 import pytest
 import skimage.data
 import timm
+import tiny_networks
 import torch
 from PIL import Image, ImageOps
 from sklearn.linear_model import LogisticRegression
 from transformers import AutoModel, AutoTokenizer
 
 import samples
-import tiny_networks
 from peers import image_features, read_images, text_features
 
 BONFIRE = Path(os.environ["BONFIRE_BIN"])
@@ -170,11 +170,18 @@ def photographs():
 
 
 def texts():
-    model, tokenizer, rows = AutoModel.from_pretrained(MINILM), AutoTokenizer.from_pretrained(MINILM), samples.fortunes()
+    model, tokenizer, rows = (
+        AutoModel.from_pretrained(MINILM),
+        AutoTokenizer.from_pretrained(MINILM),
+        samples.fortunes(),
+    )
     for name, part in [("texts.csv", rows[:2_000]), ("new.csv", rows[2_000:3_500])]:
         samples.write_texts(Path(name), part)
         texts, labels = zip(*sorted(part, key=lambda row: len(row[0])), strict=True)
-        yield torch.cat([text_features(model, tokenizer, texts[at : at + 32]) for at in range(0, len(part), 32)]), labels
+        yield (
+            torch.cat([text_features(model, tokenizer, texts[at : at + 32]) for at in range(0, len(part), 32)]),
+            labels,
+        )
 
 
 @pytest.mark.parametrize(("data", "name", "new"), [(photographs, "photos/", "new"), (texts, "texts.csv", "new.csv")])
@@ -191,7 +198,7 @@ def test_three_commands_serve_a_model_as_good_as_logistic_regression(data, name,
         server.send_signal(signal.SIGINT)
         server.wait(60)
     seconds = time.monotonic() - began
-    assert json.loads(answer)["predictions"][0]["prediction"] in held_out[1]
+    assert json.loads(answer)["predictions"][0]["class"] in held_out[1]
     accuracy = json.loads(bonfire("evaluate", "best", new, "-o", "json"))["metrics"]["accuracy"]
     expected = LogisticRegression(max_iter=5_000).fit(*training).score(*held_out)
     print(f"{name}: {seconds:.0f} s; accuracy on new rows {accuracy:.4f}, logistic regression {expected:.4f}")

@@ -1,4 +1,5 @@
 //! Downloads the files of a model from the Hugging Face Hub, into the cache that its own tools use.
+//! The crate `hf-hub` is not used, because it needs another TLS library.
 //!
 //! Source: the documentation of `huggingface_hub`, "Environment variables" and "Understand caching".
 
@@ -205,11 +206,12 @@ impl Snapshot {
             _ => server.download(&url, to.path()).await,
         };
         let headers = headers.map_err(|mut failure| {
+            let first = failure.hint.take();
             let hint = match failure.exit {
                 // The hub does not tell a private model from one that does not exist.
                 Exit::Invalid | Exit::NotFound => "check the name; for a private or gated model, set HF_TOKEN".to_owned(),
                 _ => {
-                    let first = failure.hint.take().map(|hint| format!("{hint}; ")).unwrap_or_default();
+                    let first = first.map(|hint| format!("{hint}; ")).unwrap_or_default();
                     format!("{first}without access to the hub, set HF_ENDPOINT to a mirror, or name a folder with the model in model.name")
                 }
             };

@@ -117,9 +117,22 @@ proptest! {
     fn max_pool2d_equals_burns(
         shape in [1usize..3, 1..20, 3..9, 3..9], kernel in [1usize..4, 1..4], stride in [1usize..4, 1..4], has_ties: bool,
     ) {
-        let layer = MaxPool2dConfig::new(kernel).with_strides(stride).init();
-        let x = if has_ties { numbers(shape, 0).round() } else { numbers(shape, 0) };
-        check(&no_layer(), x, |x| max_pool2d(&layer, x), |x| layer.forward(x));
+        let [down, across] = kernel.map(|side| side / 2);
+        for padding in [PaddingConfig2d::Valid, PaddingConfig2d::Explicit(down, across, down, across)] {
+            let layer = MaxPool2dConfig::new(kernel).with_strides(stride).with_padding(padding).init();
+            let x = if has_ties { numbers(shape, 0).round() } else { numbers(shape, 0) };
+            check(&no_layer(), x, |x| max_pool2d(&layer, x), |x| layer.forward(x));
+        }
+    }
+
+    #[test]
+    fn a_residual_block_equals_burns(shape in [1usize..3, 1..20, 1..9, 1..9], padding in 0usize..4, stride in 1usize..3) {
+        let config = Conv2dConfig::new([shape[1]; 2], [2 * padding + 1; 2]).with_stride([stride; 2]);
+        let layer = config.with_padding(PaddingConfig2d::Explicit(padding, padding, padding, padding)).init(&device());
+        let ours = |x| padded_conv2d(x, layer.weight.val().permute([2, 3, 1, 0]), layer.bias.as_ref().unwrap().val(), stride);
+        check(&layer, numbers(shape, 0), ours, |x| layer.forward(x));
+        let ours = |x: Tensor<4>| relu_of_sum([x.clone(), relu_of_sum([x * -3.0]) - 0.3]);
+        check(&no_layer(), numbers(shape, 0), ours, |x| activation::relu(x.clone() + activation::relu(x * -3.0) - 0.3));
     }
 
     #[test]
