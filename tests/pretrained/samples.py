@@ -40,7 +40,7 @@ def write_crops(folder: Path, count: int, seed: int) -> Path:
 
 
 def write_pixels(folder: Path, parquet: Path, rows: range) -> Path:
-    """Class folders with PNG files, from a table like Fashion-MNIST: `image` has 28 by 28 grey pixels, `label` the class."""
+    """Class folders with PNG files, from a table with `label`, and 28 by 28 grey pixels in `image`."""
     table = pyarrow.parquet.read_table(parquet).slice(rows.start, len(rows))
     for number, row in zip(rows, table.to_pylist(), strict=True):
         (folder / str(row["label"])).mkdir(parents=True, exist_ok=True)

@@ -283,8 +283,10 @@ def test_the_hub_is_asked_once_and_only_by_the_command(here):
     # The fleet has all that a model needs, also after its sweep is gone.
     (here.path / "home").rename(here.path / "away")
     here.run("model", "register", "last", "tiny")
+    for sweep in here.json("sweep", "list"):
+        here.run("sweep", "delete", sweep["sweep"])
     with here.served("tiny") as address:
-        assert post(address, {"rows": [{"text": "red rose red"}]})["predictions"][0]["class"] == "red"
+        assert post(address, {"rows": [{"text": "rose red the red is red"}]})["predictions"][0]["class"] == "red"
     here.run("model", "card", "tiny", "card.md")
     card = (here.path / "card.md").read_text()
     assert "cc0-1.0" in card and f"{server.url}/ann/tiny/tree/{COMMIT}" in card

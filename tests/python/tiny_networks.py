@@ -118,11 +118,11 @@ def write_pictures(folder: Path, count: int) -> Path:
 
 
 def write_texts(file: Path, count: int) -> Path:
-    """Each text has the name of its class twice, among other words."""
+    """Every second word of a text is the name of its class."""
     rng, lines = random.Random(1), ["text,label"]
     for number in range(count):
-        words = [WORDS[8 + int(5 * rng.random())] for _ in range(number % 7)]
-        lines.append(" ".join([CLASSES[number % 3], *words, CLASSES[number % 3]]) + f",{CLASSES[number % 3]}")
+        words = [WORDS[8 + int(5 * rng.random())] for _ in range(1 + number % 7)]
+        lines.append("".join(f"{word} {CLASSES[number % 3]} " for word in words) + f",{CLASSES[number % 3]}")
     file.write_text("\n".join(lines))
     return file
 
