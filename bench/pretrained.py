@@ -36,11 +36,11 @@ def bonfire_speed(folder: Path, data: str, part: str, rows: int) -> float:
     spec["data"] = {"dataset": "./images" if data == "images" else "./texts.csv", "label": "label", "batch": BATCH}
     spec["data"] |= column
     spec["model"] = {"kind": "pretrained", "name": NETWORKS[data], "train": part}
-    spec |= {"train": {"epochs": 1, "log_every": 1}, "resources": {"cpu": THREADS}}
+    spec["train"] = {"epochs": 1, "log_every": 1}
     (folder / "spec.yaml").write_text(json.dumps(spec))
     with tempfile.TemporaryDirectory() as fleet:
         place = ["--data", fleet, "--quiet"]
-        subprocess.run([BONFIRE, "run", folder / "spec.yaml", *place], check=True, stdout=subprocess.DEVNULL)
+        subprocess.run([BONFIRE, "run", folder / "spec.yaml", "--slots=1", *place], check=True, stdout=subprocess.DEVNULL)
         trial, points = (
             json.loads(subprocess.check_output([BONFIRE, "trial", *command, "last", "-o", "json", *place]))
             for command in [["show"], ["metrics", "--key=train.loss"]]
@@ -69,7 +69,7 @@ def pytorch_speed(folder: Path, data: str, part: str, rows: int) -> float:
     """Like bonfire, it sorts the texts by length for features, and keeps the statistics of batch normalisation."""
     files, texts = sorted(folder.glob("images/*/*")), [text for text, _ in samples.fortunes()[:rows]]
     if data == "images":
-        body = timm.create_model(NETWORKS[data], pretrained=True, num_classes=0).eval()
+        body = timm.create_model(f"hf-hub:{NETWORKS[data]}", pretrained=True, num_classes=0).eval()
         body = body.to(memory_format=torch.channels_last)
     else:
         body, tokenizer = AutoModel.from_pretrained(NETWORKS[data]), AutoTokenizer.from_pretrained(NETWORKS[data])

@@ -89,7 +89,7 @@ def test_a_tuned_resnet_loads_in_timm_and_agrees_with_it(tmp_path, name):
     bonfire("checkpoint", "export", "last", "model.safetensors")
     exec(block("python", "import timm").replace(RESNET, name), names := {})
     model = names["model"]
-    assert not torch.equal(model.conv1.weight, timm.create_model(name, pretrained=True).conv1.weight)
+    assert not torch.equal(model.conv1.weight, timm.create_model(f"hf-hub:{name}", pretrained=True).conv1.weight)
 
     photograph = Image.fromarray(skimage.data.astronaut())
     for folder, sizes, tolerance in [
@@ -163,7 +163,7 @@ def photographs():
         samples.write_crops(Path("photos"), 300, seed=1)
         samples.write_crops(Path("new"), 500, seed=2)
     Image.open(next(Path("new").glob("*/*"))).save("new.jpg")
-    model = timm.create_model(RESNET, pretrained=True).eval()
+    model = timm.create_model(f"hf-hub:{RESNET}", pretrained=True).eval()
     for files in (sorted(Path(folder).glob("*/*")) for folder in ["photos", "new"]):
         parts = [image_features(model, files[at : at + 16]) for at in range(0, len(files), 16)]
         yield torch.cat(parts), [file.parent.name for file in files]
