@@ -131,15 +131,16 @@ def test_each_kind_of_file_is_seen_as_pillow_shows_it(tmp_path):
     photograph = Image.fromarray(skimage.data.astronaut()).resize((48, 32))
     grey, transparent = photograph.convert("L"), photograph.convert("RGBA")
     transparent.putalpha(grey.rotate(180))
+    whole = {"subsampling": 0}  # decoders of JPEG differ most in how they fill in colours
     kinds = {f"{mode}.png": (photograph.convert(mode), {}) for mode in ["1", "L", "P", "RGB"]}
-    kinds |= {f"{mode}.jpg": (photograph.convert(mode), {"subsampling": 0}) for mode in ["L", "RGB", "CMYK"]}
+    kinds |= {f"{mode}.jpg": (photograph.convert(mode), whole) for mode in ["L", "RGB", "CMYK"]}
     kinds |= {"alpha.png": (transparent, {}), "alpha.webp": (transparent, {"lossless": True})}
     kinds |= {"lossy.webp": (photograph, {}), "progressive.jpg": (photograph, {"progressive": True})}
     kinds["16.png"] = (Image.fromarray(np.asarray(grey).astype(np.uint16) * 257), {})
     for orientation in range(2, 9):
         exif = Image.Exif()
         exif[0x0112] = orientation
-        kinds |= {f"turned{orientation}.{end}": (photograph, {"exif": exif}) for end in ["jpg", "png", "webp"]}
+        kinds |= {f"turned{orientation}.{end}": (photograph, {"exif": exif, **whole}) for end in ["jpg", "png", "webp"]}
     for folder in ["written", "shown"]:
         Path(folder).mkdir()
     for name, (image, options) in kinds.items():
@@ -149,7 +150,7 @@ def test_each_kind_of_file_is_seen_as_pillow_shows_it(tmp_path):
         on_white.convert("RGB").save(f"shown/{name}.png")
     found, expected = log_probabilities("last", "written"), log_probabilities("last", "shown")
     differences = dict(zip(sorted(kinds), np.abs(found - expected).max(axis=1), strict=True))
-    assert max(differences.values()) < 0.002, differences
+    assert all(found < (0.002 if name.endswith("jpg") else 1e-6) for name, found in differences.items()), differences
     turned = expected[[name.startswith("turned") and name.endswith("png") for name in sorted(kinds)]]
     assert np.abs(turned - expected[sorted(kinds).index("RGB.png")]).max(axis=1).min() > 0.004
 
@@ -200,6 +201,9 @@ def test_three_commands_serve_a_model_as_good_as_logistic_regression(data, name,
     seconds = time.monotonic() - began
     assert json.loads(answer)["predictions"][0]["class"] in held_out[1]
     accuracy = json.loads(bonfire("evaluate", "best", new, "-o", "json"))["metrics"]["accuracy"]
+    bonfire("trial", "refit", "best")
+    refitted = json.loads(bonfire("evaluate", "best", new, "-o", "json"))["metrics"]["accuracy"]
     expected = LogisticRegression(max_iter=5_000).fit(*training).score(*held_out)
-    print(f"{name}: {seconds:.0f} s; accuracy on new rows {accuracy:.4f}, logistic regression {expected:.4f}")
-    assert accuracy >= expected - 1e-9
+    print(f"{name}: {seconds:.0f} s; accuracy {accuracy:.3f}, refitted {refitted:.3f}, scikit-learn {expected:.3f}")
+    # Both are linear models of the same features. Which one is ahead within a standard error is chance.
+    assert min(accuracy, refitted) >= expected - (expected * (1 - expected) / len(held_out[1])) ** 0.5

@@ -91,7 +91,7 @@ impl WithSimd for AddProduct<'_> {
     fn with_simd<S: Simd>(self, simd: S) {
         // As many sums as the registers hold.
         match S::F32_LANES {
-            16 => self.run::<S, 1, 2>(simd),
+            16 => self.run::<S, 1, 4>(simd),
             8 => self.run::<S, 2, 1>(simd),
             4 => self.run::<S, 4, 1>(simd),
             _ => unreachable!("the kernels need vectors"),
@@ -137,6 +137,12 @@ impl AddProduct<'_> {
                         let sums = tile::<S, V, P>(simd, left, columns, right);
                         add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
                         panel += P;
+                    }
+                    if P > 2 && panel + 2 <= end {
+                        let right = [lines(panel), lines(panel + 1)];
+                        let sums = tile::<S, V, 2>(simd, left, columns, right);
+                        add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
+                        panel += 2;
                     }
                     if P > 1 && panel < end {
                         let sums = tile::<S, V, 1>(simd, left, columns, [lines(panel)]);
@@ -251,7 +257,13 @@ fn add_part(sums: &[f32], columns: usize, output: &mut [f32], width: usize) {
 #[test]
 fn products_are_the_same_bits_with_any_vectors() {
     let numbers = |count| (0..count).map(|i| (i as f32).sin()).collect::<Vec<f32>>();
-    for [rows, depth, width] in [[1, 1, 1], [6, 7, 32], [13, 300, 49], [7, 3, 290]] {
+    for [rows, depth, width] in [
+        [1, 1, 1],
+        [6, 7, 32],
+        [13, 300, 49],
+        [7, 3, 290],
+        [7, 5, 100],
+    ] {
         let (values, right) = (numbers(rows * depth), numbers(depth * width));
         let left = Matrix {
             values: &values,
