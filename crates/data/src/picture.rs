@@ -197,7 +197,7 @@ pub(crate) mod tests {
     #[test]
     fn the_centre_of_any_shape_is_used() {
         let preprocessing = ImagePreprocessing::plain(8);
-        for (width, height) in [(8, 24), (1, 3_000), (5_000, 2), (600, 60)] {
+        for (width, height) in [(1, 1), (8, 24), (4, 3_000), (5_000, 4), (600, 60)] {
             let is_near = |at: u32, side: u32| (2 * at + 1).abs_diff(side) <= 2 * width.min(height);
             let colour = |x, y| match is_near(x, width) && is_near(y, height) {
                 true => Rgb([10, 20, 30]),

@@ -268,7 +268,9 @@ fn errors_in_csv_files_have_a_position() {
         "a.csv",
         "a\n1\n",
         &types,
-        Err("DIR/a.csv: types: column a: no list of numbers, so it holds no images"),
+        Err(
+            "DIR/a.csv: types: column a: no list of numbers and no name of an image file, so it holds no images",
+        ),
     );
 }
 
@@ -339,7 +341,7 @@ fn unsupported_files_are_refused() {
         "a.doc",
         "",
         Err(
-            "DIR/a.doc: unknown extension; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst",
+            "DIR/a.doc: unknown extension; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst, and the images .jpg, .png and .webp",
         ),
     );
     check(
@@ -388,7 +390,7 @@ fn folders_and_patterns_are_read_as_one_source() {
         &files,
         "d/z*.csv",
         Err(
-            "DIR/d/z*.csv: no data files; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst",
+            "DIR/d/z*.csv: no data files; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst, and the images .jpg, .png and .webp",
         ),
     );
     check_many(&files, "d/*", Ok("x:numeric 3"));
@@ -397,7 +399,7 @@ fn folders_and_patterns_are_read_as_one_source() {
         &files,
         "d/*",
         Err(
-            "DIR/d/b.doc: unknown extension; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst",
+            "DIR/d/b.doc: unknown extension; files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst, and the images .jpg, .png and .webp",
         ),
     );
     check_many(

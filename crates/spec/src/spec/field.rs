@@ -237,7 +237,8 @@ mod tests {
                 continue;
             };
             for value in words.iter().map(|word| of(word)) {
-                let model = ModelSpec::of_kind("mlp").unwrap();
+                let kind = field.kinds.first().filter(|_| field.group() == "model");
+                let model = ModelSpec::of_kind(kind.unwrap_or(&"mlp")).unwrap();
                 let mut spec = defaults::spec(model, Some(Task::Regression));
                 spec.search = Some(defaults::search(space::empty()));
                 spec.program = Some(Box::default());

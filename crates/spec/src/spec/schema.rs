@@ -242,9 +242,10 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Paths of the leaves: everything except maps with fixed keys.
+    /// Paths of the leaves: everything except the maps with fixed keys that are no field themselves.
     fn leaves(schema: &Json, path: &str, found: &mut BTreeSet<String>) {
-        match schema["properties"].as_object() {
+        let is_group = field::at(path).next().is_none();
+        match schema["properties"].as_object().filter(|_| is_group) {
             Some(properties) => {
                 assert_eq!(schema["additionalProperties"], json!(false), "{path}");
                 for (key, inner) in properties {

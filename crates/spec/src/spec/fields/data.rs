@@ -157,7 +157,12 @@ pub(in super::super) const FIELDS: &[Field] = &[
         FieldType::int(IMAGE_SIZES.0 as i64, IMAGE_SIZES.1 as i64),
         "for JPEG, PNG and WebP images, the side of the square to which they are resized and cropped, in pixels; default: that of the pretrained network",
         |s| get(&s.data.as_ref()?.image.as_ref()?.size),
-        |s, v| set(&mut image(s).size, v),
+        |s, v| {
+            // As a parameter, it must not give data to a spec that has none.
+            if s.data.is_some() {
+                set(&mut image(s).size, v);
+            }
+        },
     )
     .searchable(),
     Field::custom(
