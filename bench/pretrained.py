@@ -40,7 +40,7 @@ def bonfire_speed(folder: Path, data: str, part: str, rows: int) -> float:
     (folder / "spec.yaml").write_text(json.dumps(spec))
     with tempfile.TemporaryDirectory() as fleet:
         place = ["--data", fleet, "--quiet"]
-        subprocess.run([BONFIRE, "run", folder / "spec.yaml", "--slots=1", *place], check=True, stdout=subprocess.DEVNULL)
+        subprocess.check_output([BONFIRE, "run", folder / "spec.yaml", "--slots=1", *place])
         trial, points = (
             json.loads(subprocess.check_output([BONFIRE, "trial", *command, "last", "-o", "json", *place]))
             for command in [["show"], ["metrics", "--key=train.loss"]]
