@@ -139,7 +139,8 @@ def test_the_body_learns_at_its_own_rate(here, family):
 @pytest.mark.parametrize("family", ["resnet", "bert"])
 def test_a_kill_and_a_second_worker_change_no_bit(here, family):
     augment = {} if family == "bert" else {"augment": {"flip": True, "crop": 0.6}}
-    run = ["run", here.spec(family, **augment), "--set=train.epochs=12", "--set=train.virtual_shards=2"]
+    epochs = 12 if augment else 50  # enough for the kill to come before the end
+    run = ["run", here.spec(family, **augment), f"--set=train.epochs={epochs}", "--set=train.virtual_shards=2"]
     run += ["--set=checkpoint.every=5 steps", "--set=model.dropout=0.1"]
     killed = here.start(*run, stdout=subprocess.DEVNULL)
     is_up = (here.path / "bonfire-data/address").exists
