@@ -127,7 +127,7 @@ fn for_table(
     Ok((path, document, summary))
 }
 
-/// The folders with the training and the validation images, and what the first contains, if `folder` has both.
+/// If `folder` has subfolders for training and for validation images: their paths, and a preview of the training rows.
 fn image_splits(folder: &Path, options: &ImportOptions) -> Option<(PathBuf, PathBuf, Peek)> {
     let first = |names: &[&str]| {
         names

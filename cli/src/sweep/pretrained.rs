@@ -69,7 +69,7 @@ pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
 /// Like [`find`], and uploads the network. Returns the spec with it.
 ///
 /// # Errors
-/// As there; or the spec does not fit the network, the fleet cannot store it, Ctrl-C.
+/// Those of [`find`]; or the spec does not fit the network, the fleet cannot store it, Ctrl-C.
 pub async fn upload(
     link: &Link,
     file: &SpecFile,

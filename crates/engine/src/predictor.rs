@@ -95,7 +95,7 @@ impl Predictor {
     /// Like [`Predictor::predict`], for rows that were prepared for its training.
     ///
     /// # Errors
-    /// As there.
+    /// Those of [`Predictor::predict`].
     pub fn predict_prepared(&mut self, batch: Batch) -> Result<Vec<f32>, TrainError> {
         let body = self.body.take_if(|_| self.has_prepared_features);
         let predictions = self.predict(batch);
@@ -106,7 +106,7 @@ impl Predictor {
     /// Like [`Predictor::predict`]. Replaces the input of the batch by what [`Predictor::evaluate`] needs to skip the model.
     ///
     /// # Errors
-    /// As there.
+    /// Those of [`Predictor::predict`].
     pub fn predict_keeping(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
         let rows = batch.rows;
         apply_body(self.body.as_ref(), batch)?;

@@ -124,7 +124,7 @@ impl Server {
         Server::with(access, name)
     }
 
-    /// A server that is no source of rows, and has a token of its own.
+    /// A server for files other than datasets. It gets `token` instead of the token for sources.
     ///
     /// # Errors
     /// The address or the token is invalid.
@@ -151,7 +151,7 @@ impl Server {
     /// Like [`Server::download`], but leaves the file empty. A redirect to another server is not followed.
     ///
     /// # Errors
-    /// As there.
+    /// The server refuses the request or does not answer.
     pub async fn head(&mut self, url: &Url, to: &Path) -> Result<HeaderMap, Failure> {
         self.method = Method::HEAD;
         let headers = self.download(url, to).await;

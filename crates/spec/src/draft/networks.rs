@@ -46,7 +46,7 @@ pub(super) fn from_scratch(model: &str, epochs: u64, objective: &str) -> String 
 pub(super) fn head(name: &str, task: Task, epochs: u64, objective: &str) -> String {
     // Adam gives features that are rarely active as much weight as others, which overfits few rows. For a squared error, the rates at
     // which SGD is stable depend too much on the features.
-    let smoothing = "loss: { label_smoothing: 0.1 } # a little more accurate with few rows, but makes high probabilities lower\n";
+    let smoothing = "loss: { label_smoothing: 0.1 } # slightly more accurate with few rows; predictions are less confident\n";
     let (optimizer, loss, rates) = match task {
         Task::Classification => ("sgd", smoothing, "min: 0.03, max: 0.3"),
         _ => ("adamw", "", "min: 3.0e-4, max: 1.0e-2"),
@@ -58,7 +58,7 @@ pub(super) fn head(name: &str, task: Task, epochs: u64, objective: &str) -> Stri
            train: head # the network reads each row only once; docs/pretrained.md shows how to train all of it\n\
          optimizer: {{ kind: {optimizer} }}\n\
          {loss}\
-         train: {{ epochs: {epochs}, evaluate: {epochs} epochs }} # passes over the data; an earlier one would only be better by chance\n\
+         train: {{ epochs: {epochs}, evaluate: {epochs} epochs }} # passes over the data; only the finished head is evaluated\n\
          checkpoint: {{ every: 10 epochs }}\n\n\
          search:\n  \
            {objective}\n  \
