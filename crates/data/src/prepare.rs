@@ -65,7 +65,7 @@ pub fn prepare(
 /// - `features`: the results of [`prepare_features`] for each of [`Preparation::sources_of_features`].
 ///
 /// # Errors
-/// As there.
+/// Those of [`prepare`].
 pub fn prepare_from_features(
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
