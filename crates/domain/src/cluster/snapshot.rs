@@ -1,4 +1,8 @@
 //! Encodes and decodes the whole state: a `u16` format number, then postcard.
+//!
+//! The stored types never change; `tests/released` has their bytes. New data is a `#[serde(skip)]` field with a section of its own: format 9
+//! is format 8 without the shifts of trials, followed by a list of tags with their bytes. It is to be written only if a section has data
+//! that earlier formats cannot hold, so that earlier versions can read snapshots during an upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,8 +12,12 @@ use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
 use crate::WallMs;
 use crate::id::{SweepId, TrialId};
 
-/// The newest format.
-const SNAPSHOT_FORMAT: u16 = 8;
+/// The newest format, with tagged sections.
+const WITH_SECTIONS: u16 = 9;
+/// Tag of the section with the shifts of trials. Formats 7 and 8 have them at their end, if there are any.
+const SHIFTS: u16 = 1;
+/// The last format without sections.
+const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
 const WITHOUT_STEERING: u16 = 7;
 /// The format of the first release, which does not record who did what.
@@ -30,9 +38,13 @@ pub enum SnapshotError {
     #[error("it has {found} bytes, fewer than a format number")]
     Short { found: usize },
     #[error(
-        "it has format {found}, and this version reads up to {SNAPSHOT_FORMAT}: start the version of bonfire that wrote it, or a newer one"
+        "it has format {found}, and this version reads up to {WITH_SECTIONS}: start the version of bonfire that wrote it, or a newer one"
     )]
     Format { found: u16 },
+    #[error(
+        "it has the unknown section {tag}: start the version of bonfire that wrote it, or a newer one"
+    )]
+    Section { tag: u16 },
     #[error("it cannot be decoded: {0}")]
     Postcard(String),
 }
@@ -56,12 +68,12 @@ impl Cluster {
         let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
         let format = match steering.is_empty() {
             true => WITHOUT_STEERING,
-            false => SNAPSHOT_FORMAT,
+            false => WITH_STEERING,
         };
         let mut bytes = format.to_le_bytes().to_vec();
         // Writing plain data to a vector cannot fail.
         bytes.extend(postcard::to_stdvec(&all).unwrap_or_default());
-        if format == SNAPSHOT_FORMAT {
+        if format == WITH_STEERING {
             bytes.extend(postcard::to_stdvec(&steering).unwrap_or_default());
         }
         let shifts = self.sweeps().flat_map(|sweep| {
@@ -84,7 +96,7 @@ impl Cluster {
             return Err(SnapshotError::Short { found: bytes.len() });
         };
         let format = u16::from_le_bytes(*format);
-        if ![SNAPSHOT_FORMAT, WITHOUT_STEERING, WITHOUT_ACTS].contains(&format) {
+        if !(WITHOUT_ACTS..=WITH_SECTIONS).contains(&format) {
             return Err(SnapshotError::Format { found: format });
         }
         let damaged = |e: postcard::Error| SnapshotError::Postcard(e.to_string());
@@ -96,7 +108,7 @@ impl Cluster {
             let (acts, rest) = postcard::take_from_bytes(rest).map_err(damaged)?;
             cluster.sweeps.acts = acts;
             let (steering, rest): (Vec<(SweepId, Steering)>, _) = match format {
-                SNAPSHOT_FORMAT => postcard::take_from_bytes(rest).map_err(damaged)?,
+                WITH_STEERING.. => postcard::take_from_bytes(rest).map_err(damaged)?,
                 _ => (Vec::new(), rest),
             };
             for (id, steering) in steering {
@@ -104,16 +116,15 @@ impl Cluster {
                     sweep.steering = steering;
                 }
             }
-            // Missing if the clock was not shifted, and in snapshots of earlier versions.
-            let shifts: Vec<(TrialId, i64)> = match rest {
+            let sections: Vec<(u16, &[u8])> = match rest {
+                _ if format == WITH_SECTIONS => decode_whole(rest)?,
                 [] => Vec::new(),
-                rest => postcard::from_bytes(rest).map_err(damaged)?,
+                rest => vec![(SHIFTS, rest)],
             };
-            for (id, shifted_ms) in shifts {
-                if let Ok(sweep) = cluster.sweep_mut(id.sweep)
-                    && let Ok(trial) = sweep.live_mut(id.number)
-                {
-                    trial.shifted_ms = shifted_ms;
+            for (tag, bytes) in sections {
+                match tag {
+                    SHIFTS => cluster.set_shifts(decode_whole(bytes)?),
+                    tag => return Err(SnapshotError::Section { tag }),
                 }
             }
         }
@@ -131,6 +142,25 @@ impl Cluster {
             }
         }
         Ok(cluster)
+    }
+
+    fn set_shifts(&mut self, shifts: Vec<(TrialId, i64)>) {
+        for (id, shifted_ms) in shifts {
+            if let Ok(sweep) = self.sweep_mut(id.sweep)
+                && let Ok(trial) = sweep.live_mut(id.number)
+            {
+                trial.shifted_ms = shifted_ms;
+            }
+        }
+    }
+}
+
+/// Decodes a value, and refuses leftover bytes.
+fn decode_whole<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, SnapshotError> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => Ok(value),
+        Ok(_) => Err(SnapshotError::Postcard("bytes are left over".to_owned())),
+        Err(error) => Err(SnapshotError::Postcard(error.to_string())),
     }
 }
 

@@ -301,7 +301,7 @@ fn infeasible_trials_are_promoted_last() {
 }
 
 #[test]
-fn snapshots_of_the_first_release_are_readable() {
+fn snapshots_of_format_6_keep_the_metrics_of_trials() {
     let mut sweep = TestSweep::new(SEARCH, 1);
     sweep
         .tell((0, None, 0.5, &[("ms", 1.0), ("mb", 1.0)]))

@@ -1,0 +1,78 @@
+//! Reads the files in `tests/released`, which released versions wrote.
+#![allow(clippy::unwrap_used)]
+
+use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::cluster::{SnapshotError, Sweep, SweepState, TrialState};
+use bonfire_domain::{Cluster, Digest};
+
+const FORMAT_6: &[u8] = include_bytes!("../../../tests/released/snapshot-6.bin");
+const FORMAT_7: &[u8] = include_bytes!("../../../tests/released/snapshot-7.bin");
+const FORMAT_8: &[u8] = include_bytes!("../../../tests/released/snapshot-8.bin");
+
+fn sweep<'a>(cluster: &'a Cluster, name: &str) -> &'a Sweep {
+    cluster.sweep(cluster.sweep_named(name).unwrap()).unwrap()
+}
+
+#[test]
+fn snapshots_have_their_sweeps_and_trials() {
+    for (bytes, applied, sweeps, name, best, state) in [
+        (FORMAT_6, 639, 3, "mlp-4i5", 0.969_359, TrialState::Pruned),
+        (FORMAT_7, 239, 8, "flowers-nzp", 1.0, TrialState::Completed),
+        (
+            FORMAT_8,
+            245,
+            10,
+            "flowers-2rj",
+            0.979_167,
+            TrialState::Completed,
+        ),
+    ] {
+        let cluster = Cluster::decode(bytes).unwrap();
+        assert_eq!(cluster.applied().0, applied);
+        assert_eq!(cluster.sweeps().count(), sweeps);
+        let sweep = sweep(&cluster, name);
+        assert_eq!(sweep.state, SweepState::Completed);
+        let trial = sweep.trial(sweep.best.unwrap().1).unwrap();
+        assert_eq!(trial.state, state);
+        assert!((trial.value.unwrap() - best).abs() < 1e-6, "{trial:?}");
+        assert!(!trial.checkpoints.is_empty() && !trial.history.is_empty());
+        for blob in trial.checkpoints.iter().flat_map(|c| c.blobs()) {
+            assert!(cluster.library().blobs().is_referenced(&blob.digest));
+        }
+    }
+}
+
+/// Postcard stores no names, so this fails if a stored type gains, loses or moves a field.
+#[test]
+fn snapshots_are_encoded_to_the_released_bytes() {
+    let again = |bytes| Cluster::decode(bytes).unwrap().encode();
+    assert!(again(FORMAT_8) == FORMAT_8);
+    assert!(again(FORMAT_7) == FORMAT_7);
+    // Format 7 ends with the list of what users did, which is empty here.
+    assert!(again(FORMAT_6) == [&[7, 0], &FORMAT_6[2..], &[0]].concat());
+}
+
+#[test]
+fn unknown_data_at_the_end_of_a_snapshot_is_refused() {
+    let with_sections = |sections: &[u8]| [&[9, 0], &FORMAT_8[2..], sections].concat();
+    let released = Cluster::decode(FORMAT_8);
+    assert_eq!(Cluster::decode(&with_sections(&[0])), released);
+    assert_eq!(Cluster::decode(&with_sections(&[1, 1, 1, 0])), released);
+    let unknown = Cluster::decode(&with_sections(&[1, 77, 1, 0]));
+    assert_eq!(unknown, Err(SnapshotError::Section { tag: 77 }));
+    assert!(Cluster::decode(&[FORMAT_8, &[0, 0]].concat()).is_err());
+}
+
+#[test]
+fn a_checkpoint_names_its_weights() {
+    let json = include_bytes!("../../../tests/released/checkpoint.json");
+    let weights = include_bytes!("../../../tests/released/model/model.safetensors");
+    let manifest = CheckpointManifest::parse(json).unwrap();
+    assert_eq!(manifest.step, manifest.epoch * 9);
+    let part = manifest.parts.iter().find(|part| part.name == "weights");
+    assert_eq!(part.unwrap().chunks[0].digest, Digest::of(weights));
+    let cluster = Cluster::decode(FORMAT_8).unwrap();
+    let trial = sweep(&cluster, "flowers-2rj").trial(3).unwrap();
+    let logged = trial.checkpoints.iter().find(|c| c.step == manifest.step);
+    assert_eq!(logged.unwrap().manifest.unwrap().digest, Digest::of(json));
+}
