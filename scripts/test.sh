@@ -5,14 +5,18 @@ cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 export BONFIRE_BIN="$CARGO_TARGET_DIR/debug/bonfire"
 
-command -v cargo-nextest >/dev/null || cargo install cargo-nextest --locked
+nextest_version=0.9.143 # also in .config/nextest.toml
+if [[ "$(cargo nextest --version 2>/dev/null)" != "cargo-nextest $nextest_version "* ]]; then
+  cargo install cargo-nextest --locked --version "$nextest_version" --root "$CARGO_TARGET_DIR/nextest"
+  export PATH="$CARGO_TARGET_DIR/nextest/bin:$PATH"
+fi
 # All commands select the same packages. With others, Cargo would enable other features and build the tensor crates again.
 cargo build --workspace --all-targets --locked
-cargo nextest run --workspace --locked "$@"
+cargo-nextest nextest run --workspace --locked "$@"
 [ $# = 0 ] || exit 0 # with arguments, only the chosen Rust tests run
 
 # Some tests need Chromium, PostgreSQL, MariaDB, NATS, skopeo, Apptainer and Mesa's software GPU driver. Tests whose program is missing
-# and cannot be installed are skipped.
+# and cannot be installed are skipped; with CI=true they fail, unless tests/may-skip.txt names them.
 install() { # PROGRAM PACKAGE
   if ! compgen -G "$1" >/dev/null && command -v apt-get >/dev/null && [ "$(id -u)" = 0 ]; then
     { apt-get update && apt-get install --yes --no-install-recommends "$2"; } >/dev/null 2>&1 || echo "$2 cannot be installed" >&2
@@ -23,6 +27,7 @@ install '/usr/lib/postgresql/*/bin/initdb' postgresql
 install /usr/sbin/mariadbd mariadb-server
 install '/usr/*bin/nats-server' nats-server
 install /usr/bin/skopeo skopeo
+install /usr/bin/cjpeg libjpeg-turbo-progs
 install '/usr/share/vulkan/icd.d/lvp*' mesa-vulkan-drivers
 
 # Microsoft's emulator of Azure Storage.

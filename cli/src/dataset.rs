@@ -2,6 +2,7 @@
 
 mod checks;
 mod command;
+pub mod copies;
 mod deletes;
 mod diff;
 mod export;

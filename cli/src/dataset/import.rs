@@ -135,24 +135,30 @@ impl Import<'_> {
         if let Some(display_name) = &self.display_name {
             manifest.source.clone_from(display_name);
         }
-        let texts: Vec<String> = notices.iter().map(ToString::to_string).collect();
+        let texts: Vec<String> = notices
+            .iter()
+            .map(|notice| self.displayed(notice.to_string(), folder))
+            .collect();
         output::notices(&texts);
         Ok((Some(manifest), unreadable(left_out)))
     }
 
     /// Replaces the path of a temporary file in an error by what users see as the source.
     fn with_display_name(&self, mut failure: Failure, folder: &Path) -> Failure {
-        if let Some(name) = &self.display_name
-            && self.source.starts_with(folder)
-        {
-            let path = self.source.display().to_string();
-            // A file in a downloaded folder.
-            let text = failure
-                .text
-                .replace(&format!("{path}/"), &format!("{name}: "));
-            failure.text = text.replace(&path, name);
-        }
+        failure.text = self.displayed(failure.text, folder);
         failure
+    }
+
+    fn displayed(&self, text: String, folder: &Path) -> String {
+        match &self.display_name {
+            Some(name) if self.source.starts_with(folder) => {
+                let path = self.source.display().to_string();
+                // A file in a downloaded folder.
+                let text = text.replace(&format!("{path}/"), &format!("{name}: "));
+                text.replace(&path, name)
+            }
+            _ => text,
+        }
     }
 
     /// Runs the import on another thread. The inner result is that of the import. The outer one is an error if the user has interrupted it.

@@ -172,7 +172,7 @@ fn measure(
     let mut transfer = Transfer::new("evaluating", "bytes");
     while let Some(mut batch) = rows.next_block()? {
         let original = evaluation.mistakes.as_ref().map(|_| batch.clone());
-        overlap.add(&batch);
+        overlap.add(&batch, rows.fingerprints());
         let labels = predictor.targets(&batch);
         let predictions = predictor.predict_keeping(&mut batch)?;
         if let (Some(mistakes), Some(batch)) = (&mut evaluation.mistakes, &original) {

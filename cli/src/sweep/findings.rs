@@ -1,13 +1,19 @@
-//! Notes on what the result of a search will mean: columns that give the label away, the baseline, and dates in a random split.
+//! Notes on what the result of a search will mean: columns that give the label away, copies of training rows, labels that look like
+//! several, the baseline, and dates in a random split.
+
+use std::path::Path;
 
 use bonfire_data::RowSample;
-use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
 use bonfire_domain::meaning::Accepted;
-use bonfire_domain::spec::{DataSpec, Spec, SplitBy};
-use bonfire_domain::validate::{complete, feature_columns};
+use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
+use bonfire_domain::validate::{
+    complete, feature_columns, notices, several_labels, unused_notices,
+};
 
 use crate::connect::Link;
+use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
 use crate::dataset::files;
 use crate::output::errors::Failure;
 use crate::output::text;
@@ -18,9 +24,19 @@ const BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of columns that a note names.
 const NAMED_MAX: usize = 10;
 
+/// The notes that follow from the statistics of the columns: which are not used, and what becomes of empty cells.
+pub fn of_columns(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
+    [
+        unused_notices(spec, columns, rows),
+        notices(spec, columns, rows),
+    ]
+    .concat()
+}
+
 /// The notes for a spec and a dataset in the fleet.
 ///
 /// - `spec`: as the user has written it.
+/// - `valid`: the version of `data.valid`.
 ///
 /// # Errors
 /// The files of the dataset cannot be read.
@@ -28,23 +44,85 @@ pub async fn of_dataset(
     link: &Link,
     spec: &Spec,
     dataset: &DatasetManifest,
+    valid: Option<&DatasetManifest>,
 ) -> Result<Vec<String>, Failure> {
     let completed = complete(spec, &dataset.columns, dataset.rows);
-    let Some((data, label)) = labelled(&completed) else {
+    if spec.program.is_some() {
         return Ok(Vec::new());
+    }
+    let (folder, _lock) = link.scratch()?;
+    let copies = copies_note(link, &completed, (dataset, valid), folder.path()).await;
+    let mut notes: Vec<String> = copies.into_iter().collect();
+    let Some((data, label)) = labelled(&completed) else {
+        return Ok(notes);
     };
     let features = feature_columns(data, &dataset.columns).into_iter();
     let names: Vec<&str> = features.map(|c| c.name.as_str()).chain([label]).collect();
-    let step = files::total_bytes(dataset).div_ceil(BYTES_MAX).max(1) as usize;
-    let part = DatasetManifest {
-        files: dataset.files.iter().copied().step_by(step).collect(),
-        ..dataset.clone()
-    };
-    let (folder, _lock) = link.scratch()?;
+    let part = part_of(dataset, BYTES_MAX);
     files::fetch(link, &part, folder.path()).await?;
     let sample = RowSample::read(&part, &names, &|digest| files::path(folder.path(), digest))?;
-    let notes = sample.map(|sample| of_sample(spec, &dataset.columns, dataset.rows, &sample));
-    Ok(notes.unwrap_or_default())
+    match sample {
+        Some(sample) => notes.extend(of_sample(spec, &dataset.columns, dataset.rows, &sample)),
+        None => notes.extend(label_note(spec, &dataset.columns, &[])),
+    }
+    Ok(notes)
+}
+
+/// Some files from all over a version, with about `bytes` together.
+fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
+    let step = files::total_bytes(dataset).div_ceil(bytes).max(1) as usize;
+    DatasetManifest {
+        files: dataset.files.iter().copied().step_by(step).collect(),
+        ..dataset.clone()
+    }
+}
+
+/// A note if validation rows are copies of training rows. If the rows cannot be divided, the trials say why.
+async fn copies_note(
+    link: &Link,
+    spec: &Spec,
+    (dataset, valid): (&DatasetManifest, Option<&DatasetManifest>),
+    folder: &Path,
+) -> Option<String> {
+    let equality = Equality::of(spec, dataset);
+    // In one dataset, such rows repeat as often across the split as among the training rows.
+    if equality == Equality::Common && valid.is_none() {
+        return None;
+    }
+    let bytes = match equality {
+        Equality::Copy => MEDIA_BYTES_MAX,
+        _ => BYTES_MAX,
+    };
+    let (part, valid_part) = (
+        part_of(dataset, bytes),
+        valid.map(|valid| part_of(valid, bytes)),
+    );
+    let found = copies::fingerprints(link, spec, (&part, valid_part.as_ref()), folder);
+    let found = found.await.ok()?;
+    let mut copies = Copies::new(found.training, equality);
+    copies.add(found.validation);
+    let (known, rows) = copies.found()?;
+    let within = match part == *dataset && valid_part.as_ref() == valid {
+        true => "",
+        false => "in a part of the data, ",
+    };
+    let advice = match valid {
+        Some(_) => "remove them from data.dataset or data.valid",
+        None => "remove repeated rows, or keep them together with data.split.by: group",
+    };
+    Some(format!(
+        "{within}{known} of {rows} validation rows are copies of training rows, so the results will be too good: {advice}"
+    ))
+}
+
+/// A note if classes look like several labels.
+///
+/// - `sampled`: classes beside the most common ones, which the statistics have.
+pub fn label_note(spec: &Spec, columns: &[Column], sampled: &[String]) -> Option<String> {
+    let (_, label) = labelled(spec).filter(|_| spec.task == Some(Task::Classification))?;
+    let common = &columns.iter().find(|column| column.name == label)?.top;
+    let classes = common.iter().map(|(class, _)| class).chain(sampled);
+    several_labels(label, classes.map(String::as_str))
 }
 
 /// The notes for a spec and some of its rows.
@@ -61,6 +139,11 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
     let leaks = labels.as_ref().map(|labels| sample.leaks(labels, &names));
     let leaks = leaks.unwrap_or_default();
     let mut notes = Vec::new();
+    let classes = match labels.as_ref().map(|labels| &labels.output) {
+        Some(OutputShape::Classes { names, .. }) => &names[..],
+        _ => &[],
+    };
+    notes.extend(label_note(spec, columns, classes));
     notes.extend(leak_note(written, label, &leaks));
     let others = features
         .iter()

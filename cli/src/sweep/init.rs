@@ -2,10 +2,10 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bonfire_data::{ImportOptions, Peek, peek};
-use bonfire_domain::draft::{Draft, Table, draft};
+use bonfire_data::{ImportOptions, image_sets, peek};
+use bonfire_domain::draft::{Draft, NO_FEATURES, Table, draft};
 use bonfire_domain::spec::{Reading, check};
 use serde_json::json;
 
@@ -67,16 +67,19 @@ fn for_table(
         needs_images: true,
         ..ImportOptions::default()
     };
-    let (source, valid, peeked) = match image_splits(file, &options) {
-        Some((train, valid, peeked)) => (train, Some(name_of(&valid)?), peeked),
-        None => (file.to_owned(), None, peek(file, &options)?),
+    let (source, valid, mut found) = match image_sets(file) {
+        Some(sets) => (sets.training, sets.validation, sets.notices),
+        None => (file.to_owned(), None, Vec::new()),
     };
+    let peeked = peek(&source, &options)?;
+    found.extend(peeked.notices.iter().cloned());
+    if let Some(valid) = &valid {
+        found.extend(peek(valid, &options)?.notices);
+    }
+    let valid = valid.as_deref().map(name_of).transpose()?;
     let dataset = &name_of(&source)?;
-    // Notes about single columns follow when the spec is run.
-    let of_file = peeked
-        .notices
-        .iter()
-        .filter(|notice| notice.column.is_none());
+    // Notes about the values of single columns follow when the spec is run.
+    let of_file = found.iter().filter(|notice| notice.column.is_none());
     notices(&of_file.map(ToString::to_string).collect::<Vec<_>>());
     let table = Table {
         dataset,
@@ -91,6 +94,7 @@ fn for_table(
         name,
         label,
         task,
+        notes,
         text,
     } = draft(&table, label).map_err(|why| {
         let failure = Failure::invalid(format!("{dataset}: {why}"));
@@ -103,11 +107,13 @@ fn for_table(
                 ))
             }
             Some(_) => failure,
+            None if why.starts_with(NO_FEATURES) => failure,
             None => failure.hint("name the column to predict with --label COLUMN"),
         }
     })?;
     let path = format!("{name}.yaml");
     create(&path, text.as_bytes())?;
+    notices(&notes);
     if let Ok(spec) = check(text.as_bytes(), &[]) {
         notices(&findings::of_sample(
             &spec,
@@ -125,26 +131,6 @@ fn for_table(
     };
     let document = json!({ "spec": path, "label": label, "task": task.name() });
     Ok((path, document, summary))
-}
-
-/// If `folder` has subfolders for training and for validation images: their paths, and a preview of the training rows.
-fn image_splits(folder: &Path, options: &ImportOptions) -> Option<(PathBuf, PathBuf, Peek)> {
-    let first = |names: &[&str]| {
-        names
-            .iter()
-            .map(|name| folder.join(name))
-            .find(|path| path.is_dir())
-    };
-    let (train, valid) = (
-        first(&["train", "training"])?,
-        first(&["valid", "validation", "val", "dev", "test"])?,
-    );
-    let with_labels = |folder: &Path| {
-        let has_labels = |peeked: &Peek| matches!(&peeked.columns[..], [images, _label, _file] if images.has_encoded_images());
-        peek(folder, options).ok().filter(has_labels)
-    };
-    let peeked = with_labels(&valid).and_then(|_| with_labels(&train))?;
-    Some((train, valid, peeked))
 }
 
 /// Creates a new file. Fails if it exists.

@@ -10,7 +10,7 @@ use bonfire_domain::spec::{
     ColumnKind, DataSpec, Problem, Spec, SpecText, TEXT_BYTES_MAX, check, place, render_problems,
     warnings,
 };
-use bonfire_domain::validate::{Rows, complete, notices, validate, validate_validation_rows};
+use bonfire_domain::validate::{Rows, complete, validate, validate_validation_rows};
 
 use crate::args::SpecArgs;
 use crate::dataset::feature;
@@ -18,7 +18,7 @@ use crate::dataset::name::dataset_name;
 use crate::output::errors::Failure;
 use crate::output::{note, text};
 use crate::sweep::files::Files;
-use crate::sweep::program;
+use crate::sweep::{findings, program};
 
 /// Fields for the training rows and the validation rows.
 pub const DATASET: &str = "data.dataset";
@@ -258,8 +258,15 @@ impl SpecFile {
     /// Assumptions about the data, one sentence each.
     pub fn notices(&self, peeked: &Peek) -> Vec<String> {
         let read = peeked.notices.iter().map(ToString::to_string);
-        let used = notices(&self.spec, &peeked.columns, peeked.rows);
-        read.chain(used).collect()
+        let valid = match &self.valid {
+            SpecRows::Files(source) => bonfire_data::peek(source, &self.import_options()).ok(),
+            _ => None,
+        };
+        let valid = valid.into_iter().flat_map(|valid| valid.notices);
+        let valid = valid.filter(|notice| !peeked.notices.contains(notice));
+        let valid = valid.map(|notice| format!("{VALID}: {notice}"));
+        let used = findings::of_columns(&self.spec, &peeked.columns, peeked.rows);
+        used.into_iter().chain(read).chain(valid).collect()
     }
 
     /// The error for problems that were found with the data. It shows their positions in the spec.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
 use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::validate::{Rows, valid_notices};
@@ -90,18 +90,23 @@ pub async fn prepare(
         }
     };
     let valid = prepare_valid(link, file, (&name, &manifest), signals).await?;
+    let (valid, mut valid_manifest) = valid.unzip();
     if let Some(data) = &mut spec.data {
         data.valid.clone_from(&valid);
         if !data.join.is_empty() {
             (name, manifest) = feature::join(link, &name, &manifest, data, signals).await?;
             file.check_joined_columns(&manifest.columns, Rows::All(manifest.rows))?;
+            let joined = data.valid.as_deref().and_then(parse_version);
+            if let Some(version) = joined {
+                valid_manifest = Some(documents::manifest(&link.fleet, version).await?);
+            }
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
-    let assumed = bonfire_domain::validate::notices(&spec, &manifest.columns, manifest.rows);
+    let assumed = findings::of_columns(&spec, &manifest.columns, manifest.rows);
     notices(&assumed);
     // If the rows are damaged, the trials say so, with the remedy.
-    let found = findings::of_dataset(link, &spec, &manifest).await;
+    let found = findings::of_dataset(link, &spec, &manifest, valid_manifest.as_ref()).await;
     notices(&found.unwrap_or_else(|failure| {
         vec![format!(
             "the columns were not checked against the label: {}",
@@ -145,7 +150,7 @@ fn valid_name(source: &Path, dataset: &str) -> String {
     name.unwrap_or_else(|| derived_name(dataset, "-valid"))
 }
 
-/// Uploads the rows of `data.valid`. Returns the name and the full digest of their version.
+/// Uploads the rows of `data.valid`. Returns the name and the full digest of their version, and its manifest.
 ///
 /// - `dataset`: name and manifest of the training rows.
 async fn prepare_valid(
@@ -153,7 +158,7 @@ async fn prepare_valid(
     file: &SpecFile,
     dataset: (&str, &DatasetManifest),
     signals: &mut Signals,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<(String, DatasetManifest)>, Failure> {
     let training = (&dataset.1.columns[..], dataset.1.rows);
     let check =
         |m: &DatasetManifest| file.check_valid_columns(training, &m.columns, Rows::All(m.rows));
@@ -180,7 +185,7 @@ async fn prepare_valid(
         }
     };
     notices(&valid_notices(&file.spec, dataset.1, &valid));
-    Ok(Some(format!("{name}@{}", valid.version.hex())))
+    Ok(Some((format!("{name}@{}", valid.version.hex()), valid)))
 }
 
 /// Creates the sweep and returns its name.

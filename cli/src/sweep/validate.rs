@@ -63,6 +63,12 @@ pub async fn check_data(
             };
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
             file.check_valid_data((&manifest.columns, manifest.rows))?;
+            notices(&findings::of_columns(
+                &file.spec,
+                &manifest.columns,
+                manifest.rows,
+            ));
+            notices(findings::label_note(&file.spec, &manifest.columns, &[]).as_slice());
             DatasetSummary {
                 rows: manifest.rows,
                 bytes: total_bytes(&manifest),

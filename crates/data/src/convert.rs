@@ -22,7 +22,7 @@ use bonfire_spec::excerpt;
 use bonfire_spec::spec::ColumnKind;
 use serde_json::{Map, Value};
 
-pub(crate) use self::encoded::{Images, is_image_struct};
+pub(crate) use self::encoded::{Images, file_names, find_file, is_image_struct};
 pub(crate) use self::infer::SchemaInference;
 pub(crate) use self::profile::is_bytes;
 use self::values::InvalidRows;

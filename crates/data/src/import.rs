@@ -239,13 +239,6 @@ pub fn peek(source: &Path, options: &ImportOptions) -> Result<Peek, DataError> {
     let mut rows = SourceReader::open(source, options)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let mut schema = infer_from_block(&rows, &mut block)?.finish(&rows, options)?;
-    if options.needs_images && rows.other_images > 0 && !schema.has_encoded_images() {
-        rows.log().note(Notice::source(format!(
-            "the images in {0} are not read, because it also has {1}; to read them instead, use the pattern '{0}/**/*'",
-            source.display(),
-            rows.first_file().display()
-        )));
-    }
     schema.images = Images::Unread;
     let batch = schema.convert(block, Some(rows.log()))?;
     let mut statistics = DatasetStatistics::new(&schema.plans);

@@ -33,6 +33,7 @@ mod prepare;
 mod prepared;
 mod remote;
 mod sample;
+mod signature;
 mod source;
 mod stats;
 mod table;
@@ -56,11 +57,12 @@ pub use options::ImportOptions;
 pub use order::{Order, shard_positions, window_blocks};
 pub use picture::is_encoded_image;
 pub use prepare::{
-    EncodedRows, ModelColumns, RequestEncoder, prepare, prepare_features, prepare_from_features,
+    EncodedRows, Fingerprints, ModelColumns, RequestEncoder, fingerprints, prepare,
+    prepare_features, prepare_from_features,
 };
 pub use prepared::Prepared;
 pub use remote::{BlobReader, PieceLimits, RemotePart};
 pub use sample::{RowSample, SampleLabels};
-pub use source::{COMPRESSED, EXTENSIONS};
+pub use source::{COMPRESSED, EXTENSIONS, ImageSets, image_sets};
 pub use table::{Cell, Table, TableFormat, TableWriter, read_table, write_table};
 pub use tokenizer::Tokenizer;

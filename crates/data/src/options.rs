@@ -147,6 +147,7 @@ impl ImportOptions {
             named: named.chain(&self.named).cloned().collect(),
             image: self.image.clone(),
             label: self.label.clone(),
+            ignores_classes: self.label.is_none() && !self.uses("label"),
         }
     }
 }
@@ -169,6 +170,8 @@ pub(crate) struct Reading {
     /// The names for the columns of a folder with images.
     pub image: Option<String>,
     pub label: Option<String>,
+    /// Whether the classes of such images do not matter, as for predictions.
+    pub ignores_classes: bool,
 }
 
 impl Reading {

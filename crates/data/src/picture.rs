@@ -6,7 +6,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bonfire_spec::network::{ImagePreprocessing, Interpolation};
 use image::imageops::FilterType;
-use image::{DynamicImage, ImageDecoder, ImageFormat, ImageReader, RgbImage};
+use image::{DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, RgbImage};
+
+use crate::signature;
 
 /// Maximum size of an encoded image.
 pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -39,13 +41,18 @@ fn format_of(bytes: &[u8]) -> Option<ImageFormat> {
 /// # Errors
 /// Why the bytes are not an image that can be used.
 pub(crate) fn decode(bytes: &[u8]) -> Result<RgbImage, String> {
-    let format = match format_of(bytes) {
-        Some(ImageFormat::Jpeg) if is_cut_off(bytes) => Err("the JPEG image is cut off"),
-        Some(format) => Ok(format),
-        None if bytes.is_empty() => Err("the image is empty"),
-        None => Err("not a JPEG, PNG or WebP image; convert it to one of these"),
-    }?;
-    let damaged = |error| format!("the image is damaged: {error}");
+    let format = format_of(bytes).ok_or_else(|| other_format(bytes))?;
+    if format == ImageFormat::Jpeg {
+        check_jpeg(bytes)?;
+    }
+    let damaged = |error| match error {
+        ImageError::Unsupported(_) | ImageError::Limits(_) => {
+            format!(
+                "the image cannot be decoded; save it again as an ordinary JPEG or PNG file: {error}"
+            )
+        }
+        _ => format!("the image is damaged: {error}"),
+    };
     let decode = || {
         let reader = ImageReader::with_format(Cursor::new(bytes), format);
         let mut decoder = reader.into_decoder().map_err(damaged)?;
@@ -65,23 +72,50 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<RgbImage, String> {
     std::panic::catch_unwind(decode).unwrap_or_else(|_| Err("the image is damaged".to_owned()))
 }
 
-/// Whether a JPEG file ends before the marker that ends its image. The decoder would fill the rest with grey.
+/// Says what bytes are that are no JPEG, PNG or WebP image.
+fn other_format(bytes: &[u8]) -> String {
+    let binary = signature::recognise(bytes).map(|found| found.name);
+    match binary.or_else(|| signature::markup(bytes)) {
+        _ if bytes.is_empty() => "the image is empty".to_owned(),
+        Some(name) => {
+            format!("not a JPEG, PNG or WebP image, but {name}; replace it by one of these")
+        }
+        None => "not a JPEG, PNG or WebP image; convert it to one of these".to_owned(),
+    }
+}
+
+/// Refuses the kinds of JPEG that the decoder lacks, and a file that ends before the marker that ends its image. The decoder would fill the
+/// rest with grey.
 ///
 /// Source: ITU-T T.81, annex B. Segments are skipped by their lengths, because one may contain a whole preview image.
-fn is_cut_off(bytes: &[u8]) -> bool {
+fn check_jpeg(bytes: &[u8]) -> Result<(), String> {
     const START_OF_SCAN: u8 = 0xda;
     const END_OF_IMAGE: [u8; 2] = [0xff, 0xd9];
     let mut rest = &bytes[2..];
     while let [0xff, marker, high, low, ..] = *rest
         && marker != START_OF_SCAN
     {
+        let lacking = match (marker, rest.get(4)) {
+            (0xc5..=0xc7 | 0xcd..=0xcf | 0xde, _) => Some("hierarchical coding".to_owned()),
+            (0xc9..=0xcb, _) => Some("arithmetic coding".to_owned()),
+            (0xc0..=0xc3, Some(bits)) if *bits != 8 => Some(format!("{bits} bits per value")),
+            _ => None,
+        };
+        if let Some(lacking) = lacking {
+            return Err(format!(
+                "the JPEG image has {lacking}, which is not supported; save it again as an ordinary JPEG or PNG file"
+            ));
+        }
         let length = match marker {
             0xff => 1, // a fill byte
             _ => 2 + usize::from(u16::from_be_bytes([high, low])),
         };
         rest = rest.get(length..).unwrap_or_default();
     }
-    !rest.windows(2).rev().any(|pair| pair == END_OF_IMAGE)
+    match rest.windows(2).rev().any(|pair| pair == END_OF_IMAGE) {
+        true => Ok(()),
+        false => Err("the JPEG image is cut off".to_owned()),
+    }
 }
 
 fn on_white(image: DynamicImage) -> RgbImage {

@@ -7,6 +7,7 @@ mod columns;
 mod encode;
 mod features;
 mod file;
+mod fingerprints;
 mod fit;
 mod groups;
 mod kept;
@@ -25,6 +26,7 @@ mod write;
 
 pub use features::prepare_features;
 pub use file::EncodedRows;
+pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;
 pub use unseen::ModelColumns;
 

@@ -15,7 +15,8 @@ mod tests;
 use crate::dataset::Column;
 use crate::glob::escape;
 use crate::spec::{Problem, Reading, Task, check};
-use crate::validate::{Rows, square_shape, validate};
+use crate::validate::{Rows, beside, not_used, own_columns, square_shape, validate};
+pub use choose::NO_FEATURES;
 use choose::{Choice, Input, choose};
 pub use text::quoted;
 use text::{comment, name_of};
@@ -51,6 +52,8 @@ pub struct Draft {
     pub name: String,
     pub label: Option<String>,
     pub task: Task,
+    /// About the columns that are not used.
+    pub notes: Vec<String>,
     /// YAML
     pub text: String,
 }
@@ -79,8 +82,20 @@ pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, String> {
         name: name_of(table.title),
         label: choice.label.map(|label| label.name.clone()),
         task: choice.task,
+        notes: notes(table, &choice),
         text: valid_text(batch)?,
     })
+}
+
+fn notes(table: &Table<'_>, choice: &Choice<'_>) -> Vec<String> {
+    let (Input::Image(input) | Input::Text(input)) = choice.input else {
+        let dropped = choice.dropped.iter();
+        return not_used(dropped.map(|(column, why)| (column.name.as_str(), why.clone())));
+    };
+    let is_unused =
+        |c: &&Column| c.name != input.name && choice.label.is_none_or(|label| label.name != c.name);
+    let unused = own_columns(table.columns).iter().filter(is_unused);
+    not_used(unused.map(|column| (column.name.as_str(), beside(&input.name))))
 }
 
 /// - `batch`: the batch size of a network.
@@ -149,7 +164,7 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
             line(format!(
                 "    - {} # {}",
                 quoted(&escape(&column.name)),
-                comment(why)
+                comment(why.strip_prefix("is ").unwrap_or(why))
             ));
         }
     }

@@ -12,7 +12,9 @@ mod notices;
 mod prepared;
 mod preview;
 mod search;
+mod several_labels;
 mod split;
+mod unused;
 mod valid_notices;
 
 #[cfg(test)]
@@ -26,5 +28,8 @@ pub use layers::layer_problem;
 pub use notices::notices;
 pub use prepared::{ModelPlan, validate_prepared};
 pub use preview::{Preview, preview};
+pub use several_labels::several_labels;
 pub use split::validate_validation_rows;
+pub(crate) use unused::{beside, not_used, own_columns};
+pub use unused::{column_list, unused_notices};
 pub use valid_notices::valid_notices;

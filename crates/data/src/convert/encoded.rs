@@ -65,6 +65,23 @@ pub(super) fn has_encoded_image(array: &ArrayRef) -> bool {
     bytes_and_texts(array).is_ok_and(has_image)
 }
 
+/// The texts of a column that end like the name of an image file.
+pub(crate) fn file_names(column: &RawColumn) -> Vec<String> {
+    fn names<'a>(texts: impl Iterator<Item = Option<&'a str>>) -> Vec<String> {
+        let names = texts
+            .flatten()
+            .filter(|text| crate::source::is_image_name(text));
+        names.map(str::to_owned).collect()
+    }
+    match column {
+        RawColumn::Cells(texts) => names(texts.iter()),
+        RawColumn::Json(values) => names(values.iter().map(Value::as_str)),
+        RawColumn::Array(array) => bytes_and_texts(array)
+            .map(|[_, texts]| names(texts.as_string::<i64>().iter()))
+            .unwrap_or_default(),
+    }
+}
+
 /// The image of a row.
 enum Cell<'a> {
     Bytes(&'a [u8]),
@@ -158,7 +175,7 @@ fn read_file(source: &Path, name: &str) -> Result<Vec<u8>, String> {
 }
 
 /// The file with this name next to a table, or in a folder.
-pub(super) fn find_file(source: &Path, name: &str) -> Result<PathBuf, String> {
+pub(crate) fn find_file(source: &Path, name: &str) -> Result<PathBuf, String> {
     let folder = source.parent().filter(|_| !source.is_dir());
     let folder = folder.unwrap_or(source);
     // The table may have been written on Windows.

@@ -138,6 +138,7 @@ impl SchemaInference {
             }
             plans.push(plan);
         }
+        source.note_other_images(plans.iter().any(super::ColumnPlan::is_encoded));
         let decimal = match decimals.contains(&Decimal::Point) {
             // The numbers of a workbook become texts with decimal points.
             true => (source.format() != Format::Workbook).then_some(Decimal::Point),

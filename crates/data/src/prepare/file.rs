@@ -1,15 +1,17 @@
 //! Encodes the rows of a file for a trained model.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
 use bonfire_spec::dataset::{Encoding, OutputShape};
 use bonfire_spec::meaning::{Categories, Tally, beginning, truth};
 use bonfire_spec::spec::ColumnKind;
+use bonfire_spec::validate::column_list;
 use bonfire_spec::{Batch, BatchTarget};
 
 use super::encode::{Encoder, standardised};
+use super::fingerprints::of_row;
 use super::kept::KeptColumns;
 use super::unseen::ModelColumns;
 use crate::arrow::array::{Float64Array, RecordBatch};
@@ -69,6 +71,10 @@ pub struct EncodedRows {
     kept_values: Table,
     /// The problems of the image files that were left out.
     unreadable: Vec<String>,
+    /// The columns that are neither needed nor kept, among the rows so far.
+    unused: BTreeSet<String>,
+    /// See [`EncodedRows::fingerprints`].
+    fingerprints: Vec<u64>,
 }
 
 impl EncodedRows {
@@ -106,6 +112,10 @@ impl EncodedRows {
         }
         rows.kept = KeptColumns::find(&keep, &rows.names)
             .map_err(|problem| DataError::source(rows.rows.first_file(), problem))?;
+        let is_unused = |name: &&String| !rows.types.contains_key(*name) && !keep.contains(name);
+        if rows.rows.format() != Format::Images {
+            rows.unused = rows.names.iter().filter(is_unused).cloned().collect();
+        }
         Ok(rows)
     }
 
@@ -259,11 +269,13 @@ impl EncodedRows {
             kept: KeptColumns::default(),
             kept_values: Table::new(),
             unreadable: Vec::new(),
+            unused: BTreeSet::new(),
+            fingerprints: Vec::new(),
         })
     }
 
     /// Removes the columns that are not needed, so that they may have any values.
-    fn remove_unused(&self, chunk: &mut RawChunk) {
+    fn remove_unused(&mut self, chunk: &mut RawChunk) {
         match &mut chunk.content {
             RawRows::Columns(columns) => {
                 let mut is_used = self.is_used.iter();
@@ -271,6 +283,8 @@ impl EncodedRows {
             }
             RawRows::Objects(objects) => {
                 for object in objects {
+                    let new = object.keys().filter(|name| !self.names.contains(name));
+                    self.unused.extend(new.cloned());
                     object.retain(|name, _| self.types.contains_key(name));
                 }
             }
@@ -287,11 +301,26 @@ impl EncodedRows {
         std::mem::take(&mut self.kept_values)
     }
 
-    /// Assumptions about the form of the file, such as its header.
+    /// If the model reads an image or a text: its hash in each row that was returned last, as [`super::fingerprints`] computes it.
+    pub fn fingerprints(&self) -> &[u64] {
+        &self.fingerprints
+    }
+
+    /// Assumptions about the form of the file, such as its header, and the files and columns that are not used.
     pub fn assumptions(&self) -> Vec<String> {
+        self.rows
+            .note_other_images(self.schema.has_encoded_images());
         let notices = self.rows.log().notices().into_iter();
         let of_file = notices.filter(|notice| notice.column.is_none());
-        of_file.map(|notice| notice.text).collect()
+        let names = column_list(&self.unused.iter().collect::<Vec<_>>());
+        let unused = match self.unused.len() {
+            0 => None,
+            1 => Some(format!("column {names} is not an input of the model")),
+            count => Some(format!(
+                "{count} columns are not inputs of the model: {names}"
+            )),
+        };
+        of_file.map(|notice| notice.text).chain(unused).collect()
     }
 
     /// Notes about columns whose values so far are unknown, far out or missing, and about image files that were left out.
@@ -314,6 +343,12 @@ impl EncodedRows {
         let Some(batch) = self.next_readable()? else {
             return Ok(None);
         };
+        if let [(_, ColumnKind::Image | ColumnKind::Text)] = self.model.columns()[..]
+            && let Some(values) = Values::of(&batch, self.columns[0], self.model.pixels())
+        {
+            let rows = 0..batch.num_rows();
+            self.fingerprints = rows.map(|row| of_row([&values], row)).collect();
+        }
         let batch = self.read_values(&batch)?;
         let in_file = |error: DataError| error.in_file(self.rows.path());
         let encoded = self

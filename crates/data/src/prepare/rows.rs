@@ -36,7 +36,7 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    fn new(
+    pub fn new(
         job: &Job<'_>,
         label: usize,
         features: &[usize],
@@ -185,24 +185,9 @@ pub(super) fn prepare(
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<PreparedManifest, DataError> {
     let (dataset, preparation) = (job.dataset, job.preparation);
-    let label_column = columns::label(dataset, preparation)?;
-    let input_columns = columns::input_columns(dataset, preparation, label_column)?;
-    let features = input_columns.columns();
-    if features.contains(&label_column) {
-        return Err(DataError::request("the label is also used as a feature"));
-    }
+    let (label_column, input_columns, selection) = select(job)?;
+    let (features, is_text) = (input_columns.columns(), selection.is_text);
     let split = &preparation.split;
-    let split_column = split.column.as_ref().filter(|_| split.by != SplitBy::Row);
-    let split_column =
-        split_column.map(|name| columns::column_index(dataset, name, "split.column"));
-    let is_text = matches!(input_columns, InputColumns::Text { .. });
-    let selection = Selection::new(
-        job,
-        label_column,
-        &features,
-        split_column.transpose()?,
-        is_text,
-    );
 
     let (label, splitter) = count(job, &selection, &input_columns, label_column, progress)?;
     let missing_is_category = preparation.missing == Missing::Fill;
@@ -328,8 +313,32 @@ pub(super) fn prepare(
     })
 }
 
+/// The label and the input among the columns of the dataset, and all columns that are read.
+pub(super) fn select(job: &Job<'_>) -> Result<(usize, InputColumns, Selection), DataError> {
+    let (dataset, preparation) = (job.dataset, job.preparation);
+    let label_column = columns::label(dataset, preparation)?;
+    let input_columns = columns::input_columns(dataset, preparation, label_column)?;
+    let features = input_columns.columns();
+    if features.contains(&label_column) {
+        return Err(DataError::request("the label is also used as a feature"));
+    }
+    let split = &preparation.split;
+    let split_column = split.column.as_ref().filter(|_| split.by != SplitBy::Row);
+    let split_column =
+        split_column.map(|name| columns::column_index(dataset, name, "split.column"));
+    let is_text = matches!(input_columns, InputColumns::Text { .. });
+    let selection = Selection::new(
+        job,
+        label_column,
+        &features,
+        split_column.transpose()?,
+        is_text,
+    );
+    Ok((label_column, input_columns, selection))
+}
+
 /// First pass: counts usable rows, by class if there are classes, and by group or time if the split needs it.
-fn count(
+pub(super) fn count(
     job: &Job<'_>,
     selection: &Selection,
     input_columns: &InputColumns,

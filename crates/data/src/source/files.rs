@@ -1,5 +1,5 @@
-//! Finds the files of a source: one file, a folder or a pattern. They must have one format and are sorted by path. A readme or licence in
-//! another format is ignored, as are the extra files that Spark writes.
+//! Finds the files of a source: one file, a folder or a pattern. They must have one format and are sorted by path. Other files, such as a
+//! readme or the extra files that Spark writes, are listed with the reason why they are not read.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
@@ -8,6 +8,7 @@ use bonfire_spec::glob::is_pattern;
 use percent_encoding::percent_decode_str;
 
 use super::images::{DECODED, OTHERS};
+use super::unread::Unread;
 use crate::error::DataError;
 use crate::options::Reading;
 
@@ -34,6 +35,9 @@ pub const EXTENSIONS: [&str; 15] = [
 /// Extensions of compressed text files, after the extension of the format.
 pub const COMPRESSED: [&str; 4] = ["gz", "gzip", "zst", "zstd"];
 
+const HIDDEN: &str = "names that begin with . or _ are skipped; rename those that have data";
+const DESCRIPTION: &str = "taken for a description of the data";
+
 const READABLE: &str = "files that can be read: .csv, .tsv, .parquet, .json, .jsonl, .xlsx, .ods and .txt, text also compressed as .gz or .zst, and the images .jpg, .png and .webp";
 
 impl Format {
@@ -49,7 +53,7 @@ impl Format {
         }
     }
 
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Format::Csv => "CSV",
             Format::Parquet => "Parquet",
@@ -88,8 +92,10 @@ pub(crate) struct Files {
     pub format: Format,
     /// Sorted. There is at least one.
     pub paths: Vec<PathBuf>,
-    /// Number of images that are left out, because the folder also has a table.
-    pub other_images: usize,
+    /// The images in a folder that also has a table. Its rows may name them.
+    pub other_images: Vec<PathBuf>,
+    /// The remaining files.
+    pub unread: Unread,
 }
 
 /// Finds the files of a source.
@@ -100,23 +106,33 @@ pub(crate) struct Files {
 /// Nothing is found, an extension is unknown, there is more than one format, or a folder cannot be listed.
 pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, DataError> {
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
-    let mut other_images = 0;
+    let (mut other_images, mut unread) = (Vec::new(), Unread::default());
     let text = source.to_string_lossy();
     let mut files = if source.is_file() {
         // A file that the user names is read if its content is a table.
-        let is_table = || super::csv::is_table(source, &Reading::default());
-        let format = Format::of(source).or_else(|| is_table().then_some(Format::Csv));
+        let reading = Reading::default();
+        let of_content = || match super::content::of_file(Format::Text, source, &reading).ok()? {
+            Format::Text => super::csv::is_table(source, &reading).then_some(Format::Csv),
+            Format::Workbook => extension(source).is_none().then_some(Format::Workbook),
+            format => Some(format),
+        };
+        let format = Format::of(source).or_else(of_content);
         let format = format.ok_or_else(|| unknown_extension(source))?;
         let paths = vec![source.to_owned()];
         return Ok(Files {
             format,
             paths,
             other_images,
+            unread,
         });
     } else if source.is_dir() {
-        let mut found = Vec::new();
-        list_folder(source, DEPTH_MAX, &mut found)?;
-        found.retain(|f| Format::of(f).is_some());
+        let mut found;
+        (found, unread) = all_files(source)?;
+        unread.retain(
+            &mut found,
+            "not the extension of a table or an image",
+            |f| Format::of(f).is_some(),
+        );
         let (images, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(is_image);
         let is_text = |f: &PathBuf| matches!(extension(f).as_deref(), Some("txt" | "json"));
         let prefers_images = needs_images && images.len() >= found.len();
@@ -125,23 +141,34 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
                 .iter()
                 .all(|f| is_note(f) || (prefers_images && is_text(f)))
         {
+            unread.retain(&mut found, "taken for a description of the images", |_| {
+                false
+            });
             found = images;
         } else {
-            other_images = images.len();
+            other_images = images;
         }
         // Beside files of a clear format, these may be anything.
         let is_unclear = |f: &PathBuf| matches!(extension(f).as_deref(), Some("data" | "dat"));
         if !found.iter().all(|f| is_unclear(f) || is_note(f)) {
-            found.retain(|f| !is_unclear(f));
+            unread.retain(
+                &mut found,
+                "beside other tables, .data and .dat files may have any format",
+                |f| !is_unclear(f),
+            );
         }
         found
     } else if source.exists() {
         let problem = "neither a file nor a folder: a pipe or a device cannot be read twice";
         return Err(DataError::source(source, problem));
     } else if is_pattern(&text) {
-        let mut found = expand_pattern(source, &text)?;
+        let mut found = expand_pattern(source, &text, &mut unread)?;
         if most_common(&found) == Some(Format::Images) {
-            found.retain(is_image);
+            unread.retain(
+                &mut found,
+                "the pattern mostly matches images, so only images are read",
+                is_image,
+            );
         }
         found
     } else {
@@ -149,12 +176,14 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
         return Err(DataError::read(source, error));
     };
     files.sort();
-    remove_notes(&mut files);
+    remove_notes(&mut files, &mut unread);
     let Some(first) = files.first() else {
-        return Err(DataError::source(
-            source,
-            format!("no data files; {READABLE}"),
-        ));
+        let reasons: String = unread
+            .notices()
+            .map(|notice| format!(". {notice}"))
+            .collect();
+        let problem = format!("no data files; {READABLE}{reasons}");
+        return Err(DataError::source(source, problem));
     };
     let Some(format) = most_common(&files) else {
         let unreadable = files.iter().find(|f| Format::of(f).is_none());
@@ -174,6 +203,7 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
         format,
         paths,
         other_images,
+        unread,
     })
 }
 
@@ -190,12 +220,14 @@ fn unknown_extension(file: &Path) -> DataError {
 
 /// Removes files that describe the data, such as a README.txt beside CSV files, if their format differs from that of the other files. If
 /// all files have one format, all are data.
-fn remove_notes(files: &mut Vec<PathBuf>) {
+fn remove_notes(files: &mut Vec<PathBuf>, unread: &mut Unread) {
     let data = files
         .iter()
         .find(|f| !is_note(f) && Format::of(f).is_some());
     if let Some(format) = data.and_then(|f| Format::of(f)) {
-        files.retain(|f| !is_note(f) || Format::of(f) == Some(format));
+        unread.retain(files, DESCRIPTION, |f| {
+            !is_note(f) || Format::of(f) == Some(format)
+        });
     }
 }
 
@@ -230,19 +262,29 @@ fn is_hidden(path: &Path) -> bool {
     name.starts_with('.') || (name.starts_with('_') && !name.contains('='))
 }
 
-/// All files in a folder and its subfolders, except hidden ones.
-fn list_folder(folder: &Path, depth: u32, found: &mut Vec<PathBuf>) -> Result<(), DataError> {
+/// All files in a folder and its subfolders, and apart from them the hidden ones.
+pub(super) fn all_files(folder: &Path) -> Result<(Vec<PathBuf>, Unread), DataError> {
+    let (mut found, mut unread) = (Vec::new(), Unread::default());
+    list_folder(folder, DEPTH_MAX, &mut found, &mut unread)?;
+    Ok((found, unread))
+}
+
+fn list_folder(
+    folder: &Path,
+    depth: u32,
+    found: &mut Vec<PathBuf>,
+    unread: &mut Unread,
+) -> Result<(), DataError> {
     for entry in fs::read_dir(folder).map_err(|e| DataError::read(folder, e))? {
         let path = entry.map_err(|e| DataError::read(folder, e))?.path();
         if is_hidden(&path) {
-            continue;
-        }
-        if path.is_dir() {
-            if depth > 0 {
-                list_folder(&path, depth - 1, found)?;
-            }
-        } else {
+            unread.add(path, HIDDEN);
+        } else if !path.is_dir() {
             push(folder, path, found)?;
+        } else if depth > 0 {
+            list_folder(&path, depth - 1, found, unread)?;
+        } else {
+            unread.add(path, &format!("more than {DEPTH_MAX} folders deep"));
         }
     }
     Ok(())
@@ -261,7 +303,11 @@ fn push(at: &Path, path: PathBuf, found: &mut Vec<PathBuf>) -> Result<(), DataEr
 
 /// The files that match a pattern: `*` and `?` within a name, `**` for folders at any depth. Hidden files and folders match only if the
 /// pattern contains their names.
-fn expand_pattern(pattern: &Path, text: &str) -> Result<Vec<PathBuf>, DataError> {
+fn expand_pattern(
+    pattern: &Path,
+    text: &str,
+    unread: &mut Unread,
+) -> Result<Vec<PathBuf>, DataError> {
     let options = glob::MatchOptions {
         require_literal_leading_dot: true,
         require_literal_separator: true,
@@ -277,8 +323,10 @@ fn expand_pattern(pattern: &Path, text: &str) -> Result<Vec<PathBuf>, DataError>
             let at = e.path().to_owned();
             DataError::read(&at, e.into())
         })?;
-        if path.is_file() && !path.components().any(is_left_out) {
-            push(pattern, path, &mut found)?;
+        match (path.is_file(), path.components().any(is_left_out)) {
+            (true, false) => push(pattern, path, &mut found)?,
+            (true, true) => unread.add(path, HIDDEN),
+            (false, _) => {}
         }
     }
     Ok(found)

@@ -1,5 +1,8 @@
 //! Image files as rows: each has the image, its class, and the name of its file. The class is the folder of the file.
 
+mod layout;
+mod sets;
+
 use std::fs::File;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +11,10 @@ use bonfire_spec::glob::is_pattern;
 use bonfire_spec::id::Digest;
 use bonfire_spec::spec::ColumnKind;
 
+use self::layout::Layout;
+pub use self::sets::{ImageSets, image_sets};
 use super::import_log::ImportLog;
+use super::unread::{counted, listed};
 use super::{Heading, RawChunk, RawColumn, RawRows, RowReader};
 use crate::arrow::array::LargeStringArray;
 use crate::error::DataError;
@@ -19,17 +25,6 @@ use crate::options::Reading;
 pub(super) const DECODED: [&str; 5] = ["jpg", "jpeg", "jfif", "png", "webp"];
 /// Files in these formats count as images, so that they are listed as unreadable and not left out in silence.
 pub(super) const OTHERS: [&str; 8] = ["avif", "bmp", "gif", "heic", "heif", "jxl", "tif", "tiff"];
-/// Folders with these names contain the folders of the classes.
-const SPLITS: [&str; 8] = [
-    "train",
-    "training",
-    "val",
-    "valid",
-    "validation",
-    "dev",
-    "test",
-    "testing",
-];
 
 /// Whether a text ends like the name of a JPEG, PNG or WebP file.
 pub(crate) fn is_image_name(text: &str) -> bool {
@@ -43,6 +38,7 @@ pub(super) struct ImageRows {
     /// The folder to which the names are relative.
     root: Arc<Path>,
     names: Vec<PathBuf>,
+    classes: Vec<Option<String>>,
     rows_read: usize,
     /// The image, the class if any file has one, and the name.
     headings: Vec<Heading>,
@@ -58,21 +54,20 @@ impl ImageRows {
         let mut free = ["file", "file_name"].into_iter();
         let file = free.find(|name| ![image, label].contains(name));
         let mut headings = vec![Heading::new(image, Some(ColumnKind::Image))];
-        if names.iter().any(|name| class_of(name).is_some()) {
+        let layout = Layout::of(&names);
+        if layout.classes.iter().any(Option::is_some) {
             headings.push(Heading::new(label, Some(ColumnKind::Categorical)));
         }
         headings.push(Heading::new(file.unwrap_or("path"), Some(ColumnKind::Text)));
-        let mut splits: Vec<String> = names.iter().filter_map(|name| split_of(name)).collect();
-        splits.dedup();
-        if splits.len() > 1 {
-            log.note(Notice::source(format!(
-                "the images in the folders {} are read together; to keep them apart, name one folder in data.dataset and one in data.valid",
-                splits.join(", ")
-            )));
+        if !reading.ignores_classes {
+            for text in notes(&layout, &root, &names) {
+                log.note(Notice::source(text));
+            }
         }
         ImageRows {
             root: root.into(),
             names,
+            classes: layout.classes,
             rows_read: 0,
             headings,
             log,
@@ -92,12 +87,18 @@ impl RowReader for ImageRows {
         let sizes = names.iter().map(|name| self.root.join(name).metadata());
         self.log
             .add_bytes(sizes.flatten().map(|file| file.len()).sum());
-        let column = |text: fn(&Path) -> Option<String>| {
-            let texts: LargeStringArray = names.iter().map(|name| text(name)).collect();
-            RawColumn::Array(Arc::new(texts))
+        let column = |texts: LargeStringArray| RawColumn::Array(Arc::new(texts));
+        let file = || {
+            column(
+                names
+                    .iter()
+                    .map(|name| Some(name.to_string_lossy()))
+                    .collect(),
+            )
         };
-        let file = || column(|name| Some(name.to_string_lossy().into_owned()));
-        let class = (self.headings.len() == 3).then(|| column(class_of));
+        let classes = self.classes[rows_before..self.rows_read].iter();
+        let class =
+            (self.headings.len() == 3).then(|| column(classes.map(Option::as_deref).collect()));
         let columns = [Some(file()), class, Some(file())];
         Ok((!names.is_empty()).then(|| RawChunk {
             file: self.root.clone(),
@@ -148,36 +149,38 @@ fn relative_names(source: &Path, files: &[PathBuf]) -> (PathBuf, Vec<PathBuf>) {
     }
 }
 
-fn folders(name: &Path) -> impl Iterator<Item = String> {
-    let folders = name.parent().into_iter().flatten();
-    folders.map(|folder| folder.to_string_lossy().into_owned())
-}
-
-/// The first folder, if it is `train` or the like and has further folders.
-fn split_of(name: &Path) -> Option<String> {
-    let mut folders = folders(name);
-    let first = folders.next().filter(|_| folders.next().is_some());
-    first.filter(|first| SPLITS.contains(&first.to_ascii_lowercase().as_str()))
-}
-
-fn class_of(name: &Path) -> Option<String> {
-    folders(name).nth(split_of(name).is_some().into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_class_is_the_first_folder_that_is_no_split() {
-        for (name, expected) in [
-            ("a.jpg", None),
-            ("cat/a.jpg", Some("cat")),
-            ("cat/2024/a.jpg", Some("cat")),
-            ("Train/cat/a.jpg", Some("cat")),
-            ("train/a.jpg", Some("train")), // as opposed to a bus
-        ] {
-            assert_eq!(class_of(Path::new(name)).as_deref(), expected, "{name}");
-        }
+/// What was assumed about the folders.
+fn notes(layout: &Layout, root: &Path, names: &[PathBuf]) -> Vec<String> {
+    let mut notes = Vec::new();
+    if layout.sets.len() > 1 {
+        notes.push(format!(
+            "the images in the folders {} are read together; to keep them apart, name one folder in data.dataset and one in data.valid",
+            listed(layout.sets.keys())
+        ));
     }
+    let without_class = names
+        .iter()
+        .zip(&layout.classes)
+        .filter(|(_, class)| class.is_none());
+    let without_class: Vec<PathBuf> = without_class.map(|(name, _)| root.join(name)).collect();
+    if !without_class.is_empty() && (without_class.len() < names.len() || !layout.sets.is_empty()) {
+        notes.push(format!(
+            "no label for {} ({}): not in the folder of a class. Folders such as train and test are no classes",
+            counted(without_class.len(), "image"),
+            listed(without_class.iter())
+        ));
+    }
+    for folder in &layout.doubtful {
+        notes.push(format!(
+            "the folder {} is read as a class; if it is a set of images from all classes, move it elsewhere",
+            root.join(folder).display()
+        ));
+    }
+    if !layout.inner.is_empty() {
+        notes.push(format!(
+            "folders within a class are no classes ({}); if they should be, name the folder that contains them",
+            listed(layout.inner.iter().map(|folder| root.join(folder)))
+        ));
+    }
+    notes
 }

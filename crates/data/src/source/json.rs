@@ -23,6 +23,8 @@ pub(super) struct JsonRows {
     log: ImportLog,
     /// Rows that have been read but not returned, each with its line.
     buffered: VecDeque<(Object, u64)>,
+    /// Lines that have been read but not parsed, each with its number.
+    pending: VecDeque<(String, u64)>,
     /// Whether the objects are elements of an array.
     is_array: bool,
     /// Number of the current row, from 1.
@@ -30,7 +32,7 @@ pub(super) struct JsonRows {
 }
 
 impl JsonRows {
-    /// - `may_be_document`: whether the file may be a single JSON document, as `.json` files are.
+    /// - `may_be_document`: whether the name says that the file may be a single JSON document. Otherwise its content must be clear.
     ///
     /// # Errors
     /// The file cannot be read, or its document does not contain a table.
@@ -44,42 +46,50 @@ impl JsonRows {
             lines: TextReader::open(path, log.clone(), encoding)?,
             log,
             buffered: VecDeque::new(),
+            pending: VecDeque::new(),
             is_array: false,
             row: 0,
         };
-        if may_be_document {
-            rows.is_array = rows.lines.begins_with(b'[')?;
-            if !rows.is_array {
-                rows.detect_layout()?;
-            }
+        let array: &[u8] = if may_be_document { b"[" } else { b"[{" };
+        rows.is_array = rows.lines.begins_with(array)?;
+        if !rows.is_array {
+            rows.detect_layout(may_be_document)?;
         }
         Ok(rows)
     }
 
-    /// Finds out whether the file has one object per line or is a single object.
-    fn detect_layout(&mut self) -> Result<(), DataError> {
-        let Some(first) = self.lines.next_line(1)?.map(Cow::into_owned) else {
+    /// The next line that is not blank, and its number.
+    fn filled_line(&mut self, row: u64) -> Result<Option<(String, u64)>, DataError> {
+        while let Some(line) = self.lines.next_line(row)?.map(Cow::into_owned) {
+            if !line.trim().is_empty() {
+                return Ok(Some((line, self.lines.line_number)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds out whether the file has one object per line, objects of several lines, or a single object with all rows.
+    fn detect_layout(&mut self, may_be_document: bool) -> Result<(), DataError> {
+        let Some((first, line)) = self.filled_line(1)? else {
             return Ok(());
         };
         let parsed = self.parse(&first);
-        let Some(second) = self.lines.next_line(2)?.map(Cow::into_owned) else {
-            let object = parsed.map_err(|e| self.lines.error(1, e))?;
-            self.buffered = document::rows(Value::Object(object))
-                .map_err(|e| self.lines.error(1, e))?
-                .into_iter()
-                .map(|row| (row, 1))
-                .collect();
-            return Ok(());
+        let second = self.filled_line(2)?;
+        let continues =
+            first.trim_start().starts_with('{') && first.trim_end().ends_with(['{', '[']);
+        let is_document = match (&parsed, &second) {
+            (Ok(object), None) => may_be_document || document::is_table(object),
+            (Ok(_), Some(_)) => false,
+            (Err(_), _) => may_be_document || continues,
         };
-        if let Ok(object) = parsed {
-            self.buffered.push_back((object, 1));
-            if !second.trim().is_empty() {
-                let object = self.parse(&second).map_err(|e| self.lines.error(2, e))?;
-                self.buffered.push_back((object, 2));
-            }
+        if !is_document {
+            self.pending = std::iter::once((first, line)).chain(second).collect();
             return Ok(());
         }
-        let mut text = format!("{first}\n{second}");
+        let mut text = first;
+        if let Some((second, _)) = second {
+            text = format!("{text}\n{second}");
+        }
         while let Some(line) = self.lines.next_line(1)? {
             text.push('\n');
             text.push_str(&line);
@@ -91,8 +101,11 @@ impl JsonRows {
                 return Err(self.lines.error(1, problem));
             }
         }
-        let object = self.parse(&text).map_err(|e| self.lines.error(1, e))?;
-        let rows = document::rows(Value::Object(object)).map_err(|e| self.lines.error(1, e))?;
+        let rows = match parsed.or_else(|_| self.parse(&text)) {
+            Ok(object) => document::rows(Value::Object(object)),
+            Err(problem) => document::objects(&text).ok_or(problem),
+        };
+        let rows = rows.map_err(|e| self.lines.error(1, e))?;
         self.buffered = rows.into_iter().map(|row| (row, 1)).collect();
         Ok(())
     }
@@ -120,20 +133,25 @@ impl JsonRows {
             return Ok(Some(row));
         }
         loop {
-            let text = match self.is_array {
-                true => self.lines.next_element(self.row)?,
-                false => self.lines.next_line(self.row)?.map(Cow::into_owned),
+            let next = match (self.pending.pop_front(), self.is_array) {
+                (Some(pending), _) => Some(pending),
+                (None, true) => {
+                    let element = self.lines.next_element(self.row)?;
+                    element.map(|text| (text, self.lines.line_number))
+                }
+                (None, false) => self.filled_line(self.row)?,
             };
-            let Some(text) = text else {
+            let Some((text, line)) = next else {
                 return Ok(None);
             };
             if text.trim().is_empty() {
                 continue;
             }
             match self.parse(&text) {
-                Ok(object) => return Ok(Some((object, self.lines.line_number))),
+                Ok(object) => return Ok(Some((object, line))),
                 Err(problem) => {
-                    let error = self.lines.error(self.row, problem);
+                    let error =
+                        DataError::at(&self.lines.path, Some(line), self.row, None, problem);
                     self.log.skip_row(error, || text)?;
                     self.row += 1;
                 }

@@ -69,11 +69,12 @@ impl TextReader {
         Ok(Some(String::from_utf8_lossy(line))) // always valid: `TextFile` returns UTF-8
     }
 
-    /// Whether the first non-blank character is `byte`.
-    pub fn begins_with(&mut self, byte: u8) -> Result<bool, DataError> {
+    /// Whether the first non-blank characters are `signs`.
+    pub fn begins_with(&mut self, signs: &[u8]) -> Result<bool, DataError> {
         let start = self.reader.fill_buf();
         let start = start.map_err(|e| io_error(&self.path, e))?;
-        Ok(start.iter().find(|b| !b.is_ascii_whitespace()) == Some(&byte))
+        let found = start.iter().filter(|b| !b.is_ascii_whitespace());
+        Ok(found.take(signs.len()).eq(signs))
     }
 
     /// The next element of the JSON array as text. `row` is used in error messages.

@@ -3,6 +3,7 @@
 //! A reader only knows its format, and reads one chunk at a time. `convert` decides the types of the columns.
 
 mod chunk;
+mod content;
 mod csv;
 mod files;
 mod headings;
@@ -14,6 +15,7 @@ mod parquet;
 #[cfg(test)]
 mod tests;
 mod text;
+mod unread;
 mod workbook;
 
 use std::io::Read;
@@ -29,11 +31,12 @@ pub(crate) use self::chunk::{RawChunk, RawColumn, RawRows};
 pub use self::files::{COMPRESSED, EXTENSIONS};
 pub(crate) use self::files::{Files, Format, find_files};
 use self::headings::{NewColumns, match_headings};
+pub use self::images::{ImageSets, image_sets};
 pub(crate) use self::images::{digest as images_digest, is_image_name};
 pub(crate) use self::import_log::ImportLog;
 pub(crate) use self::parquet::run_decoder;
+use self::unread::OtherImages;
 use crate::error::DataError;
-use crate::notice::Notice;
 use crate::number::Decimal;
 use crate::options::{ImportOptions, Reading};
 
@@ -102,8 +105,7 @@ pub(crate) struct SourceReader {
     pub bytes_total: u64,
     /// The files, if they are images.
     images: Vec<PathBuf>,
-    /// See [`Files`].
-    pub other_images: usize,
+    other_images: OtherImages,
 }
 
 struct OpenFile {
@@ -124,9 +126,13 @@ impl SourceReader {
             format,
             paths: mut files,
             other_images,
+            unread,
         } = find_files(source, options.needs_images)?;
         let log = ImportLog::new(options.unreadable_max.is_some());
-        let format = true_format(format, &files[0], options, &log)?;
+        unread.notices().for_each(|notice| log.note(notice));
+        let is_filled = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() > 0);
+        let first = files.iter().find(is_filled).unwrap_or(&files[0]);
+        let format = content::true_format(format, first, options, &log)?;
         let mut bytes_total = 0;
         for file in &files {
             bytes_total += match std::fs::metadata(file) {
@@ -157,7 +163,7 @@ impl SourceReader {
             log,
             bytes_total,
             images: images.unwrap_or_default(),
-            other_images,
+            other_images: OtherImages::new(other_images),
         };
         source.open_next_file()?;
         Ok(source)
@@ -207,6 +213,17 @@ impl SourceReader {
         }
     }
 
+    /// Adds a notice about the images beside a table that are not read, as far as that is known.
+    ///
+    /// - `reads_images`: whether a column of the table is read as encoded images.
+    pub fn note_other_images(&self, reads_images: bool) {
+        let notice = match reads_images {
+            true => self.other_images.unnamed().filter(|_| self.has_ended()),
+            false => self.other_images.all(&self.path),
+        };
+        notice.into_iter().for_each(|notice| self.log.note(notice));
+    }
+
     /// Whether the last block was not full, because the source has ended.
     pub fn has_ended(&self) -> bool {
         self.open.is_none()
@@ -225,6 +242,7 @@ impl SourceReader {
                     have += chunk.rows;
                     bytes += chunk.binary_bytes();
                     open.arrange_columns(&mut chunk);
+                    self.other_images.remove_named(&chunk);
                     chunks.push(chunk);
                 }
                 None => {
@@ -243,6 +261,7 @@ impl SourceReader {
             if self.file_count > 1 && path.metadata().is_ok_and(|file| file.len() == 0) {
                 continue;
             }
+            self.check_format(&path)?;
             let Some(mut reader) = self.open_reader(&path, self.log.clone())? else {
                 continue;
             };
@@ -273,6 +292,25 @@ impl SourceReader {
             return Ok(());
         }
         Ok(())
+    }
+
+    /// Checks that the content of one of several files has the format of the source.
+    fn check_format(&self, path: &Path) -> Result<(), DataError> {
+        if self.file_count == 1 || self.format == Format::Text {
+            return Ok(());
+        }
+        match content::of_file(self.format, path, &self.reading)? {
+            found if found == self.format => Ok(()),
+            found => {
+                let problem = format!(
+                    "this is {}, not {} like {}: all files of a dataset must have the same format",
+                    found.name(),
+                    self.format.name(),
+                    self.first_file.display()
+                );
+                Err(DataError::source(path, problem))
+            }
+        }
     }
 
     /// `None` if the file is to be left out: it contains no text, not even a header, and there are others.
@@ -319,30 +357,6 @@ impl SourceReader {
             Format::Images => Box::new(images::ImageRows::new(path, &self.images, reading, log)),
         }))
     }
-}
-
-/// The format of a file whose content may differ from what its extension says: a `.txt` file that is a table, or a workbook that is text.
-fn true_format(
-    format: Format,
-    path: &Path,
-    options: &ImportOptions,
-    log: &ImportLog,
-) -> Result<Format, DataError> {
-    let reading = options.reading();
-    let notice = match format {
-        Format::Text if reading.delimiter.is_some() && options.allows_table_in_text() => {
-            return Ok(Format::Csv);
-        }
-        Format::Text if options.allows_table_in_text() && csv::is_table(path, &reading) => {
-            "read as a table. A spec without data.label, such as that of a language model, reads it as lines of text (--type text=text)"
-        }
-        Format::Workbook if workbook::is_text(path)? => {
-            "this is not a workbook but a text file, and is read as CSV"
-        }
-        _ => return Ok(format),
-    };
-    log.note(Notice::source(notice));
-    Ok(Format::Csv)
 }
 
 impl OpenFile {

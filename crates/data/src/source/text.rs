@@ -9,6 +9,7 @@ use flate2::bufread::MultiGzDecoder;
 use super::import_log::{HashedFile, ImportLog};
 use crate::error::DataError;
 use crate::notice::Notice;
+use crate::signature::{self, Family};
 
 /// Bytes decoded at a time.
 const CHUNK: usize = 1 << 16;
@@ -57,10 +58,23 @@ impl TextFile {
             _ => DataError::read(path, e),
         };
         let file = HashedFile::open(path, log.clone())?;
-        let mut source = decompress(BufReader::with_capacity(CHUNK, file)).map_err(failed)?;
+        let mut file = BufReader::with_capacity(CHUNK, file);
+        let outer = signature::recognise(file.fill_buf().map_err(failed)?);
+        let mut source = decompress(file).map_err(failed)?;
         let start = source.fill_buf().map_err(failed)?;
         let start = &start[..start.len().min(DETECTION_BYTES)];
         let is_empty = start.is_empty();
+        if let Some(found) = signature::recognise(start) {
+            let problem =
+                match outer.filter(|outer| outer.family == Family::Archive && *outer != found) {
+                    Some(outer) => format!(
+                        "this is {} with {}: unpack it first",
+                        outer.name, found.name
+                    ),
+                    None => found.problem(),
+                };
+            return Err(DataError::source(path, problem));
+        }
         let encoding = match encoding {
             Some(label) => Some(Encoding::for_label(label.as_bytes()).ok_or_else(|| {
                 DataError::request(format!(
@@ -73,7 +87,10 @@ impl TextFile {
             return Err(DataError::source(path, problem));
         }
         if encoding.is_none() && start.contains(&0) {
-            return Err(DataError::source(path, binary_file(start)));
+            return Err(DataError::source(
+                path,
+                "not a text file: it contains NUL bytes",
+            ));
         }
         let encoding = match encoding {
             Some(other) if other != UTF_8 => {
@@ -250,20 +267,5 @@ fn failed_download(start: &[u8]) -> Option<&'static str> {
         Some("this is a web page and not the data: download the file itself")
     } else {
         None
-    }
-}
-
-/// Describes a binary file.
-fn binary_file(start: &[u8]) -> String {
-    let formats: [(&[u8], &str); 4] = [
-        (b"PK\x03\x04", "a ZIP archive or workbook"),
-        (b"PAR1", "a Parquet file"),
-        (b"\xd0\xcf\x11\xe0", "an old Excel workbook"),
-        (b"SQLite format 3", "an SQLite database"),
-    ];
-    let kind = formats.iter().find(|(magic, _)| start.starts_with(magic));
-    match kind {
-        Some((_, kind)) => format!("this is {kind}: give the file the extension of its format"),
-        None => "not a text file: it contains NUL bytes".to_owned(),
     }
 }

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{BufReader, Cursor, Read};
 use std::path::Path;
 
-use calamine::{Data, DataType, Reader, open_workbook_auto};
+use calamine::{Data, DataType, Reader, Sheets, open_workbook, open_workbook_auto};
 
 use super::import_log::ImportLog;
 use crate::error::DataError;
@@ -15,25 +15,6 @@ use crate::number;
 
 /// Maximum size of a workbook in bytes. It is read into memory.
 const WORKBOOK_BYTES_MAX: u64 = 1 << 30;
-
-/// Whether a file with the extension of a workbook is text. Many programs export such files, since Excel opens them.
-///
-/// # Errors
-/// It cannot be read, or it is HTML or XML.
-pub(super) fn is_text(path: &Path) -> Result<bool, DataError> {
-    let mut start = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(1 << 10).read_to_end(&mut start));
-    read.map_err(|e| DataError::read(path, e))?;
-    let is_utf16 = start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff");
-    if start.is_empty() || start.starts_with(b"PK") || (start.contains(&0) && !is_utf16) {
-        return Ok(false);
-    }
-    if start.iter().find(|byte| byte.is_ascii_graphic()) == Some(&b'<') {
-        let problem = "this is HTML or XML and not a workbook: open it in a spreadsheet program, and save it as .xlsx or .csv";
-        return Err(DataError::source(path, problem));
-    }
-    Ok(true)
-}
 
 /// Reads one sheet.
 ///
@@ -50,15 +31,28 @@ pub(super) fn open(
         .map_err(|e| DataError::read(path, e))?
         .len();
     if bytes > WORKBOOK_BYTES_MAX {
-        let problem =
-            format!("a workbook of more than {WORKBOOK_BYTES_MAX} bytes: export the sheet as CSV");
+        let problem = format!(
+            "a workbook or ZIP archive of more than {WORKBOOK_BYTES_MAX} bytes: export the sheet as CSV, or unpack it"
+        );
         return Err(DataError::source(path, problem));
     }
     log.add_bytes(bytes);
     log.hash_file(path)?;
     let wrong =
         |e: calamine::Error| DataError::source(path, format!("not a readable workbook: {e}"));
-    let mut book: calamine::Sheets<BufReader<File>> = open_workbook_auto(path).map_err(wrong)?;
+    let mut book = open_any(path).map_err(|error| {
+        let mut start = [0; 2];
+        let read = File::open(path).and_then(|mut file| file.read_exact(&mut start));
+        match read.is_ok() && start == *b"PK" {
+            true => DataError::source(
+                path,
+                format!(
+                    "this is a ZIP archive, but not a readable workbook ({error}): unpack it first"
+                ),
+            ),
+            false => wrong(error),
+        }
+    })?;
     let names = book.sheet_names();
     let name = match sheet {
         Some(name) if names.iter().any(|n| n == name) => name.to_owned(),
@@ -100,6 +94,17 @@ pub(super) fn open(
     lines.extend(text);
     log.add_lines(&lines);
     Ok(Box::new(Cursor::new(lines)))
+}
+
+/// Opens a workbook in the format of its extension, or else in any other.
+fn open_any(path: &Path) -> Result<Sheets<BufReader<File>>, calamine::Error> {
+    open_workbook_auto(path).or_else(|error| {
+        let book = open_workbook(path).map(Sheets::Xlsx).ok();
+        let book = book.or_else(|| open_workbook(path).map(Sheets::Xls).ok());
+        let book = book.or_else(|| open_workbook(path).map(Sheets::Xlsb).ok());
+        let book = book.or_else(|| open_workbook(path).map(Sheets::Ods).ok());
+        book.ok_or(error)
+    })
 }
 
 /// A cell as text. Dates are written as in ISO 8601, times and durations in seconds, and errors are missing values.

@@ -2,8 +2,9 @@
 
 use super::Table;
 use crate::dataset::Column;
+use crate::meaning::Accepted;
 use crate::spec::{ColumnKind, Task, nearest};
-use crate::validate::{ID_ROWS_MIN, Rows, identifies_rows, square_shape};
+use crate::validate::{ID_ROWS_MIN, Rows, identifies_rows, not_used, square_shape};
 
 /// Common names for labels, in order of preference.
 const LABELS: [&str; 9] = [
@@ -13,6 +14,11 @@ const LABELS: [&str; 9] = [
 const NUMERIC_CLASSES_MAX: u64 = 20;
 /// A column with more distinct texts is left out.
 const CATEGORIES_MAX: u64 = 256;
+/// Phrases without blanks, as in Chinese, have at least this many characters.
+const PHRASE_CHARS_MIN: usize = 5;
+
+/// The beginning of the error for a table that has a label, but nothing to predict it from.
+pub const NO_FEATURES: &str = "no column is left to learn from";
 
 /// The input of the model.
 pub(super) enum Input<'a> {
@@ -27,7 +33,7 @@ pub(super) struct Choice<'a> {
     pub(super) task: Task,
     pub(super) why_task: String,
     pub(super) input: Input<'a>,
-    /// Columns that are not used, and why.
+    /// Columns that are not used, and why: a predicate, such as `is empty`.
     pub(super) dropped: Vec<(&'a Column, String)>,
 }
 
@@ -61,11 +67,19 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         |column: &&Column| column.has_encoded_images() || square_shape(column.width).is_some();
     let images = only(ColumnKind::Image).filter(has_shape);
     // Short texts are read as categories.
-    let mut phrases = others.iter().copied().filter(|column| has_phrases(column));
-    let texts = only(ColumnKind::Text).or(phrases.next().filter(|_| phrases.next().is_none()));
-    let input = match (images, texts) {
+    let is_text = |column: &&Column| column.kind == ColumnKind::Text || has_phrases(column);
+    let texts = dropped.iter().map(|(column, _)| *column).filter(is_text);
+    let longest = texts.max_by_key(|column| (column.kind == ColumnKind::Text, column.bytes));
+    // The text says more about the class of a message than its date.
+    let is_date = |column: &&&Column| {
+        task == Task::Classification
+            && Accepted::of(column, table.rows.count()).dates.is_some()
+            && why_unusable(column, table.rows).is_none()
+    };
+    let dates = others.iter().filter(is_date).count();
+    let input = match (images, longest) {
         (Some(images), _) => Input::Image(images),
-        (None, Some(text)) if dropped.len() == others.len() => Input::Text(text),
+        (None, Some(text)) if dropped.len() + dates == others.len() => Input::Text(text),
         _ => Input::Table,
     };
     if !matches!(input, Input::Table) {
@@ -73,6 +87,18 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
     }
     if let Rows::First(rows) = table.rows {
         dropped.retain(|(column, _)| column.nulls < rows); // later rows may have values
+    }
+    if matches!(input, Input::Table) && dropped.len() == others.len() {
+        let reasons = not_used(
+            dropped
+                .iter()
+                .map(|(c, why)| (c.name.as_str(), why.clone())),
+        );
+        let reasons: String = reasons.iter().map(|why| format!("\n  {why}")).collect();
+        return Err(format!(
+            "{NO_FEATURES} beside the label {:?}{reasons}",
+            label.name
+        ));
     }
     Ok(Choice {
         label: Some(label),
@@ -86,11 +112,24 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
 
 /// Whether most of the common values of a column have several words.
 fn has_phrases(column: &Column) -> bool {
-    let phrases = column
-        .top
-        .iter()
-        .filter(|(text, _)| text.trim().contains(' '));
-    2 * phrases.count() > column.top.len()
+    // Thai and Lao, and the scripts of China and Japan.
+    let needs_no_blank = |c: &char| matches!(c, '\u{e00}'..='\u{eff}' | '\u{3040}'..='\u{9fff}');
+    let is_phrase = |text: &str| {
+        text.trim().contains(' ') || text.chars().filter(needs_no_blank).count() >= PHRASE_CHARS_MIN
+    };
+    most_values(column, is_phrase) && !has_image_names(column)
+}
+
+fn has_image_names(column: &Column) -> bool {
+    let extensions = [".jpg", ".jpeg", ".jfif", ".png", ".webp"];
+    most_values(column, |text| {
+        let name = text.trim_end().to_ascii_lowercase();
+        extensions.iter().any(|end| name.ends_with(end))
+    })
+}
+
+fn most_values(column: &Column, are: impl Fn(&str) -> bool) -> bool {
+    2 * column.top.iter().filter(|(text, _)| are(text)).count() > column.top.len()
 }
 
 fn choose_label<'a>(
@@ -190,16 +229,16 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
     let rows = rows.count();
     let all_differ = rows >= ID_ROWS_MIN && column.distinct == Some(rows - column.nulls.min(rows));
     if column.nulls >= rows {
-        return Some("empty".into());
+        return Some("is empty".into());
     }
     if column.first_infinite.is_some() {
         return Some("has infinite numbers".into());
     }
     match column.kind {
         ColumnKind::Text => {
-            Some("text; a pretrained model can learn from it, with data.text".into())
+            Some("is text; a pretrained model can learn from it, with data.text".into())
         }
-        ColumnKind::Image => Some("images; a cnn can learn from them, with data.image".into()),
+        ColumnKind::Image => Some("has images; a cnn can learn from them, with data.image".into()),
         ColumnKind::Numeric => {
             let span = column.max.zip(column.min).map(|(max, min)| max - min);
             // The first or the last numbers may be among the missing ones.
@@ -208,20 +247,23 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
             let is_row_number = 10 * column.nulls <= rows
                 && span.is_some_and(|span| span.fract() == 0.0 && spans.contains(&span));
             match all_differ {
-                true if is_row_number => Some("the number of the row".into()),
-                true if is_id(&column.name) => Some("an id: a different value in every row".into()),
+                true if is_row_number => Some("is the number of the row".into()),
+                true if is_id(&column.name) => Some("is an id: a different value in every row".into()),
                 _ => None,
             }
         }
         ColumnKind::Categorical => match column.distinct {
+            _ if all_differ && has_image_names(column) => Some(
+                "has names of image files that are not read; write their paths relative to the table, such as images/1.jpg".into(),
+            ),
             _ if all_differ || identifies_rows(column, rows) => {
-                Some("a different text in every row".into())
+                Some("has a different text in every row".into())
             }
             Some(distinct) if distinct <= CATEGORIES_MAX => None,
             Some(distinct) => Some(format!(
-                "{distinct} different texts, too many to learn from"
+                "has {distinct} different texts, too many to learn from"
             )),
-            None => Some("too many different texts to learn from".into()),
+            None => Some("has too many different texts to learn from".into()),
         },
     }
 }

@@ -67,6 +67,7 @@ impl Checker<'_> {
         let name = &column.name;
         // If only the first rows are known, there may be more classes, and more rows of each class.
         let is_all = matches!(rows, Rows::All(_));
+        let problems_before = self.problems.len();
         match column.distinct {
             Some(0) if is_all => self.push(PATH, format!("{name:?} has no values")),
             Some(1) if is_all => {
@@ -92,6 +93,12 @@ impl Checker<'_> {
             }
             Some(_) => {}
             None => self.push(PATH, format!("{name:?} has too many values to be classes")),
+        }
+        let classes = column.top.iter().map(|(class, _)| class.as_str());
+        if let Some(problem) = self.problems.get_mut(problems_before)
+            && let Some(note) = super::several_labels(name, classes)
+        {
+            problem.message = format!("{}; {note}", problem.message);
         }
         if is_all {
             self.check_class_weights(spec, column);

@@ -2,6 +2,7 @@
 
 use super::columns::{feature_columns, label_column, rows_without_value};
 use super::features::{ID_ROWS_MIN, identifies_rows};
+use super::unused::not_used;
 use crate::dataset::{Column, ONE_HOT_MAX};
 use crate::glob;
 use crate::spec::{ColumnKind, DataSpec, Missing, Spec, Task};
@@ -38,17 +39,17 @@ fn why_unusable(data: &DataSpec, column: &Column, rows: u64) -> Option<&'static 
         return None;
     }
     match column.kind {
-        _ if column.nulls == rows => Some("it is empty"),
-        ColumnKind::Text => Some("it is text; set data.text to use it"),
-        ColumnKind::Image => Some("it has images or lists; set data.image to use them"),
+        _ if column.nulls == rows => Some("is empty"),
+        ColumnKind::Text => Some("is text; set data.text to use it"),
+        ColumnKind::Image => Some("has images or lists; set data.image to use them"),
         ColumnKind::Categorical if identifies_rows(column, rows) => {
             Some(match column.distinct == Some(rows) {
-                true => "it has a different value in every row",
-                false => "it has a different value in every row in which it is not missing",
+                true => "has a different value in every row",
+                false => "has a different value in every row in which it is not missing",
             })
         }
         ColumnKind::Categorical if column.distinct.is_none_or(|d| d > ONE_HOT_MAX) => {
-            Some("it has too many different values to be categories")
+            Some("has too many different values to be categories")
         }
         ColumnKind::Numeric | ColumnKind::Categorical => None,
     }
@@ -66,18 +67,17 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
     let Some(completed) = &complete.data else {
         return found;
     };
-    for column in feature_columns(data, columns) {
-        let is_dropped = completed
-            .drop
-            .iter()
-            .any(|p| glob::matches(p, &column.name));
-        if let (true, Some(why)) = (is_dropped, why_unusable(data, column, rows)) {
-            found.push(format!(
-                "column {:?} is not used as a feature: {why}",
-                column.name
-            ));
-        }
-    }
+    let dropped = glob::Patterns::new(&completed.drop);
+    let features = feature_columns(data, columns).into_iter();
+    let unusable = features
+        .filter(|c| dropped.matches(&c.name))
+        .filter_map(|column| {
+            Some((
+                column.name.as_str(),
+                why_unusable(data, column, rows)?.to_owned(),
+            ))
+        });
+    found.extend(not_used(unusable));
     let features = feature_columns(completed, columns);
     let is_table = completed.image.is_none() && completed.text.is_none();
     for column in features.iter().filter(|_| is_table) {

@@ -1,6 +1,9 @@
 //! Notes about columns of `data.valid` whose values the training data does not have.
 
+use std::collections::BTreeSet;
+
 use super::columns::feature_columns;
+use super::unused::not_used;
 use crate::dataset::{Column, DatasetManifest};
 use crate::meaning::{Accepted, Categories, Tally};
 use crate::spec::{ColumnKind, Spec};
@@ -15,16 +18,18 @@ pub fn valid_notices(
     let Some(data) = spec.data.as_ref().filter(|_| spec.program.is_none()) else {
         return Vec::new();
     };
-    if data.image.is_some() || data.text.is_some() {
-        return Vec::new();
-    }
+    let known: BTreeSet<&String> = dataset.columns.iter().map(|c| &c.name).collect();
+    let new = valid.columns.iter().filter(|c| !known.contains(&c.name));
+    let unused = not_used(new.map(|c| (c.name.as_str(), "is not in data.dataset".to_owned())));
+    let is_table = data.image.is_none() && data.text.is_none();
     let notes = |column: &Column| {
         let other = valid.columns.iter().find(|c| c.name == column.name)?;
         let accepted = Accepted::of(column, dataset.rows);
         Some(tally(column, &accepted, other, valid.rows).notes(&accepted))
     };
     let features = feature_columns(data, &dataset.columns).into_iter();
-    let notes = features.filter_map(notes).flatten();
+    let notes = features.filter(|_| is_table).filter_map(notes);
+    let notes = notes.flatten().chain(unused);
     notes.map(|note| format!("data.valid: {note}")).collect()
 }
 

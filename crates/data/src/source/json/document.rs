@@ -68,6 +68,22 @@ pub(super) fn rows(document: Value) -> Result<Vec<Map<String, Value>>, String> {
     Ok(rows)
 }
 
+/// Whether an object is clearly a whole table, and not one row.
+pub(super) fn is_table(object: &Map<String, Value>) -> bool {
+    let has = |key: &str| object.contains_key(key);
+    let has_objects = |value: &Value| value.get(0).is_some_and(Value::is_object);
+    let is_column = |value: &Value| value.get("0").is_some();
+    (object.get("data").is_some_and(Value::is_array) && (has("columns") || has("schema")))
+        || (object.len() == 1 && object.values().all(has_objects))
+        || (!object.is_empty() && object.values().all(is_column))
+}
+
+/// The objects of a text that has one after the other, as `jq` writes them.
+pub(super) fn objects(text: &str) -> Option<Vec<Map<String, Value>>> {
+    let objects = serde_json::Deserializer::from_str(text).into_iter();
+    objects.collect::<Result<_, _>>().ok()
+}
+
 fn into_object(value: Value) -> Option<Map<String, Value>> {
     match value {
         Value::Object(object) => Some(object),

@@ -1,0 +1,120 @@
+//! Hashes of the training and validation rows of a dataset version, to find copies. They are only comparable within one process.
+
+use std::hash::{BuildHasher, Hash, Hasher};
+
+use bonfire_spec::dataset::{DatasetManifest, Preparation};
+use bonfire_spec::spec::{SplitBy, Task};
+
+use super::Job;
+use super::columns::{InputColumns, same_columns, text_column};
+use super::rows::{Selection, count, scan, select};
+use super::split::{RowPart, Splitter};
+use crate::block::Values;
+use crate::block_reader::{BlobPath, BlockReader};
+use crate::error::DataError;
+
+#[derive(Debug, Default)]
+pub struct Fingerprints {
+    pub training: Vec<u64>,
+    pub validation: Vec<u64>,
+}
+
+/// Divides the rows as [`super::prepare`] does, and hashes the image or the text of each, or else its features and its label. The rows of a
+/// language model are its lines that are not blank; all of `dataset` count as training rows.
+///
+/// # Errors
+/// See [`super::prepare`].
+pub fn fingerprints(
+    dataset: &DatasetManifest,
+    valid: Option<&DatasetManifest>,
+    preparation: &Preparation,
+    blob: BlobPath<'_>,
+) -> Result<Fingerprints, DataError> {
+    let job = Job {
+        dataset,
+        preparation,
+        blob,
+        features: &[],
+    };
+    if let (Task::LanguageModel, Some(text)) = (preparation.task, &preparation.text) {
+        let lines = |dataset| {
+            lines(
+                dataset,
+                text_column(dataset, &text.column, text.context)?,
+                blob,
+            )
+        };
+        return Ok(Fingerprints {
+            training: lines(dataset)?,
+            validation: valid.map(lines).transpose()?.unwrap_or_default(),
+        });
+    }
+    let (label_column, input, selection) = select(&job)?;
+    let (label, splitter) = count(&job, &selection, &input, label_column, &mut |_| true)?;
+    let mut found = Fingerprints::default();
+    let mut add = |job: &Job<'_>, selection: &Selection, mut splitter: Splitter| {
+        let mut hashed = selection.features.clone();
+        hashed.extend(matches!(input, InputColumns::Table(_)).then_some(selection.label));
+        scan(job, selection, 0, &mut |_| true, |first, values, rows| {
+            for row in 0..rows {
+                if !selection.is_used(job, values, first, row)? {
+                    continue;
+                }
+                let class = label.class(&values[selection.label], row).unwrap_or(0);
+                let hash = of_row(hashed.iter().map(|column| &values[*column]), row);
+                match splitter.next(class, selection.split.map(|at| &values[at]), row) {
+                    RowPart::Train => found.training.push(hash),
+                    RowPart::Valid => found.validation.push(hash),
+                    RowPart::Test | RowPart::Unused => {}
+                }
+            }
+            Ok(())
+        })
+    };
+    add(&job, &selection, splitter)?;
+    if let Some(valid) = valid {
+        let job = Job {
+            dataset: valid,
+            ..job
+        };
+        let label = same_columns(dataset, valid, &[label_column])?[0];
+        let features = same_columns(dataset, valid, &input.columns())?;
+        let is_text = matches!(input, InputColumns::Text { .. });
+        let selection = Selection::new(&job, label, &features, None, is_text);
+        let part = match preparation.split.by {
+            SplitBy::None => RowPart::Train,
+            _ => RowPart::Valid,
+        };
+        add(&job, &selection, Splitter::All(part))?;
+    }
+    Ok(found)
+}
+
+fn lines(
+    dataset: &DatasetManifest,
+    column: usize,
+    blob: BlobPath<'_>,
+) -> Result<Vec<u64>, DataError> {
+    let (mut blocks, mut found) = (BlockReader::new(dataset, blob, &[column]), Vec::new());
+    while let Some((_, block)) = blocks.next()? {
+        if let Some(values) = Values::of(&block, 0, 1) {
+            let rows = (0..block.num_rows()).filter(|row| !values.text(*row).trim().is_empty());
+            found.extend(rows.map(|row| of_row([&values], row)));
+        }
+    }
+    Ok(found)
+}
+
+pub(super) fn of_row<'a>(columns: impl IntoIterator<Item = &'a Values<'a>>, row: usize) -> u64 {
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+    for values in columns {
+        match values {
+            _ if values.is_null(row) => "".hash(&mut hasher),
+            Values::Numbers(numbers) => numbers.value(row).to_bits().hash(&mut hasher),
+            Values::Texts(texts) => texts.value(row).trim().hash(&mut hasher),
+            Values::Pixels(pixels) => pixels.array.value(row).hash(&mut hasher),
+            Values::Encoded(images) => blake3::hash(images.value(row)).hash(&mut hasher),
+        }
+    }
+    hasher.finish()
+}
