@@ -65,6 +65,8 @@ pub struct Limits {
     pub blob_bytes_max: u64,
     /// Age after which uploaded blobs are deleted if nothing uses them.
     pub blob_orphan_seconds: u64,
+    /// How long the files that a backup names stay in the store.
+    pub backup_keep_seconds: u64,
     /// A journal of metrics is turned into a segment when it reaches this size.
     pub journal_bytes_max: u64,
     /// Time for a new connection to send its first bytes.
@@ -88,6 +90,7 @@ impl Default for Limits {
             streams_max: 512,
             blob_bytes_max: 64 << 30,
             blob_orphan_seconds: 3_600,
+            backup_keep_seconds: 7 * 24 * 3_600,
             journal_bytes_max: 8 << 20,
             first_bytes_ms: 5_000,
             ping_ms: 5_000,

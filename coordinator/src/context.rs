@@ -20,6 +20,7 @@ use crate::http::serving::Http;
 use crate::metrics::{Levels, Metrics};
 use crate::peers::{Coordinators, Replicator};
 use crate::pools::PoolsHandle;
+use crate::references::References;
 use crate::replicas::Replicas;
 use crate::retrain::Retrainer;
 use crate::runs::Runs;
@@ -93,6 +94,13 @@ impl Context {
     /// The time, in milliseconds since 1970.
     pub(crate) fn milliseconds(&self) -> i64 {
         i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX)
+    }
+
+    /// All blobs that the fleet needs now.
+    pub(crate) async fn references(&self) -> Result<References, StoreFault> {
+        let cluster = self.app.snapshot().await.map_err(StoreFault::unavailable)?;
+        let read = References::read(cluster, &self.runs).await;
+        read.map_err(StoreFault::unavailable)
     }
 
     /// The blobs that are missing, are known to be damaged, or have another size.

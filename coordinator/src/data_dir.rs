@@ -25,7 +25,7 @@ const UNENCRYPTED: &str = "unencrypted";
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl DataDir {
@@ -50,11 +50,37 @@ impl DataDir {
         for name in [ADDRESS, UNENCRYPTED] {
             let _ = fs::remove_file(path.join(name));
         }
-        Ok(DataDir { path, _lock: lock })
+        Ok(DataDir { path, lock })
     }
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Names the lock of this directory until the machine restarts. Whoever finds the same name in a store knows that the process which
+    /// wrote it has ended. `None` if the system does not tell its start.
+    pub(crate) fn lock_id(&self) -> Option<String> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let lock = self.lock.metadata().ok()?;
+        Some(format!("{}.{}.{}", boot.trim(), lock.dev(), lock.ino()))
+    }
+
+    /// Differs between a directory and its copies. Renaming it, mounting it again and restarting the machine do not change it.
+    pub(crate) fn identity(&self) -> String {
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let lock = self.lock.metadata().ok();
+        let inode = lock.as_ref().map_or(0, MetadataExt::ino);
+        let created = lock.and_then(|lock| {
+            lock.created()
+                .ok()?
+                .duration_since(std::time::UNIX_EPOCH)
+                .ok()
+        });
+        format!(
+            "{} {inode} {}\n",
+            host.trim(),
+            created.unwrap_or_default().as_nanos()
+        )
     }
 
     /// The fleet's token, with the given fingerprint. Creates the token if there is none. Its file is written at most once, so that nobody

@@ -6,14 +6,16 @@ use std::time::{Duration, SystemTime};
 
 use bonfire_domain::command::Command;
 use bonfire_domain::{Cluster, Digest, leader};
+use bonfire_records::{RunsError, Write};
 use bonfire_store::{LocalBlobs, StoreError};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
 use crate::app::{App, Input, LoopMessage};
 use crate::context::Context;
+use crate::references::{self, References};
 use crate::runs::Runs;
-use crate::store::StoreFault;
+use crate::store::{Area, StoreFault};
 use crate::tracker::Job;
 
 /// Maximum number of blobs in a `Condemn` command.
@@ -54,6 +56,18 @@ pub(crate) async fn handle_messages(
 }
 
 async fn delete(context: &Context, chunks: &[Digest]) {
+    // A deployment whose blobs were checked before they were condemned is stored now.
+    context.blob_checks.wait_for_all().await;
+    let needed = loop {
+        match context.runs.read(references::uncounted).await {
+            Ok(needed) => break needed,
+            Err(error) => tracing::warn!(%error, "a blob cannot be deleted yet"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    // The others stay. They become orphans when nothing needs them any more.
+    let unused = chunks.iter().filter(|digest| !needed.contains(digest));
+    let chunks: &[Digest] = &unused.copied().collect::<Vec<_>>();
     loop {
         let (blobs, all) = (context.blobs.clone(), chunks.to_vec());
         let done = spawn_blocking(move || all.iter().try_for_each(|d| blobs.delete(*d))).await;
@@ -89,20 +103,49 @@ pub(crate) async fn delete_orphans(context: Context) {
             () = context.stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        if let Err(error) = condemn_orphans(&context, age).await {
-            tracing::warn!(%error, "cannot search for orphaned blobs");
-        }
-        context.runs.delete_unused_files(age).await;
-        if let Some(store) = &context.store {
-            tokio::select! {
-                () = context.stop.cancelled() => return,
-                orphans = store.clean_up(&context, age) => match orphans {
-                    Ok(orphans) => condemn(&context, &orphans).await,
-                    Err(fault) => store.report(&fault.to_string()),
-                },
-            }
+        context.stop.run_until_cancelled(collect(&context)).await;
+    }
+}
+
+/// Deletes everything that is unused and old enough.
+pub(crate) async fn collect(context: &Context) {
+    let age = context.limits.orphan_age();
+    if let Err(error) = remove_model_files(context).await {
+        tracing::warn!(%error, "cannot remove the files of deleted models yet");
+    }
+    if let Err(error) = condemn_orphans(context, age).await {
+        tracing::warn!(%error, "cannot search for orphaned blobs");
+    }
+    context.runs.delete_unused_files(age).await;
+    if let Some(store) = &context.store {
+        match store.clean_up(context, age).await {
+            Ok(orphans) => condemn(context, &orphans).await,
+            Err(fault) => store.report(&fault.to_string()),
         }
     }
+}
+
+/// The time up to which uploads count as finished, in milliseconds since 1970. A newer file may belong to a model that is being registered.
+pub(crate) fn uploads_finished(context: &Context) -> i64 {
+    let age_ms = context.limits.blob_orphan_seconds.saturating_mul(1_000);
+    context.milliseconds().saturating_sub_unsigned(age_ms)
+}
+
+/// Removes the files of deleted versions of registered models from the database.
+async fn remove_model_files(context: &Context) -> Result<(), RunsError> {
+    let before = uploads_finished(context);
+    let unused = context
+        .runs
+        .read(move |db| bonfire_records::unused_model_files(db, before));
+    if !unused.await?.is_empty() {
+        let write = Write::RemoveGarbage {
+            before: i64::MIN,
+            sweeps: Vec::new(),
+            uploaded_before: Some(before),
+        };
+        context.runs.write(write).await?;
+    }
+    Ok(())
 }
 
 /// Regularly deletes orphans while this coordinator follows. [`delete_orphans`] does so while it leads.
@@ -117,10 +160,16 @@ pub(crate) async fn delete_orphans_as_follower(
         let Ok(cluster) = app.snapshot().await else {
             return;
         };
+        runs.catch_up().await;
+        let Ok(used) = References::read(cluster.clone(), &runs).await else {
+            continue;
+        };
         let blobs = blobs.clone();
         let deleted = spawn_blocking(move || {
-            let orphans = orphans(&blobs, &cluster, SystemTime::now(), age)?;
-            orphans.iter().try_for_each(|digest| blobs.delete(*digest))
+            let orphans = orphans(&blobs, &cluster, &used, SystemTime::now(), age)?;
+            orphans
+                .iter()
+                .try_for_each(|digest| blobs.delete_older(*digest, age))
         });
         if let Ok(Err(error)) = deleted.await {
             tracing::warn!(%error, "cannot delete unused blobs yet");
@@ -130,13 +179,18 @@ pub(crate) async fn delete_orphans_as_follower(
 }
 
 /// Condemns all orphans that are older than `age`. The main loop then sends [`LoopMessage::DeleteBlobs`].
-async fn condemn_orphans(context: &Context, age: Duration) -> Result<(), StoreError> {
+async fn condemn_orphans(context: &Context, age: Duration) -> Result<(), StoreFault> {
     let Ok(cluster) = context.app.snapshot().await else {
         return Ok(()); // the coordinator stops
     };
     let blobs = context.blobs.clone();
-    let found = spawn_blocking(move || orphans(&blobs, &cluster, SystemTime::now(), age)).await;
-    let orphans = found.unwrap_or_else(|_| Ok(vec![]))?;
+    let used = References::read(cluster.clone(), &context.runs).await;
+    let used = used.map_err(StoreFault::unavailable)?;
+    let found =
+        spawn_blocking(move || orphans(&blobs, &cluster, &used, SystemTime::now(), age)).await;
+    let orphans = found
+        .unwrap_or_else(|_| Ok(vec![]))
+        .map_err(StoreFault::unavailable)?;
     condemn(context, &orphans).await;
     Ok(())
 }
@@ -153,6 +207,7 @@ async fn condemn(context: &Context, orphans: &[Digest]) {
 fn orphans(
     blobs: &LocalBlobs,
     cluster: &Cluster,
+    used: &References,
     now: SystemTime,
     age: Duration,
 ) -> Result<Vec<Digest>, StoreError> {
@@ -161,9 +216,8 @@ fn orphans(
         let is_old = now
             .duration_since(listed.modified)
             .is_ok_and(|since| since >= age);
-        let references = cluster.library().blobs();
-        let is_known =
-            references.is_referenced(&listed.digest) || references.is_condemned(&listed.digest);
+        let is_known = used.has(Area::Blobs, &listed.digest)
+            || cluster.library().blobs().is_condemned(&listed.digest);
         if listed.part && is_old {
             blobs.delete_part(listed.digest);
         } else if is_old && !is_known && !listed.part {
@@ -197,12 +251,12 @@ mod tests {
         let blob = blobs.put(b"nobody's").unwrap();
         drop(blobs.begin(Digest::of(b"broken"), 0).unwrap());
         let (cluster, hour) = (Cluster::new(), Duration::from_secs(3_600));
-        let now = SystemTime::now();
-        assert_eq!(orphans(&blobs, &cluster, now, hour).unwrap(), vec![]);
+        let (now, used) = (SystemTime::now(), References::default());
+        assert_eq!(orphans(&blobs, &cluster, &used, now, hour).unwrap(), vec![]);
         assert_eq!(blobs.list().unwrap().len(), 2);
         let later = now + hour * 2;
         assert_eq!(
-            orphans(&blobs, &cluster, later, hour).unwrap(),
+            orphans(&blobs, &cluster, &used, later, hour).unwrap(),
             vec![blob.digest]
         );
         assert_eq!(blobs.list().unwrap().len(), 1, "the old part is gone");

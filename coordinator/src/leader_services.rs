@@ -80,6 +80,11 @@ impl LeaderServices {
             let lease = LeaseParts {
                 attachment,
                 app: parts.app.clone(),
+                runs: disk.runs.clone(),
+                has_others: parts
+                    .nodes
+                    .as_ref()
+                    .is_some_and(|nodes| nodes.addresses.len() > 1),
                 health: parts.health.clone(),
                 clock: parts.clock.clone(),
                 generation: parts.nodes.as_ref().map_or(0, |nodes| nodes.generation),

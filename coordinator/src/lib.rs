@@ -7,6 +7,7 @@ mod accept;
 mod app;
 mod asks;
 mod auth;
+mod backup;
 pub mod bucket;
 mod clock;
 mod commands;
@@ -30,6 +31,7 @@ mod notify;
 mod peers;
 mod permissions;
 mod pools;
+mod references;
 mod replicas;
 mod retrain;
 mod runs;
@@ -57,6 +59,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+pub use backup::{Backup, BackupGaps};
 /// The reports of model servers.
 pub use bonfire_records::{Counts, FailedRequest, Quality, Report};
 pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
@@ -67,11 +70,11 @@ pub use ini::ini_section;
 pub use metrics::escape_label;
 pub use pools::{PoolConfig, read_pool_file};
 pub use retrain::{Retrainer, Retraining};
-pub use runs::copy_runs;
 pub use store::{
     RestoredStore, STORE_FILE, StoreFault, parse_store_address, restore_store, store_of,
 };
 pub use tls::AUTHORITY;
+pub use tokens::jobs::inherit_jobs;
 pub use tokens::rotation::rotate_token;
 pub use tokens::{
     NamedToken, Role, TokensError, WORKER_TOKEN, create_token, list_tokens, revoke_token,
@@ -175,6 +178,9 @@ impl Disk {
             tokens::open_worker_token(data.path(), token.authority(), tokens::system_time())
                 .inspect_err(|error| tracing::warn!(%error, "cannot create a token for workers"))
         });
+        if let Err(error) = tokens::jobs::inherit_if_copied(&data) {
+            tracing::warn!(%error, "cannot note which jobs of pools this directory has started");
+        }
         let blobs = LocalBlobs::open(&data.blobs())?;
         let runs = Runs::open(&data.runs())?;
         Ok(Disk {

@@ -7,10 +7,12 @@ mod process;
 mod site;
 mod slurm;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Now;
+use bonfire_domain::job::JOB_LABEL;
 use bonfire_domain::order::Order;
 use bonfire_domain::pool::{Pools, Reply, Request};
 use bonfire_domain::view::PoolDocument;
@@ -121,6 +123,7 @@ pub(crate) async fn run(
         context,
         tokens,
         calls: JoinSet::new(),
+        inherited: BTreeSet::new(),
         began: Instant::now(),
     };
     stop.run_until_cancelled(driver.run(channels)).await;
@@ -133,6 +136,8 @@ struct Driver {
     tokens: Tokens,
     /// Requests to clusters, each with the position of its pool.
     calls: JoinSet<(usize, Reply)>,
+    /// Jobs that came with a copy of a data directory. They may work for the original.
+    inherited: BTreeSet<String>,
     began: Instant,
 }
 
@@ -179,9 +184,11 @@ impl Driver {
     /// Takes over the stored jobs. Returns whether they could be read; if not, [`Tokens`] logs it.
     async fn adopt(&mut self) -> bool {
         let data = self.context.data.clone();
-        let Ok(Ok(stored)) = spawn_blocking(move || jobs::stored(&data)).await else {
+        let read = spawn_blocking(move || (jobs::stored(&data), jobs::inherited(&data)));
+        let Ok((Ok(stored), Ok(inherited))) = read.await else {
             return false;
         };
+        self.inherited = inherited;
         for (job, has_joined) in stored {
             self.pools.adopt(self.now(), &job, has_joined);
         }
@@ -196,8 +203,15 @@ impl Driver {
 
     async fn decide(&mut self) {
         let app = &self.context.app;
-        let read = app.read(|view| view.leader.map(|leader| leader.situation(view.cluster)));
-        let Ok(Some(situation)) = read.await else {
+        let read = app.read(|view| {
+            let connected = view.cluster.workers().filter(|w| view.is_connected(w.id()));
+            let jobs = connected.filter_map(|worker| worker.info.labels.get(JOB_LABEL).cloned());
+            Some((
+                view.leader?.situation(view.cluster),
+                jobs.collect::<Vec<_>>(),
+            ))
+        });
+        let Ok(Some((situation, connected))) = read.await else {
             return;
         };
         let decision = self.pools.decide(self.now(), &situation);
@@ -209,12 +223,33 @@ impl Driver {
             });
         }
         let (mut changes, mut starting) = (JobChanges::default(), Vec::new());
+        let own = connected
+            .into_iter()
+            .filter(|job| self.inherited.remove(job));
+        changes.joined.extend(own);
         for (pool, request) in decision.requests {
             let site = self.sites[pool].clone();
             match request {
                 Request::List => {
                     self.calls
                         .spawn(async move { (pool, Reply::Listed(site.list().await)) });
+                }
+                Request::Stop { job, .. } if self.inherited.contains(&job) => {
+                    tracing::warn!(
+                        job,
+                        "this job is left alone, because it was started from another copy of the data directory: if that fleet has ended, stop the job yourself"
+                    );
+                    let (last_lines, result) = (String::new(), Ok(()));
+                    self.calls.spawn(async move {
+                        (
+                            pool,
+                            Reply::Stopped {
+                                job,
+                                last_lines,
+                                result,
+                            },
+                        )
+                    });
                 }
                 Request::Stop { job, has_failed } => {
                     self.calls

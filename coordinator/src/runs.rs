@@ -2,7 +2,7 @@
 //!
 //! Changes that arrive together are committed together. They are acknowledged when they are stored.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -132,6 +132,15 @@ impl Runs {
         (self.stored.clone(), self.last_logged.clone())
     }
 
+    /// Index of the last log entry in the file of the database. 0 if its changes never went through a log.
+    pub(crate) async fn last_entry(&self) -> Result<u64, RunsError> {
+        self.read(|db| match db.table_exists(None, "stored")? {
+            true => Ok(last_stored(db)?),
+            false => Ok(0),
+        })
+        .await
+    }
+
     /// Waits until the database has all changes of the log.
     pub(crate) async fn catch_up(&self) {
         let mut stored = self.stored.clone();
@@ -178,14 +187,14 @@ impl Runs {
     pub(crate) async fn delete_unused_files(&self, age: Duration) {
         let files = self.files.clone();
         let deleted = self.read(move |db| {
-            let used: BTreeSet<String> = bonfire_records::digests(db)?.into_iter().collect();
+            let used = crate::references::files(db)?;
             let store_error = |error: StoreError| failed(error.to_string());
             for file in files.list().map_err(store_error)? {
                 let is_old = file.modified.elapsed().is_ok_and(|since| since >= age);
                 if is_old && file.part {
                     files.delete_part(file.digest);
-                } else if is_old && !used.contains(&file.digest.hex()) {
-                    files.delete(file.digest).map_err(store_error)?;
+                } else if is_old && !used.contains(&file.digest) {
+                    files.delete_older(file.digest, age).map_err(store_error)?;
                 }
             }
             Ok(())
@@ -250,11 +259,35 @@ impl Runs {
 ///
 /// # Errors
 /// It cannot be read, or the copy cannot be written.
-pub fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
+pub(crate) fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
     let reader = bonfire_records::open_reader(&from.join(DATABASE))?;
     let to = to.join(DATABASE).display().to_string();
     reader.execute("VACUUM INTO ?1", [to])?;
     Ok(())
+}
+
+/// Opens the database in a directory that no coordinator uses, and applies those of these log entries that it lacks.
+pub(crate) fn open_with_changes(
+    dir: &Path,
+    entries: &[(u64, Vec<u8>)],
+) -> Result<Connection, StartError> {
+    std::fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
+    let path = dir.join(DATABASE);
+    let mut writer = Writer {
+        connection: bonfire_records::open(&path).map_err(StartError::Runs)?,
+        path,
+        stored: watch::channel(0).0,
+    };
+    let mut writes = Vec::new();
+    for (index, entry) in entries {
+        let (_, write): (u64, Write) =
+            serde_json::from_slice(entry).map_err(|e| io_error(dir, e.into()))?;
+        writes.push((write, Some(*index)));
+    }
+    writer
+        .commit(&writes)
+        .map_err(|e| StartError::Runs(e.into()))?;
+    Ok(writer.connection)
 }
 
 /// State of the writing thread.

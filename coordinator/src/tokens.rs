@@ -57,6 +57,9 @@ pub struct NamedToken {
     /// For the token of a job: whether its worker has joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_joined: bool,
+    /// For the token of a job: it came with a copy of a data directory, and its worker has not connected since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_inherited: bool,
 }
 
 impl NamedToken {
@@ -207,6 +210,7 @@ pub fn create_token(
         expires,
         revoked: None,
         has_joined: false,
+        is_inherited: false,
     };
     change(data, |tokens| {
         if tokens.iter().any(|t| t.name == name && t.is_valid(now)) {

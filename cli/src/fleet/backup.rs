@@ -1,9 +1,9 @@
 //! `coordinator backup` and `restore`: a data directory as a single file, also while the coordinator is running.
 //!
-//! Metrics are copied first, then the log, then blobs, so that the copy has everything that its log refers to. Links keep the blobs from
-//! being deleted in the meantime. The copy of a growing log may end with an incomplete record, which the next start removes.
+//! While deletions wait, the log and the database of runs are copied at one moment. Metrics and blobs follow, so that the copy has everything
+//! that these refer to. Blobs are also linked before, because a coordinator of an earlier version does not wait with deleting them.
 //!
-//! Blobs in an object store are not part of a backup, because they may not fit on a disk.
+//! Blobs in an object store are not part of a backup, because they may not fit on a disk. The store keeps them for a time.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,7 +11,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use bonfire_coordinator::{RestoredStore, STORE_FILE, restore_store, store_of};
+use bonfire_coordinator::{
+    Backup, BackupGaps, RestoredStore, STORE_FILE, inherit_jobs, restore_store, store_of,
+};
 use bonfire_store::AtomicFile;
 use serde_json::json;
 
@@ -39,8 +41,7 @@ const NODES: &str = "nodes.json";
 const LOG: &str = "log";
 const TRACKER: &str = "tracker";
 const BLOBS: &str = "blobs";
-/// Runs of programs: a database, and a folder of files like [`BLOBS`].
-const RUNS: &str = "runs";
+/// Files of runs, in a folder like [`BLOBS`].
 const RUNS_FILES: &str = "runs/files";
 /// An empty file that is reserved for the log.
 const SPARE: &str = "spare.log";
@@ -68,7 +69,20 @@ pub fn backup(global: &Global, file: &Path) -> Outcome {
     };
     // On the same disk as the blobs, so that they can be linked.
     let (scratch, _lock) = scratch::create(&data.join("imports"))?;
-    let bytes = write(&data, &scratch.path().join("data"), file).map_err(failed)?;
+    let copy = scratch.path().join("data");
+    let gaps = copy_moment(&data, &copy).map_err(failed)?;
+    let bytes = write(&copy, file).map_err(failed)?;
+    if gaps.missing > 0 {
+        let files = text::count(gaps.missing as u64, "file");
+        note(&format!(
+            "warning: the backup lacks {files} that this coordinator does not have; with several coordinators, make it on the leader"
+        ));
+    }
+    if gaps.is_unannounced {
+        note(
+            "warning: the other coordinators may delete files of this backup from the store until this one runs in the current version and reaches the store",
+        );
+    }
     let file = file.display().to_string();
     let store = store_of(&data);
     print_result(
@@ -84,25 +98,45 @@ pub fn backup(global: &Global, file: &Path) -> Outcome {
     )
 }
 
-/// Writes the content of `data` to a file, using the temporary folder `copy`. Returns the size of the file.
-fn write(data: &Path, copy: &Path, file: &Path) -> io::Result<u64> {
-    for folder in [LOG, TRACKER, BLOBS] {
+/// Copies one moment of `data` to the folder `copy`.
+fn copy_moment(data: &Path, copy: &Path) -> io::Result<BackupGaps> {
+    let (mut backup, mut tries) = (Backup::begin(data)?, 1);
+    loop {
+        match copy_files(&backup, data, copy).and_then(|()| backup.finish(copy)) {
+            Err(_) if tries < TRIES_MAX => tries += 1,
+            result => return result,
+        }
+        fs::remove_dir_all(copy)?;
+    }
+}
+
+fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Result<()> {
+    for folder in [LOG, TRACKER, BLOBS, RUNS_FILES] {
         fs::create_dir_all(copy.join(folder))?;
     }
-    link_blobs(&data.join(BLOBS), &copy.join(BLOBS))?;
+    let link_all = || {
+        let mut folders = [BLOBS, RUNS_FILES]
+            .into_iter()
+            .filter(|folder| data.join(folder).exists());
+        folders.try_for_each(|folder| link_blobs(&data.join(folder), &copy.join(folder)))
+    };
+    link_all()?;
+    let journals = names(&data.join(TRACKER))?;
+    backup.copy_runs_with(copy, || copy_growing(&data.join(LOG), &copy.join(LOG)))?;
     copy_growing(&data.join(TRACKER), &copy.join(TRACKER))?;
-    copy_growing(&data.join(LOG), &copy.join(LOG))?;
-    link_blobs(&data.join(BLOBS), &copy.join(BLOBS))?;
-    if data.join(RUNS_FILES).exists() {
-        fs::create_dir_all(copy.join(RUNS_FILES))?;
-        link_blobs(&data.join(RUNS_FILES), &copy.join(RUNS_FILES))?;
-        bonfire_coordinator::copy_runs(&data.join(RUNS), &copy.join(RUNS))
-            .map_err(io::Error::other)?;
-        link_blobs(&data.join(RUNS_FILES), &copy.join(RUNS_FILES))?;
+    // A journal that is gone has become a segment, which the copy of the log may not know.
+    if !journals.is_subset(&names(&copy.join(TRACKER))?) {
+        return Err(keeps_changing(&data.join(TRACKER)));
     }
+    link_all()?;
     for name in FILES.iter().filter(|name| data.join(name).exists()) {
         fs::copy(data.join(name), copy.join(name))?;
     }
+    Ok(())
+}
+
+/// Packs a folder into a file. Returns the size of the file.
+fn write(copy: &Path, file: &Path) -> io::Result<u64> {
     let output = AtomicFile::create_private(file)?; // the token is in it
     let mut archive = tar::Builder::new(zstd::Encoder::new(output, COMPRESSION)?);
     archive.append_dir_all(".", copy)?;
@@ -161,10 +195,14 @@ fn copy_growing(from: &Path, to: &Path) -> io::Result<()> {
         fs::remove_dir_all(to)?;
         fs::create_dir(to)?;
     }
-    Err(io::Error::other(format!(
+    Err(keeps_changing(from))
+}
+
+fn keeps_changing(folder: &Path) -> io::Error {
+    io::Error::other(format!(
         "the files in {} keep changing: try again later, or stop the coordinator for the backup",
-        from.display()
-    )))
+        folder.display()
+    ))
 }
 
 pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
@@ -183,21 +221,27 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
             .create(&data)?;
         tar::Archive::new(zstd::Decoder::new(archive)?).unpack(&data)?;
         match data.join("format").exists() {
-            true => Ok(()),
+            true => inherit_jobs(&data).map_err(io::Error::other),
             false => Err(io::Error::other("it is not a backup of a fleet")),
         }
     };
-    if let Err(error) = unpack() {
+    let jobs = unpack().map_err(|error| {
         // The folder was empty or did not exist.
         let _ = fs::remove_dir_all(&data);
         let text = format!("cannot restore {}: {error}", file.display());
-        return Err(Failure::failed(text).hint(
+        Failure::failed(text).hint(
             "check that bonfire coordinator backup has written this file, and that the disk has enough space",
-        ));
-    }
+        )
+    })?;
     let attached = attach_store(&data, store).await.inspect_err(|_| {
         let _ = fs::remove_dir_all(&data);
     })?;
+    if !jobs.is_empty() {
+        note(&format!(
+            "the restored fleet leaves these jobs of pools alone, unless their workers connect to it: {}",
+            Vec::from_iter(jobs).join(", ")
+        ));
+    }
     let flags = match data.join(NODES).exists() {
         true => " --join ADDRESSES --anew",
         false => "",
@@ -212,7 +256,7 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
     {
         if missing > 0 {
             note(&format!(
-                "warning: {missing} files that the backup names are gone or damaged; usually these are checkpoints that were replaced after the backup"
+                "warning: {missing} files that the backup names are gone or damaged; a store keeps the files of a backup for limits.backup_keep_seconds"
             ));
         }
         with_store = format!(" with the store {address} ({copied} files copied)");

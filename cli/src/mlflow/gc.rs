@@ -12,7 +12,8 @@ pub async fn run(global: &Global, args: &Gc) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let seconds = args.older_than.unwrap_or_default().as_secs();
     let dry_run = args.dry_run;
-    let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}");
+    let backups = if args.backups { "&backups=true" } else { "" }; // earlier coordinators refuse it
+    let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}{backups}");
     let found: Value = link.api().json(Method::POST, &path, Value::Null).await?;
     print_result(&found, || summary(&found, dry_run))
 }
@@ -30,6 +31,22 @@ fn summary(found: &Value, dry_run: bool) -> String {
     if count("kept") > 0 {
         let kept = count("kept");
         summary += &format!("\nkept {kept} that a registered model or a sweep still needs");
+    }
+    let number = |field: &str| found["backups"][field].as_u64().unwrap_or(0);
+    if number("freed_bytes") > 0 {
+        let verb = if dry_run { "would free" } else { "freed" };
+        summary += &format!(
+            "\n{verb} {} that only backups needed",
+            text::bytes(number("freed_bytes"))
+        );
+    }
+    if number("bytes") > 0 {
+        let (bytes, backups) = (
+            text::bytes(number("bytes")),
+            text::count(number("count"), "backup"),
+        );
+        summary +=
+            &format!("\n{bytes} stay in the store for {backups}; bonfire gc --backups frees them");
     }
     summary
 }

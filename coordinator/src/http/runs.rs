@@ -10,11 +10,15 @@ use bonfire_records::{
     self as runs, ExperimentRow, Garbage, Keys, LifecycleStage, LoggedFile, RunList, Search, Write,
 };
 use http::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::{HttpError, document_error, error_response};
+use crate::auth::require;
 use crate::context::Context;
 use crate::documents::run_curves::{self, Wanted};
+use crate::janitor;
+use crate::permissions::Group;
+use crate::store::kept::BackupSpace;
 
 /// Number of runs in a page, unless the request names another.
 const PAGE_RUNS: usize = 100;
@@ -134,12 +138,25 @@ async fn curves(
 struct GarbageQuery {
     older_than_seconds: u64,
     dry_run: bool,
+    backups: bool,
+}
+
+#[derive(Serialize)]
+struct Removed {
+    #[serde(flatten)]
+    garbage: Garbage,
+    /// `None` without a store, or if it cannot be reached.
+    backups: Option<BackupSpace>,
 }
 
 async fn remove_garbage(
     State(context): State<Context>,
     Query(query): Query<GarbageQuery>,
-) -> Result<Json<Garbage>, Response> {
+) -> Result<Json<Removed>, Response> {
+    if query.backups {
+        let allowed = require(Group::Administer, "freeing the files of backups");
+        allowed.map_err(|error| error.response(true))?;
+    }
     let failed = |error| HttpError(error).into_response();
     // This marks the trials of deleted sweeps as deleted.
     let updated = context.trial_runs.update(&context, Duration::ZERO).await;
@@ -150,16 +167,41 @@ async fn remove_garbage(
     let age_ms = query.older_than_seconds.saturating_mul(1_000);
     let before = context.milliseconds().saturating_sub_unsigned(age_ms);
     let names = sweeps.clone();
-    let found = context
-        .runs
-        .read(move |db| runs::garbage(db, before, &names));
-    let found = found.await.map_err(failed)?;
+    let uploaded = janitor::uploads_finished(&context);
+    let garbage = context.runs.read(move |db| {
+        let mut garbage = runs::garbage(db, before, &names)?;
+        let of_models = runs::unused_model_files(db, uploaded)?;
+        garbage.bytes += of_models.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        Ok(garbage)
+    });
+    let garbage = garbage.await.map_err(failed)?;
     if !query.dry_run {
-        let write = Write::RemoveGarbage { before, sweeps };
+        let uploaded_before = Some(uploaded);
+        let write = Write::RemoveGarbage {
+            before,
+            sweeps,
+            uploaded_before,
+        };
         context.runs.write(write).await.map_err(failed)?;
         // A newer file may belong to an upload that is not yet recorded. It is deleted later.
         let age = context.limits.orphan_age();
         context.runs.delete_unused_files(age).await;
     }
-    Ok(Json(found))
+    let mut backups = None;
+    if let Some(store) = &context.store {
+        let give_up = query
+            .backups
+            .then(|| crate::tokens::system_time().0.saturating_sub(age_ms));
+        match store.backup_space(&context, give_up, query.dry_run).await {
+            Ok(space) => backups = Some(space),
+            Err(fault) if query.backups => {
+                return Err(super::stored_blobs::fault_response(store, &fault));
+            }
+            Err(_) => {}
+        }
+        if backups.is_some() && !query.dry_run {
+            janitor::collect(&context).await;
+        }
+    }
+    Ok(Json(Removed { garbage, backups }))
 }

@@ -26,7 +26,8 @@ use crate::auth::require;
 use crate::context::Context;
 use crate::permissions::Group;
 use crate::replicas::Replica;
-use crate::{deployments, hidden_addresses};
+use crate::store::Area;
+use crate::{deployments, hidden_addresses, references};
 
 /// Maximum size of a request. The servers have the same limit.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -120,9 +121,37 @@ async fn put(
         let (code, message) = (Code::Invalid, error.to_string());
         return Err(RunsError::from(Refusal { code, message }).into());
     }
+    let checking = context.blob_checks.begin().await;
+    check_new_blobs(&context, &new).await?;
     let write = Write::Serving(ServingWrite::Put(new));
     context.runs.write(write).await?;
+    drop(checking);
     show(State(context), Path(name)).await
+}
+
+/// Refuses a deployment if files for its retraining were deleted since they were uploaded.
+async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), RunsError> {
+    let known = context.runs.read(references::uncounted).await?;
+    for digest in references::of_deployment(new) {
+        if known.contains(&digest) {
+            continue;
+        }
+        let is_there = !context.app.is_condemned(digest)
+            && match &context.store {
+                // If the store is away, nothing is deleted there either.
+                Some(store) => !matches!(store.find(Area::Blobs, digest).await, Ok(None)),
+                None => context.blobs.size(digest).is_some(),
+            };
+        if !is_there {
+            let message = format!(
+                "the file {} for retraining has just been deleted: apply the deployment again",
+                digest.short()
+            );
+            let code = Code::Invalid;
+            return Err(Refusal { code, message }.into());
+        }
+    }
+    Ok(())
 }
 
 async fn delete(

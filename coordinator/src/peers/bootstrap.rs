@@ -148,6 +148,12 @@ pub(crate) fn is_joined(data: &Path) -> bool {
     data.join(FILE).exists()
 }
 
+/// Whether a data directory belongs to a group that has formed, and has other coordinators.
+pub(crate) fn has_others(data: &Path) -> bool {
+    let text = std::fs::read(data.join(FILE)).unwrap_or_default();
+    serde_json::from_slice::<Coordinators>(&text).is_ok_and(|nodes| nodes.addresses.len() > 1)
+}
+
 /// Stores the group.
 pub(super) fn store_nodes(data: &Path, nodes: &Coordinators) -> Result<(), StartError> {
     let path = data.join(FILE);

@@ -45,6 +45,8 @@ pub(super) async fn save(
     let (_, last) = disk.runs.progress();
     let (runs_entries, mut entries) = RunsEntries::new(last);
     let data = disk.data.path().to_path_buf();
+    // The database may be ahead of the log, as in backups of earlier versions. It would skip new entries with the indexes in between.
+    let in_database = disk.runs.last_entry().await.map_err(StartError::Runs)?;
     let change = tokio::task::spawn_blocking(move || -> Result<_, StartError> {
         let (_, recovered) = DiskLog::open(&data.join(LOG)).map_err(StartError::Log)?;
         let mut machine = ClusterMachine::new(Some(runs_entries));
@@ -57,7 +59,7 @@ pub(super) async fn save(
         let last_change = machine.change();
         let mut bytes = BytesMut::new();
         bytes.put_u64(last_change.map_or(generation, |(_, change)| change.generation));
-        bytes.put_u64(last_change.map_or(last, |(index, _)| index));
+        bytes.put_u64(last_change.map_or(last.max(in_database), |(index, _)| index));
         bytes.put_slice(&machine.capture()());
         write_private(&data.join(FILE), &bytes)?;
         Ok(last_change.map(|(_, change)| change.clone()))

@@ -9,6 +9,7 @@ use bonfire_store::LocalBlobs;
 use super::replicator::{BlobStore, Replicator};
 use crate::Disk;
 use crate::app::App;
+use crate::references::References;
 use crate::runs::Runs;
 
 /// Minimum time between two checks.
@@ -57,25 +58,21 @@ impl BlobStores {
         &self,
         cluster: Cluster,
     ) -> Result<[(BlobStore, MissingBlobs); 2], String> {
+        let used = References::read(cluster, &self.runs).await;
+        let mut used = used.map_err(|e| e.to_string())?;
         if self.has_object_store {
-            let segments = cluster.library().segments().values();
-            let missing = missing_from(&self.blobs, segments.map(|blob| blob.digest));
-            return Ok([(BlobStore::Fleet, missing), (BlobStore::Runs, Vec::new())]);
+            used.blobs.clear();
+            used.files.clear();
         }
-        let referenced_digests = self.runs.read(bonfire_records::digests).await;
-        let referenced_digests = referenced_digests.map_err(|e| e.to_string())?;
         let (blobs, files) = (self.blobs.clone(), self.runs.files().clone());
         let result = tokio::task::spawn_blocking(move || {
-            let referenced = cluster.library().blobs().referenced();
-            let logged = referenced_digests
-                .iter()
-                .filter_map(|hex| Digest::parse(hex));
+            let of_fleet = used.segments.into_iter().chain(used.blobs);
             [
+                (BlobStore::Fleet, missing_from(&blobs, of_fleet)),
                 (
-                    BlobStore::Fleet,
-                    missing_from(&blobs, referenced.map(|(d, _)| *d)),
+                    BlobStore::Runs,
+                    missing_from(&files, used.files.into_iter()),
                 ),
-                (BlobStore::Runs, missing_from(&files, logged)),
             ]
         });
         result.await.map_err(|e| e.to_string())

@@ -43,7 +43,7 @@ use crate::metrics::Metrics;
 use crate::tracker::merge;
 use crate::{Disk, RunError, StartError, bind, log_listening};
 
-pub(crate) use bootstrap::{Coordinators, is_joined};
+pub(crate) use bootstrap::{Coordinators, has_others, is_joined};
 pub(crate) use first_snapshot::has_log;
 use forwarding::forward;
 pub(crate) use full_disk::hand_over_when_full;
@@ -86,6 +86,8 @@ impl Node {
         }
         let exchanging = access::exchange_regularly(self.peer_server.clone(), self.disk.clone());
         let _exchanging = AbortOnDropHandle::new(tokio::spawn(exchanging));
+        let publishing = crate::store::kept::publish_regularly(self.disk.store.clone());
+        let _publishing = AbortOnDropHandle::new(tokio::spawn(publishing));
         loop {
             let (nodes, token) = (self.peer_server.nodes(), self.disk.tokens.fleet());
             let result = self.run_role(&nodes, &token, shutdown).await;
@@ -330,6 +332,8 @@ impl Node {
         }
         let journals = self.peer_server.journals();
         journals.set_closed(true);
+        // The database refers to blobs, too.
+        self.disk.runs.catch_up().await;
         let stores = BlobStores::of(&self.disk);
         let unavailable = stores.fetch_missing(app, replicator).await?;
         // Only blobs that a majority has are acknowledged. So a blob is lost if half of the other coordinators lack it, too. In a new

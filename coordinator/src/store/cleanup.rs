@@ -1,7 +1,7 @@
 //! Deletes objects. The order is always the same: list, confirm that this coordinator still leads, delete the listed names. So a deletion
 //! that is delayed, even beyond a change of the leader, cannot hit a later upload.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bonfire_domain::Digest;
@@ -9,9 +9,10 @@ use bonfire_domain::Digest;
 use super::objects::Copies;
 use super::{Area, FOUND_VALID, LISTINGS_MAX, Store, StoreFault, in_parallel};
 use crate::context::Context;
+use crate::references::References;
 
 impl Store {
-    /// Deletes all copies of those blobs that are condemned.
+    /// Deletes all copies of those blobs that are condemned. Those that a backup keeps stay, and become orphans.
     pub(crate) async fn delete_condemned(
         &self,
         context: &Context,
@@ -30,8 +31,11 @@ impl Store {
         });
         let condemned = condemned.await.map_err(StoreFault::unavailable)?;
         let mut names = Vec::new();
-        for (_, copies) in condemned {
-            names.extend(copies.into_names());
+        let kept = self.kept(context).await?;
+        for (digest, copies) in condemned {
+            if !kept.has(Area::Blobs, &digest) {
+                names.extend(copies.into_names());
+            }
         }
         self.delete(Area::Blobs, digests, names).await
     }
@@ -51,12 +55,17 @@ impl Store {
         let old = context.milliseconds().saturating_sub_unsigned(age_ms);
 
         let files = self.list(Area::Files).await?;
-        let used = context.runs.read(bonfire_records::digests).await;
-        let used = BTreeSet::from_iter(used.map_err(StoreFault::unavailable)?);
+        let blobs = self.list(Area::Blobs).await?;
+        let cluster = context.app.snapshot().await;
+        let cluster = cluster.map_err(StoreFault::unavailable)?;
+        let used = References::read(cluster.clone(), &context.runs).await;
+        let used = used.map_err(StoreFault::unavailable)?;
+        let kept = self.kept(context).await?;
+        let is_needed = |area, digest: &Digest| used.has(area, digest) || kept.has(area, digest);
         let (mut digests, mut names) = (Vec::new(), Vec::new());
         for (digest, copies) in files {
             let before = names.len();
-            if used.contains(&digest.hex()) {
+            if is_needed(Area::Files, &digest) {
                 names.extend(copies.into_surplus(Area::Files, old));
             } else if copies.is_older(old) && !self.is_wanted(Area::Files, digest, age) {
                 // No log entry is needed, because each upload of a file writes a new copy.
@@ -66,14 +75,11 @@ impl Store {
         }
         self.delete(Area::Files, &digests, names).await?;
 
-        let blobs = self.list(Area::Blobs).await?;
-        let cluster = context.app.snapshot().await;
-        let cluster = cluster.map_err(StoreFault::unavailable)?;
         let references = cluster.library().blobs();
         let (mut digests, mut names, mut orphans) = (Vec::new(), Vec::new(), Vec::new());
         for (digest, copies) in blobs {
             let before = names.len();
-            if references.is_referenced(&digest) {
+            if is_needed(Area::Blobs, &digest) {
                 names.extend(copies.into_surplus(Area::Blobs, old));
             } else if copies.is_older(old)
                 && !references.is_condemned(&digest)
@@ -83,6 +89,7 @@ impl Store {
             }
             digests.extend((names.len() > before).then_some(digest));
         }
+        names.extend(kept.expired);
         self.delete(Area::Blobs, &digests, names).await?;
         orphans.retain(|digest| !self.is_wanted(Area::Blobs, *digest, age));
         Ok(orphans)
@@ -99,7 +106,7 @@ impl Store {
     }
 
     /// Deletes listed objects, which belong to these blobs.
-    async fn delete(
+    pub(super) async fn delete(
         &self,
         area: Area,
         digests: &[Digest],

@@ -11,7 +11,7 @@ use http::{HeaderName, HeaderValue, Method};
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
 use object_store::signer::SignedUrlOptions;
-use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion};
 use tokio_stream::{Stream, StreamExt};
 
 use super::objects::Object;
@@ -28,7 +28,7 @@ const SIGNED_FOR: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of objects that are deleted with one request.
 const DELETE_MAX: usize = 1_000;
 /// Name of the object with which the rights are tested.
-const PROBE: &str = "probe";
+pub(super) const PROBE: &str = "probe";
 const PROBE_ATTEMPTS: u32 = 6;
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
 /// Parts of the errors that waiting does not solve.
@@ -174,13 +174,25 @@ impl Client {
 
     /// Reads a small object. `None` if the bucket has none with this name.
     pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreFault> {
+        Ok(self.get_with_version(name).await?.map(|(bytes, _)| bytes))
+    }
+
+    /// Like [`Client::get`], with the version for [`Client::replace`].
+    pub(super) async fn get_with_version(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Bytes, UpdateVersion)>, StoreFault> {
         let path = self.path(name)?;
         let read = async {
-            match self.bucket.store.get(&path).await {
-                Ok(found) => found.bytes().await.map(Some),
-                Err(error) if is_missing_object(&error) => Ok(None),
-                Err(error) => Err(error),
-            }
+            let found = match self.bucket.store.get(&path).await {
+                Err(error) if is_missing_object(&error) => return Ok(None),
+                found => found?,
+            };
+            let (e_tag, version) = (found.meta.e_tag.clone(), found.meta.version.clone());
+            Ok(Some((
+                found.bytes().await?,
+                UpdateVersion { e_tag, version },
+            )))
         };
         self.call("read from", TIMEOUT, read).await
     }
@@ -208,19 +220,36 @@ impl Client {
         self.call("write to", timeout, put).await.map(drop)
     }
 
-    /// Writes an object, unless it exists. Returns whether it did.
-    pub(super) async fn create(&self, name: &str, content: Bytes) -> Result<bool, StoreFault> {
+    /// Writes an object if it still has this version, or with `None` if it does not exist. Returns whether it did.
+    pub(super) async fn replace(
+        &self,
+        name: &str,
+        content: Bytes,
+        version: Option<UpdateVersion>,
+    ) -> Result<bool, StoreFault> {
         let (path, store) = (self.path(name)?, &self.bucket.store);
-        let create = async {
-            let created = store.put_opts(&path, content.clone().into(), PutMode::Create.into());
-            match created.await {
+        let mode = match version {
+            None => PutMode::Create,
+            Some(UpdateVersion {
+                e_tag: None,
+                version: None,
+            }) => PutMode::Overwrite,
+            Some(version) => PutMode::Update(version),
+        };
+        let replace = async {
+            match store
+                .put_opts(&path, content.clone().into(), mode.into())
+                .await
+            {
                 Ok(_) => Ok(true),
-                Err(Error::AlreadyExists { .. }) => Ok(false),
-                // Not all stores know conditions.
-                Err(_) => store.put(&path, content.into()).await.map(|_| true),
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
+                Err(error) if lacks_conditions(&error) => {
+                    store.put(&path, content.into()).await.map(|_| true)
+                }
+                Err(error) => Err(error),
             }
         };
-        self.call("write to", TIMEOUT * 2, create).await
+        self.call("write to", TIMEOUT * 2, replace).await
     }
 
     pub(super) async fn rename(&self, from: &str, to: &str) -> Result<(), StoreFault> {
@@ -316,6 +345,19 @@ fn kind_of(error: &str) -> FaultKind {
         true => FaultKind::Denied,
         false => FaultKind::Unavailable,
     }
+}
+
+/// Whether a store has refused a request because it knows no conditions.
+fn lacks_conditions(error: &Error) -> bool {
+    let text = error.to_string();
+    let is_refused = ["400 Bad Request", "501 Not Implemented"]
+        .iter()
+        .any(|status| text.contains(status));
+    is_refused
+        || matches!(
+            error,
+            Error::NotImplemented { .. } | Error::NotSupported { .. }
+        )
 }
 
 /// Whether an object is missing, and not the whole bucket.

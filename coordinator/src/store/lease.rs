@@ -1,19 +1,29 @@
 //! The leader's hold on the prefix: it checks the marker before it uses the store, and renews it while it leads.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::OnceCell;
 
 use super::client::{Client, FaultKind, StoreFault};
 use super::owner::{Attachment, Marker, Position, Record, no_marker, superseded};
+use super::{kept, stamps};
 use crate::app::App;
 use crate::clock::Clock;
 use crate::context::Context;
 use crate::health::{Health, Notice};
+use crate::references::References;
+use crate::runs::Runs;
 
 /// Time between two renewals of the marker. They also show when the store is away.
-pub(super) const RENEW_PAUSE: Duration = Duration::from_secs(10);
+const RENEW_PAUSE: Duration = Duration::from_secs(10);
+/// The same while blobs are uploaded, so that a copy of the data directory which lacks them is soon outdated.
+const BUSY_RENEW_PAUSE: Duration = Duration::from_secs(1);
+/// A fleet has ended if its marker does not change for this long.
+pub(super) const SILENCE: Duration = RENEW_PAUSE.saturating_mul(3);
+/// How often a renewal reads the marker again if it has changed before it was written.
+const RENEW_ATTEMPTS: usize = 3;
 /// Time for the last write of the marker at a shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -21,6 +31,9 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct LeaseParts {
     pub(crate) attachment: Attachment,
     pub(crate) app: App,
+    pub(crate) runs: Runs,
+    /// Whether other coordinators have elected this one.
+    pub(crate) has_others: bool,
     pub(crate) health: Health,
     pub(crate) clock: Clock,
     /// The generation of the group of coordinators; 0 for a single one.
@@ -34,6 +47,8 @@ pub(super) struct Lease {
     client: OnceCell<Client>,
     /// Set while it is not any more.
     lost: Mutex<Option<StoreFault>>,
+    /// Blobs were uploaded since the last renewal.
+    has_uploads: AtomicBool,
 }
 
 impl Lease {
@@ -42,7 +57,12 @@ impl Lease {
             parts,
             client: OnceCell::new(),
             lost: Mutex::default(),
+            has_uploads: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn note_upload(&self) {
+        self.has_uploads.store(true, Ordering::Relaxed);
     }
 
     /// The client, if the prefix belongs to this fleet.
@@ -62,8 +82,11 @@ impl Lease {
     }
 
     /// Checks that the prefix belongs to this fleet, and that this coordinator still leads. `None`: there is no marker yet.
-    pub(super) async fn confirm(&self, client: &Client) -> Result<Option<Position>, StoreFault> {
-        let confirmed = self.read_position(client).await;
+    pub(super) async fn confirm(
+        &self,
+        client: &Client,
+    ) -> Result<Option<(Marker, Position)>, StoreFault> {
+        let confirmed = self.read_marker(client).await;
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         match &confirmed {
             Ok(_) => *lost = None,
@@ -75,9 +98,9 @@ impl Lease {
         confirmed
     }
 
-    async fn read_position(&self, client: &Client) -> Result<Option<Position>, StoreFault> {
+    async fn read_marker(&self, client: &Client) -> Result<Option<(Marker, Position)>, StoreFault> {
         let (record, app) = (self.parts.attachment.record(), &self.parts.app);
-        // The marker is read first, so that its position cannot be a later one of this log.
+        // The marker is read first, so that this fleet already has its stamp if it wrote it.
         let Some(marker) = Marker::read(client).await? else {
             let has_blobs = app.read(|view| {
                 let library = view.cluster.library();
@@ -93,7 +116,12 @@ impl Lease {
         let index = app.read(|view| view.cluster.applied().0).await;
         let index = index.map_err(StoreFault::unavailable)?;
         let position = (self.parts.generation, index);
-        if position < marker.position {
+        if let Some(stamp) = marker.stamp {
+            let known = stamps::read(&self.parts.runs).await;
+            if !known.map_err(StoreFault::unavailable)?.contains(&stamp) {
+                return Err(superseded(&record.address));
+            }
+        } else if position < marker.position {
             let fault = superseded(&record.address);
             // Each start adds to the log, so without this, repeated starts would catch up.
             let owner = record.owner ^ 1;
@@ -101,18 +129,63 @@ impl Lease {
             disowned.map_err(StoreFault::unavailable)?;
             return Err(fault);
         }
-        Ok(Some(position))
+        if self.takes_over(&marker) && !self.parts.attachment.has_ended(&marker)? {
+            return Err(StoreFault::unavailable(format!(
+                "the last coordinator of the store {} was not shut down: waiting {} s to see that it has ended",
+                record.address,
+                SILENCE.as_secs()
+            )));
+        }
+        Ok(Some((marker, position)))
+    }
+
+    /// Whether this data directory is about to take the prefix from one that may still be used.
+    fn takes_over(&self, marker: &Marker) -> bool {
+        let is_first = !self.client.initialized() && !self.parts.has_others;
+        is_first && self.parts.attachment.is_from_elsewhere(marker)
     }
 
     async fn renew(&self, client: &Client, is_running: bool) -> Result<(), StoreFault> {
-        let position = self.confirm(client).await?;
-        let now = i64::try_from(self.parts.clock.wall().0).unwrap_or(i64::MAX);
-        let (record, running) = (self.parts.attachment.record(), is_running.then_some(now));
-        let marker = Marker::new(&record, position.unwrap_or_default(), running);
-        match position {
-            Some(_) => marker.write(client).await,
-            None => marker.create(client).await,
+        let LeaseParts {
+            attachment,
+            app,
+            runs,
+            clock,
+            ..
+        } = &self.parts;
+        for _ in 0..RENEW_ATTEMPTS {
+            let (before, position) = self.confirm(client).await?.unzip();
+            if before
+                .as_ref()
+                .is_some_and(|before| self.takes_over(before))
+            {
+                // This directory may have been copied after the last renewal, and before the last uploads.
+                let cluster = app.snapshot().await.map_err(StoreFault::unavailable)?;
+                let known = References::read(cluster, runs).await;
+                kept::keep_unknown(client, &known.map_err(StoreFault::unavailable)?).await?;
+            }
+            let now = i64::try_from(clock.wall().0).unwrap_or(i64::MAX);
+            let running = is_running.then_some(now);
+            let mut marker =
+                Marker::new(&attachment.record(), position.unwrap_or_default(), running);
+            marker.lock.clone_from(&attachment.lock);
+            // JSON has 53 bits in many programs.
+            let new = getrandom::u64().map_err(StoreFault::unavailable)? >> 11;
+            let current = before.as_ref().and_then(|before| before.stamp);
+            marker.stamp = match stamps::add(runs, new, current).await {
+                Ok(()) => Some(new),
+                Err(error) if self.parts.has_others => return Err(StoreFault::unavailable(error)),
+                // On a full disk, the marker must still show that the fleet runs.
+                Err(_) => current,
+            };
+            if marker.replace(client, before.as_ref()).await? {
+                return Ok(());
+            }
         }
+        Err(StoreFault::unavailable(format!(
+            "the owner of the store {} keeps changing",
+            client.address
+        )))
     }
 
     /// Shows a problem as the reason why trials are delayed.
@@ -124,8 +197,13 @@ impl Lease {
     }
 
     async fn renew_regularly(&self) {
+        let mut last = Instant::now();
         loop {
-            tokio::time::sleep(RENEW_PAUSE).await;
+            tokio::time::sleep(BUSY_RENEW_PAUSE).await;
+            if !self.has_uploads.swap(false, Ordering::Relaxed) && last.elapsed() < RENEW_PAUSE {
+                continue;
+            }
+            last = Instant::now();
             let renewed = match self.client.get() {
                 Some(client) => self.renew(client, true).await,
                 None if self.parts.attachment.client.is_some() => self.client().await.map(drop),
@@ -146,9 +224,11 @@ pub(crate) async fn hold(context: Context) {
     tokio::select! {
         () = context.stop.cancelled() => {}
         () = lease.renew_regularly() => {}
+        // Each coordinator of a group does this anyway.
+        () = kept::publish_regularly(Some(lease.parts.attachment.clone())), if context.nodes.is_none() => {}
     }
     // With several coordinators, another one may already lead.
-    if let (Some(client), None) = (lease.client.get(), &context.nodes) {
+    if let (Some(client), false) = (lease.client.get(), lease.parts.has_others) {
         // If this fails, a restore waits to see that the marker does not change.
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, lease.renew(client, false)).await;
     }

@@ -5,10 +5,12 @@
 
 mod cleanup;
 mod client;
+pub(crate) mod kept;
 mod lease;
 mod objects;
 mod owner;
 mod restore;
+mod stamps;
 mod transfer;
 
 use std::collections::HashMap;
@@ -63,6 +65,8 @@ struct Known {
     blobs: HashMap<(Area, Digest), KnownBlob>,
     /// Rises after each deletion, so that the result of an earlier listing is not remembered.
     deletions: u64,
+    /// What backups keep.
+    lists: kept::Lists,
 }
 
 #[derive(Default)]
@@ -159,6 +163,9 @@ impl Store {
     }
 
     fn note_wanted(&self, area: Area, digest: Digest) {
+        if let Some(lease) = self.lease() {
+            lease.note_upload();
+        }
         self.known().blobs.entry((area, digest)).or_default().wanted = Some(Instant::now());
     }
 

@@ -1,17 +1,20 @@
 //! Makes sure that only one fleet uses a prefix, because a fleet deletes all blobs there that it does not know.
 //!
-//! The data directory has a [`Record`] with a random id, and the prefix a [`Marker`] with the same id. The leader regularly notes in the
-//! marker how far the log has come. So an older copy of the data directory is refused, too.
+//! The data directory has a [`Record`] with a random id, and the prefix a [`Marker`] with the same id. The leader regularly writes a new
+//! stamp into the marker. So a copy of the data directory is refused, too, if the original runs or has gone on (decision 0032).
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_proto::Token;
+use object_store::UpdateVersion;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Client, FaultKind, StoreFault};
-use super::objects::Area;
+use super::client::{Client, FaultKind, PROBE, StoreFault};
+use super::lease::SILENCE;
+use super::objects::{Area, Object};
 use crate::config::CoordinatorConfig;
 use crate::data_dir::{io_error, require_store_support, write_private};
 use crate::{Disk, StartError, peers};
@@ -94,7 +97,17 @@ pub(super) type Position = (u64, u64);
 pub(super) struct Marker {
     pub(super) fleet: String,
     pub(super) owner: u64,
+    /// Only decides if there is no stamp.
     pub(super) position: Position,
+    /// The number that the leader has stored last. `None` after a restore, and if an earlier version wrote the marker.
+    #[serde(default)]
+    pub(super) stamp: Option<u64>,
+    /// The `DataDir::lock_id` of that leader.
+    #[serde(default)]
+    pub(super) lock: Option<String>,
+    /// The version of the object, when it was read.
+    #[serde(skip)]
+    version: Option<UpdateVersion>,
     /// When a running leader wrote it, in milliseconds since 1970. `None` after a shutdown.
     pub(super) running: Option<i64>,
 }
@@ -105,36 +118,38 @@ impl Marker {
             fleet: record.fleet.clone(),
             owner: record.owner,
             position,
+            stamp: None,
+            lock: None,
+            version: None,
             running,
         }
     }
 
     pub(super) async fn read(client: &Client) -> Result<Option<Marker>, StoreFault> {
-        let Some(text) = client.get(MARKER).await? else {
+        let Some((text, version)) = client.get_with_version(MARKER).await? else {
             return Ok(None);
         };
-        serde_json::from_slice(&text).map_err(|error| {
+        let marker: Marker = serde_json::from_slice(&text).map_err(|error| {
             let address = &client.address;
             not_ours(format!(
                 "{address}/{MARKER} is damaged or from another program ({error}): choose another prefix"
             ))
-        })
+        })?;
+        let version = Some(version);
+        Ok(Some(Marker { version, ..marker }))
     }
 
-    pub(super) async fn write(&self, client: &Client) -> Result<(), StoreFault> {
-        client.put(MARKER, self.encode()?).await
-    }
-
-    /// Takes a prefix that has no marker.
-    pub(super) async fn create(&self, client: &Client) -> Result<(), StoreFault> {
-        check_unused(client).await?;
-        if client.create(MARKER, self.encode()?).await? {
-            return Ok(());
+    /// Takes the place of the marker that was read before, or takes an empty prefix. Returns false if somebody else has written first.
+    pub(super) async fn replace(
+        &self,
+        client: &Client,
+        before: Option<&Marker>,
+    ) -> Result<bool, StoreFault> {
+        if before.is_none() {
+            check_unused(client).await?;
         }
-        match Marker::read(client).await? {
-            Some(found) if found.owner == self.owner => Ok(()),
-            _ => Err(other_fleet(&client.address)),
-        }
+        let version = before.and_then(|before| before.version.clone());
+        client.replace(MARKER, self.encode()?, version).await
     }
 
     fn encode(&self) -> Result<bytes::Bytes, StoreFault> {
@@ -168,31 +183,51 @@ pub(super) fn superseded(address: &str) -> StoreFault {
     ))
 }
 
+pub(super) fn still_runs(address: &str) -> StoreFault {
+    not_ours(format!(
+        "the fleet still runs with the store {address}: stop it, or restore a backup into another prefix with --store"
+    ))
+}
+
 pub(super) fn no_marker(address: &str) -> StoreFault {
     not_ours(format!(
         "the store {address} lacks this fleet's object {MARKER}: check that the environment names the right server (such as AWS_ENDPOINT), and that the bucket was not emptied"
     ))
 }
 
-/// Refuses a prefix that has blobs although it has no marker.
+/// Refuses a prefix that has files although it has no marker.
 async fn check_unused(client: &Client) -> Result<(), StoreFault> {
-    let mut objects = Vec::new();
-    for area in Area::ALL {
-        client.list_page(area.folder(), None, &mut objects).await?;
-    }
-    match objects.first() {
-        None => Ok(()),
-        Some(object) => Err(not_ours(format!(
-            "the store {} is not empty, it has {}: choose another prefix",
-            client.address, object.name
-        ))),
+    // Some stores list folders as empty objects.
+    let is_file = |object: &&Object| {
+        let is_blob = Area::ALL
+            .iter()
+            .any(|area| object.name.starts_with(area.folder()));
+        (object.bytes > 0 || is_blob) && ![PROBE, MARKER].contains(&object.name.as_str())
+    };
+    let (mut objects, mut page) = (Vec::new(), None);
+    loop {
+        // A page may be empty although more follow.
+        page = client.list_page("", page, &mut objects).await?;
+        if let Some(object) = objects.iter().find(is_file) {
+            return Err(not_ours(format!(
+                "the store {} is not empty, it has {}: choose another prefix",
+                client.address, object.name
+            )));
+        }
+        if page.is_none() {
+            return Ok(());
+        }
     }
 }
 
 /// The store of an open data directory. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Attachment {
-    data: PathBuf,
+    pub(super) data: PathBuf,
+    /// See `DataDir::lock_id`.
+    pub(super) lock: Option<String>,
+    /// The marker of a leader elsewhere that was not shut down, and when it was first read.
+    watched: Arc<Mutex<Option<(Marker, Instant)>>>,
     record: Arc<Mutex<Record>>,
     /// `None` in a command that may not need the store, and then needs no credentials.
     pub(super) client: Option<Client>,
@@ -219,13 +254,25 @@ impl Attachment {
                 Record::new(address, &disk.tokens.fleet())?
             }
         };
-        let mut client = None;
+        let mut attachment = Attachment {
+            data: data.to_owned(),
+            lock: disk.data.lock_id(),
+            watched: Arc::default(),
+            record: Arc::new(Mutex::new(record.clone())),
+            client: None,
+        };
         if !config.for_command || config.store.is_some() {
             let opened = Client::open(&record.address).await?;
             // It gets the id of the owner from the other coordinators.
             let is_joining = !config.join.is_empty() && !peers::has_log(data);
             let is_known = stored.as_ref() == Some(&record);
-            match check(&opened, &record, stored.as_ref(), is_joining).await {
+            // In a group, the election shows that the previous leader has ended.
+            let is_elected = is_joining || (peers::has_others(data) && !config.anew);
+            let mut checked = check(&opened, &record, stored.as_ref(), is_joining).await;
+            if checked.is_ok() && !is_elected {
+                checked = attachment.wait_for_previous(&opened).await;
+            }
+            match checked {
                 Err(error) if is_known && error.kind == FaultKind::Unavailable => {
                     tracing::warn!(%error, "starting without the store");
                 }
@@ -234,13 +281,44 @@ impl Attachment {
             if !is_known {
                 record.write(data)?;
             }
-            client = Some(opened);
+            attachment.client = Some(opened);
         }
-        Ok(Some(Attachment {
-            data: data.to_owned(),
-            record: Arc::new(Mutex::new(record)),
-            client,
-        }))
+        Ok(Some(attachment))
+    }
+
+    async fn wait_for_previous(&self, client: &Client) -> Result<(), StoreFault> {
+        while let Some(marker) = Marker::read(client).await? {
+            if self.has_ended(&marker)? {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a leader in another directory, or before a restart of this machine, wrote the marker and was not shut down.
+    pub(super) fn is_from_elsewhere(&self, marker: &Marker) -> bool {
+        marker.running.is_some() && (self.lock.is_none() || marker.lock != self.lock)
+    }
+
+    /// Whether the leader that wrote the marker has ended. If only the time can show that, call this regularly with the current marker.
+    ///
+    /// # Errors
+    /// That leader still runs.
+    pub(super) fn has_ended(&self, marker: &Marker) -> Result<bool, StoreFault> {
+        if !self.is_from_elsewhere(marker) {
+            return Ok(true);
+        }
+        let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let (first, since) = watched.get_or_insert_with(|| {
+            let seconds = SILENCE.as_secs();
+            tracing::info!("the last coordinator of the store was not shut down: waiting {seconds} s to see that it has ended");
+            (marker.clone(), Instant::now())
+        });
+        match first == marker {
+            true => Ok(since.elapsed() >= SILENCE),
+            false => Err(still_runs(&self.record().address)),
+        }
     }
 
     pub(crate) fn record(&self) -> Record {

@@ -4,27 +4,24 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bonfire_consensus::DiskLog;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_store::LocalBlobs;
 
 use super::client::Client;
-use super::lease::RENEW_PAUSE;
-use super::owner::{Marker, Record, no_marker, not_ours, other_fleet};
+use super::kept::{self, Kept};
+use super::lease::SILENCE;
+use super::owner::{Marker, Record, no_marker, not_ours, other_fleet, still_runs};
 use super::{Access, Area, FaultKind, Store, StoreFault, in_parallel};
-use crate::app::ClusterMachine;
 use crate::data_dir::{DataDir, TOKEN, read_token};
-use crate::runs::{DATABASE, FILES};
-use crate::{RunError, StartError};
+use crate::runs::FILES;
+use crate::{StartError, backup};
 
 /// Number of blobs that are copied at a time.
 const COPIES_MAX: usize = 8;
 /// How long the copy of a blob waits for a store that is away.
 const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// A fleet has ended if its marker does not change for this long.
-const SILENCE: Duration = RENEW_PAUSE.saturating_mul(3);
 
 /// The result of [`restore_store`].
 #[derive(Debug)]
@@ -70,8 +67,8 @@ pub async fn restore_store(
         record.fleet.clone_from(&before.fleet);
     }
     let client = Client::open(address).await?;
-    let marker = Marker::read(&client).await?;
-    match &marker {
+    let mut marker = Marker::read(&client).await?;
+    match &mut marker {
         Some(marker) if marker.fleet != record.fleet => return Err(other_fleet(address).into()),
         Some(marker) => wait_until_stopped(&client, marker, &mut progress).await?,
         None if old_address == Some(address) => return Err(no_marker(address).into()),
@@ -80,11 +77,13 @@ pub async fn restore_store(
     client.check_rights().await?;
 
     let store = Store::new(Access::Offline(client.clone()));
-    let (named, segments) = named_blobs(&dir)?;
-    let (needed, newer) = compare(&store, named).await?;
+    let (_, references) = backup::replay(dir.path())?;
+    let mut kept = Kept::read(&client, u64::MAX, &kept::Lists::new()).await?;
+    let earlier = kept.take_until(kept::time_of_backup(data));
+    let (needed, newer) = compare(&store, references.storable().collect(), &earlier).await?;
     if target.is_none() && newer > 0 {
         return Err(not_ours(format!(
-            "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
+            "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
         )).into());
     }
     let source = match old_address {
@@ -100,9 +99,15 @@ pub async fn restore_store(
         }
     };
     let own = Marker::new(&record, (0, 0), None);
-    match marker {
-        Some(_) => own.write(&client).await?,
-        None => own.create(&client).await?,
+    if newer > 0 && old_address == Some(address) {
+        kept::keep_unknown(&client, &references).await?;
+    }
+    if !own.replace(&client, marker.as_ref()).await? {
+        return Err(still_runs(address).into());
+    }
+    if old_address != Some(address) {
+        // The backup needs its blobs in the old store. Usually there is a list of them.
+        let _ = std::fs::remove_dir_all(data.join(kept::FOLDER));
     }
 
     let (total, mut copied, mut missing) = (needed.len() as u64, 0, 0);
@@ -119,7 +124,7 @@ pub async fn restore_store(
     if let Source::Disk { blobs, files } = source {
         for local in [blobs, files] {
             for blob in local.list()? {
-                if !segments.contains(&blob.digest) {
+                if !references.segments.contains(&blob.digest) {
                     local.delete(blob.digest)?;
                 }
             }
@@ -135,7 +140,7 @@ pub async fn restore_store(
 /// Refuses a prefix whose fleet still runs. If it was not shut down, only the time shows that.
 async fn wait_until_stopped(
     client: &Client,
-    marker: &Marker,
+    marker: &mut Marker,
     progress: &mut impl FnMut(&'static str, u64, u64),
 ) -> Result<(), StoreFault> {
     let seconds = marker.running.map_or(0, |_| SILENCE.as_secs());
@@ -143,50 +148,30 @@ async fn wait_until_stopped(
         progress("checking that the fleet has ended", second, seconds);
         tokio::time::sleep(Duration::from_secs(1)).await;
         match Marker::read(client).await? {
-            Some(now) if now.running.is_none() => break,
-            Some(now) if now != *marker => {
-                return Err(not_ours(format!(
-                    "the fleet still runs with the store {}: stop it, or restore into another prefix with --store",
-                    client.address
-                )));
+            Some(now) if now.running.is_none() => {
+                *marker = now;
+                break;
             }
+            Some(now) if now != *marker => return Err(still_runs(&client.address)),
             _ => {}
         }
     }
     Ok(())
 }
 
-/// The blobs of a data directory that belong in a store, and the segments of metrics, which do not.
-fn named_blobs(dir: &DataDir) -> Result<(BTreeSet<Name>, BTreeSet<Digest>), StartError> {
-    let (_, recovered) = DiskLog::open(&dir.log()).map_err(StartError::Log)?;
-    let mut machine = ClusterMachine::new(None);
-    let replayed = recovered.replay(&mut machine);
-    replayed.map_err(|e| RunError::Fatal(e.to_string()))?;
-    if let Some((index, error)) = machine.unreadable() {
-        let error = error.to_string();
-        return Err(RunError::Entry { index, error }.into());
-    }
-    let library = machine.cluster().library();
-    let segments: BTreeSet<Digest> = library.segments().values().map(|b| b.digest).collect();
-    let blobs = library.blobs().referenced().map(|(digest, _)| *digest);
-    let blobs = blobs.filter(|digest| !segments.contains(digest));
-    let mut named: BTreeSet<Name> = blobs.map(|digest| (Area::Blobs, digest)).collect();
-    let database = dir.runs().join(DATABASE);
-    if database.exists() {
-        let database = bonfire_records::open(&database).map_err(StartError::Runs)?;
-        for hex in bonfire_records::digests(&database).map_err(StartError::Runs)? {
-            named.extend(Digest::parse(&hex).map(|digest| (Area::Files, digest)));
-        }
-    }
-    Ok((named, segments))
-}
-
-/// The named blobs that a store lacks, and the number of its other blobs.
-async fn compare(store: &Store, mut named: BTreeSet<Name>) -> Result<(Vec<Name>, u64), StoreFault> {
+/// The named blobs that a store lacks, and the number of its other blobs, apart from those that earlier backups keep.
+async fn compare(
+    store: &Store,
+    mut named: BTreeSet<Name>,
+    earlier: &Kept,
+) -> Result<(Vec<Name>, u64), StoreFault> {
     let mut others = 0;
     for area in Area::ALL {
         for (digest, copies) in store.list(area).await? {
-            if copies.complete(area).is_some() && !named.remove(&(area, digest)) {
+            if copies.complete(area).is_some()
+                && !named.remove(&(area, digest))
+                && !earlier.has(area, &digest)
+            {
                 others += 1;
             }
         }

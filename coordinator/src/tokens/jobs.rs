@@ -8,12 +8,15 @@ use bonfire_domain::WallMs;
 use bonfire_proto::Token;
 
 use super::{FILE, NamedToken, Role, TokensError, all, change, digest};
-use crate::data_dir::random_token;
+use crate::data_dir::{DataDir, random_token, write_private};
 
 /// Users cannot give a token a name that begins like this.
 const PREFIX: &str = "job:";
 /// How long a revoked token stays in the file, so that other coordinators learn about it.
 const REVOKED_KEPT_MS: u64 = 3_600_000;
+
+/// The file with the [`DataDir::identity`] of the directory in which the jobs were started.
+const IDENTITY: &str = "identity";
 
 /// The job to which the token with this name belongs.
 pub(crate) fn job_of(token: &str) -> Option<&str> {
@@ -37,6 +40,41 @@ pub(crate) fn stored(data: &Path) -> Result<Vec<(String, bool)>, TokensError> {
     Ok(valid.filter_map(job).collect())
 }
 
+/// The jobs that may belong to the fleet of which this one is a copy. They must not be stopped.
+pub(crate) fn inherited(data: &Path) -> Result<BTreeSet<String>, TokensError> {
+    let tokens = all(data)?.into_iter();
+    let tokens = tokens.filter(|token| token.is_inherited && token.revoked.is_none());
+    Ok(tokens
+        .filter_map(|token| job_of(&token.name).map(str::to_owned))
+        .collect())
+}
+
+/// Marks all jobs of a copied or restored data directory, so that it only stops those whose workers connect to it. Returns their names.
+///
+/// # Errors
+/// The file of tokens cannot be changed.
+pub fn inherit_jobs(data: &Path) -> Result<BTreeSet<String>, TokensError> {
+    change(data, |tokens| {
+        let of_jobs = tokens
+            .iter_mut()
+            .filter(|token| job_of(&token.name).is_some());
+        of_jobs.for_each(|token| token.is_inherited = true);
+        Ok(())
+    })?;
+    inherited(data)
+}
+
+/// Calls [`inherit_jobs`] if this directory is not the one in which a coordinator ran last.
+pub(crate) fn inherit_if_copied(data: &DataDir) -> Result<(), TokensError> {
+    let (path, identity) = (data.path().join(IDENTITY), data.identity());
+    match std::fs::read_to_string(&path) {
+        Ok(stored) if stored == identity => return Ok(()),
+        Ok(_) => drop(inherit_jobs(data.path())?),
+        Err(_) => {} // it is new, restored, or from an earlier version
+    }
+    Ok(write_private(&path, identity.as_bytes())?)
+}
+
 /// Returns the new tokens without a fingerprint, each with what is stored of it, in the order of `changes.created`.
 pub(crate) fn store(
     data: &Path,
@@ -54,6 +92,7 @@ pub(crate) fn store(
             expires: None,
             revoked: None,
             has_joined: false,
+            is_inherited: false,
         };
         created.push((token, named));
     }
@@ -66,6 +105,7 @@ pub(crate) fn store(
                 Some(job) if changes.joined.contains(job) => {
                     // Other coordinators only take over a token with a later time.
                     (token.has_joined, token.created) = (true, token.next_change(now));
+                    token.is_inherited = false;
                 }
                 _ => {}
             }

@@ -204,22 +204,8 @@ fn check_trial(cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Result<(), Br
 /// The reference count of each blob is the number of its uses.
 fn check_references(cluster: &Cluster) -> Result<(), Broken> {
     let mut uses: BTreeMap<Digest, u32> = BTreeMap::new();
-    let mut count = |digest: Digest| *uses.entry(digest).or_insert(0) += 1;
-    for sweep in cluster.sweeps() {
-        sweep.spec.blobs().into_iter().for_each(&mut count);
-        for trial in sweep.trials() {
-            let blobs = trial.checkpoints.iter().flat_map(|c| c.blobs());
-            blobs.for_each(|blob| count(blob.digest));
-        }
-    }
-    for blob in cluster.library().segments().values() {
-        count(blob.digest);
-    }
-    for blob in cluster.library().artifact_blobs() {
-        count(blob.digest);
-    }
-    for file in cluster.library().dataset_files() {
-        count(file);
+    for digest in cluster.blob_uses() {
+        *uses.entry(digest).or_insert(0) += 1;
     }
     let references: BTreeMap<Digest, u32> = cluster
         .library()

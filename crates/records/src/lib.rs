@@ -29,7 +29,7 @@ pub use error::{Code, Refusal, RunsError};
 pub use features::{FeaturesWrite, NewestRow, features};
 pub use garbage::{Garbage, garbage};
 pub use logged::{LoggedModel, LoggedWrite, logged_model};
-pub use model_files::{descriptions, is_model_file};
+pub use model_files::{descriptions, is_model_file, unused_model_files};
 pub use monitor::{ColumnDrift, MonitorReport, Quality, Report, drifts, monitor_report};
 pub use read::{
     Experiment, FileEntry, LoggedFile, Metric, Page, Pair, Run, RunData, RunInfo, all_values,

@@ -1,5 +1,7 @@
 //! Which stored files belong to versions of registered models.
 
+use std::collections::BTreeSet;
+
 use rusqlite::Connection;
 
 use crate::error::RunsError;
@@ -33,4 +35,35 @@ pub fn descriptions(connection: &Connection) -> Result<Vec<(String, String)>, Ru
     let mut statement = connection.prepare_cached(sql)?;
     let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
     Ok(rows.collect::<Result<_, _>>()?)
+}
+
+/// The files that `bonfire model register` has uploaded up to the time `before`, and that no version has any more. Each with its size.
+///
+/// # Errors
+/// The database cannot be read.
+pub fn unused_model_files(
+    connection: &Connection,
+    before: i64,
+) -> Result<Vec<(String, u64)>, RunsError> {
+    // A source may also be the whole address of the folder.
+    let sql = "SELECT rtrim(substr(source, instr(source, '/registered/') + 1), '/') FROM versions";
+    let mut statement = connection.prepare_cached(sql)?;
+    let sources = statement.query_map([], |row| row.get(0))?;
+    let sources: BTreeSet<String> = sources.collect::<Result<_, _>>()?;
+    // They are in `registered/NAME/DIGEST`, with 12 digits of the digest.
+    let sql = "SELECT path, bytes FROM files WHERE path GLOB 'registered/*/????????????/*' AND time <= ?1";
+    let mut statement = connection.prepare_cached(sql)?;
+    let mut unused = Vec::new();
+    for row in statement.query_map([before], |row| Ok((row.get(0)?, row.get(1)?)))? {
+        let (path, bytes): (String, i64) = row?;
+        let is_source = |end: usize| sources.contains(&path[..end]);
+        let mut ends = path
+            .match_indices('/')
+            .map(|(at, _)| at)
+            .chain([path.len()]);
+        if !ends.any(is_source) {
+            unused.push((path, bytes.unsigned_abs()));
+        }
+    }
+    Ok(unused)
 }

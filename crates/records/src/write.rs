@@ -129,6 +129,9 @@ pub enum Write {
     RemoveGarbage {
         before: i64,
         sweeps: Vec<String>,
+        /// Also removes what [`crate::unused_model_files`] finds with this time. Earlier versions ignore it.
+        #[serde(default)]
+        uploaded_before: Option<i64>,
     },
 }
 
@@ -326,7 +329,18 @@ fn apply(connection: &Connection, write: Write) -> Result<WriteResult, RunsError
         Write::Data(write) => return source::apply(connection, &write),
         Write::Trials { trials, sweeps } => trials::put(connection, trials, &sweeps)?,
         Write::Logged(write) => logged::apply(connection, write)?,
-        Write::RemoveGarbage { before, sweeps } => garbage::remove(connection, before, &sweeps)?,
+        Write::RemoveGarbage {
+            before,
+            sweeps,
+            uploaded_before,
+        } => {
+            garbage::remove(connection, before, &sweeps)?;
+            if let Some(before) = uploaded_before {
+                for (path, _) in crate::unused_model_files(connection, before)? {
+                    connection.execute("DELETE FROM files WHERE path = ?1", [path])?;
+                }
+            }
+        }
     }
     Ok(WriteResult::Nothing)
 }

@@ -10,7 +10,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
@@ -204,10 +204,41 @@ impl LocalBlobs {
     /// # Errors
     /// [`StoreError::Io`] if a file cannot be deleted.
     pub fn delete(&self, digest: Digest) -> Result<(), StoreError> {
-        self.verified().remove(&digest);
+        self.delete_if(digest, |_| true)
+    }
+
+    /// Like [`LocalBlobs::delete`], unless the blob was written within the last `age`. It may have been uploaded again since it was listed.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn delete_older(&self, digest: Digest, age: Duration) -> Result<(), StoreError> {
+        self.delete_if(digest, |path| {
+            let modified = fs::metadata(path).and_then(|found| found.modified());
+            modified.is_ok_and(|time| time.elapsed().is_ok_and(|since| since >= age))
+        })
+    }
+
+    fn delete_if(
+        &self,
+        digest: Digest,
+        is_due: impl FnOnce(&Path) -> bool,
+    ) -> Result<(), StoreError> {
+        // Waits for `hold_deletions`. Not all file systems can lock a directory.
+        let _shared = File::open(&self.dir).and_then(|dir| dir.lock_shared().map(|()| dir));
+        // An upload takes this lock to rename its file.
+        let (path, mut verified) = (self.path(digest), self.verified());
+        if !is_due(&path) {
+            return Ok(());
+        }
+        verified.remove(&digest);
         self.delete_part(digest);
-        remove(&self.path(digest))?;
+        remove(&path)?;
         remove(&self.damaged(digest))
+    }
+
+    /// Lets all processes wait with deleting blobs in a directory until the result is dropped. `None` if the directory cannot be locked.
+    pub fn hold_deletions(dir: &Path) -> Option<File> {
+        File::open(dir).ok().filter(|dir| dir.lock().is_ok())
     }
 
     /// Deletes an incomplete upload, unless it is active.

@@ -44,12 +44,6 @@ impl Library {
         self.artifacts.get(&trial)
     }
 
-    /// The blobs of all artifacts. A blob appears once for each artifact that uses it.
-    pub fn artifact_blobs(&self) -> impl Iterator<Item = BlobRef> {
-        let all = self.artifacts.values().flat_map(BTreeMap::values);
-        all.map(|artifact| artifact.blob)
-    }
-
     pub(super) fn attach(
         &mut self,
         trial: TrialId,

@@ -35,6 +35,7 @@ mod sweep;
 mod sweeps;
 mod trial;
 mod trial_metrics;
+mod uses;
 
 use serde::{Deserialize, Serialize};
 

@@ -57,7 +57,11 @@ impl BlobWriter {
             let _ = fs::remove_file(&self.part);
             return Err(self.io_error("sync", error));
         }
-        if let Err(error) = fs::rename(&self.part, self.blobs.path(self.digest)) {
+        let renamed = {
+            let _no_deletion = self.blobs.verified();
+            fs::rename(&self.part, self.blobs.path(self.digest))
+        };
+        if let Err(error) = renamed {
             return Err(self.io_error("rename", error));
         }
         sync_dir(&self.blobs.dir)?;

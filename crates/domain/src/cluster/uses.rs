@@ -1,0 +1,65 @@
+//! Everything in the replicated state that refers to blobs.
+//!
+//! The patterns here have no `..`, so a new field does not compile until it is decided whether it refers to blobs. Invariant I9 then
+//! compares this list with the reference counts.
+
+use super::{Artifact, Cluster, Library, Sweep, Trial};
+use crate::checkpoint::Checkpoint;
+use crate::id::Digest;
+
+impl Cluster {
+    /// All blobs that the state refers to, once for each use. Looks at every trial.
+    pub fn blob_uses(&self) -> Vec<Digest> {
+        let Cluster {
+            library,
+            sweeps: _, // read below
+            applied: _,
+            fleet: _,
+        } = self;
+        let sweeps = self.sweeps().flat_map(of_sweep);
+        sweeps.chain(of_library(library)).collect()
+    }
+}
+
+#[rustfmt::skip]
+fn of_library(library: &Library) -> Vec<Digest> {
+    let Library {
+        segments, artifacts,
+        versions: _, prepared: _, // `dataset_files` reads these
+        datasets: _, blobs: _, origins: _, sources: _, newest: _,
+    } = library;
+    let artifacts = artifacts.values().flat_map(|named| named.values());
+    let artifacts = artifacts.map(|Artifact { blob, added: _ }| blob);
+    let blobs = segments.values().chain(artifacts).map(|blob| blob.digest);
+    blobs.chain(library.dataset_files()).collect()
+}
+
+#[rustfmt::skip]
+fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
+    let Sweep {
+        spec,
+        live: _, packed: _, // `trials` reads these
+        id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
+        next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,
+        finished_live: _, metrics: _, sources: _, promoted_early: _, report_times: _, steering: _,
+    } = sweep;
+    let mut digests = spec.blobs();
+    for trial in sweep.trials() {
+        digests.extend(of_trial(&trial));
+    }
+    digests
+}
+
+#[rustfmt::skip]
+fn of_trial(trial: &Trial) -> Vec<Digest> {
+    let Trial {
+        checkpoints,
+        number: _, parameters: _, state: _, attempt: _, slot: _, target_epoch: _, stop_request: _, created: _, observations: _, ended: _,
+        value: _, history: _, faults: _, lost: _, parent: _, exact: _, reason: _, shifted_ms: _,
+    } = trial;
+    let blobs = checkpoints.iter().flat_map(|checkpoint| {
+        let Checkpoint { manifest, chunks, step: _, epoch: _, attempt: _, value: _, written: _ } = checkpoint;
+        chunks.iter().chain(manifest)
+    });
+    blobs.map(|blob| blob.digest).collect()
+}
