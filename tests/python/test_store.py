@@ -304,7 +304,8 @@ def test_a_fleet_moves_by_backup_and_restore(fleet):
     moved = json.loads(
         on("moved")("coordinator", "restore", "same.backup", "--store", f"{fleet.store}-2", "-o", "json")
     )
-    assert (moved["copied"], moved["missing"]) == (len({name[:70] for name in before} - {"fleet.json"}), 0)
+    blobs = {name[:70] for name in before if name.startswith(("blobs/", "files/"))}
+    assert (moved["copied"], moved["missing"]) == (len(blobs), 0)
     for name in before:
         fleet.s3.delete_object(Bucket=BUCKET, Key=f"{fleet.prefix}/{name}")
     fleet.data, fleet.store = fleet.folder / "moved", f"{fleet.store}-2"
