@@ -3,11 +3,14 @@
 mod card;
 pub mod checkpoint;
 pub mod checkpoint_data;
+mod class_figures;
 pub mod deploy;
 mod evaluate;
 mod explain;
+mod export;
 mod mistakes;
 mod monitor;
+mod origin;
 mod overlap;
 pub mod package;
 pub mod predict;

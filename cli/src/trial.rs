@@ -99,6 +99,9 @@ fn describe(document: &TrialDocument) -> String {
                 .map_or_else(|| "-".to_owned(), |d| d.chars().take(12).collect()),
         ),
     ];
+    if let Some(positive) = document.spec["data"]["positive"].as_str() {
+        facts.push(("positive class", text::visible(positive)));
+    }
     if let Some(files) = &document.files {
         facts.push(("files", files.chars().take(12).collect()));
     }

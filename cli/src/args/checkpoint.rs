@@ -21,9 +21,9 @@ pub enum CheckpointCommand {
     /// Check that a checkpoint is complete and undamaged
     #[command(after_help = "Example:\n  bonfire checkpoint verify digits-k2f/17@1200")]
     Verify(Named),
-    /// Export the weights of a built-in model, or the checkpoint of your own program
+    /// Export a checkpoint, or a registered model as NAME, NAME@VERSION or NAME@ALIAS
     #[command(
-        after_help = "Examples:\n  bonfire checkpoint export last model.safetensors --best\n  bonfire checkpoint export digits-k2f/17 model.safetensors"
+        after_help = "Examples:\n  bonfire checkpoint export last model.safetensors --best\n  bonfire checkpoint export digits-k2f/17 model.safetensors\n  bonfire checkpoint export digits@production model.onnx --format onnx"
     )]
     Export(ExportWeights),
     /// Delete a checkpoint

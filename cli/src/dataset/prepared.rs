@@ -40,6 +40,19 @@ impl PreparedRows {
         let Some(preparation) = version.and_then(|version| Preparation::of(spec, version)) else {
             return Ok(None);
         };
+        PreparedRows::fetch_for(link, &preparation, parts, bytes_max).await
+    }
+
+    /// Like [`PreparedRows::fetch`], also for other folds than the first.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn fetch_for(
+        link: &Link,
+        preparation: &Preparation,
+        parts: Parts,
+        bytes_max: u64,
+    ) -> Result<Option<PreparedRows>, Failure> {
         let Some(text) = link.fleet.fetch_prepared(preparation.key()).await? else {
             return Ok(None);
         };

@@ -3,9 +3,12 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use serde_json::Value;
+use bonfire_domain::classes::with_class;
+use bonfire_domain::dataset::OutputShape;
+use serde_json::{Value, json};
 
 use super::TrainedModel;
+use super::origin::fold_note;
 use crate::args::Global;
 use crate::output::drift::escape;
 use crate::output::errors::{Exit, Outcome, cannot_write};
@@ -61,6 +64,10 @@ impl Card {
             true => value.as_str().unwrap_or(otherwise).into(),
             false => Value::Null,
         };
+        let output = serde_json::from_value::<OutputShape>(description["output"].clone()).ok();
+        let positive = output.as_ref().and_then(|output| trained.positive(output));
+        let class = |index: usize| Some(output.as_ref()?.classes().get(index)?.as_str());
+        let title = |metric: &str| Some(with_class(metric, class(positive?.class_of(metric)?)));
         let facts = [
             ("Task", &description["spec"]["task"]),
             ("Model", &model["kind"]),
@@ -75,6 +82,12 @@ impl Card {
             ),
             ("Trained part", &model["train"]),
             ("Predicts", &description["spec"]["data"]["label"]),
+            (
+                "Positive class",
+                &json!(positive.and_then(|positive| class(positive.class))),
+            ),
+            ("Threshold", &json!(trained.threshold_note())),
+            ("Cross-validation", &json!(fold_note(description))),
             ("Trial", &description["trial"]),
             ("Epochs", &description["epoch"]),
             ("Dataset", &description["spec"]["data"]["dataset"]),
@@ -127,7 +140,12 @@ impl Card {
                     "Results",
                     &["metric", "value"],
                     metrics
-                        .map(|(name, value)| vec![name.clone(), value_text(value)])
+                        .map(|(name, value)| {
+                            vec![
+                                title(name).unwrap_or_else(|| name.clone()),
+                                value_text(value),
+                            ]
+                        })
                         .collect(),
                 ),
                 section(

@@ -1,6 +1,7 @@
 //! The `checkpoint` commands.
 
 use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::classes::with_class;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::wire::DeleteCheckpoint;
 use serde_json::json;
@@ -8,7 +9,7 @@ use serde_json::json;
 use crate::args::{CheckpointCommand, Global};
 use crate::connect::{IfMissing, Link, documents};
 use crate::model::checkpoint_data::{self, manifest, metrics};
-use crate::model::weights;
+use crate::model::{export, weights};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::{print_result, table, text};
 
@@ -17,7 +18,7 @@ pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
         CheckpointCommand::List { of } => list(global, of).await,
         CheckpointCommand::Show(args) => show(global, &args.checkpoint, args.best).await,
         CheckpointCommand::Verify(args) => verify(global, &args.checkpoint, args.best).await,
-        CheckpointCommand::Export(args) => weights::export(global, args).await,
+        CheckpointCommand::Export(args) => export::export(global, args).await,
         CheckpointCommand::Delete { checkpoint } => delete(global, checkpoint).await,
         CheckpointCommand::Diff { a, b } => weights::diff(global, a, b).await,
     }
@@ -47,10 +48,18 @@ async fn show(global: &Global, checkpoint: &str, best: bool) -> Outcome {
     let (document, manifest) = find(&link, checkpoint, best).await?;
     let mut with_contents = serde_json::to_value(&document).unwrap_or_default();
     with_contents["contents"] = json!(manifest);
-    print_result(&with_contents, || describe(&document, manifest.as_ref()))
+    let trial = documents::trial(&link.fleet, &document.trial).await?;
+    let positive = trial.spec["data"]["positive"].as_str();
+    print_result(&with_contents, || {
+        describe(&document, manifest.as_ref(), positive)
+    })
 }
 
-fn describe(document: &CheckpointDocument, manifest: Option<&CheckpointManifest>) -> String {
+fn describe(
+    document: &CheckpointDocument,
+    manifest: Option<&CheckpointManifest>,
+    positive: Option<&str>,
+) -> String {
     let mut facts = vec![
         ("checkpoint", document.checkpoint.clone()),
         ("step", document.step.to_string()),
@@ -79,6 +88,7 @@ fn describe(document: &CheckpointDocument, manifest: Option<&CheckpointManifest>
             ));
         }
         for (key, value) in metrics(manifest) {
+            let key = with_class(key, positive);
             facts.push(("metric", format!("{key} {}", text::number(*value))));
         }
     }

@@ -12,6 +12,7 @@ use bonfire_domain::checkpoint::{
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::client::ClientError;
+use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::connect::Link;
@@ -123,13 +124,8 @@ pub async fn export(
     part: &CheckpointPart,
     to: &Path,
 ) -> Result<(), Failure> {
-    if to.is_dir() {
-        let text = format!("{} already exists", to.display());
-        return Err(Failure::invalid(text).hint("name a new folder or file"));
-    }
     let failed = cannot_write(to);
-    let parent = to.parent().filter(|path| !path.as_os_str().is_empty());
-    let folder = tempfile::tempdir_in(parent.unwrap_or(Path::new("."))).map_err(&failed)?;
+    let folder = folder_beside(to)?;
     let unpacked = folder.path().join("files");
     // The archive is unpacked while it arrives.
     let (mut reader, mut writer) = io::pipe().map_err(&failed)?;
@@ -153,6 +149,28 @@ pub async fn export(
     }
     let moved = written.and_then(|_| fs::rename(only_entry(&unpacked)?, to));
     moved.map_err(&failed)
+}
+
+/// Like [`export`], for an archive in memory.
+///
+/// # Errors
+/// As there.
+pub fn unpack(archive: &[u8], to: &Path) -> Result<(), Failure> {
+    let folder = folder_beside(to)?;
+    let unpacked = folder.path().join("files");
+    let written = tar::Archive::new(archive).unpack(&unpacked);
+    let moved = written.and_then(|()| fs::rename(only_entry(&unpacked)?, to));
+    moved.map_err(cannot_write(to))
+}
+
+/// A temporary folder from which files can be moved to a path.
+fn folder_beside(to: &Path) -> Result<TempDir, Failure> {
+    if to.is_dir() {
+        let text = format!("{} already exists", to.display());
+        return Err(Failure::invalid(text).hint("name a new folder or file"));
+    }
+    let parent = to.parent().filter(|path| !path.as_os_str().is_empty());
+    tempfile::tempdir_in(parent.unwrap_or(Path::new("."))).map_err(cannot_write(to))
 }
 
 /// The path of a folder's only file or folder, or of the folder itself if it has several.

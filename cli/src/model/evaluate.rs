@@ -4,22 +4,22 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bonfire_data::{DataError, EncodedRows, ModelColumns};
-use bonfire_domain::dataset::OutputShape;
-use bonfire_engine::{Batch, Predictor};
+use bonfire_domain::classes::with_class;
+use bonfire_engine::{Batch, BatchTarget, Predictor};
 use serde::Serialize;
 
+use super::class_figures::{ClassCounter, ClassFigures};
 use super::mistakes::{Mistakes, Predicted};
 use super::overlap::Overlap;
 use super::{ClassRule, TrainedModel, check_output, explain, report};
 use crate::args::{Evaluate, Global};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::progress::Transfer;
+use crate::output::table::{Left, Right};
 use crate::output::{notices, print_result, save_report, table, text};
 
-/// Number of bins for the calibration: probabilities from 0 to 0.1, and so on.
-const BINS: usize = 10;
-/// Maximum number of classes for a confusion matrix. Its size is the square of this number.
-const CONFUSION_CLASSES_MAX: usize = 4_096;
+/// Maximum number of classes whose metrics are printed as text.
+const PRINTED_CLASSES_MAX: usize = 100;
 /// Maximum number of rows in the chart of true and predicted values.
 const CHART_ROWS_MAX: usize = 5_000;
 
@@ -32,29 +32,24 @@ pub struct Evaluation {
     pub notes: Vec<String>,
     /// The same metrics as for trials.
     pub metrics: BTreeMap<&'static str, f64>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub classes: Vec<String>,
-    /// Confusion matrix: rows are true classes, columns are predicted ones. Empty if there are more than [`CONFUSION_CLASSES_MAX`].
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub confusion: Vec<Vec<u64>>,
-    /// In bins by the probability of the predicted class.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub calibration: Vec<CalibrationBin>,
+    #[serde(flatten)]
+    pub figures: ClassFigures,
     /// True and predicted values of the first [`CHART_ROWS_MAX`] rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub values: Vec<(f32, f32)>,
+    pub values: Vec<(f64, f64)>,
     /// Only for the report about a model that reads images.
     #[serde(skip)]
     pub mistakes: Option<Mistakes>,
 }
 
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct CalibrationBin {
-    pub rows: u64,
-    /// Mean predicted probability.
-    pub probability: f64,
-    /// Share of correct predictions.
-    pub accuracy: f64,
+impl Evaluation {
+    /// The metrics, each named with the class that it is about.
+    pub fn titled_metrics(&self) -> impl Iterator<Item = (String, f64)> {
+        self.metrics.iter().map(|(name, value)| {
+            let class = self.figures.class_of.get(name);
+            (with_class(name, class.map(String::as_str)), *value)
+        })
+    }
 }
 
 pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
@@ -73,12 +68,11 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     let (file, _folder) = trained
         .with_features(global, &args.file, &mut columns)
         .await?;
-    let rule = ClassRule::of(&trained, &columns.output);
     let mut evaluation = measure(
-        &mut predictor,
+        (&trained, &mut predictor),
         &columns,
         &file,
-        (rule, overlap),
+        overlap,
         args.html.is_some(),
     )?;
     evaluation.notes.extend(trained.threshold_note());
@@ -104,35 +98,40 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     print_result(&evaluation, || describe(&evaluation))
 }
 
-/// The metrics that depend on which class is predicted, from a confusion matrix.
-fn decision_metrics(confusion: &[Vec<u64>]) -> [(&'static str, f64); 2] {
-    let right = |class: usize| confusion[class][class] as f64;
-    let f1 = |class: usize| {
-        let predicted = confusion.iter().map(|row| &row[class]);
-        let both: u64 = predicted.chain(&confusion[class]).sum();
-        (both > 0).then(|| 2.0 * right(class) / both as f64)
-    };
-    let scores: Vec<f64> = (0..confusion.len()).filter_map(f1).collect();
-    let rows: u64 = confusion.iter().flatten().sum();
-    [
-        (
-            "accuracy",
-            (0..confusion.len()).map(right).sum::<f64>() / rows as f64,
-        ),
-        ("macro_f1", scores.iter().sum::<f64>() / scores.len() as f64),
-    ]
-}
-
 fn describe(evaluation: &Evaluation) -> String {
+    let metrics: Vec<(String, f64)> = evaluation.titled_metrics().collect();
     let mut facts = vec![("rows", evaluation.rows.to_string())];
-    let metrics = evaluation.metrics.iter();
-    facts.extend(metrics.map(|(name, value)| (*name, text::number(*value))));
+    facts.extend(
+        metrics
+            .iter()
+            .map(|(name, value)| (name.as_str(), text::number(*value))),
+    );
     let mut out = table::facts(&facts);
-    if (2..=12).contains(&evaluation.classes.len()) {
+    let figures = &evaluation.figures;
+    match figures.classes.len() {
+        0 => {}
+        1..=PRINTED_CLASSES_MAX => {
+            out.push('\n');
+            out.push_str(&table::of(
+                &figures.by_class,
+                &[
+                    ("class", Left, &|row| row.class.clone()),
+                    ("rows", Right, &|row| row.rows.to_string()),
+                    ("precision", Right, &|row| text::number(row.precision)),
+                    ("recall", Right, &|row| text::number(row.recall)),
+                    ("f1", Right, &|row| text::number(row.f1)),
+                ],
+            ));
+        }
+        classes => out.push_str(&format!(
+            "\nFor precision, recall and F1 of each of the {classes} classes, add -o json or --html.\n"
+        )),
+    }
+    if (2..=12).contains(&figures.classes.len()) {
         let mut header = vec!["class"];
-        header.extend(evaluation.classes.iter().map(String::as_str));
+        header.extend(figures.classes.iter().map(String::as_str));
         let right: Vec<usize> = (1..header.len()).collect();
-        let rows = evaluation.classes.iter().zip(&evaluation.confusion);
+        let rows = figures.classes.iter().zip(&figures.confusion);
         let rows = rows.map(|(class, counts)| {
             let mut row = vec![class.clone()];
             row.extend(counts.iter().map(u64::to_string));
@@ -145,23 +144,21 @@ fn describe(evaluation: &Evaluation) -> String {
 }
 
 fn measure(
-    predictor: &mut Predictor,
+    (trained, predictor): (&TrainedModel, &mut Predictor),
     columns: &ModelColumns,
     file: &Path,
-    (rule, mut overlap): (ClassRule, Overlap),
+    mut overlap: Overlap,
     has_report: bool,
 ) -> Result<Evaluation, Failure> {
     let mut evaluation = Evaluation {
         mistakes: Mistakes::of(columns).filter(|_| has_report),
         ..Evaluation::default()
     };
-    if let OutputShape::Classes { names, .. } = &columns.output {
-        evaluation.classes.clone_from(names);
-        if names.len() <= CONFUSION_CLASSES_MAX {
-            evaluation.confusion = vec![vec![0; names.len()]; names.len()];
-        }
-        evaluation.calibration = vec![CalibrationBin::default(); BINS];
-    }
+    let rule = ClassRule::of(trained, &columns.output);
+    let classes = columns.output.classes();
+    let mut counter = ClassCounter::new(classes, rule, trained.positive(&columns.output));
+    // The engine computes the metrics of a regression, and those that a custom model has defined.
+    let needs_engine = classes.is_empty() || trained.spec()?.has_custom_metrics();
     // Images and pretrained networks take long, so their predictions are kept for the metrics. Other rows are read twice.
     let is_slow = columns
         .encodings
@@ -186,51 +183,41 @@ fn measure(
             mistakes.add(columns, rule, &predicted);
         }
         evaluation.rows += batch.rows as u64;
-        kept.extend(is_slow.then_some(batch));
         let (done, total) = rows.bytes();
         transfer.update(done, Some(total));
-        match evaluation.classes.len() {
-            0 => {
-                let pairs = labels.into_iter().zip(predictions);
-                let room = CHART_ROWS_MAX.saturating_sub(evaluation.values.len());
-                evaluation.values.extend(pairs.take(room));
-            }
-            classes => {
-                for (label, row) in labels.iter().zip(predictions.chunks(classes)) {
-                    let (label, predicted) = (*label as usize, rule.class(row));
-                    if let Some(counts) = evaluation.confusion.get_mut(label) {
-                        counts[predicted] += 1;
-                    }
-                    let probability = f64::from(row[predicted]);
-                    let bin = ((probability * BINS as f64) as usize).min(BINS - 1);
-                    let bin = &mut evaluation.calibration[bin];
-                    bin.rows += 1;
-                    bin.probability += probability;
-                    bin.accuracy += f64::from(u8::from(label == predicted));
-                }
-            }
+        if let BatchTarget::Classes(labels) = &batch.target {
+            counter.add(&predictions, labels);
+        } else {
+            let pairs = labels.into_iter().zip(predictions);
+            let room = CHART_ROWS_MAX.saturating_sub(evaluation.values.len());
+            evaluation.values.extend(pairs.take(room));
         }
+        kept.extend((is_slow && needs_engine).then_some(batch));
     }
     drop(transfer);
-    evaluation.metrics = match is_slow {
-        true => metrics(predictor, || Ok(kept.pop())),
-        false => {
-            let mut rows = EncodedRows::open(file, columns.clone(), true)?;
-            metrics(predictor, || rows.next_block())
+    if needs_engine && is_slow {
+        evaluation.metrics = metrics(predictor, || Ok(kept.pop()))?;
+    } else if needs_engine {
+        let mut rows = EncodedRows::open(file, columns.clone(), true)?;
+        evaluation.metrics = metrics(predictor, || rows.next_block())?;
+    }
+    if !classes.is_empty() {
+        let (mut metrics, mut figures) = counter.finish();
+        // A custom metric replaces a built-in one of the same name.
+        for name in predictor.custom_metrics() {
+            metrics.remove(name);
+            figures.class_of.remove(name);
         }
-    }?;
+        if metrics["loss"].is_nan() {
+            let text = format!("{} predicts NaN for some rows", trained.name);
+            return Err(Failure::failed(text).hint("look for very large values in the file"));
+        }
+        evaluation.metrics.extend(metrics);
+        evaluation.figures = figures;
+    }
     notices(&rows.assumptions());
     evaluation.notes = rows.notes();
     evaluation.notes.extend(overlap.note());
-    if rule.has_threshold() {
-        evaluation
-            .metrics
-            .extend(decision_metrics(&evaluation.confusion));
-    }
-    for bin in &mut evaluation.calibration {
-        let rows = bin.rows.max(1) as f64;
-        (bin.probability, bin.accuracy) = (bin.probability / rows, bin.accuracy / rows);
-    }
     Ok(evaluation)
 }
 

@@ -19,7 +19,7 @@ pub struct Mistake {
     pub label: String,
     pub prediction: String,
     /// Higher is worse.
-    error: f32,
+    error: f64,
 }
 
 /// The worst mistakes so far, the worst one first.
@@ -33,8 +33,8 @@ pub struct Predicted<'a> {
     pub first: u64,
     /// Has the names of the files, if the rows are files.
     pub names: &'a Table,
-    pub labels: &'a [f32],
-    pub predictions: &'a [f32],
+    pub labels: &'a [f64],
+    pub predictions: &'a [f64],
 }
 
 impl Mistakes {
@@ -59,8 +59,7 @@ impl Mistakes {
                     (-predicted[label], names[label].clone(), prediction)
                 }
                 _ => {
-                    let [shown_label, shown] =
-                        [*label, predicted[0]].map(|x| text::number(x.into()));
+                    let [shown_label, shown] = [*label, predicted[0]].map(text::number);
                     ((label - predicted[0]).abs(), shown_label, shown)
                 }
             };

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use bonfire_domain::classes::with_class;
 use serde_json::Value;
 
 use crate::args::{Global, MonitorModel};
@@ -57,8 +58,9 @@ fn heading(document: &Value) -> String {
         document["version"],
         text::count(rows.unwrap_or(0), "row")
     );
-    for name in ["accuracy", "mae", "rmse"] {
+    for name in ["accuracy", "precision", "recall", "f1", "mae", "rmse"] {
         if let Some(value) = document[name].as_f64() {
+            let name = with_class(name, document["positive"].as_str());
             let _ = write!(out, ", {name} {}", text::number(value));
         }
     }

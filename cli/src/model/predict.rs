@@ -146,16 +146,16 @@ fn kept_columns(names: &[String], output: &OutputShape) -> Result<Vec<String>, F
 }
 
 /// Predictions as columns: `prediction`, and the probability of each class.
-pub fn table(output: &OutputShape, rule: ClassRule, predictions: &[f32]) -> Table {
+pub fn table(output: &OutputShape, rule: ClassRule, predictions: &[f64]) -> Table {
     let OutputShape::Classes { names, .. } = output else {
-        let values = predictions.iter().map(|value| Cell::Real((*value).into()));
+        let values = predictions.iter().map(|value| Cell::Real(*value));
         return vec![("prediction".to_owned(), values.collect())];
     };
     let rows = || predictions.chunks(names.len().max(1));
-    let class = |row: &[f32]| Cell::Text(names[rule.class(row)].clone());
+    let class = |row: &[f64]| Cell::Text(names[rule.class(row)].clone());
     let mut table = vec![("prediction".to_owned(), rows().map(class).collect())];
     for (class, name) in names.iter().enumerate() {
-        let probability = |row: &[f32]| Cell::Real(row[class].into());
+        let probability = |row: &[f64]| Cell::Real(row[class]);
         table.push((
             format!("probability.{name}"),
             rows().map(probability).collect(),

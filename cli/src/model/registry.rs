@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
+use super::origin::fold_note;
 use super::trained::{
     DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS, newest_version,
 };
@@ -53,6 +54,7 @@ async fn add_version(
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
     output::notices(trained.threshold_note().as_slice());
+    output::notices(fold_note(&trained.description).as_slice());
     // Only models that can be served are registered.
     trained.check_servable()?;
     let (api, model) = (link.api(), json!({ "name": name }));

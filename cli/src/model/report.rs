@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use super::class_figures::ClassFigures;
 use super::evaluate::Evaluation;
 use super::explain::Explanation;
 use super::mistakes::Mistakes;
@@ -34,15 +35,18 @@ pub fn page(
         escape(label)
     );
     // Writing to a string cannot fail.
-    for (name, value) in &evaluation.metrics {
-        let _ = writeln!(out, "<tr><th>{name}</th><td>{}</td></tr>", number(*value));
+    for (name, value) in evaluation.titled_metrics() {
+        let name = escape(&name);
+        let _ = writeln!(out, "<tr><th>{name}</th><td>{}</td></tr>", number(value));
     }
     out.push_str("</table>\n");
-    if !evaluation.classes.is_empty() {
-        if !evaluation.confusion.is_empty() {
-            out.push_str(&confusion(evaluation));
+    let figures = &evaluation.figures;
+    if !figures.classes.is_empty() {
+        out.push_str(&by_class(figures));
+        if !figures.confusion.is_empty() {
+            out.push_str(&confusion(figures));
         }
-        let bins = evaluation.calibration.iter().filter(|bin| bin.rows > 0);
+        let bins = figures.calibration.iter().filter(|bin| bin.rows > 0);
         let chart = Chart {
             title: "Share of correct predictions, by the probability that the model gives"
                 .to_owned(),
@@ -64,10 +68,10 @@ pub fn page(
     if !evaluation.values.is_empty() {
         let mut values = evaluation.values.clone();
         values.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let points = |value: fn(&(f32, f32)) -> f32| {
+        let points = |value: fn(&(f64, f64)) -> f64| {
             let numbered = values.iter().enumerate();
             numbered
-                .map(|(row, pair)| (row as f64, f64::from(value(pair))))
+                .map(|(row, pair)| (row as f64, value(pair)))
                 .collect()
         };
         let chart = Chart {
@@ -134,13 +138,28 @@ fn importance(explanation: &Explanation) -> String {
     out
 }
 
-fn confusion(evaluation: &Evaluation) -> String {
+fn by_class(figures: &ClassFigures) -> String {
+    let mut out = "<h2>Each class</h2>\n<table><tr><th>class</th><th>rows</th><th>precision</th><th>recall</th><th>f1</th></tr>\n".to_owned();
+    for row in &figures.by_class {
+        let [precision, recall, f1] = [row.precision, row.recall, row.f1].map(number);
+        let _ = writeln!(
+            out,
+            "<tr><th>{}</th><td>{}</td><td>{precision}</td><td>{recall}</td><td>{f1}</td></tr>",
+            escape(&row.class),
+            row.rows
+        );
+    }
+    out.push_str("</table>\n");
+    out
+}
+
+fn confusion(figures: &ClassFigures) -> String {
     let mut out = "<h2>Rows by class and prediction</h2>\n<table><tr><th>class</th>".to_owned();
-    for class in &evaluation.classes {
+    for class in &figures.classes {
         let _ = write!(out, "<th>{}</th>", escape(class));
     }
     out.push_str("</tr>\n");
-    for (class, counts) in evaluation.classes.iter().zip(&evaluation.confusion) {
+    for (class, counts) in figures.classes.iter().zip(&figures.confusion) {
         let all = counts.iter().sum::<u64>().max(1) as f64;
         let _ = write!(out, "<tr><th>{}</th>", escape(class));
         for count in counts {

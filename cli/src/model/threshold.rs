@@ -1,7 +1,8 @@
 //! Which class a model predicts: the most probable one, or the positive one of two from a threshold on.
 
+use bonfire_domain::classes::{Positive, default_positive};
 use bonfire_domain::dataset::OutputShape;
-use bonfire_domain::meaning::truth;
+use bonfire_engine::export;
 use serde_json::json;
 
 use super::TrainedModel;
@@ -21,28 +22,16 @@ pub struct ClassRule {
 impl ClassRule {
     /// The rule in the description of a model.
     pub fn of(trained: &TrainedModel, output: &OutputShape) -> ClassRule {
-        let stored = &trained.description["threshold"];
-        let class = match output {
-            OutputShape::Classes { names, .. } if names.len() == 2 => {
-                names.iter().position(|name| stored["class"] == **name)
-            }
-            _ => None,
-        };
-        let probability = stored["probability"].as_f64().map(|p| p as f32);
         ClassRule {
-            threshold: class.zip(probability),
+            threshold: export::threshold(&trained.description, output),
         }
     }
 
-    pub fn has_threshold(self) -> bool {
-        self.threshold.is_some()
-    }
-
     /// The class for the probabilities of a row. Without a threshold, the first one wins a tie.
-    pub fn class(self, row: &[f32]) -> usize {
+    pub fn class(self, row: &[f64]) -> usize {
         let better = |best: usize, class: usize| if row[class] > row[best] { class } else { best };
         match self.threshold {
-            Some((positive, from)) if row[positive] >= from => positive,
+            Some((positive, from)) if row[positive] as f32 >= from => positive,
             Some((positive, _)) => 1 - positive,
             None => (0..row.len()).fold(0, better),
         }
@@ -50,6 +39,16 @@ impl ClassRule {
 }
 
 impl TrainedModel {
+    /// The positive class of the model's output.
+    pub fn positive(&self, output: &OutputShape) -> Option<Positive> {
+        match (self.is_program(), output) {
+            (true, OutputShape::Classes { names, counts }) => {
+                default_positive(names, counts).map(Positive::at)
+            }
+            _ => Positive::of(&self.spec().ok()?, output),
+        }
+    }
+
     /// Puts a threshold into the description. `None` keeps the one that it may have.
     ///
     /// - `link`: the fleet of the model, for its validation rows.
@@ -64,21 +63,23 @@ impl TrainedModel {
         let Some(threshold) = threshold else {
             return Ok(());
         };
-        let (names, counts) = match self.columns()?.output {
-            OutputShape::Classes { names, counts } if names.len() == 2 => (names, counts),
-            output => {
-                let has = match output {
-                    OutputShape::Classes { names, .. } => format!("has {}", names.len()),
-                    _ => "predicts no classes".to_owned(),
-                };
-                let text = format!(
-                    "--threshold needs a model with two classes, but {} {has}",
-                    self.name
-                );
-                return Err(Failure::invalid(text));
-            }
+        let output = self.columns()?.output;
+        let names = output.classes();
+        let positive = self.positive(&output).filter(|_| names.len() == 2);
+        let Some(Positive {
+            class: positive, ..
+        }) = positive
+        else {
+            let has = match names.len() {
+                0 => "predicts no classes".to_owned(),
+                classes => format!("has {classes}"),
+            };
+            let text = format!(
+                "--threshold needs a model with two classes, but {} {has}",
+                self.name
+            );
+            return Err(Failure::invalid(text));
         };
-        let positive = positive_class(&names, &counts);
         let mut stored = json!({ "class": names[positive] });
         match threshold {
             Threshold::Probability(probability) => stored["probability"] = json!(probability),
@@ -171,21 +172,15 @@ impl TrainedModel {
             let labels = predictor.targets(&batch);
             let probabilities = predictor.predict_prepared(batch)?;
             let rows = probabilities.chunks_exact(2).zip(labels);
-            scores.extend(rows.map(|(row, label)| (row[positive], label as usize == positive)));
+            scores.extend(
+                rows.map(|(row, label)| (row[positive] as f32, label as usize == positive)),
+            );
         }
         Ok(scores)
     }
 }
 
 const GIVE_NUMBER: &str = "give a probability instead, such as --threshold 0.2";
-
-/// Of two classes such as `no` and `yes`, or 0 and 1, the true one. Otherwise the rarer one.
-fn positive_class(names: &[String], counts: &[u64]) -> usize {
-    match (truth(&names[0]), truth(&names[1])) {
-        (Some(first), Some(second)) if first != second => usize::from(second),
-        _ => usize::from(counts.get(1) <= counts.first()),
-    }
-}
 
 #[derive(Debug, PartialEq)]
 struct BestF1 {
@@ -231,22 +226,6 @@ fn short_between(low: f32, high: f32) -> f64 {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn the_positive_class_is_the_true_or_the_rare_one() {
-        for (names, counts, expected) in [
-            (["no", "yes"], [1, 9], 1),
-            (["0", "1"], [1, 9], 1),
-            (["left", "stayed"], [1, 9], 0),
-            (["a", "b"], [5, 5], 1),
-        ] {
-            assert_eq!(
-                positive_class(&names.map(str::to_owned), &counts),
-                expected,
-                "{names:?}"
-            );
-        }
-    }
 
     #[test]
     fn a_threshold_replaces_the_most_probable_class() {

@@ -14,6 +14,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::origin::value_note;
 use super::{checkpoint_data, weights};
 use crate::args::Global;
 use crate::connect::web::{self, Api};
@@ -21,6 +22,7 @@ use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::feature;
 use crate::dataset::prepared::{Parts, PreparedRows};
 use crate::output::errors::{Exit, Failure};
+use crate::output::notices;
 use crate::output::text::exact;
 use crate::{mlflow, sweep};
 
@@ -319,6 +321,9 @@ async fn fetch(link: &Link, checkpoint: &str, best: bool) -> Result<TrainedModel
     let document = documents::checkpoint(&link.fleet, checkpoint, best).await?;
     let manifest = checkpoint_data::manifest(link, &document).await?;
     let trial = documents::trial(&link.fleet, &document.trial).await?;
+    if best {
+        notices(value_note(&document, &trial).as_slice());
+    }
     let mut description = weights::describe(link, &document, &manifest, &trial).await?;
     let (part, files) = match checkpoint_data::files_part(&manifest) {
         Some(part) => {
@@ -398,7 +403,7 @@ pub async fn find_version(api: &Api, model: &str, version: &str) -> Result<Optio
 }
 
 /// Like [`registered`]; `None` if there is no such model.
-async fn find_registered(api: &Api, name: &str) -> Result<Option<TrainedModel>, Failure> {
+pub async fn find_registered(api: &Api, name: &str) -> Result<Option<TrainedModel>, Failure> {
     let (model, version) = name.split_once('@').unwrap_or((name, ""));
     // The newest version also shows whether the model exists.
     let Some(mut document) = find_version(api, model, "").await? else {

@@ -1,27 +1,21 @@
-//! Exports or compares the weights of checkpoints. The export is a safetensors file with a JSON description.
+//! Reads and compares the weights of checkpoints.
 
 mod describe;
 
-use std::io::Write;
-use std::path::{Path, PathBuf};
-
-use bonfire_data::ModelColumns;
 use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::network::Network;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
-use bonfire_engine::export::{onnx, pytorch};
 use bonfire_engine::pretrained;
-use bonfire_store::AtomicFile;
 use safetensors::tensor::TensorView;
 use safetensors::{Dtype, SafeTensors};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::args::{ExportWeights, Global, WeightsFormat};
+use crate::args::Global;
 use crate::connect::{IfMissing, Link, documents};
-use crate::model::checkpoint_data::{self, manifest, read_part};
-use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
+use crate::model::checkpoint_data::{manifest, read_part};
+use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{print_result, text};
 
@@ -29,106 +23,6 @@ pub use self::describe::describe;
 
 /// Name of the part of a checkpoint with the weights, in safetensors format.
 const WEIGHTS: &str = "weights";
-
-/// Exports weights with everything that is needed to use them.
-///
-/// # Errors
-/// There is no such checkpoint, it has no weights or is damaged, or the file cannot be written.
-pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
-    let link = Link::open(global, IfMissing::Fail).await?;
-    let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
-    let manifest = manifest(&link, &document).await?;
-    let description = match checkpoint_data::files_part(&manifest) {
-        // The files of a program have no description.
-        Some(part) => {
-            checkpoint_data::export(&link, &document.trial, part, &args.file).await?;
-            None
-        }
-        None => Some(export_model(&link, args, &document, &manifest).await?),
-    };
-    let (name, file) = (&document.checkpoint, args.file.display().to_string());
-    let description = description.map(|description| description.display().to_string());
-    let result = json!({ "checkpoint": name, "file": file, "description": description });
-    print_result(&result, || {
-        let description =
-            description.map_or_else(String::new, |description| format!(" and {description}"));
-        format!("{name} is written to {file}{description}")
-    })
-}
-
-/// Writes the weights of a built-in model, and their description. Returns the path of the description.
-async fn export_model(
-    link: &Link,
-    args: &ExportWeights,
-    document: &CheckpointDocument,
-    manifest: &CheckpointManifest,
-) -> Result<PathBuf, Failure> {
-    let description_path = args.file.with_extension("json");
-    if description_path == args.file {
-        return Err(Failure::invalid(format!(
-            "{} is the name for the description",
-            args.file.display()
-        ))
-        .hint("name it FILE.safetensors"));
-    }
-    if description_path.exists() && !is_description(&description_path) {
-        let text = format!(
-            "the description of the model would replace your file {}",
-            description_path.display()
-        );
-        return Err(Failure::failed(text).hint("choose another name for the weights"));
-    }
-    let trial = documents::trial(&link.fleet, &document.trial).await?;
-    let mut description = describe(link, document, manifest, &trial).await?;
-    let part = weights_part(manifest, document)?;
-    let failed = cannot_write(&args.file);
-    let mut output = AtomicFile::create(&args.file).map_err(&failed)?;
-    let pretrained = match args.format {
-        WeightsFormat::Onnx => None,
-        _ => read_pretrained(link, document, part, &trial).await?,
-    };
-    match (args.format, pretrained) {
-        // The same file serves bonfire and PyTorch.
-        (_, Some(weights)) => output.write_all(&weights).map_err(&failed)?,
-        // The weights may be larger than the memory.
-        (WeightsFormat::Bonfire, _) => {
-            let write = |chunk: &[u8]| output.write_all(chunk).map_err(&failed);
-            read_part(link, &document.trial, part, write).await?;
-        }
-        (WeightsFormat::Pytorch, _) if trial.spec["model"]["kind"] == "trees" => {
-            return Err(Failure::invalid("PyTorch has no trees").hint("use --format onnx"));
-        }
-        (WeightsFormat::Pytorch, _) => {
-            let weights = pytorch::convert(&read(link, document, part).await?)
-                .map_err(|e| Failure::failed(format!("the weights are damaged: {e}")))?;
-            output.write_all(&weights).map_err(&failed)?;
-            description["format"] = json!("pytorch");
-        }
-        (WeightsFormat::Onnx, _) => {
-            let weights = read(link, document, part).await?;
-            let weights = onnx::convert(&weights, &description, ModelColumns::null_texts)
-                .map_err(Failure::failed)?;
-            output.write_all(&weights).map_err(&failed)?;
-            description["format"] = json!("onnx");
-        }
-    }
-    let mut text = serde_json::to_string_pretty(&description).unwrap_or_default();
-    text.push('\n');
-    let written = AtomicFile::create(&description_path).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.finish()
-    });
-    written.map_err(cannot_write(&description_path))?;
-    output.finish().map_err(&failed)?;
-    Ok(description_path)
-}
-
-/// Whether a file is the description from an earlier export.
-fn is_description(path: &Path) -> bool {
-    let text = std::fs::read(path).unwrap_or_default();
-    let found: Value = serde_json::from_slice(&text).unwrap_or_default();
-    found.get("checkpoint").is_some() && found.get("spec_digest").is_some()
-}
 
 /// The weights of a pretrained model in one file with its network and its tokenizer. `None` for other models.
 ///
@@ -188,7 +82,7 @@ pub fn weights_part<'a>(
 /// Compares two checkpoints tensor by tensor. Exit 0 if they are equal, 1 if they differ.
 ///
 /// # Errors
-/// As [`export`].
+/// There is no such checkpoint, or it has no weights or is damaged.
 pub async fn diff(global: &Global, a: &str, b: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let ((a, a_bytes), (b, b_bytes)) = (load(&link, a).await?, load(&link, b).await?);

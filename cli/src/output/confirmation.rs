@@ -35,7 +35,7 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
     let header = ["trial", "mean", "95 % interval", "seeds", ""];
     Some(format!(
         "{} with new seeds:\n{}\n{}\n{model}",
-        text::visible(&document.objective.metric),
+        text::visible(&document.objective.title()),
         table::table(&header, &[1, 3], confirmation.candidates.iter().map(row)).trim_end(),
         verdict(confirmation)
     ))

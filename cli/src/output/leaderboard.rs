@@ -1,5 +1,6 @@
 //! The state of a sweep and its best trials, as text.
 
+use bonfire_domain::classes::with_class;
 use bonfire_domain::metric::TEST_PREFIX;
 use bonfire_domain::search::Goal;
 use bonfire_domain::view::SweepDocument;
@@ -72,7 +73,12 @@ pub fn test_metrics(document: &SweepDocument) -> Option<String> {
         .best
         .as_ref()
         .filter(|best| !best.test.is_empty())?;
-    let short = |name: &str| name.strip_prefix(TEST_PREFIX).unwrap_or(name).to_owned();
+    let short = |name: &str| {
+        with_class(
+            name.strip_prefix(TEST_PREFIX).unwrap_or(name),
+            document.positive.as_deref(),
+        )
+    };
     let metrics = best.test.iter();
     let metrics = metrics.map(|(name, value)| format!("{} {}", short(name), text::number(*value)));
     let metrics: Vec<String> = metrics.collect();

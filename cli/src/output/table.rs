@@ -143,7 +143,7 @@ pub fn sweeps(rows: &[SweepRow]) -> String {
             ("best", Right, &|s| {
                 text::optional(s.best.as_ref().map(|best| best.value))
             }),
-            ("objective", Left, &|s| s.objective.metric.clone()),
+            ("objective", Left, &|s| s.objective.title()),
             ("data", Left, &data),
             ("started", Left, &|s| short_time(&s.started)),
             ("time", Right, &|s| text::seconds(s.seconds)),
@@ -152,14 +152,11 @@ pub fn sweeps(rows: &[SweepRow]) -> String {
 }
 
 /// The columns with the objective of a sweep, or with several ones.
-pub fn metrics(sweep: &SweepDocument) -> Vec<&str> {
+pub fn metrics(sweep: &SweepDocument) -> Vec<String> {
     match sweep.objectives.as_slice() {
         [] if sweep.objective.metric.is_empty() => vec![], // a single program without an objective
-        [] => vec![&sweep.objective.metric],
-        all => all
-            .iter()
-            .map(|objective| objective.metric.as_str())
-            .collect(),
+        [] => vec![sweep.objective.title()],
+        all => all.iter().map(|objective| objective.title()).collect(),
     }
 }
 
@@ -171,13 +168,13 @@ pub fn objectives(sweep: &SweepDocument) -> String {
     };
     let texts: Vec<String> = all
         .iter()
-        .map(|objective| format!("{} {}", objective.goal, objective.metric))
+        .map(|objective| format!("{} {}", objective.goal, objective.title()))
         .collect();
     texts.join(", ")
 }
 
 /// The values of a trial for these objectives.
-fn values(row: &TrialRow, metrics: &[&str]) -> Vec<String> {
+fn values(row: &TrialRow, metrics: &[impl AsRef<str>]) -> Vec<String> {
     match metrics {
         [_] => vec![text::optional(row.value)],
         all => {
@@ -188,7 +185,7 @@ fn values(row: &TrialRow, metrics: &[&str]) -> Vec<String> {
 }
 
 /// A table of trials in the given order.
-pub fn trials(rows: &[TrialRow], metrics: &[&str]) -> String {
+pub fn trials(rows: &[TrialRow], metrics: &[impl AsRef<str>]) -> String {
     let forks = rows.iter().any(|t| t.parent.is_some());
     let row = |t: &TrialRow| {
         let mut cells = vec![t.trial.clone(), state(t), t.attempts.to_string()];
@@ -204,7 +201,7 @@ pub fn trials(rows: &[TrialRow], metrics: &[&str]) -> String {
         cells
     };
     let mut header = vec!["trial", "state", "attempts"];
-    header.extend(metrics);
+    header.extend(metrics.iter().map(AsRef::as_ref));
     header.push("epochs");
     header.extend(forks.then_some("forked from"));
     header.push("parameters");

@@ -39,20 +39,22 @@ pub struct ModelMetadata {
     /// Empty if the model predicts numbers.
     pub classes: Categories,
     pub rule: ClassRule,
+    /// Index and name of the positive class.
+    pub positive: Option<(usize, String)>,
     /// `None` for a program, which gets the rows as they are.
     pub encoder: Option<Arc<RequestEncoder>>,
 }
 
 impl ModelMetadata {
     /// Predictions as JSON, one for each row.
-    pub fn predictions(&self, values: &[f32]) -> Vec<Value> {
+    pub fn predictions(&self, values: &[f64]) -> Vec<Value> {
         let OutputShape::Classes { names, .. } = &self.columns.output else {
             return values
                 .iter()
                 .map(|value| json!({ "value": value }))
                 .collect();
         };
-        let row = |row: &[f32]| {
+        let row = |row: &[f64]| {
             let probabilities = names.iter().zip(row);
             let probabilities: Map<_, _> = probabilities
                 .map(|(name, p)| (name.clone(), json!(p)))
@@ -79,7 +81,7 @@ enum Input {
 struct Job {
     rows: usize,
     input: Input,
-    reply: oneshot::Sender<Result<Vec<f32>, String>>,
+    reply: oneshot::Sender<Result<Vec<f64>, String>>,
 }
 
 /// What computes the predictions.
@@ -129,6 +131,12 @@ impl ServedModel {
                 _ => Categories::default(),
             },
             rule: ClassRule::of(trained, &columns.output),
+            positive: trained.positive(&columns.output).map(|positive| {
+                (
+                    positive.class,
+                    columns.output.classes()[positive.class].clone(),
+                )
+            }),
             encoder: (!trained.is_program())
                 .then(|| Arc::new(RequestEncoder::new(columns.clone()))),
             columns,
@@ -148,7 +156,7 @@ impl ServedModel {
     }
 
     /// Predicts some rows, and counts them for monitoring. Also returns notes about their values.
-    pub async fn predict(&self, mut rows: Rows) -> Result<(Vec<f32>, Vec<String>), Problem> {
+    pub async fn predict(&self, mut rows: Rows) -> Result<(Vec<f64>, Vec<String>), Problem> {
         let (model, count) = (&self.model, rows.len());
         let notes = match &model.encoder {
             Some(encoder) => encoder.read(&mut rows),
@@ -190,7 +198,7 @@ impl ServedModel {
         Ok((predictions, notes))
     }
 
-    async fn compute(&self, rows: usize, input: Input) -> Result<Vec<f32>, PredictError> {
+    async fn compute(&self, rows: usize, input: Input) -> Result<Vec<f64>, PredictError> {
         // For a few rows, this is faster than switching to the other thread.
         if let (Some(quick), Input::Encoded(batch)) = (&self.quick, &input)
             && let Some(predictions) = quick.predict(batch)
@@ -276,7 +284,7 @@ fn run_batches(
 }
 
 impl Engine {
-    fn predict(&mut self, inputs: &[Input]) -> Result<Vec<f32>, String> {
+    fn predict(&mut self, inputs: &[Input]) -> Result<Vec<f64>, String> {
         let (mut batches, mut rows) = (Vec::new(), Vec::new());
         for input in inputs {
             match input {

@@ -145,7 +145,7 @@ impl Monitor {
         bins: RowBins,
         output: &OutputShape,
         rule: ClassRule,
-        predictions: &[f32],
+        predictions: &[f64],
     ) {
         let inputs = self.categories.len();
         let mut report = self.lock();
@@ -168,7 +168,7 @@ impl Monitor {
                     seen.rows += 1;
                     seen.counts[rule.class(row)] += 1;
                 }
-                _ => count_bin(seen, number_bin(baseline, f64::from(row[0]))),
+                _ => count_bin(seen, number_bin(baseline, row[0])),
             }
         }
     }

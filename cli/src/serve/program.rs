@@ -153,7 +153,7 @@ impl Program {
     ///
     /// # Errors
     /// The error of the program, or that it has ended. It is restarted for the next rows.
-    pub fn predict(&mut self, rows: &[Map<String, Value>]) -> Result<Vec<f32>, String> {
+    pub fn predict(&mut self, rows: &[Map<String, Value>]) -> Result<Vec<f64>, String> {
         if self.running.is_none() {
             self.launch()
                 .map_err(|text| format!("the program {text}"))?;
@@ -210,14 +210,10 @@ fn next_object(lines: &Receiver<String>, timeout: Duration) -> Result<String, St
     }
 }
 
-fn flatten(answers: &Value) -> Vec<f32> {
+fn flatten(answers: &Value) -> Vec<f64> {
     match answers {
         Value::Array(parts) => parts.iter().flat_map(flatten).collect(),
-        number => number
-            .as_f64()
-            .map(|number| number as f32)
-            .into_iter()
-            .collect(),
+        number => number.as_f64().into_iter().collect(),
     }
 }
 

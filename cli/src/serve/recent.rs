@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bonfire_coordinator::Quality;
+use bonfire_domain::classes::ClassCounts;
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::meaning::beginning;
 use serde_json::Value;
@@ -18,7 +19,7 @@ struct Entry {
     /// `None` once the rows have labels.
     model: Option<Arc<ModelMetadata>>,
     /// The predicted class or value of each row.
-    rows: Vec<f32>,
+    rows: Vec<f64>,
 }
 
 #[derive(Default)]
@@ -32,11 +33,11 @@ struct Entries {
 pub struct Recent(Mutex<Entries>);
 
 impl Recent {
-    pub fn put(&self, request: &str, model: &Arc<ModelMetadata>, predictions: &[f32]) {
+    pub fn put(&self, request: &str, model: &Arc<ModelMetadata>, predictions: &[f64]) {
         let rows = match &model.columns.output {
             OutputShape::Classes { names, .. } => {
                 let rows = predictions.chunks(names.len().max(1));
-                rows.map(|row| model.rule.class(row) as f32).collect()
+                rows.map(|row| model.rule.class(row) as f64).collect()
             }
             _ => predictions.to_vec(),
         };
@@ -79,6 +80,7 @@ impl Recent {
             ));
         }
         let mut quality = Quality::default();
+        let mut of_positive = ClassCounts::default();
         for (row, label) in entry.rows.iter().zip(labels) {
             quality.rows += 1;
             let text = exact(label);
@@ -88,15 +90,19 @@ impl Recent {
                     let expected = model.classes.find(&text);
                     let expected = expected.ok_or_else(|| is_not("a class of the model"))?;
                     quality.correct += u64::from(expected == *row as usize);
+                    if let Some((positive, _)) = &model.positive {
+                        of_positive.count(*row as usize == *positive, expected == *positive);
+                    }
                 }
                 _ => {
                     let expected = label.as_f64().ok_or_else(|| is_not("a number"))?;
-                    let error = (expected - f64::from(*row)).abs();
+                    let error = (expected - row).abs();
                     quality.absolute_error_sum += error;
                     quality.squared_error_sum += error * error;
                 }
             }
         }
+        quality.positive = model.positive.clone().map(|(_, name)| (name, of_positive));
         model.monitor.add_quality(&quality);
         entry.model = None;
         Ok(Some(quality.rows))

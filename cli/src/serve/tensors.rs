@@ -102,7 +102,7 @@ impl InferRequest {
     pub fn outputs(
         &self,
         model: &ModelMetadata,
-        predictions: &[f32],
+        predictions: &[f64],
     ) -> Result<Vec<(Tensor, bool)>, String> {
         let all = output_tensors(model, predictions);
         if self.outputs.is_empty() {
@@ -181,6 +181,9 @@ pub fn encode(tensor: &Tensor) -> Vec<u8> {
                 bytes.extend((text.len() as u32).to_le_bytes());
                 bytes.extend(text.as_bytes());
             }
+            value if tensor.datatype == "FP64" => {
+                bytes.extend(value.as_f64().unwrap_or(f64::NAN).to_le_bytes());
+            }
             value => bytes.extend((value.as_f64().unwrap_or(f64::NAN) as f32).to_le_bytes()),
         }
     }
@@ -188,7 +191,7 @@ pub fn encode(tensor: &Tensor) -> Vec<u8> {
 }
 
 /// The predictions as tensors: `class` and `probabilities`, or `value`.
-pub fn output_tensors(model: &ModelMetadata, predictions: &[f32]) -> Vec<Tensor> {
+pub fn output_tensors(model: &ModelMetadata, predictions: &[f64]) -> Vec<Tensor> {
     let rows = predictions.len() / width(&model.columns.output).max(1);
     let tensor = |name: &str, datatype: &str, shape: Vec<usize>, data: Vec<Value>| Tensor {
         name: name.to_owned(),
@@ -199,13 +202,14 @@ pub fn output_tensors(model: &ModelMetadata, predictions: &[f32]) -> Vec<Tensor>
     let numbers = predictions.iter().map(|value| json!(value)).collect();
     match &model.columns.output {
         OutputShape::Classes { names, .. } => {
-            let class = |row: &[f32]| json!(names[model.rule.class(row)]);
+            let class = |row: &[f64]| json!(names[model.rule.class(row)]);
             let classes = predictions.chunks(names.len().max(1)).map(class).collect();
             vec![
                 tensor("class", "BYTES", vec![rows], classes),
                 tensor("probabilities", "FP32", vec![rows, names.len()], numbers),
             ]
         }
+        output if output.needs_f64() => vec![tensor("value", "FP64", vec![rows], numbers)],
         _ => vec![tensor("value", "FP32", vec![rows], numbers)],
     }
 }

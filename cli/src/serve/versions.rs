@@ -27,7 +27,7 @@ pub struct Versions {
 /// The predictions of one version.
 pub struct Prediction {
     pub model: Arc<ModelMetadata>,
-    pub values: Vec<f32>,
+    pub values: Vec<f64>,
     /// About columns whose values are unknown, far out or missing.
     pub notes: Vec<String>,
 }
@@ -114,7 +114,7 @@ fn differ(old: &Prediction, new: &Prediction, row: usize) -> bool {
             class(names, old) != class(new_names, new)
         }
         (OutputShape::Value { std, .. }, OutputShape::Value { .. }) => {
-            let distance = f64::from(old.values[row]) - f64::from(new.values[row]);
+            let distance = old.values[row] - new.values[row];
             distance.is_nan() || distance.abs() > TOLERANCE * std
         }
         _ => true,

@@ -1,7 +1,11 @@
-//! The baseline of a sweep: the value of its objective if the most common class, or the mean, is always predicted.
+//! The baseline of a sweep: the value of its objective if the same class, or the mean, is always predicted.
 
+use bonfire_domain::Digest;
 use bonfire_domain::batch::Target;
-use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::classes::{ClassCounts, Positive, decision_metrics, needs_positive};
+use bonfire_domain::dataset::{OutputShape, Preparation};
+use bonfire_domain::meaning::beginning;
+use bonfire_domain::spec::Task;
 use bonfire_domain::view::SweepDocument;
 
 use crate::connect::{Link, documents};
@@ -17,6 +21,8 @@ pub struct Baseline {
     /// For example `always predicting "no"`.
     pub what: String,
     pub value: f64,
+    /// ` for the class "yes"` if the metric is about one class, otherwise empty.
+    pub about: String,
 }
 
 impl Baseline {
@@ -27,6 +33,7 @@ impl Baseline {
     pub fn of(
         metric: &str,
         output: &OutputShape,
+        positive: Option<Positive>,
         labels: impl Iterator<Item = Target>,
     ) -> Option<Baseline> {
         let metric = metric.strip_prefix("valid.")?;
@@ -43,20 +50,27 @@ impl Baseline {
         }
         let baseline = match output {
             OutputShape::Classes { names, counts } => {
+                let class = positive.and_then(|positive| positive.class_of(metric));
                 // Of equally common classes, the first one.
                 let common = (0..counts.len()).rev().max_by_key(|class| counts[*class])?;
-                let name = bonfire_domain::meaning::beginning(&names[common]);
+                // A model that never predicts the positive class would have a precision, recall and F1 of 0.
+                let predicted = class.filter(|_| needs_positive(metric)).unwrap_or(common);
+                let name = |class: usize| beginning(&names[class]);
                 Baseline {
                     what: match metric {
                         "loss" => "always predicting the shares of the classes".to_owned(),
-                        _ => format!("always predicting {name:?}"),
+                        _ => format!("always predicting {:?}", name(predicted)),
                     },
-                    value: of_classes(metric, counts, common, &ids)?,
+                    value: of_classes(metric, counts, predicted, positive, &ids)?,
+                    about: class.map_or_else(String::new, |class| {
+                        format!(" for the class {:?}", name(class))
+                    }),
                 }
             }
             OutputShape::Value { mean, std } => Baseline {
                 what: format!("always predicting the mean ({})", text::number(*mean)),
                 value: of_values(metric, *std, &values)?,
+                about: String::new(),
             },
             OutputShape::NextByte => return None,
         };
@@ -65,22 +79,30 @@ impl Baseline {
 }
 
 /// - `training`: the number of training rows of each class.
-fn of_classes(metric: &str, training: &[u64], common: usize, ids: &[i32]) -> Option<f64> {
-    let mut shares = vec![0.0; training.len()];
+fn of_classes(
+    metric: &str,
+    training: &[u64],
+    predicted: usize,
+    positive: Option<Positive>,
+    ids: &[i32],
+) -> Option<f64> {
+    let mut classes = vec![ClassCounts::default(); training.len()];
     for id in ids {
-        *shares.get_mut(usize::try_from(*id).ok()?)? += 1.0;
+        classes.get_mut(usize::try_from(*id).ok()?)?.rows += 1;
     }
-    shares
-        .iter_mut()
-        .for_each(|share| *share /= ids.len() as f64);
+    classes[predicted].predicted = ids.len() as u64;
+    classes[predicted].correct = classes[predicted].rows;
+    let shares: Vec<f64> = classes
+        .iter()
+        .map(|class| class.rows as f64 / ids.len() as f64)
+        .collect();
     let present = shares.iter().filter(|share| **share > 0.0).count();
-    let right = shares[common];
+    // The share of the class that is ranked, or the mean over all that have rows.
+    let ranked = positive.map_or(1.0 / present as f64, |positive| shares[positive.ranked]);
+    let can_rank = present > 1 && ranked > 0.0;
     Some(match metric {
-        "accuracy" => right,
-        "macro_f1" => 2.0 * right / (1.0 + right) / present as f64,
-        "roc_auc" if present > 1 => 0.5,
-        "average_precision" if present > 1 && shares.len() == 2 => shares[1],
-        "average_precision" if present > 1 => 1.0 / present as f64,
+        "roc_auc" if can_rank => 0.5,
+        "average_precision" if can_rank => ranked,
         "loss" => {
             let rows = training.iter().sum::<u64>() as f64;
             let classes = shares
@@ -91,7 +113,10 @@ fn of_classes(metric: &str, training: &[u64], common: usize, ids: &[i32]) -> Opt
                 .map(|(share, count)| -share * (*count as f64 / rows).ln())
                 .sum()
         }
-        _ => return None,
+        _ => {
+            let mut metrics = decision_metrics(&classes, positive).into_iter();
+            metrics.find(|(name, _)| *name == metric)?.1
+        }
     })
 }
 
@@ -110,31 +135,51 @@ fn of_values(metric: &str, std: f64, values: &[f32]) -> Option<f64> {
     })
 }
 
-/// Describes the baseline on the validation rows of the best trial. `None` if there is none, or the fleet cannot tell.
+/// Describes the baseline on the validation rows of the best trial, as the mean over its folds. `None` if there is none, or the fleet cannot tell.
 pub async fn describe(link: &Link, sweep: &SweepDocument) -> Option<String> {
     let (best, metric) = (sweep.best.as_ref()?, &sweep.objective.metric);
     let trial = documents::trial(&link.fleet, &best.trial).await.ok()?;
     let spec = documents::trial_spec(&trial.spec, &best.trial).ok()?;
-    let data = spec
-        .data
+    spec.data
         .as_ref()
         .filter(|data| data.label.is_some() && spec.program.is_none())?;
-    let version = trial.dataset.as_deref();
-    let rows = PreparedRows::fetch(link, &spec, version, Parts::Validation, BYTES_MAX);
-    let rows = rows.await.ok()??;
-    let labels = rows.validation().map(|batch| batch.target);
-    let Baseline { what, value } = Baseline::of(metric, &rows.output, labels)?;
+    let folds = Preparation::of(&spec, Digest::parse(trial.dataset.as_deref()?)?)?.folds();
+    let bytes_max = BYTES_MAX / folds.len() as u64;
+    let mut baselines = Vec::new();
+    for fold in &folds {
+        let rows = PreparedRows::fetch_for(link, fold, Parts::Validation, bytes_max);
+        let rows = rows.await.ok()??;
+        let labels = rows.validation().map(|batch| batch.target);
+        // As for a trial, a fold in which the metric is undefined does not count.
+        baselines.extend(Baseline::of(
+            metric,
+            &rows.output,
+            Positive::of(&spec, &rows.output),
+            labels,
+        ));
+    }
+    let Baseline { what, about, .. } = baselines.first()?;
+    let what = match (baselines.iter().all(|other| other.what == *what), spec.task) {
+        (true, _) => what,
+        (false, Some(Task::Regression)) => "always predicting the mean",
+        (false, _) => "always predicting the most common class",
+    };
+    let value = baselines.iter().map(|fold| fold.value).sum::<f64>() / baselines.len() as f64;
     let is_better = match sweep.objective.goal.as_str() {
         "maximize" => best.value > value,
         _ => best.value < value,
     };
-    let verdict = match (data.split.folds, is_better) {
-        (1.., _) => " in the first fold",
-        (0, true) => "",
-        (0, false) => "; no trial is better than that",
+    let mean = match folds.len() {
+        1 => String::new(),
+        folds => format!(" as the mean of the {folds} folds"),
+    };
+    let verdict = if is_better {
+        ""
+    } else {
+        "; no trial is better than that"
     };
     let value = text::number(value);
-    Some(format!("{what} has {metric} {value}{verdict}"))
+    Some(format!("{what} has {metric} {value}{about}{mean}{verdict}"))
 }
 
 #[cfg(test)]
@@ -144,16 +189,25 @@ mod tests {
 
     #[track_caller]
     fn check(output: &OutputShape, labels: &Target, expected: &[(&str, f64)]) {
+        let positive = Some(Positive::at(1));
         for (metric, expected) in expected {
             let labels = std::iter::once(labels.clone());
-            let found = Baseline::of(&format!("valid.{metric}"), output, labels).unwrap();
+            let found = Baseline::of(&format!("valid.{metric}"), output, positive, labels).unwrap();
             assert!((found.value - expected).abs() < 1e-9, "{metric}: {found:?}");
         }
         assert_eq!(
-            Baseline::of("train.loss", output, std::iter::once(labels.clone())),
+            Baseline::of(
+                "train.loss",
+                output,
+                positive,
+                std::iter::once(labels.clone())
+            ),
             None
         );
-        assert_eq!(Baseline::of("valid.loss", output, std::iter::empty()), None);
+        assert_eq!(
+            Baseline::of("valid.loss", output, positive, std::iter::empty()),
+            None
+        );
     }
 
     #[test]
@@ -168,6 +222,9 @@ mod tests {
             ("macro_f1", 3.0 / 7.0),
             ("roc_auc", 0.5),
             ("average_precision", 0.25),
+            ("precision", 0.25),
+            ("recall", 1.0),
+            ("f1", 0.4),
             ("loss", loss),
         ];
         check(&output, &Target::Classes(vec![0, 1, 0, 0]), &expected);

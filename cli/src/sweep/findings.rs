@@ -4,12 +4,13 @@
 use std::path::Path;
 
 use bonfire_data::RowSample;
+use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
 use bonfire_domain::meaning::Accepted;
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
 use bonfire_domain::validate::{
-    complete, feature_columns, notices, several_labels, unused_notices,
+    complete, feature_columns, name_positive, notices, several_labels, unused_notices,
 };
 
 use crate::connect::Link;
@@ -150,12 +151,21 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
         .filter(|c| !leaks.contains(&c.name.as_str()));
     notes.extend(date_note(written, others.copied(), rows));
     let metric = &spec.objective.metric;
-    let baseline = labels
-        .and_then(|labels| Baseline::of(metric, &labels.output, std::iter::once(labels.target)));
-    notes.extend(baseline.map(|Baseline { what, value }| {
+    let mut named = spec.clone();
+    name_positive(&mut named, columns);
+    let baseline = labels.and_then(|labels| {
+        let positive = Positive::of(&named, &labels.output);
+        Baseline::of(
+            metric,
+            &labels.output,
+            positive,
+            std::iter::once(labels.target),
+        )
+    });
+    notes.extend(baseline.map(|Baseline { what, value, about }| {
         // Three digits, since the validation rows will differ from these.
         let value = text::number(format!("{value:.2e}").parse().unwrap_or(value));
-        format!("{what} gives a {metric} of about {value}; a useful model must be better")
+        format!("{what} gives a {metric} of about {value}{about}; a useful model must be better")
     }));
     notes
 }

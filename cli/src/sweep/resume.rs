@@ -131,6 +131,7 @@ async fn compare(
         (Some(name), Some((stored, version))) if name == stored => {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
             let mut wanted = complete(&file.spec, &manifest.columns, manifest.rows);
+            bonfire_domain::validate::name_positive(&mut wanted, &manifest.columns);
             if let (Some(old), Some(new), Some(written_data)) =
                 (&spec.data, &mut wanted.data, &file.spec.data)
                 && old.drop.starts_with(&written_data.drop)

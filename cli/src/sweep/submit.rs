@@ -113,7 +113,8 @@ pub async fn prepare(
             failure.text
         )]
     }));
-    let spec = bonfire_domain::validate::complete(&spec, &manifest.columns, manifest.rows);
+    let mut spec = bonfire_domain::validate::complete(&spec, &manifest.columns, manifest.rows);
+    bonfire_domain::validate::name_positive(&mut spec, &manifest.columns);
     Ok(Submission {
         spec,
         dataset: Some(manifest.version),

@@ -224,6 +224,10 @@ mod tests {
             predictions: None,
             labelled: 1_000,
             accuracy,
+            positive: None,
+            precision: None,
+            recall: None,
+            f1: None,
             mae: None,
             rmse: None,
         }

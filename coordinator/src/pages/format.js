@@ -54,3 +54,6 @@ const collator = new Intl.Collator(undefined, { numeric: true });
 export const byName = collator.compare;
 
 export const distinct = (values) => [...new Set(values)];
+
+/** The metric of an objective, with the class that it is about. */
+export const objectiveTitle = (objective) => (objective.class ? `${objective.metric} of "${objective.class}"` : objective.metric);

@@ -120,6 +120,9 @@ function driftCard({ version, drift }) {
     tiles([
       ["Rows", rows[0]?.rows],
       ["Accuracy", number(drift.accuracy), labelled],
+      [`Precision of "${drift.positive}"`, number(drift.precision), labelled],
+      [`Recall of "${drift.positive}"`, number(drift.recall), labelled],
+      [`F1 of "${drift.positive}"`, number(drift.f1), labelled],
       ["MAE", number(drift.mae), labelled],
       ["RMSE", number(drift.rmse), labelled],
     ]),

@@ -3,7 +3,7 @@
 import { sparkline } from "./chart.js";
 import { h } from "./dom.js";
 import { loggingHelp } from "./experiment.js";
-import { bytes, count, distinct, duration, number } from "./format.js";
+import { bytes, count, distinct, duration, number, objectiveTitle } from "./format.js";
 import { readCurves } from "./metrics.js";
 import { PSI_CHANGED } from "./models.js";
 import {
@@ -47,7 +47,7 @@ function sweepColumns(curves) {
     { name: "Sweep", class: "name", get: (sweep) => sweep.sweep, show: (sweep) => sweepLink(sweep.sweep) },
     { name: "State", get: (sweep) => sweep.state, show: (sweep) => badge(sweep.state) },
     { name: "Trials", class: "number minor", get: finished, show: progress, descends: true },
-    { name: "Objective", class: "minor", get: (sweep) => sweep.objective.metric },
+    { name: "Objective", class: "minor", get: (sweep) => objectiveTitle(sweep.objective) },
     { name: "Best", get: (sweep) => sweep.best?.value, descends: true },
     curves && { name: "Best curve", get: () => "", show: (sweep) => bestCurve(sweep, curves) },
     { name: "Best trial", get: (sweep) => sweep.best?.trial, show: (sweep) => sweep.best && trialLink(sweep.best.trial) },
@@ -75,7 +75,7 @@ function sweepCard(sweep, curves) {
   const { best, objective } = sweep;
   const running = sweep.counts.running ?? 0;
   const trial = (one) => h("li", { key: one.trial }, trialLink(one.trial), quiet(` on ${one.worker ?? "a client"}, epoch ${one.epochs}`));
-  const value = best && [quiet(`Best ${objective.metric}`), h("b", {}, trialLink(best.trial, number(best.value)))];
+  const value = best && [quiet(`Best ${objectiveTitle(objective)}`), h("b", {}, trialLink(best.trial, number(best.value)))];
   return h(
     "article",
     { key: sweep.sweep, class: "card sweep" },

@@ -2,7 +2,7 @@
 
 import { chart } from "./chart.js";
 import { act, choices, h } from "./dom.js";
-import { byName, distinct, duration, number, percent, text } from "./format.js";
+import { byName, distinct, duration, number, objectiveTitle, percent, text } from "./format.js";
 import { chartControls, chartSettings, convertTime, line } from "./metrics.js";
 import { progress } from "./overview.js";
 import { isWide, parallel } from "./parallel.js";
@@ -161,7 +161,7 @@ function summaryTiles(sweep, row) {
     .filter(([, n]) => n > 0)
     .map(([state, n]) => `${n} ${state}`);
   return tiles([
-    best && [`Best ${objective.metric}`, number(best.value), trialLink(best.trial)],
+    best && [`Best ${objectiveTitle(objective)}`, number(best.value), trialLink(best.trial)],
     ["On the test rows", number(Object.entries(best?.test ?? {}).find(([key]) => stem(key) === stem(objective.metric))?.[1])],
     ["Trials", progress(row), states.join(", ")],
     ["Duration", duration(sweep.seconds), ["started ", when(sweep.started)]],

@@ -26,7 +26,8 @@ pub mod view;
 
 pub use bonfire_search as search;
 pub use bonfire_spec::{
-    batch, dataset, draft, drift, glob, id, json, meaning, network, numerics, spec, validate,
+    batch, classes, dataset, draft, drift, glob, id, json, meaning, network, numerics, spec,
+    validate,
 };
 pub use cluster::Cluster;
 pub use id::{

@@ -33,6 +33,14 @@ pub enum SelectError {
         "{trial} has saved no checkpoint: a program saves one with bonfire.save(PATH); other files that it wrote are listed by bonfire trial artifact list {trial}"
     )]
     NothingSaved { trial: String },
+    #[error(
+        "{trial} has no evaluated checkpoint of its own, only the one from which it was forked: let it train, or use {parent}@{step}"
+    )]
+    OnlyInherited {
+        trial: String,
+        parent: String,
+        step: u64,
+    },
     #[error("{text} is not a trial: write SWEEP/NUMBER, such as digits-k2f/17")]
     NotATrial { text: String },
     #[error("{text} is not a checkpoint: write SWEEP/NUMBER@STEP, such as digits-k2f/17@1200")]
@@ -48,6 +56,7 @@ impl SelectError {
                 | SelectError::NoTrials { .. }
                 | SelectError::NoBest
                 | SelectError::NothingSaved { .. }
+                | SelectError::OnlyInherited { .. }
         )
     }
 }
@@ -196,7 +205,17 @@ pub fn checkpoint(
         (None, false) => steps.next_back(),
         (None, true) => sweep.and_then(|sweep| sweep.best_checkpoint(id.number)),
     };
-    found.map(|step| (id, step)).ok_or_else(missing)
+    match (found, sweep.zip(trial.parent)) {
+        (Some(step), _) => Ok((id, step)),
+        (None, Some((sweep, (parent, start)))) if best && step.is_none() => {
+            Err(SelectError::OnlyInherited {
+                trial: sweep.label_of(id.number),
+                parent: sweep.label_of(parent),
+                step: start,
+            })
+        }
+        (None, _) => Err(missing()),
+    }
 }
 
 /// Finds a worker by name, unique prefix or id.

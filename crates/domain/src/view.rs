@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
+use crate::classes::{uses_positive, with_class};
 use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial};
 use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs};
 use crate::leader::Leader;
@@ -44,6 +45,16 @@ pub const RUNNING_MAX: usize = 12;
 pub struct ObjectiveDocument {
     pub metric: String,
     pub goal: String,
+    /// The positive class, if the metric is about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub class: Option<String>,
+}
+
+impl ObjectiveDocument {
+    /// The metric with its class, such as `valid.f1 of "fraud"`.
+    pub fn title(&self) -> String {
+        with_class(&self.metric, self.class.as_deref())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -66,6 +77,9 @@ pub struct SweepDocument {
     /// All objectives, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub objectives: Vec<ObjectiveDocument>,
+    /// `data.positive`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub positive: Option<String>,
     pub best: Option<BestDocument>,
     pub trials: Vec<TrialRow>,
     /// `limit.trials`, if it is set.
@@ -227,8 +241,13 @@ pub struct TellDocument {
     pub proceed: bool,
 }
 
-fn objective(objective: &Objective) -> ObjectiveDocument {
+fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
+    let class = sweep
+        .spec
+        .positive()
+        .filter(|_| uses_positive(&objective.metric));
     ObjectiveDocument {
+        class: class.map(str::to_owned),
         metric: objective.metric.clone(),
         goal: match objective.goal {
             Goal::Minimize => "minimize".to_owned(),
@@ -299,11 +318,16 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         sweep: sweep.name.clone(),
         state: sweep.state.name().to_owned(),
         reason: sweep.reason.clone(),
-        objective: objective(&sweep.spec.objective),
+        objective: objective(sweep, &sweep.spec.objective),
         objectives: match sweep.spec.other_objectives() {
             [] => Vec::new(),
-            _ => sweep.spec.objectives().map(objective).collect(),
+            _ => sweep
+                .spec
+                .objectives()
+                .map(|one| objective(sweep, one))
+                .collect(),
         },
+        positive: sweep.spec.positive().map(str::to_owned),
         best: best(sweep),
         trials: trial_rows(sweep),
         limit: trials_max(sweep),
@@ -341,7 +365,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         sweep: sweep.name.clone(),
         state: sweep.state.name().to_owned(),
         reason: sweep.reason.clone(),
-        objective: objective(&sweep.spec.objective),
+        objective: objective(sweep, &sweep.spec.objective),
         best: best(sweep),
         counts: sweep
             .counts()

@@ -1,5 +1,6 @@
 //! Builds a trainer with one of the built-in models from a spec and the shapes of the data.
 
+use bonfire_spec::classes::Positive;
 use bonfire_spec::dataset::{InputShape, OutputShape};
 #[cfg(feature = "gpu")]
 use bonfire_spec::spec::DeviceSpec;
@@ -34,8 +35,9 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError>
         return Err(refuse("this worker was built without LibTorch".to_owned()));
     }
     device::check_precision(&config.device, config.spec.train.precision).map_err(refuse)?;
-    let loss_function =
-        LossFunction::new(&config.spec.loss, config.input, config.output).map_err(refuse)?;
+    let positive = Positive::of(config.spec, config.output);
+    let loss_function = LossFunction::new(&config.spec.loss, positive, config.input, config.output)
+        .map_err(refuse)?;
     let outputs = loss_function.outputs();
     check_layers(model, config.input, outputs).map_err(refuse)?;
     Ok(match model {

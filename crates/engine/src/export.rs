@@ -3,6 +3,7 @@
 pub mod onnx;
 pub mod pytorch;
 
+use bonfire_spec::dataset::OutputShape;
 use bonfire_spec::drift::BaselineColumn;
 use bonfire_spec::meaning::Accepted;
 use serde_json::Value;
@@ -16,4 +17,16 @@ pub fn accepted(description: &Value) -> Vec<Accepted> {
             |column: &BaselineColumn| Accepted::new(&column.name, column.missing, column.range);
         statistics.iter().map(of).collect()
     })
+}
+
+/// The threshold of a described model with two classes: a class, and the probability from which it is predicted.
+pub fn threshold(description: &Value, output: &OutputShape) -> Option<(usize, f32)> {
+    let stored = &description["threshold"];
+    let class = match output {
+        OutputShape::Classes { names, .. } if names.len() == 2 => {
+            names.iter().position(|name| stored["class"] == **name)?
+        }
+        _ => return None,
+    };
+    Some((class, stored["probability"].as_f64()? as f32))
 }

@@ -69,6 +69,7 @@ pub use module::values_read;
 pub use net::{NetInput, OwnMetric};
 pub use numerics::{numerics_class, threads};
 pub use predictor::{FastPredictor, Predictor};
+pub use ranking::Ranking;
 pub use schedule::learning_rate;
 pub use speed::operations_per_second;
 pub use trainer::{

@@ -1,6 +1,7 @@
 //! Loss functions. A loss is the sum over all targets of a batch; their weights are summed separately.
 
 use bonfire_spec::BatchTarget;
+use bonfire_spec::classes::Positive;
 use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
 use burn::tensor::activation::softmax;
@@ -18,6 +19,8 @@ pub(crate) enum LossFunction {
         classes: usize,
         smoothing: f64,
         weights: Option<Vec<f32>>,
+        /// Only for the metrics.
+        positive: Option<Positive>,
     },
     /// Squared error of the standardised target. `std`, its standard deviation, converts metrics back to the unit of the target.
     Value { std: f64 },
@@ -37,7 +40,12 @@ pub enum Target {
 impl LossFunction {
     /// # Errors
     /// The spec's loss does not fit the data.
-    pub fn new(loss: &LossSpec, input: &InputShape, output: &OutputShape) -> Result<Self, String> {
+    pub fn new(
+        loss: &LossSpec,
+        positive: Option<Positive>,
+        input: &InputShape,
+        output: &OutputShape,
+    ) -> Result<Self, String> {
         match output {
             OutputShape::Classes { names, counts } => {
                 if names.len() != counts.len() || names.is_empty() {
@@ -51,6 +59,7 @@ impl LossFunction {
                     classes: names.len(),
                     smoothing: loss.label_smoothing,
                     weights: class_weights(&loss.class_weights, names, counts)?,
+                    positive,
                 })
             }
             OutputShape::Value { std, .. } => Ok(LossFunction::Value { std: *std }),
@@ -130,6 +139,7 @@ impl LossFunction {
             classes,
             smoothing,
             weights,
+            ..
         } = self
         else {
             return sum(log_p.gather(1, ids)).neg();
@@ -287,7 +297,7 @@ mod tests {
             names: vec!["a".into(), "b".into()],
             counts: vec![30, 10],
         };
-        LossFunction::new(&loss, &InputShape::Features(1), &output).unwrap()
+        LossFunction::new(&loss, None, &InputShape::Features(1), &output).unwrap()
     }
 
     /// Two rows: p = (0.75, 0.25) with target 0, and p = (0.5, 0.5) with target 1.
@@ -367,7 +377,7 @@ mod tests {
             names: vec!["a".into(), "b".into()],
             counts: vec![1, 1],
         };
-        let refused = LossFunction::new(&loss, &InputShape::Features(1), &output);
+        let refused = LossFunction::new(&loss, None, &InputShape::Features(1), &output);
         assert!(refused.unwrap_err().contains("\"c\""));
     }
 }

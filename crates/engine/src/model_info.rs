@@ -77,6 +77,9 @@ impl ModelInfo {
         let (task, custom) = tally.split_at(length.min(tally.len()));
         let mut metrics = self.loss_function.metrics(task);
         if let Some((rows, sums)) = custom.split_last().filter(|(rows, _)| **rows > 0.0) {
+            // A custom metric replaces a built-in one of the same name.
+            let is_custom = |name| self.custom_metrics.iter().any(|(own, _)| *own == name);
+            metrics.retain(|(name, _)| *name == "loss" || !is_custom(*name));
             let custom = self.custom_metrics.iter().zip(sums);
             metrics.extend(custom.map(|((name, _), sum)| (*name, sum / rows)));
         }

@@ -81,11 +81,12 @@ impl Predictor {
         })
     }
 
-    /// For each row, the probability of each class, or the value in the units of the target.
+    /// For each row, the probability of each class, or the value in the units of the target. See [`OutputShape::needs_f64`] for their
+    /// precision.
     ///
     /// # Errors
     /// The rows have another shape, or the model is a language model.
-    pub fn predict(&mut self, mut batch: Batch) -> Result<Vec<f32>, TrainError> {
+    pub fn predict(&mut self, mut batch: Batch) -> Result<Vec<f64>, TrainError> {
         if let Some(results) = self.fast.as_ref().and_then(|fast| fast.predict(&batch)) {
             return Ok(results);
         }
@@ -96,7 +97,7 @@ impl Predictor {
     ///
     /// # Errors
     /// Those of [`Predictor::predict`].
-    pub fn predict_prepared(&mut self, batch: Batch) -> Result<Vec<f32>, TrainError> {
+    pub fn predict_prepared(&mut self, batch: Batch) -> Result<Vec<f64>, TrainError> {
         let body = self.body.take_if(|_| self.has_prepared_features);
         let predictions = self.predict(batch);
         self.body = self.body.take().or(body);
@@ -107,7 +108,7 @@ impl Predictor {
     ///
     /// # Errors
     /// Those of [`Predictor::predict`].
-    pub fn predict_keeping(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
+    pub fn predict_keeping(&mut self, batch: &mut Batch) -> Result<Vec<f64>, TrainError> {
         let rows = batch.rows;
         apply_body(self.body.as_ref(), batch)?;
         let predictions = self.trainer.predict(batch)?;
@@ -121,10 +122,7 @@ impl Predictor {
                     .flat_map(softmax)
                     .collect())
             }
-            OutputShape::Value { mean, std } => {
-                let value = |value: &f32| unstandardize(*value, *mean, *std);
-                Ok(predictions.iter().map(value).collect())
-            }
+            OutputShape::Value { .. } => Ok(unstandardize(predictions, &self.output)),
             OutputShape::NextByte => Err(TrainError::Batch {
                 rows,
                 problem: "a language model continues texts and makes no predictions for rows"
@@ -216,15 +214,20 @@ impl Predictor {
         applied.and(metrics)
     }
 
+    /// The names of the metrics that a custom model has defined.
+    pub fn custom_metrics(&self) -> impl Iterator<Item = MetricName> {
+        let metrics = self.trainer.info().custom_metrics.iter();
+        metrics
+            .map(|(name, _)| *name)
+            .filter(|name| *name != "loss")
+    }
+
     /// The targets of a batch: the index of each class, or the values in the same units as the result of [`Predictor::predict`].
-    pub fn targets(&self, batch: &Batch) -> Vec<f32> {
-        match (&batch.target, &self.output) {
-            (BatchTarget::Values(values), OutputShape::Value { mean, std }) => {
-                let value = |value: &f32| unstandardize(*value, *mean, *std);
-                values.iter().map(value).collect()
-            }
-            (BatchTarget::Classes(ids), _) => ids.iter().map(|id| *id as f32).collect(),
-            _ => Vec::new(),
+    pub fn targets(&self, batch: &Batch) -> Vec<f64> {
+        match &batch.target {
+            BatchTarget::Values(values) => unstandardize(values, &self.output),
+            BatchTarget::Classes(ids) => ids.iter().copied().map(f64::from).collect(),
+            BatchTarget::Tokens(_) => Vec::new(),
         }
     }
 }
@@ -252,7 +255,7 @@ impl FastPredictor {
     }
 
     /// Like [`Predictor::predict`]. `None` if there are too many rows or they have another shape; then use [`Predictor::predict`].
-    pub fn predict(&self, batch: &Batch) -> Option<Vec<f32>> {
+    pub fn predict(&self, batch: &Batch) -> Option<Vec<f64>> {
         let BatchInput::Values(values) = &batch.input else {
             return None;
         };
@@ -263,9 +266,7 @@ impl FastPredictor {
         for row in values.chunks_exact(self.dense.inputs()) {
             let outputs = self.dense.forward(row);
             match self.output {
-                OutputShape::Value { mean, std } => {
-                    results.extend(outputs.iter().map(|value| unstandardize(*value, mean, std)));
-                }
+                OutputShape::Value { .. } => results.extend(unstandardize(&outputs, &self.output)),
                 _ => results.extend(softmax(&outputs)),
             }
         }
@@ -273,14 +274,24 @@ impl FastPredictor {
     }
 }
 
-/// Converts a standardised value to the units of the target.
-fn unstandardize(value: f32, mean: f64, std: f64) -> f32 {
-    (f64::from(value) * std + mean) as f32
+/// Converts standardised values to the units of the target. Empty for other outputs.
+fn unstandardize(values: &[f32], output: &OutputShape) -> Vec<f64> {
+    let OutputShape::Value { mean, std } = output else {
+        return Vec::new();
+    };
+    let exact = values.iter().map(|value| f64::from(*value) * std + mean);
+    match output.needs_f64() {
+        true => exact.collect(),
+        false => exact.map(|value| f64::from(value as f32)).collect(),
+    }
 }
 
-fn softmax(logits: &[f32]) -> Vec<f32> {
+fn softmax(logits: &[f32]) -> Vec<f64> {
     let max = logits.iter().copied().fold(f32::NEG_INFINITY, f32::max);
     let exponentials: Vec<f32> = logits.iter().map(|logit| (logit - max).exp()).collect();
     let sum: f32 = exponentials.iter().sum();
-    exponentials.iter().map(|value| value / sum).collect()
+    exponentials
+        .iter()
+        .map(|value| f64::from(value / sum))
+        .collect()
 }

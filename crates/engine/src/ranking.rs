@@ -1,9 +1,13 @@
 //! Ranking metrics: area under the ROC curve, and average precision.
 //!
-//! Both are computed exactly from all rows. With two classes, the second one is positive. With more, each class in turn is positive and all
-//! others are negative, and the result is the mean over the classes that have rows.
+//! Both are computed exactly from all rows, for the positive class against all others. Without one, each class in turn is positive, and
+//! the result is the mean over the classes that have rows.
 //!
 //! Source: Fawcett 2006, <https://doi.org/10.1016/j.patrec.2005.10.010>; average precision as in scikit-learn, without interpolation.
+
+use std::ops::Range;
+
+use bonfire_spec::classes::Positive;
 
 use crate::trainer::MetricName;
 
@@ -11,9 +15,11 @@ use crate::trainer::MetricName;
 const SCORES_MAX: usize = 1 << 26;
 
 /// The scores of all rows so far.
-pub(crate) struct Ranking {
+pub struct Ranking {
     classes: usize,
-    /// Log probabilities, shape `[rows, classes]`. With two classes the second logit minus the first, shape `[rows]`.
+    /// The classes that are ranked: all, or the positive one.
+    ranked: Range<usize>,
+    /// Shape `[rows, ranked]`. A higher score means a higher probability.
     scores: Vec<f32>,
     labels: Vec<usize>,
     /// Whether there were more than [`SCORES_MAX`] scores.
@@ -33,9 +39,10 @@ struct Threshold {
 }
 
 impl Ranking {
-    pub fn new(classes: usize) -> Ranking {
+    pub fn new(classes: usize, positive: Option<Positive>) -> Ranking {
         Ranking {
             classes,
+            ranked: positive.map_or(0..classes, |positive| positive.ranked..positive.ranked + 1),
             scores: Vec::new(),
             labels: Vec::new(),
             is_full: false,
@@ -44,48 +51,60 @@ impl Ranking {
 
     /// - `logits`: shape `[rows, classes]`.
     /// - `labels`: the class of each row.
-    pub fn add(&mut self, logits: &[f32], labels: &[i32]) {
-        if self.is_full || self.scores.len() + logits.len() > SCORES_MAX {
+    pub(crate) fn add(&mut self, logits: &[f32], labels: &[i32]) {
+        if !self.add_labels(labels) {
+            return;
+        }
+        for row in logits.chunks_exact(self.classes.max(1)) {
+            let ranked = self.ranked.clone();
+            if self.classes == 2 {
+                self.scores
+                    .extend(ranked.map(|class| row[class] - row[1 - class]));
+                continue;
+            }
+            let largest = row.iter().copied().fold(f32::NEG_INFINITY, f32::max);
+            let sum: f64 = row.iter().map(|x| f64::from(x - largest).exp()).sum();
+            let total = f64::from(largest) + sum.ln();
+            self.scores
+                .extend(row[ranked].iter().map(|x| (f64::from(*x) - total) as f32));
+        }
+    }
+
+    /// Adds rows with the probabilities from [`crate::Predictor::predict`]. Rows whose probabilities were rounded to the same number tie.
+    pub fn add_probabilities(&mut self, probabilities: &[f64], labels: &[i32]) {
+        if self.add_labels(labels) {
+            let rows = probabilities.chunks_exact(self.classes.max(1));
+            let scores = rows.flat_map(|row| &row[self.ranked.clone()]);
+            self.scores.extend(scores.map(|score| *score as f32));
+        }
+    }
+
+    /// Returns false if there is no room for the scores of these rows.
+    fn add_labels(&mut self, labels: &[i32]) -> bool {
+        if self.is_full || self.scores.len() + labels.len() * self.ranked.len() > SCORES_MAX {
             self.is_full = true;
             self.scores = Vec::new();
-            return;
+            return false;
         }
         let labels = labels
             .iter()
             .map(|label| usize::try_from(*label).unwrap_or(usize::MAX));
         self.labels.extend(labels);
-        if self.classes == 2 {
-            let (pairs, _) = logits.as_chunks::<2>();
-            self.scores
-                .extend(pairs.iter().map(|[first, second]| second - first));
-            return;
-        }
-        for row in logits.chunks_exact(self.classes.max(1)) {
-            let largest = row.iter().copied().fold(f32::NEG_INFINITY, f32::max);
-            let sum: f64 = row.iter().map(|x| f64::from(x - largest).exp()).sum();
-            let total = f64::from(largest) + sum.ln();
-            self.scores
-                .extend(row.iter().map(|x| (f64::from(*x) - total) as f32));
-        }
+        true
     }
 
-    /// Empty if all rows have the same class, or if there were too many scores.
+    /// Empty if no ranked class has both rows of its own and others, or if there were too many scores.
     pub fn metrics(&self) -> Vec<(MetricName, f64)> {
-        let classes = if self.classes == 2 {
-            1..2
-        } else {
-            0..self.classes
-        };
         let mut positives: Vec<Vec<f32>> = vec![Vec::new(); self.classes];
         if !self.is_full {
             for (row, label) in self.labels.iter().enumerate() {
-                if let Some(scores) = positives.get_mut(*label) {
-                    scores.push(self.score(row, *label));
+                if self.ranked.contains(label) {
+                    positives[*label].push(self.score(row, *label));
                 }
             }
         }
         let mut by_class: Vec<(f64, f64)> = Vec::new();
-        for class in classes {
+        for class in self.ranked.clone() {
             let positives = std::mem::take(&mut positives[class]);
             if (1..self.labels.len()).contains(&positives.len()) {
                 let thresholds = self.thresholds(class, positives);
@@ -106,10 +125,7 @@ impl Ranking {
     }
 
     fn score(&self, row: usize, class: usize) -> f32 {
-        match self.classes {
-            2 => self.scores[row],
-            classes => self.scores[row * classes + class],
-        }
+        self.scores[row * self.ranked.len() + class - self.ranked.start]
     }
 
     /// The thresholds of a class, with ascending scores. Only the scores of positive rows are sorted, so that the time for a class with few
@@ -200,7 +216,7 @@ mod tests {
     #[track_caller]
     fn check(rows: usize, classes: usize, levels: u64, auc: f64, precision: f64) {
         let (logits, labels) = random_rows(rows, classes, levels);
-        let mut ranking = Ranking::new(classes);
+        let mut ranking = Ranking::new(classes, (classes == 2).then_some(Positive::at(1)));
         // Rows are added in batches.
         for (logits, labels) in logits.chunks(7 * classes).zip(labels.chunks(7)) {
             ranking.add(logits, labels);
@@ -226,7 +242,7 @@ mod tests {
     #[test]
     fn rows_of_a_single_class_have_no_ranking_metrics() {
         for classes in [2, 3] {
-            let mut ranking = Ranking::new(classes);
+            let mut ranking = Ranking::new(classes, None);
             assert_eq!(ranking.metrics(), vec![]);
             ranking.add(&vec![0.5; 4 * classes], &[1; 4]);
             assert_eq!(ranking.metrics(), vec![]);
@@ -235,7 +251,7 @@ mod tests {
 
     #[test]
     fn classes_without_rows_are_ignored() {
-        let mut ranking = Ranking::new(3);
+        let mut ranking = Ranking::new(3, None);
         ranking.add(&[5.0, 0.0, 0.0, 0.0, 5.0, 0.0], &[0, 1]);
         let expected = vec![("roc_auc", 1.0), ("average_precision", 1.0)];
         assert_eq!(ranking.metrics(), expected);

@@ -1,6 +1,7 @@
 //! The counts from which metrics are computed. A tally is a flat f64 vector, so that it can be summed over batches and virtual shards.
 
 use bonfire_spec::BatchTarget;
+use bonfire_spec::classes::{ClassCounts, decision_metrics};
 use burn::tensor::Tensor;
 
 use crate::error::TrainError;
@@ -29,7 +30,9 @@ impl LossFunction {
     /// An empty collection of the scores of a classification; `None` for other tasks.
     pub fn ranking(&self) -> Option<Ranking> {
         match self {
-            LossFunction::Classes { classes, .. } => Some(Ranking::new(*classes)),
+            LossFunction::Classes {
+                classes, positive, ..
+            } => Some(Ranking::new(*classes, *positive)),
             _ => None,
         }
     }
@@ -97,13 +100,16 @@ impl LossFunction {
     /// The metrics of a tally, beginning with the loss without label smoothing and class weights. Empty if there are no observations.
     pub fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
         match (self, tally) {
-            (LossFunction::Classes { .. }, [loss, rows, counts @ ..]) if *rows > 0.0 => {
-                let correct: f64 = counts.chunks_exact(3).map(|class| class[0]).sum();
-                vec![
-                    ("loss", loss / rows),
-                    ("accuracy", correct / rows),
-                    ("macro_f1", macro_f1(counts)),
-                ]
+            (LossFunction::Classes { positive, .. }, [loss, rows, counts @ ..]) if *rows > 0.0 => {
+                let class = |&[correct, predicted, rows]: &[f64; 3]| ClassCounts {
+                    correct: correct as u64,
+                    predicted: predicted as u64,
+                    rows: rows as u64,
+                };
+                let classes: Vec<ClassCounts> = counts.as_chunks().0.iter().map(class).collect();
+                let mut metrics = vec![("loss", loss / rows)];
+                metrics.extend(decision_metrics(&classes, *positive));
+                metrics
             }
             (LossFunction::Value { std }, [square, absolute, rows, sum, squares])
                 if *rows > 0.0 =>
@@ -176,13 +182,6 @@ fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32]) {
     }
 }
 
-/// The mean F1 score, `2 * true positives / (predictions + labels)`, of the classes that appear in predictions or labels.
-fn macro_f1(counts: &[f64]) -> f64 {
-    let classes = counts.chunks_exact(3).filter(|c| c[1] + c[2] > 0.0);
-    let scores: Vec<f64> = classes.map(|c| 2.0 * c[0] / (c[1] + c[2])).collect();
-    scores.iter().sum::<f64>() / scores.len().max(1) as f64
-}
-
 /// The coefficient of determination. If the target does not vary, 1 for a perfect prediction and 0 otherwise.
 ///
 /// - `square`: sum of squared errors.
@@ -198,6 +197,7 @@ fn r2(square: f64, variation: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use bonfire_spec::classes::Positive;
     use burn::tensor::{Device, TensorData};
 
     use super::*;
@@ -246,6 +246,7 @@ mod tests {
             classes: 4,
             smoothing: 0.0,
             weights: None,
+            positive: Some(Positive::at(1)),
         };
         // Predictions are 0, 0, 1, 2 (the last one is a tie of 2 and 3), labels 0, 1, 1, 1. Class 3 does not occur. F1 scores: class 0
         // 2*1/(2+1), class 1 2*1/(1+3), class 2 0.
@@ -262,6 +263,9 @@ mod tests {
                 ("loss", loss),
                 ("accuracy", 0.5),
                 ("macro_f1", (2.0 / 3.0 + 0.5 + 0.0) / 3.0),
+                ("precision", 1.0),
+                ("recall", 1.0 / 3.0),
+                ("f1", 0.5),
             ],
         );
     }

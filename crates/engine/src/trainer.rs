@@ -12,7 +12,7 @@ use crate::error::TrainError;
 use crate::model_info::ModelInfo;
 use crate::trees::Booster;
 
-/// The name of a metric without `train.` or `valid.`: `loss`, `accuracy`, `macro_f1`, `roc_auc`, `average_precision`, `rmse`, `mae`, `r2`,
+/// The name of a metric without `train.` or `valid.`: `loss`, `accuracy`, `macro_f1`, `f1`, `roc_auc`, `rmse`, `mae`, `r2`,
 /// `perplexity`.
 pub type MetricName = &'static str;
 

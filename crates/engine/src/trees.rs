@@ -223,6 +223,7 @@ fn derivatives(
                 classes,
                 smoothing,
                 weights,
+                ..
             },
             BatchTarget::Classes(labels),
         ) => {

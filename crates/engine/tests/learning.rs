@@ -352,12 +352,16 @@ fn an_encoder_ignores_padding() {
 #[test]
 fn every_metric_of_a_task_is_reported() {
     let _lock = lock_training();
-    for toy in every_model() {
+    for mut toy in every_model() {
         let task = match toy.output {
             OutputShape::Classes { .. } => Task::Classification,
             OutputShape::Value { .. } => Task::Regression,
             OutputShape::NextByte => Task::LanguageModel,
         };
+        if let (OutputShape::Classes { names, .. }, Some(data)) = (&toy.output, &mut toy.spec.data)
+        {
+            data.positive = names.first().cloned();
+        }
         let mut trainer = toy.build();
         let evaluated = toy.evaluate(&mut *trainer);
         let report = toy.train(&mut *trainer, 0..1, 2).remove(0);

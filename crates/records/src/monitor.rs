@@ -1,5 +1,6 @@
 //! Compares the data that models get in production with their training data.
 
+use bonfire_spec::classes::ClassCounts;
 use bonfire_spec::drift::{BaselineColumn, BinCounts, Bins, Drift, PREDICTIONS};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ const INTERVAL_MS: i64 = 600_000;
 const RETENTION_MS: i64 = 30 * 24 * 3_600_000;
 
 /// Errors of predictions whose ground-truth labels arrived later.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Quality {
     pub rows: u64,
@@ -29,6 +30,9 @@ pub struct Quality {
     /// Sum of the squared errors, if the model predicts numbers.
     #[serde(rename = "square")]
     pub squared_error_sum: f64,
+    /// The positive class with its counts, if the model has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub positive: Option<(String, ClassCounts)>,
 }
 
 impl Quality {
@@ -37,6 +41,11 @@ impl Quality {
         self.correct += other.correct;
         self.absolute_error_sum += other.absolute_error_sum;
         self.squared_error_sum += other.squared_error_sum;
+        match (&mut self.positive, &other.positive) {
+            (Some((_, counts)), Some((_, more))) => counts.add(*more),
+            (None, more) => self.positive.clone_from(more),
+            (Some(_), None) => {}
+        }
     }
 }
 
@@ -106,6 +115,11 @@ pub struct MonitorReport {
     pub labelled: u64,
     /// For classes.
     pub accuracy: Option<f64>,
+    /// The positive class, and its metrics.
+    pub positive: Option<String>,
+    pub precision: Option<f64>,
+    pub recall: Option<f64>,
+    pub f1: Option<f64>,
     /// For numbers: mean absolute error, and root mean squared error.
     pub mae: Option<f64>,
     pub rmse: Option<f64>,
@@ -200,6 +214,7 @@ pub fn monitor_report(
         None => quality.correct > 0,
     };
     let mean = |sum: f64| (quality.rows > 0).then(|| sum / quality.rows as f64);
+    let (positive, counts) = quality.positive.clone().unzip();
     Ok(MonitorReport {
         model: model.to_owned(),
         version,
@@ -208,6 +223,10 @@ pub fn monitor_report(
         columns,
         labelled: quality.rows,
         accuracy: mean(quality.correct as f64).filter(|_| is_classification),
+        positive,
+        precision: counts.map(ClassCounts::precision),
+        recall: counts.map(ClassCounts::recall),
+        f1: counts.map(ClassCounts::f1),
         mae: mean(quality.absolute_error_sum).filter(|_| !is_classification),
         rmse: mean(quality.squared_error_sum)
             .filter(|_| !is_classification)

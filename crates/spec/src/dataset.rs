@@ -130,6 +130,25 @@ pub enum OutputShape {
     NextByte,
 }
 
+impl OutputShape {
+    /// The names of the classes; empty for other tasks.
+    pub fn classes(&self) -> &[String] {
+        match self {
+            OutputShape::Classes { names, .. } => names,
+            _ => &[],
+        }
+    }
+
+    /// Whether predicted values need f64, because f32 would round away their differences or cannot hold them: times in seconds since 1970,
+    /// for example. Other values, and probabilities, are rounded to f32.
+    pub fn needs_f64(&self) -> bool {
+        let OutputShape::Value { mean, std } = *self else {
+            return false;
+        };
+        mean.abs() > 1e3 * std || !(1e-30..1e30).contains(&std)
+    }
+}
+
 /// Settings for preparing data. Together with the version, their digest is the key under which prepared data is shared.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preparation {

@@ -4,6 +4,7 @@
 //! `HashMap`.
 
 pub mod batch;
+pub mod classes;
 pub mod dataset;
 pub mod dates;
 pub mod draft;

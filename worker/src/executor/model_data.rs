@@ -15,6 +15,7 @@ use bonfire_domain::batch::Batch;
 use bonfire_domain::dataset::{BLOCK_ROWS, PreparedManifest, PreparedPart};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
+use bonfire_domain::validate::{batches_per_epoch, validate_prepared};
 
 use super::batches;
 use super::frame::{LocalBlob, LocalData};
@@ -40,6 +41,7 @@ pub(super) struct ModelData {
     order: Order,
     augmenter: Option<Augmenter>,
     batch_size: u64,
+    batches_per_epoch: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
     /// Number of batches in a step: 1, or `inner_steps` with local updates. The last step of an epoch may have fewer.
@@ -60,8 +62,8 @@ impl ModelData {
             .data
             .as_ref()
             .ok_or_else(|| invalid("the spec has no data".into()))?;
-        // Checks what depends on the number of rows: for example, the last batch may be too small for batch normalization.
-        bonfire_domain::validate::validate_prepared(spec, &manifest).map_err(|problems| {
+        // Checks what depends on the number of rows: for example, there may be too few for batch normalization.
+        validate_prepared(spec, &manifest).map_err(|problems| {
             let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
             invalid(problems.join("; "))
         })?;
@@ -98,6 +100,7 @@ impl ModelData {
             prepared: Arc::new(prepared),
             remote,
             batch_size: u64::from(data_spec.batch.max(1)),
+            batches_per_epoch: batches_per_epoch(spec, rows),
             has_rounds: spec.model.is_trees(),
             batches_per_step: spec
                 .train
@@ -117,7 +120,7 @@ impl ModelData {
     }
 
     pub(super) fn batches_per_epoch(&self) -> u64 {
-        self.order.rows().div_ceil(self.batch_size)
+        self.batches_per_epoch
     }
 
     /// Number of batches in this step.
@@ -141,10 +144,12 @@ impl ModelData {
         let (steps, batches) = (self.steps_per_epoch(), self.batches_per_epoch());
         let batches_per_step = self.batches_per_step;
         let plan = (from..until).flat_map(move |step| {
-            let batches = batches_of(step, steps, batches, batches_per_step);
+            let of_step = batches_of(step, steps, batches, batches_per_step);
             shards.clone().flat_map(move |shard| {
-                let batches = batches.clone();
-                batches.map(move |batch| rows_of(rows, batch_size, all_shards, batch, shard))
+                let of_step = of_step.clone();
+                of_step.map(move |batch| {
+                    rows_of((rows, batches), batch_size, all_shards, batch, shard)
+                })
             })
         });
         let loader = match self.remote[EvalSplit::Train as usize].clone() {
@@ -219,11 +224,17 @@ fn batches_of(step: u64, steps: u64, batches: u64, batches_per_step: u64) -> Ran
     epoch_start + first..epoch_start + batches.min(first + batches_per_step)
 }
 
-/// The rows of a virtual shard in a batch. An epoch uses each row once.
-fn rows_of(rows: u64, batch_size: u64, shards: u32, batch: u64, shard: u32) -> BatchRequest {
-    let batches = rows.div_ceil(batch_size);
+/// The rows of a virtual shard in a batch. An epoch has `batches` batches, the last of which takes all remaining rows.
+fn rows_of(
+    (rows, batches): (u64, u64),
+    batch_size: u64,
+    shards: u32,
+    batch: u64,
+    shard: u32,
+) -> BatchRequest {
     let start = batch % batches * batch_size;
-    let size = batch_size.min(rows - start);
+    let is_last = batch % batches + 1 == batches;
+    let size = if is_last { rows - start } else { batch_size };
     // The spec only allows epochs that fit into a u32.
     let epoch = u32::try_from(batch / batches).unwrap_or(u32::MAX);
     let positions = shard_positions(start, size, shard, shards);
@@ -271,7 +282,16 @@ mod tests {
     #[track_caller]
     fn check(rows: u64, batch_size: u64, shards: u32, batch: u64, expected: &[(u64, u64)]) {
         let found: Vec<(u64, u64)> = (0..shards)
-            .map(|shard| rows_of(rows, batch_size, shards, batch, shard).positions)
+            .map(|shard| {
+                rows_of(
+                    (rows, rows.div_ceil(batch_size)),
+                    batch_size,
+                    shards,
+                    batch,
+                    shard,
+                )
+                .positions
+            })
             .map(|positions| (positions.start, positions.end))
             .collect();
         assert_eq!(
@@ -288,5 +308,6 @@ mod tests {
         check(10, 4, 2, 1, &[(4, 6), (6, 8)]);
         check(10, 4, 4, 2, &[(8, 8), (8, 9), (9, 9), (9, 10)]);
         check(3, 8, 2, 5, &[(0, 1), (1, 3)]);
+        assert_eq!(rows_of((9, 2), 4, 1, 3, 0).positions, 4..9);
     }
 }

@@ -71,6 +71,8 @@ struct Training<'a> {
     saved_step: u64,
     /// Best value of the objective.
     best: Option<f64>,
+    /// The same since this attempt began. It does not know the values of a fork's parent.
+    best_of_attempt: Option<f64>,
     /// Whether the state is bit-identical to that of a trial that was never interrupted.
     exact: bool,
     numerics: String,
@@ -88,6 +90,8 @@ struct Training<'a> {
 struct Evaluation {
     metrics: Vec<(String, f64)>,
     value: Option<f64>,
+    /// Whether this may be the value that is shown for the trial.
+    may_be_best: bool,
 }
 
 impl<'a> Training<'a> {
@@ -112,6 +116,7 @@ impl<'a> Training<'a> {
             step: 0,
             saved_step: 0,
             best: None,
+            best_of_attempt: None,
             exact: true,
             totals: EpochTotals::default(),
             writer: None,
@@ -244,7 +249,9 @@ impl<'a> Training<'a> {
             if at.epoch_ends {
                 self.totals = EpochTotals::default();
             }
-            if at.last || at.completes(self.trial.spec.checkpoint.every) {
+            let checkpoint = self.trial.spec.checkpoint;
+            let keeps_as_best = evaluation.may_be_best && checkpoint.keep_best > 0;
+            if at.last || at.completes(checkpoint.every) || keeps_as_best {
                 self.write_checkpoint(evaluation)?;
             }
             self.trial.report_progress();
@@ -377,22 +384,15 @@ impl<'a> Training<'a> {
             let detail = explain_missing(&objective.metric, &judged);
             return Err(failed(Failure::Unusable, detail));
         }
+        let mut may_be_best = false;
         if let Some(value) = value {
             if !value.is_finite() {
                 let detail = format!("{} is {value}", objective.metric);
                 return Err(failed(Failure::NonFinite { step: at.step }, detail));
             }
-            let is_best = self
-                .best
-                .is_none_or(|best| objective.goal.better(value, best));
-            // With requirements for metrics, only the coordinator knows which evaluation is the best.
-            if self.models.has_test()
-                && (is_best || self.trial.begin.order.spec.contains("metrics."))
-            {
+            may_be_best = self.record_value(value);
+            if may_be_best && self.models.has_test() {
                 judged.extend(self.evaluate_test()?);
-            }
-            if is_best {
-                self.best = Some(value);
             }
             self.trial.report_evaluation(at, value, judged);
         }
@@ -400,7 +400,11 @@ impl<'a> Training<'a> {
         // The number of samples per second does not include the time for evaluations.
         self.last_report = Instant::now();
         self.samples = 0;
-        Ok(Evaluation { metrics, value })
+        Ok(Evaluation {
+            metrics,
+            value,
+            may_be_best,
+        })
     }
 
     /// Metrics on the test rows. They are only stored with the best value of the trial, so that nobody optimizes for them.

@@ -16,7 +16,7 @@ struct Column {
 }
 
 /// A table of trials, best first. Parameters that do not fit continue in further tables; those that all trials share are named once.
-pub fn leaderboard(rows: &[&TrialRow], metrics: &[&str]) -> String {
+pub fn leaderboard(rows: &[&TrialRow], metrics: &[impl AsRef<str>]) -> String {
     let column = |title: &str, is_number, cell: &dyn Fn(usize, &TrialRow) -> String| {
         let cells = rows.iter().enumerate().map(|(i, row)| cell(i, row));
         let cells = std::iter::once(title.to_owned()).chain(cells);
@@ -31,7 +31,7 @@ pub fn leaderboard(rows: &[&TrialRow], metrics: &[&str]) -> String {
         column("trial", false, &|_, t| t.trial.clone()),
     ];
     for (index, metric) in metrics.iter().enumerate() {
-        first.push(column(metric, true, &|_, t| {
+        first.push(column(metric.as_ref(), true, &|_, t| {
             values(t, metrics).swap_remove(index)
         }));
     }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Cluster;
 use super::sweep::Sweep;
 use super::trial::{Trial, TrialState};
+use crate::classes::uses_positive;
 use crate::effect::Refusal;
 use crate::id::LogIndex;
 use crate::spec::{Objective, Spec};
@@ -56,6 +57,14 @@ impl Cluster {
             let (new, old) = (text(new), text(old));
             return Err(refuse(format!(
                 "its objective is {old}, but here it is {new}: both must be the same"
+            )));
+        }
+        if let (Some(positive), Some(earlier)) = (spec.positive(), sweep.spec.positive())
+            && positive != earlier
+            && uses_positive(&new.metric)
+        {
+            return Err(refuse(format!(
+                "its positive class is {earlier:?}, but here it is {positive:?}: set data.positive to the same class"
             )));
         }
         let trials = usable_trials(spec, sweep);

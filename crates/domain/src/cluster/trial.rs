@@ -261,6 +261,12 @@ impl Trial {
         u32::try_from(losses).unwrap_or(u32::MAX)
     }
 
+    /// Whether this is the step at which a fork began, and the fork has not evaluated the model there itself.
+    pub(crate) fn has_inherited(&self, step: u64) -> bool {
+        let is_start = self.parent.is_some_and(|(_, start)| start == step);
+        is_start && !self.observations.iter().any(|o| o.step == step)
+    }
+
     pub fn last_checkpoint(&self) -> Option<&Checkpoint> {
         self.checkpoints.last()
     }

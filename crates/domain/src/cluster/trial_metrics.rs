@@ -305,13 +305,17 @@ impl Sweep {
         self.metrics.get(&number)
     }
 
-    /// The step of a trial's best checkpoint. Those that violate `search.require` come last.
+    /// The step of a trial's best checkpoint. Those that violate `search.require` come last. The one from which a fork began does not
+    /// count, because its value is that of the parent.
     pub(crate) fn best_checkpoint(&self, number: u32) -> Option<u64> {
         let trial = self.trial(number)?;
         let (goal, metrics) = (self.spec.objective.goal, self.metrics_of(number));
         let is_infeasible =
             |step: u64| metrics.is_some_and(|metrics| !metrics.may_be_feasible_at(step));
-        let checkpoints = trial.checkpoints.iter();
+        let checkpoints = trial
+            .checkpoints
+            .iter()
+            .filter(|c| !trial.has_inherited(c.step));
         let evaluated = checkpoints.filter_map(|c| Some((c.step, c.value?)));
         let best = evaluated.min_by(|(a, a_value), (b, b_value)| {
             let by_feasibility = is_infeasible(*a).cmp(&is_infeasible(*b));

@@ -66,7 +66,8 @@ pub fn convert(
             ));
         }
     };
-    add_outputs(&mut builder, &predictions, &output);
+    let threshold = super::threshold(description, &output);
+    add_outputs(&mut builder, &predictions, &output, threshold);
     let operators = [("", 17), (ML, 2)].map(|(domain, version)| OperatorSet {
         domain: domain.to_owned(),
         version,
@@ -368,8 +369,35 @@ fn attention(
     builder.linear(&attended, &format!("{layer}.output"))
 }
 
+/// The index of each row's class: the most probable one, or the one that a threshold gives.
+fn choose_class(
+    builder: &mut Builder<'_>,
+    probabilities: &str,
+    threshold: Option<(usize, f32)>,
+) -> Name {
+    let axis = Attribute::int("axis", 1);
+    let Some((positive, from)) = threshold else {
+        return builder.op(
+            "ArgMax",
+            &[probabilities],
+            &[axis, Attribute::int("keepdims", 0)],
+        );
+    };
+    let [positive, other] = [positive, 1 - positive].map(|class| builder.ints(&[class as i64]));
+    let probability = builder.op("Gather", &[probabilities, &positive], &[axis]);
+    let probability = builder.reshape(&probability, &[-1]);
+    let from = builder.floats(&[], &[from]);
+    let is_positive = builder.op("GreaterOrEqual", &[&probability, &from], &[]);
+    builder.op("Where", &[&is_positive, &positive, &other], &[])
+}
+
 /// Adds the predictions, with the same names as in `bonfire serve`.
-fn add_outputs(builder: &mut Builder<'_>, x: &str, output: &OutputShape) {
+fn add_outputs(
+    builder: &mut Builder<'_>,
+    x: &str,
+    output: &OutputShape,
+    threshold: Option<(usize, f32)>,
+) {
     let add_output = |builder: &mut Builder<'_>, value: &str, name: &str, kind, shape: &[i64]| {
         // A column may already have this name.
         let is_taken = builder.graph.input.iter().any(|input| input.name == name);
@@ -387,8 +415,7 @@ fn add_outputs(builder: &mut Builder<'_>, x: &str, output: &OutputShape) {
         OutputShape::Classes { names, .. } => {
             let classes = names.len() as i64;
             let probabilities = builder.op("Softmax", &[x], &[Attribute::int("axis", -1)]);
-            let attributes = [Attribute::int("axis", 1), Attribute::int("keepdims", 0)];
-            let best = builder.op("ArgMax", &[&probabilities], &attributes);
+            let best = choose_class(builder, &probabilities, threshold);
             let numbers: Vec<i64> = (0..classes).collect();
             let attributes = [
                 Attribute::ints("keys_int64s", &numbers),
@@ -409,9 +436,10 @@ fn add_outputs(builder: &mut Builder<'_>, x: &str, output: &OutputShape) {
             let (std, mean) = (builder.double(*std), builder.double(*mean));
             let scaled = builder.op("Mul", &[&exact, &std], &[]);
             let shifted = builder.op("Add", &[&scaled, &mean], &[]);
-            let value = cast(builder, &shifted, FLOAT);
+            let kind = if output.needs_f64() { DOUBLE } else { FLOAT };
+            let value = cast(builder, &shifted, kind);
             let value = builder.reshape(&value, &[-1]);
-            add_output(builder, &value, "value", FLOAT, &[0]);
+            add_output(builder, &value, "value", kind, &[0]);
         }
         OutputShape::NextByte => {
             let context = builder.graph.input[0].kind.as_ref().and_then(|kind| {

@@ -2,9 +2,10 @@
 
 use super::choose::Choice;
 use super::text::comment;
-use crate::dataset::{Column, order_classes};
+use crate::classes::default_positive;
+use crate::dataset::Column;
 use crate::spec::Task;
-use crate::validate::Rows;
+use crate::validate::{Rows, all_classes};
 
 /// A class is rare if it has less than this part of an equal share of the rows: 15 % with two classes, 10 % with three.
 const RARE: f64 = 0.3;
@@ -28,16 +29,16 @@ pub(super) fn line(choice: &Choice<'_>, rows: Rows) -> String {
 
 /// `None` if no class is rare, or if there are too many classes to know their counts.
 fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
-    let classes = label.top.len();
-    let (rare, count) = label.top.iter().min_by_key(|(_, count)| *count)?;
-    let share = *count as f64 / label.top.iter().map(|(_, n)| n).sum::<u64>() as f64;
-    if label.distinct != Some(classes as u64) || share * classes as f64 >= RARE {
+    let (names, counts) = all_classes(label)?;
+    let classes = names.len();
+    let rarest = (0..classes).min_by_key(|class| counts[*class])?;
+    let share = counts[rarest] as f64 / counts.iter().sum::<u64>() as f64;
+    if share * classes as f64 >= RARE {
         return None;
     }
-    // With two classes, average precision is that of the second one.
-    let is_second = order_classes(&label.top.iter().cloned().collect()).last() == Some(rare);
+    let rare = &names[rarest];
     let (metric, what) = match classes {
-        2 if is_second => (
+        2 if default_positive(&names, &counts) == Some(rarest) => (
             "average_precision",
             "measures how well these rows are found",
         ),

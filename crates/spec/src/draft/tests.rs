@@ -294,7 +294,8 @@ fn any_column_name_is_quoted_correctly() {
 fn a_rare_class_gets_a_metric_that_suits_it() {
     for (counts, metric) in [
         (&[("no", 192), ("yes", 8)][..], "valid.average_precision"),
-        (&[("stayed", 192), ("left", 8)], "valid.roc_auc"),
+        (&[("stayed", 192), ("left", 8)], "valid.average_precision"),
+        (&[("yes", 192), ("no", 8)], "valid.roc_auc"),
         (&[("a", 100), ("b", 92), ("c", 8)], "valid.macro_f1"),
         (&[("no", 150), ("yes", 50)], "valid.accuracy"),
     ] {

@@ -57,7 +57,8 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
             Content::Map(_) | Content::Scalar(tree::Scalar::Null, _)
         )
     };
-    let has_search = root.get("search").is_some_and(|entry| is_map(&entry.value));
+    let has_search =
+        root.get("search").is_some_and(|entry| is_map(&entry.value)) && !has_only_objective(root);
     if has_search {
         let mut search = defaults::search(space::empty());
         let confirm = root.find("search.confirm").map(|node| &node.content);
@@ -102,6 +103,12 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         space::check_search(root, &spec, sink);
     }
     spec
+}
+
+/// Whether `search` only has the objective of a single trial. External trials always belong to a search.
+fn has_only_objective(root: &Node) -> bool {
+    let entries = root.find("search").map_or(&[][..], Node::entries);
+    matches!(entries, [only] if only.key == "objective") && !external::has_external_trials(root)
 }
 
 /// Checks `kind`, `version` and `trials`. If one is invalid, the text has another schema, and nothing else is checked.
@@ -247,7 +254,7 @@ fn find_missing(root: &Node, spec: &Spec, model: Option<&super::ModelSpec>, sink
     } else if !noop {
         paths.extend(["data.dataset", "task"]);
     }
-    if root.get("search").is_some() {
+    if root.get("search").is_some() && !has_only_objective(root) {
         paths.push("search.parameters");
     }
     for path in paths {
@@ -331,7 +338,9 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     if !spec.has_validation() {
         let settings = ["train", "valid", "test", "folds", "column"];
         let paths = settings.map(|key| format!("data.split.{key}"));
-        for path in paths.iter().filter(|path| root.find(path).is_some()) {
+        let objective = has_only_objective(root).then(|| "search.objective".to_owned());
+        let paths = paths.iter().chain(&objective);
+        for path in paths.filter(|path| root.find(path).is_some()) {
             let message = "has no effect with data.split.by: none; remove it";
             sink.push(root.position_of(path), path.as_str(), message);
         }

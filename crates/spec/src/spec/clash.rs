@@ -195,6 +195,9 @@ fn find_in_loss(spec: &Spec, task: Task, found: &mut Vec<Clash>) {
         return;
     }
     let mut push = |path| found.push(Clash::new(&[path, "task"], "is for classification only"));
+    if spec.positive().is_some() {
+        push("data.positive");
+    }
     if spec.loss.label_smoothing > 0.0 {
         push("loss.label_smoothing");
     }
@@ -203,7 +206,7 @@ fn find_in_loss(spec: &Spec, task: Task, found: &mut Vec<Clash>) {
     }
 }
 
-/// Batch normalisation needs at least two samples in each virtual shard. The last batch is checked when the number of rows is known.
+/// Batch normalisation needs at least two samples in each virtual shard.
 fn find_in_normalisation(spec: &Spec, found: &mut Vec<Clash>) {
     let Some(data) = spec.data.as_ref().filter(|_| spec.model.uses_batch_norm()) else {
         return;

@@ -14,6 +14,9 @@ pub struct DataSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<String>,
     pub label: Option<String>,
+    /// The positive class. The command that submits the spec sets it if there are two classes; earlier versions did not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub positive: Option<String>,
     pub split: Split,
     /// Samples in a batch.
     pub batch: u32,

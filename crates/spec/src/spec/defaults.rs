@@ -27,6 +27,9 @@ pub fn metrics(task: Option<Task>) -> &'static [(&'static str, Goal)] {
             ("valid.macro_f1", Goal::Maximize),
             ("valid.roc_auc", Goal::Maximize),
             ("valid.average_precision", Goal::Maximize),
+            ("valid.precision", Goal::Maximize),
+            ("valid.recall", Goal::Maximize),
+            ("valid.f1", Goal::Maximize),
             ("valid.loss", Goal::Minimize),
             (MODEL_PARAMETERS, Goal::Minimize),
         ],
@@ -151,6 +154,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         dataset: String::new(),
         valid: None,
         label: None,
+        positive: None,
         split: Split {
             train: 0.8,
             valid: 0.2,

@@ -36,7 +36,7 @@ fn trial_rules() -> Map<String, Json> {
         json!({ "required": ["objective"] }),
         json!({ "required": ["objectives"] }),
     ];
-    let then = search(json!({ "anyOf": objectives }));
+    let then = search(json!({ "anyOf": objectives, "required": ["parameters"] }));
     rules.insert(
         "then".into(),
         json!({ "required": ["search"], "properties": then }),
@@ -81,9 +81,6 @@ fn group_json(group: &str) -> Json {
             required.push(key);
         }
     }
-    if group == "search" {
-        required.push("parameters");
-    }
     let mut schema = json!({
         "type": "object",
         "properties": properties,
@@ -91,6 +88,10 @@ fn group_json(group: &str) -> Json {
     });
     if !required.is_empty() {
         schema["required"] = json!(required);
+    }
+    if group == "search" {
+        let single_trial = json!({ "required": ["objective"], "maxProperties": 1 });
+        schema["anyOf"] = json!([{ "required": ["parameters"] }, single_trial]);
     }
     schema
 }

@@ -100,6 +100,7 @@ impl Checker<'_> {
         {
             problem.message = format!("{}; {note}", problem.message);
         }
+        self.check_positive(spec, column, rows);
         if is_all {
             self.check_class_weights(spec, column);
         }
@@ -162,7 +163,7 @@ impl Checker<'_> {
 }
 
 /// The listed classes with their rows, as training counts them.
-fn merged_classes(column: &Column) -> BTreeMap<String, u64> {
+pub(super) fn merged_classes(column: &Column) -> BTreeMap<String, u64> {
     merge_spellings(column.top.iter().map(|(class, rows)| (class, rows)))
 }
 

@@ -1,6 +1,7 @@
 //! Checks a spec against prepared data: input, output and number of steps.
 
 use super::layers::{layer_problem, outputs_of};
+use super::positive::{self, positive_problem};
 use crate::dataset::{InputShape, OutputShape, PreparedManifest};
 use crate::spec::{ClassWeights, ModelInput, ModelSpec, Problem, Spec};
 
@@ -11,7 +12,7 @@ pub struct ModelPlan {
     pub output: OutputShape,
     pub train_rows: u64,
     pub valid_rows: u64,
-    /// Steps in an epoch: `train_rows / data.batch`, rounded up.
+    /// Steps in an epoch; see [`batches_per_epoch`].
     pub steps_per_epoch: u64,
     /// Samples in the last step of an epoch.
     pub last_batch: u32,
@@ -71,6 +72,9 @@ pub fn validate_prepared(
                 "has only one class in the training rows".into(),
             );
         }
+        if let Some(message) = positive_problem(spec, names) {
+            push(positive::PATH, message);
+        }
         let empty = names.iter().zip(counts).find(|(_, count)| **count == 0);
         if let (ClassWeights::Balanced, Some((name, _))) = (&spec.loss.class_weights, empty) {
             let message =
@@ -87,14 +91,26 @@ pub fn validate_prepared(
     if !problems.is_empty() {
         return Err(problems);
     }
+    let steps_per_epoch = batches_per_epoch(spec, prepared.train.rows);
+    let full_batches = (steps_per_epoch - 1) * u64::from(data.batch);
     Ok(ModelPlan {
         input: prepared.input.clone(),
         output: prepared.output.clone(),
         train_rows: prepared.train.rows,
         valid_rows: prepared.valid.rows,
-        steps_per_epoch: prepared.train.rows.div_ceil(data.batch.into()),
-        last_batch: last_batch(prepared.train.rows, data.batch),
+        steps_per_epoch,
+        last_batch: (prepared.train.rows - full_batches) as u32, // below twice the batch size
     })
+}
+
+/// Number of batches in an epoch. The last one has the remaining rows. If these are too few for batch normalisation, which needs two in
+/// each virtual shard, they are added to the batch before.
+pub fn batches_per_epoch(spec: &Spec, rows: u64) -> u64 {
+    let batch = spec.data.as_ref().map_or(1, |data| data.batch.max(1));
+    let (full, rest) = (rows / u64::from(batch), rows % u64::from(batch));
+    let is_too_small = spec.model.uses_batch_norm() && rest < 2 * u64::from(spec.virtual_shards());
+    let is_added = is_too_small && full > 0;
+    full + u64::from(rest > 0 && !is_added)
 }
 
 /// The problem with the batches of a spec, for this number of training rows.
@@ -104,21 +120,14 @@ pub(super) fn batch_problem(spec: &Spec, rows: u64) -> Option<Problem> {
         let message = format!("{batch} is below train.virtual_shards {shards}");
         return Some(Problem::at_path("data.batch", message));
     }
-    if !spec.model.uses_batch_norm() || rows == 0 || smallest_shard(rows, batch, shards) >= 2 {
+    let needed = 2 * u64::from(shards);
+    if !spec.model.uses_batch_norm() || rows == 0 || rows >= needed {
         return None;
     }
-    let hint = match nearest_valid_batch(rows, batch, shards) {
-        Some(valid) => format!("use {valid}"),
-        None => "use model.norm: layer".into(),
-    };
-    let shard = match shards {
-        1 => "the last batch",
-        _ => "a virtual shard of the last batch",
-    };
     let message = format!(
-        "with {rows} training rows and a batch size of {batch}, {shard} has one sample; batch normalisation needs 2, so {hint}"
+        "batch normalisation needs 2 rows in each virtual shard, so {needed} training rows, but there are {rows}; use layer"
     );
-    Some(Problem::at_path("data.batch", message))
+    Some(Problem::at_path("model.norm", message))
 }
 
 fn input_problem(model: &ModelSpec, input: &InputShape) -> Option<String> {
@@ -133,79 +142,4 @@ fn input_problem(model: &ModelSpec, input: &InputShape) -> Option<String> {
         (_, InputShape::Bytes { .. }) => "text",
     };
     Some(format!("{} does not support {found}", model.kind()))
-}
-
-/// Samples in the last step of an epoch. `rows` and `batch` must not be 0.
-fn last_batch(rows: u64, batch: u32) -> u32 {
-    match rows % u64::from(batch) {
-        0 => batch,
-        rest => rest as u32, // below batch
-    }
-}
-
-/// Samples in the smallest non-empty virtual shard of an epoch.
-fn smallest_shard(rows: u64, batch: u32, shards: u32) -> u32 {
-    let last = last_batch(rows, batch);
-    let full = if rows >= batch.into() { batch } else { last };
-    smallest_shard_of(full, shards).min(smallest_shard_of(last, shards))
-}
-
-/// Samples in the smallest non-empty virtual shard of a batch. Of b samples, shard s of V has those from floor(s * b / V) to
-/// floor((s + 1) * b / V). If b is less than V, each non-empty shard has one sample, otherwise the smallest has floor(b / V).
-fn smallest_shard_of(samples: u32, shards: u32) -> u32 {
-    (samples / shards).max(1)
-}
-
-/// The nearest batch size for which all shards have at least 2 samples. The larger one if there are two.
-fn nearest_valid_batch(rows: u64, batch: u32, shards: u32) -> Option<u32> {
-    let largest = u32::try_from(rows).unwrap_or(u32::MAX);
-    (1..=batch.max(1_024)).find_map(|distance| {
-        let above = batch.checked_add(distance).filter(|size| *size <= largest);
-        let below = batch.checked_sub(distance).filter(|size| *size > 0);
-        let mut candidates = [above, below].into_iter().flatten();
-        candidates.find(|size| *size >= shards && smallest_shard(rows, *size, shards) >= 2)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The same number, counted by the definition.
-    fn counted(samples: u32, shards: u32) -> u32 {
-        let edge = |s: u32| u64::from(s) * u64::from(samples) / u64::from(shards);
-        (0..shards)
-            .map(|s| edge(s + 1) - edge(s))
-            .filter(|size| *size > 0)
-            .min()
-            .unwrap_or(0) as u32
-    }
-
-    #[test]
-    fn the_smallest_shard_matches_the_definition() {
-        for samples in 1..70 {
-            for shards in 1..20 {
-                assert_eq!(
-                    smallest_shard_of(samples, shards),
-                    counted(samples, shards),
-                    "{samples} {shards}"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn the_nearest_valid_batch_is_found() {
-        #[track_caller]
-        fn check(rows: u64, batch: u32, shards: u32, smallest: u32, valid: Option<u32>) {
-            assert_eq!(smallest_shard(rows, batch, shards), smallest);
-            assert_eq!(nearest_valid_batch(rows, batch, shards), valid);
-        }
-        check(1_438, 64, 1, 30, Some(65)); // nothing to repair
-        check(65, 64, 1, 1, Some(65));
-        check(129, 64, 1, 1, Some(65)); // 65 + 64
-        check(128, 64, 4, 16, Some(65));
-        check(130, 64, 4, 1, Some(65)); // 65 + 65
-        check(1, 64, 1, 1, None);
-    }
 }

@@ -237,10 +237,11 @@ fn infinite_values_and_ids_are_refused() {
 
 /// 3 classes with 27 rows: 22 of each and 66 in total are for training.
 #[test]
-fn a_last_batch_with_one_sample_is_refused_if_all_rows_are_known() {
-    let text = |model: &str, batch: u32| {
+fn too_few_rows_for_batch_normalisation_are_refused_if_all_rows_are_known() {
+    let text = |model: &str, shards: u32| {
         format!(
-            "task: classification\nmodel: {model}\ndata: {{ dataset: d, label: class, features: [age], batch: {batch} }}"
+            "task: classification\nmodel: {model}\ndata: {{ dataset: d, label: class, features: [age], batch: 128 }}\n\
+             train: {{ virtual_shards: {shards} }}"
         )
     };
     let mut columns = columns();
@@ -255,12 +256,12 @@ fn a_last_batch_with_one_sample_is_refused_if_all_rows_are_known() {
     };
     let norm = "{ kind: mlp, norm: batch }";
     let expected = [
-        "data.batch: with 66 training rows and a batch size of 65, the last batch has one sample; batch normalisation needs 2, so use 66",
+        "model.norm: batch normalisation needs 2 rows in each virtual shard, so 128 training rows, but there are 66; use layer",
     ];
-    assert_eq!(found(&text(norm, 65), Rows::All(81)), expected);
-    assert!(found(&text(norm, 64), Rows::All(81)).is_empty());
-    assert!(found(&text(norm, 65), Rows::First(81)).is_empty());
-    assert!(found(&text("{ kind: mlp }", 65), Rows::All(81)).is_empty());
+    assert_eq!(found(&text(norm, 64), Rows::All(81)), expected);
+    assert!(found(&text(norm, 32), Rows::All(81)).is_empty());
+    assert!(found(&text(norm, 64), Rows::First(81)).is_empty());
+    assert!(found(&text("{ kind: mlp }", 64), Rows::All(81)).is_empty());
 }
 
 #[test]
@@ -382,13 +383,9 @@ fn prepared_data_gives_a_plan_or_problems() {
     check_prepared(mlp, &prepared(features.clone(), 129, 30, 2), Ok((3, 1)));
     check_prepared(mlp, &prepared(features.clone(), 128, 30, 2), Ok((2, 64)));
     check_prepared(norm, &prepared(features.clone(), 130, 30, 2), Ok((3, 2)));
-    check_prepared(
-        norm,
-        &prepared(features.clone(), 129, 30, 2),
-        Err(&[
-            "data.batch: with 129 training rows and a batch size of 64, the last batch has one sample; batch normalisation needs 2, so use 65",
-        ]),
-    );
+    // A single row is added to the batch before.
+    check_prepared(norm, &prepared(features.clone(), 129, 30, 2), Ok((2, 65)));
+    check_prepared(norm, &prepared(features.clone(), 2, 30, 2), Ok((1, 2)));
     check_prepared(
         mlp,
         &prepared(features, 0, 0, 1),

@@ -1,8 +1,23 @@
-//! Objectives that are training metrics, and evaluations without a value of the objective.
+//! The best value of the objective, objectives that are training metrics, and evaluations without a value of the objective.
 
 use super::{TRAIN_LOSS, Training};
 
 impl Training<'_> {
+    /// Records a value of the objective. Returns whether it may be the best one of the trial.
+    pub(super) fn record_value(&mut self, value: f64) -> bool {
+        let goal = self.trial.spec.objective.goal;
+        let improve = |best: &mut Option<f64>| {
+            let is_better = best.is_none_or(|best| goal.better(value, best));
+            if is_better {
+                *best = Some(value);
+            }
+            is_better
+        };
+        improve(&mut self.best);
+        // With requirements for metrics, only the coordinator knows which evaluation is the best.
+        improve(&mut self.best_of_attempt) || self.trial.begin.order.spec.contains("metrics.")
+    }
+
     /// A training metric over the current epoch.
     pub(super) fn train_metric(&self, metric: &str) -> Option<f64> {
         if metric == TRAIN_LOSS {
@@ -18,7 +33,7 @@ impl Training<'_> {
 pub(super) fn explain_missing(objective: &str, metrics: &[(String, f64)]) -> String {
     if matches!(objective, "valid.roc_auc" | "valid.average_precision") {
         return format!(
-            "{objective} needs validation rows of at least two classes, and at most 67,108,864 scores (rows times classes)"
+            "{objective} needs validation rows of at least two classes, among them the positive one, and at most 67,108,864 scores (rows times classes)"
         );
     }
     let names: Vec<&str> = metrics.iter().map(|(name, _)| name.as_str()).collect();

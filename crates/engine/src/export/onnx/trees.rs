@@ -60,7 +60,6 @@ pub fn add(
     };
     let attributes = [
         Attribute::int("n_targets", outputs as i64),
-        Attribute::floats("base_values", &forest.base),
         ints("nodes_treeids", &nodes, |n| n.tree),
         ints("nodes_nodeids", &nodes, |n| n.index),
         ints("nodes_featureids", &nodes, |n| n.node.feature.into()),
@@ -78,7 +77,10 @@ pub fn add(
         ints("target_ids", &leaves, |n| n.output),
         values("target_weights", &leaves),
     ];
-    Ok(builder.op_of(ML, "TreeEnsembleRegressor", &[&features], &attributes))
+    let leaves = builder.op_of(ML, "TreeEnsembleRegressor", &[&features], &attributes);
+    // ONNX Runtime ignores the attribute `base_values` for a target without trees, such as the first of two classes.
+    let base = builder.floats(&[outputs as i64], &forest.base);
+    Ok(builder.op("Add", &[&leaves, &base], &[]))
 }
 
 /// A node with its place in the forest.

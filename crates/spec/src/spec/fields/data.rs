@@ -46,6 +46,12 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "column to predict; required for classification and regression",
         accessors!(data?.label),
     ),
+    Field::new(
+        "data.positive",
+        FieldType::AnyScalarAsText,
+        "the class that precision, recall, F1, average precision, ROC AUC and thresholds are about; default with two classes: yes, true or 1, otherwise the rarer one",
+        accessors!(data?.positive),
+    ),
     Field::custom(
         "data.join",
         FieldType::List {

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, from_value, json};
 use super::super::field::{Field, get, set};
 use super::super::field_type::FieldType;
 use super::super::resolved::parameter_json;
-use super::super::{Objective, SearchSpec, Spec, parameters_json};
+use super::super::{Objective, SearchSpec, Spec, defaults, parameters_json};
 
 /// Changes the search. Does nothing for a spec with a single trial, which has none.
 pub(super) fn with(spec: &mut Spec, change: impl FnOnce(&mut SearchSpec)) {
@@ -19,10 +19,17 @@ pub(super) fn with(spec: &mut Spec, change: impl FnOnce(&mut SearchSpec)) {
     }
 }
 
-/// A setting of `search.objective`; `None` if there is no search or several objectives.
+/// A setting of `search.objective`; `None` if there are several objectives, or a single trial has the one that it gets by default.
 fn get_of_objective(spec: &Spec, setting: &impl Serialize) -> Option<Json> {
-    let is_single = spec.search.is_some() && spec.other_objectives().is_empty();
-    get(setting).filter(|_| is_single)
+    let is_written = match &spec.search {
+        Some(search) => search.other_objectives.is_empty(),
+        None if spec.program.is_some() => !spec.objective.metric.is_empty(),
+        None => {
+            let is_default = spec.objective == defaults::objective(spec.task);
+            !is_default && spec.has_validation() && !spec.is_external()
+        }
+    };
+    get(setting).filter(|_| is_written)
 }
 
 /// The word in a spec for an enum value of the search crate: `minimize` for `Minimize`.

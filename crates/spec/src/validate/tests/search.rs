@@ -24,24 +24,19 @@ fn mlp(model: &str, data: &str, parameters: &str) -> String {
 const NORM: &str = "norm: batch";
 
 #[test]
-fn batch_sizes_that_leave_one_sample() {
-    let bad = "search.parameters.data.batch: 65 does not fit the data: with 66 training rows and a batch size of 65, the last batch has one sample; batch normalisation needs 2, so use 66";
+fn batch_normalisation_takes_any_batch_size_but_not_too_few_rows() {
     let batches = "data.batch: { values: [64, 65] }";
-    check(&mlp(NORM, "batch: 64", batches), |_| {}, &[bad]);
-    check(&mlp("norm: none", "batch: 64", batches), |_| {}, &[]);
-    check(
-        &mlp(NORM, "batch: 64", "data.batch: { min: 60, max: 65 }"),
-        |_| {},
-        &[bad],
-    );
+    check(&mlp(NORM, "batch: 64", batches), |_| {}, &[]);
+    let bad = "search.parameters.model.norm: batch does not fit the data: batch normalisation needs 2 rows in each virtual shard, so 128 training rows, but there are 66; use layer";
+    let search = |model, parameters| {
+        let text = mlp(model, "batch: 128", parameters);
+        format!("{text}\ntrain: {{ virtual_shards: 64 }}")
+    };
+    let norms = "model.norm: { values: [none, batch] }";
+    check(&search("", norms), |_| {}, &[bad]);
     // The value in the file is not used by any trial.
-    check(
-        &mlp(NORM, "batch: 65", "data.batch: { values: [32, 64] }"),
-        |_| {},
-        &[],
-    );
-    let both = "data.batch: { values: [64, 65] }, model.norm: { values: [none, batch] }";
-    check(&mlp("", "batch: 64", both), |_| {}, &[bad]);
+    let others = "model.norm: { values: [none, layer] }";
+    check(&search(NORM, others), |_| {}, &[]);
 }
 
 #[test]

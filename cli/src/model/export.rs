@@ -1,0 +1,228 @@
+//! `checkpoint export`: writes the weights of a checkpoint or a registered model to a file, with a JSON description next to it.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use bonfire_data::ModelColumns;
+use bonfire_domain::checkpoint::CheckpointPart;
+use bonfire_domain::view::CheckpointDocument;
+use bonfire_engine::export::{onnx, pytorch};
+use bonfire_store::AtomicFile;
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::origin::{fold_note, value_note};
+use super::trained::find_registered;
+use super::{TrainedModel, checkpoint_data, weights};
+use crate::args::{ExportWeights, Global, WeightsFormat};
+use crate::connect::{IfMissing, Link, documents};
+use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
+use crate::output::{notices, print_result};
+
+/// The weights of a built-in or custom model.
+enum Weights<'a> {
+    Whole(Bytes),
+    /// Not read yet, since they may be larger than the memory.
+    InCheckpoint(&'a CheckpointDocument, &'a CheckpointPart),
+}
+
+/// Exports a model with everything that is needed to use it.
+///
+/// # Errors
+/// There is no such model, it has no weights or is damaged, it does not have this format, or the file cannot be written.
+pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
+    let link = Link::open(global, IfMissing::Fail).await?;
+    let (name, description) = match registered(&link, args).await? {
+        Some(trained) => export_registered(&link, args, trained).await?,
+        None => export_checkpoint(&link, args).await?,
+    };
+    if description.is_none() && args.format != WeightsFormat::Bonfire {
+        let note = "--format has no effect on the files of a program, which are written as it has saved them";
+        notices(&[note.to_owned()]);
+    }
+    let file = args.file.display().to_string();
+    let description = description.map(|description| description.display().to_string());
+    let result = json!({ "checkpoint": name, "file": file, "description": description });
+    print_result(&result, || {
+        let description =
+            description.map_or_else(String::new, |description| format!(" and {description}"));
+        format!("{name} is written to {file}{description}")
+    })
+}
+
+/// The registered model that is meant, if one is. With `--best`, a sweep of the same name comes first.
+async fn registered(link: &Link, args: &ExportWeights) -> Result<Option<TrainedModel>, Failure> {
+    let name = &args.of.checkpoint;
+    let model = name.split('@').next().unwrap_or(name);
+    if name.contains('/') || matches!(model, "last" | "best") {
+        return Ok(None);
+    }
+    if args.of.best {
+        match crate::sweep::find(link, name).await {
+            Err(failure) if failure.exit == Exit::NotFound => {}
+            _ => return Ok(None),
+        }
+    }
+    find_registered(&link.api(), name).await
+}
+
+/// Returns the name of the model, and the path of its description. The files of a program have none.
+async fn export_registered(
+    link: &Link,
+    args: &ExportWeights,
+    mut trained: TrainedModel,
+) -> Result<(String, Option<PathBuf>), Failure> {
+    let version = trained.version.clone().unwrap_or_default();
+    let name = format!("{}@{version}", trained.name);
+    if trained.is_program() {
+        checkpoint_data::unpack(&trained.weights, &args.file)?;
+        return Ok((name, None));
+    }
+    if args.format == WeightsFormat::Pytorch {
+        let note = trained.threshold_note();
+        notices(
+            note.map(|note| format!("the weights do not contain the threshold: {note}"))
+                .as_slice(),
+        );
+    }
+    trained.description["version"] = json!(version);
+    let weights = Weights::Whole(trained.weights);
+    let description = write_model(link, args, trained.description, weights).await?;
+    Ok((name, Some(description)))
+}
+
+/// As [`export_registered`].
+async fn export_checkpoint(
+    link: &Link,
+    args: &ExportWeights,
+) -> Result<(String, Option<PathBuf>), Failure> {
+    let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
+    let manifest = checkpoint_data::manifest(link, &document).await?;
+    let trial = documents::trial(&link.fleet, &document.trial).await?;
+    if !args.of.checkpoint.contains('@') {
+        notices(value_note(&document, &trial).as_slice());
+    }
+    if let Some(part) = checkpoint_data::files_part(&manifest) {
+        checkpoint_data::export(link, &document.trial, part, &args.file).await?;
+        return Ok((document.checkpoint, None));
+    }
+    let description = weights::describe(link, &document, &manifest, &trial).await?;
+    let part = weights::weights_part(&manifest, &document)?;
+    // A pretrained model has no ONNX form, so its network is not read for that.
+    let pretrained = match args.format {
+        WeightsFormat::Onnx => None,
+        _ => weights::read_pretrained(link, &document, part, &trial).await?,
+    };
+    let weights = match pretrained {
+        Some(weights) => Weights::Whole(weights.into()),
+        None => Weights::InCheckpoint(&document, part),
+    };
+    let description = write_model(link, args, description, weights).await?;
+    Ok((document.checkpoint, Some(description)))
+}
+
+/// Writes the weights and their description. Returns the path of the description.
+async fn write_model(
+    link: &Link,
+    args: &ExportWeights,
+    mut description: Value,
+    weights: Weights<'_>,
+) -> Result<PathBuf, Failure> {
+    let description_path = description_path(&args.file)?;
+    let replaced = replaced_note(&args.file, &description);
+    let format = match (args.format, description["spec"]["model"]["kind"].as_str()) {
+        (WeightsFormat::Pytorch, Some("trees")) => {
+            return Err(Failure::invalid("PyTorch has no trees").hint("use --format onnx"));
+        }
+        // The same file serves bonfire and PyTorch.
+        (WeightsFormat::Pytorch, Some("pretrained")) => WeightsFormat::Bonfire,
+        (format, _) => format,
+    };
+    let failed = cannot_write(&args.file);
+    let mut output = AtomicFile::create(&args.file).map_err(&failed)?;
+    let mut write = |bytes: &[u8]| output.write_all(bytes).map_err(&failed);
+    match (format, weights) {
+        (WeightsFormat::Bonfire, Weights::Whole(weights)) => write(&weights)?,
+        (WeightsFormat::Bonfire, Weights::InCheckpoint(document, part)) => {
+            checkpoint_data::read_part(link, &document.trial, part, write).await?;
+        }
+        (WeightsFormat::Pytorch, weights) => {
+            let weights = pytorch::convert(&weights.read(link).await?)
+                .map_err(|e| Failure::failed(format!("the weights are damaged: {e}")))?;
+            write(&weights)?;
+            description["format"] = json!("pytorch");
+        }
+        (WeightsFormat::Onnx, weights) => {
+            let weights = weights.read(link).await?;
+            let weights = onnx::convert(&weights, &description, ModelColumns::null_texts);
+            write(&weights.map_err(Failure::failed)?)?;
+            description["format"] = json!("onnx");
+        }
+    }
+    let mut text = serde_json::to_string_pretty(&description).unwrap_or_default();
+    text.push('\n');
+    let written = AtomicFile::create(&description_path).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.finish()
+    });
+    written.map_err(cannot_write(&description_path))?;
+    output.finish().map_err(&failed)?;
+    notices(&Vec::from_iter(
+        fold_note(&description).into_iter().chain(replaced),
+    ));
+    Ok(description_path)
+}
+
+impl Weights<'_> {
+    async fn read(self, link: &Link) -> Result<Bytes, Failure> {
+        match self {
+            Weights::Whole(weights) => Ok(weights),
+            Weights::InCheckpoint(of, part) => Ok(weights::read(link, of, part).await?.into()),
+        }
+    }
+}
+
+/// The path of the description for a file of weights.
+///
+/// # Errors
+/// It is the file itself, or another file of the user.
+fn description_path(file: &Path) -> Result<PathBuf, Failure> {
+    let path = file.with_extension("json");
+    if path == file {
+        let text = format!("{} is the name for the description", file.display());
+        return Err(Failure::invalid(text).hint("name it FILE.safetensors"));
+    }
+    if path.exists() && earlier_description(&path).is_none() {
+        let text = format!(
+            "the description of the model would replace your file {}",
+            path.display()
+        );
+        return Err(Failure::failed(text).hint("choose another name for the weights"));
+    }
+    Ok(path)
+}
+
+/// The content of a file, if it is the description from an earlier export.
+fn earlier_description(path: &Path) -> Option<Value> {
+    let found: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
+    (found.get("checkpoint").is_some() && found.get("spec_digest").is_some()).then_some(found)
+}
+
+/// A note if the export takes the description away from the weights of another model, as `model.onnx` does from `model.safetensors`.
+fn replaced_note(file: &Path, description: &Value) -> Option<String> {
+    let (path, weights) = (
+        file.with_extension("json"),
+        file.with_extension("safetensors"),
+    );
+    let earlier = earlier_description(&path).filter(|_| weights != file && weights.exists())?;
+    let is_other = ["checkpoint", "threshold"]
+        .iter()
+        .any(|key| earlier[key] != description[key]);
+    is_other.then(|| {
+        format!(
+            "{} no longer describes {}, which is another model; export that file again before you use it",
+            path.display(),
+            weights.display()
+        )
+    })
+}

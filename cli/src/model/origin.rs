@@ -1,0 +1,37 @@
+//! Notes for a model that is not quite the one whose value is shown for its trial.
+
+use bonfire_domain::view::{CheckpointDocument, TrialDocument};
+use serde_json::Value;
+
+use crate::output::text;
+
+/// A note if a checkpoint stands for its trial, but has another value.
+pub fn value_note(checkpoint: &CheckpointDocument, trial: &TrialDocument) -> Option<String> {
+    let value = trial
+        .row
+        .value
+        .filter(|value| Some(*value) != checkpoint.value)?;
+    let own = match checkpoint.value {
+        Some(own) => format!("has the value {}", text::number(own)),
+        None => "was not evaluated".to_owned(),
+    };
+    let has_value = |other: &&CheckpointDocument| other.value == Some(value);
+    let best = match trial.checkpoints.iter().find(has_value) {
+        Some(_) => "add --best for that model",
+        None => "there is no checkpoint of that evaluation",
+    };
+    Some(format!(
+        "this is {}, which {own}. The trial's value is {}; {best}",
+        checkpoint.checkpoint,
+        text::number(value)
+    ))
+}
+
+/// A note if a described model is one of several folds.
+pub fn fold_note(description: &Value) -> Option<String> {
+    let folds = description["spec"]["data"]["split"]["folds"].as_u64()?;
+    Some(format!(
+        "this is the model of the first of {folds} folds, and the trial's metrics are the means over all {folds}. For one model of all rows, run: bonfire trial refit {}",
+        text::exact(&description["trial"])
+    ))
+}
