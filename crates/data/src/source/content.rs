@@ -60,6 +60,13 @@ pub(super) fn of_file(named: Format, path: &Path, reading: &Reading) -> Result<F
         None if start.is_empty() || (named == Format::Parquet && start.starts_with(b"PAR1")) => {
             return Ok(named);
         }
+        // The reader of a binary format says how its file is damaged.
+        None if matches!(named, Format::Parquet | Format::Workbook)
+            && start.contains(&0)
+            && encoding_rs::Encoding::for_bom(&start).is_none() =>
+        {
+            return Ok(named);
+        }
         _ => {}
     }
     let text = TextFile::open(path, ImportLog::default(), reading.encoding.as_deref())?;
