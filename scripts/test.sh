@@ -41,4 +41,7 @@ if [ ! -d "$CARGO_TARGET_DIR/apptainer" ] && ! command -v apptainer >/dev/null &
     echo "apptainer cannot be installed" >&2
 fi
 
+BONFIRE_TORCH="$(scripts/pytorch.sh)" || echo "PyTorch cannot be installed" >&2
+export BONFIRE_TORCH
+
 scripts/python.sh -m pytest --quiet tests/python

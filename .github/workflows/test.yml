@@ -19,6 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv npm
+      - uses: mamba-org/setup-micromamba@v2 # for Apptainer
       - run: rustup component add clippy rustfmt
       - run: cargo install --locked cargo-deny@0.19.0
       - run: .ci/run

@@ -77,6 +77,8 @@ def test_a_version_is_deleted_with_its_files(server):
     assert call(server, "DELETE", "/v1/datasets/orders")[0] == 404
     wait_for_blobs(server, set())
     assert call(server, "GET", "/v1/datasets")[1] == []
+    assert add_orders(server, 1) == old
+    server.run("dataset", "verify", "orders")
 
 
 def test_refusals_name_the_users_until_they_are_deleted(server):
