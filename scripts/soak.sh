@@ -15,6 +15,7 @@
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
 #   pretrained  docs/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
 #          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
+#   judges  the figures and exports of each kind of model beside scikit-learn, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
 #   fleet  the commands of docs/fleet.md and docs/operating.md in network namespaces, with a firewall between two workers and a full disk
@@ -67,6 +68,13 @@ if [ "$name" = store ]; then
   exec scripts/python.sh -m pytest tests/python/test_store.py "$@"
 fi
 
+if [ "$name" = judges ]; then
+  [ -n "$built" ] || cargo build --workspace --all-targets --locked
+  BONFIRE_TORCH="$(scripts/pytorch.sh)"
+  export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_JUDGE_SEEDS="${BONFIRE_JUDGE_SEEDS:-50}"
+  exec scripts/python.sh -m pytest --quiet tests/python/test_judges.py "$@"
+fi
+
 if [ "$name" = pretrained ]; then
   [ -n "$built" ] || cargo build --workspace --all-targets --locked
   bench/peers/install.sh fortunes >/dev/null
@@ -87,12 +95,8 @@ imports)
   ;;
 spark) BONFIRE_PYTHON=tests/spark exec scripts/python.sh -m pytest -s tests/spark "$@" ;;
 ddp | programs)
-  export BONFIRE_TORCH="${BONFIRE_TORCH:-$CARGO_TARGET_DIR/torch}"
-  if ! cmp -s tests/ddp/requirements.txt "$BONFIRE_TORCH/requirements.txt" && [ "$BONFIRE_TORCH" = "$CARGO_TARGET_DIR/torch" ]; then
-    python3 -m venv "$BONFIRE_TORCH"
-    "$BONFIRE_TORCH/bin/pip" install --quiet --no-deps -r tests/ddp/requirements.txt
-    cp tests/ddp/requirements.txt "$BONFIRE_TORCH"
-  fi
+  BONFIRE_TORCH="$(scripts/pytorch.sh)"
+  export BONFIRE_TORCH
   [ "$name" != ddp ] || exec scripts/ddp.sh
   exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_programs.py "$@"
   ;;

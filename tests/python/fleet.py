@@ -26,10 +26,10 @@ class Fleet:
 
 
 @contextmanager
-def fleet(data: Path, *arguments: str):
+def fleet(data: Path, *arguments: str, binary: str = BONFIRE):
     """Runs until the end of the block."""
     with (data.parent / f"{data.name}.log").open("w") as log:
-        command = [BONFIRE, "up", "--data", data, "--port", "0", *arguments]
+        command = [binary, "up", "--data", data, "--port", "0", *arguments]
         process = subprocess.Popen(command, stdout=log, stderr=log)
     try:
         while not (data / "address").exists():

@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Prints the folder of a Python environment with tests/ddp/requirements.txt: PyTorch, transformers and Lightning. Installs it first if it is
+# not there (3 GB). BONFIRE_TORCH may name another environment with these packages.
+set -euo pipefail
+here="$(cd "$(dirname "$0")/.." && pwd)"
+requirements="$here/tests/ddp/requirements.txt"
+home="${CARGO_TARGET_DIR:-$here/target}/torch"
+if [ "${BONFIRE_TORCH:-$home}" = "$home" ] && ! cmp -s "$requirements" "$home/requirements.txt"; then
+  python3 -m venv "$home"
+  "$home/bin/pip" install --quiet --disable-pip-version-check --no-deps --no-compile --requirement "$requirements" >&2
+  cp "$requirements" "$home/"
+fi
+echo "${BONFIRE_TORCH:-$home}"
