@@ -13,7 +13,7 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
-ruff tests/python tests/clusters tests/gpu tests/pretrained tests/spark bench/peers
+ruff tests/python tests/clusters tests/gpu tests/histories tests/pretrained tests/spark bench/peers
 ruff python examples/{pytorch,random-forest,scikit-learn,torchrun,transformers}
 ruff --config tests/python/ruff.toml examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict python/bonfire package worker/src/executor/program/stacks

@@ -10,6 +10,9 @@
 #          sample, the rows must be those of bonfire's own join (needs Java 17)
 #   store  the tests of object storage on SeaweedFS (installs it with micromamba), with BONFIRE_STORE_KILLS kills (200) during uploads and
 #          deletions, and an outage of BONFIRE_STORE_OUTAGE seconds (600). BONFIRE_BIN may name a binary that is already built
+#   histories  random sequences of what users and operators do, for BONFIRE_HISTORY_MINUTES (30) from the seed BONFIRE_HISTORY_SEED, with
+#          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
+#          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   programs  the callbacks for Lightning and transformers with a kill and a stop, `trial stacks` on a rank that hangs, and the examples of
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
@@ -60,10 +63,14 @@ if [ "$name" = torch ]; then
   exit
 fi
 
-if [ "$name" = store ]; then
+if [ "$name" = store ] || [ "$name" = histories ]; then
   [ -n "$built" ] || cargo build --workspace --all-targets --locked
   weed="$(bench/peers/install.sh weed)"
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:${weed%/*}"
+  if [ "$name" = histories ]; then
+    export BONFIRE_HISTORY_MINUTES="${BONFIRE_HISTORY_MINUTES:-30}"
+    exec scripts/python.sh -m pytest -s -o pythonpath=tests/python tests/histories "$@"
+  fi
   export BONFIRE_STORE_KILLS="${BONFIRE_STORE_KILLS:-200}" BONFIRE_STORE_OUTAGE="${BONFIRE_STORE_OUTAGE:-600}"
   exec scripts/python.sh -m pytest tests/python/test_store.py "$@"
 fi

@@ -1,0 +1,471 @@
+"""A real fleet that goes through a sequence of steps, beside a plain model of what it has acknowledged.
+
+A step is a method's name and a number. The number chooses among what exists, and a step without an object does
+nothing. So every part of a sequence is a sequence, too.
+"""
+
+import copy
+import http.client
+import json
+import random
+import shutil
+import sqlite3
+import subprocess
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from fleet import BONFIRE
+from ports import free_ports
+from seaweed import BUCKET, WITHOUT_CREDENTIALS, client, with_credentials
+from stores import until
+
+ORPHAN_SECONDS = 8
+FILES = "/api/2.0/mlflow-artifacts/artifacts"
+# Each step with its weight.
+STEPS = {
+    **{
+        "add_dataset": 2,
+        "update_dataset": 2,
+        "train": 3,
+        "pause": 2,
+        "fork": 1,
+        "refit": 1,
+        "log": 4,
+        "register": 3,
+        "alias": 1,
+    },
+    **{
+        "deploy": 2,
+        "delete": 5,
+        "collect": 2,
+        "rotate": 1,
+        "kill": 3,
+        "back_up": 3,
+        "restore": 2,
+        "take_copy": 2,
+        "start_copy": 2,
+    },
+}
+
+
+@dataclass
+class Acknowledged:
+    datasets: dict[str, str] = field(default_factory=dict)  # the newest version
+    sweeps: dict[str, bytes | None] = field(default_factory=dict)  # the weights of trial 0, once it has completed
+    runs: dict[str, set[str]] = field(default_factory=dict)  # the names of parameters
+    files: dict[str, bytes] = field(default_factory=dict)  # by run
+    models: dict[str, str] = field(default_factory=dict)  # the predictions of NAME@VERSION and NAME@ALIAS
+    deployments: dict[str, str] = field(default_factory=dict)  # the model
+    deleted_sweeps: set[str] = field(default_factory=set)
+
+
+def pick(names: Iterable[str], number: int) -> str | None:
+    listed = list(names)
+    return listed[number % len(listed)] if listed else None
+
+
+class History:
+    def __init__(self, folder: Path, count: int, store_port: int | None, first_binary: str) -> None:
+        self.folder, self.binary, self.store_port = folder, first_binary, store_port
+        self.ports, self.known, self.names = free_ports(count), Acknowledged(), 0
+        self.addresses = ",".join(f"127.0.0.1:{port}" for port in self.ports)
+        self.prefix = uuid.uuid4().hex
+        # All processes inherit the mark, by which those are found that stay behind.
+        self.mark = self.prefix
+        self.environment = {
+            **(with_credentials(store_port) if store_port else WITHOUT_CREDENTIALS),
+            "HISTORY": self.mark,
+        }
+        self.processes: dict[int | str, subprocess.Popen[bytes]] = {}
+        self.backup: tuple[str, Acknowledged] | None = None
+        self.copy: Path | None = None
+        self.data = {port: folder / str(port) for port in self.ports}
+        (folder / "rows.csv").write_text("x,label\n" + "".join(f"{x},{'ab'[x > 19]}\n" for x in range(40)))
+
+    # Processes and requests
+
+    def name(self, kind: str) -> str:
+        self.names += 1
+        return f"{kind}{self.names}x"
+
+    def config(self) -> list[str]:
+        store = f'store = "s3://{BUCKET}/{self.prefix}"\n' if self.store_port else ""
+        limits = f"[limits]\nblob_orphan_seconds = {ORPHAN_SECONDS}\nsnapshot_log_bytes = 16384\n"
+        (self.folder / f"{self.prefix}.toml").write_text(store + limits)
+        return ["--config", f"{self.prefix}.toml"]
+
+    def spawn(self, key: int | str, *words: object) -> None:
+        with (self.folder / f"{key}.log").open("a") as log:
+            command = [self.binary, *map(str, words)]
+            self.processes[key] = subprocess.Popen(
+                command, stdout=log, stderr=log, env=self.environment, cwd=self.folder
+            )
+
+    def start(self, key: int | str, *more: str) -> None:
+        first = self.data[self.ports[0]]
+        if isinstance(key, str):
+            place = [
+                "--coordinator",
+                self.addresses,
+                "--token-file",
+                first / "worker-token",
+                "--data",
+                f"{first}-worker",
+            ]
+            self.spawn(key, "worker", "--slots", "2", "--gpus", "none", "--address", "127.0.0.1", *place)
+            return
+        group = ["--join", self.addresses] if len(self.ports) > 1 else []
+        token = [] if key == self.ports[0] else ["--token-file", first / "token"]
+        (self.data[key] / "address").unlink(missing_ok=True)
+        self.spawn(key, "coordinator", "--data", self.data[key], "--port", key, *self.config(), *group, *token, *more)
+        until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None)
+
+    def start_all(self, *first_flags: str) -> None:
+        for port in self.ports:
+            self.start(port, *(first_flags if port == self.ports[0] else ()))
+        self.leader()
+        self.start("worker")
+
+    def end(self, key: int | str, is_kill: bool) -> None:
+        process = self.processes.pop(key)
+        process.kill() if is_kill else process.terminate()
+        process.wait(120)
+
+    def attempt(self, *words: str, data: Path | None = None) -> subprocess.CompletedProcess[str]:
+        token = str(self.data[self.ports[0]] / "token")
+        place = ["--data", str(data)] if data else ["--coordinator", self.addresses, "--token-file", token]
+        command = [self.binary, *words, *place, "-o", "json"]
+        return subprocess.run(
+            command, capture_output=True, text=True, env=self.environment, cwd=self.folder, timeout=180
+        )
+
+    def run(self, *words: str, data: Path | None = None) -> Any:
+        done = self.attempt(*words, data=data)
+        assert done.returncode == 0, f"{words}: {done.stderr}"
+        return json.loads(done.stdout)
+
+    def request(self, method: str, path: str, body: bytes | None = None) -> bytes:
+        token = (self.data[self.ports[0]] / "token").read_text().strip()
+        with closing(http.client.HTTPConnection("127.0.0.1", self.ports[0], timeout=120)) as connection:
+            connection.request(method, path, body, {"authorization": f"Bearer {token}"})
+            response = connection.getresponse()
+            content = response.read()
+        assert response.status == 200, f"{method} {path}: {response.status} {content[:300]!r}"
+        return content
+
+    def mlflow(self, path: str, **body: str) -> Any:
+        method = "POST" if body else "GET"
+        return json.loads(self.request(method, f"/api/2.0/mlflow/{path}", json.dumps(body).encode() if body else None))
+
+    def leader(self) -> int:
+        """Waits until all coordinators are there, and one leads."""
+
+        def find() -> int | None:
+            ended = [port for port in self.ports if self.processes[port].poll() is not None]
+            assert not ended, f"the coordinators {ended} have ended"
+            done = self.attempt("fleet", "status")
+            if done.returncode != 0 or len(self.ports) == 1:
+                return self.ports[0] if done.returncode == 0 else None
+            roles = {node["role"]: int(node["address"].split(":")[1]) for node in json.loads(done.stdout)["nodes"]}
+            with suppress(OSError, AssertionError, http.client.HTTPException):
+                self.request("GET", "/v1/datasets")
+                return None if "away" in roles else roles.get("leader")
+            return None
+
+        return int(until(find))
+
+    def weights(self, sweep: str) -> bytes:
+        self.run("checkpoint", "export", f"{sweep}/0", "exported.safetensors")
+        return (self.folder / "exported.safetensors").read_bytes()
+
+    def predictions(self, model: str) -> str:
+        self.run("predict", model, "rows.csv", "predicted.csv")
+        return (self.folder / "predicted.csv").read_text()
+
+    def submit(self, number: int, epochs: int) -> str:
+        spec = {"kind": "sweep", "version": 1, "name": self.name("sweep"), "task": "classification"}
+        spec |= {"data": {"dataset": "./rows.csv", "label": "label"}, "model": {"kind": "linear"}}
+        spec |= {"train": {"epochs": epochs, "seed": number}, "checkpoint": {"every": "20 epochs"}}
+        spec |= {"search": {"limit": {"trials": 1}, "parameters": {"optimizer.lr": {"min": 0.01, "max": 0.1}}}}
+        (self.folder / "spec.yaml").write_text(json.dumps(spec))
+        return str(self.run("sweep", "submit", "spec.yaml")["sweep"])
+
+    def wait_for(self, sweep: str, *states: str) -> None:
+        def is_there() -> bool:
+            shown = self.run("sweep", "show", sweep)
+            assert shown["state"] != "failed", shown
+            return shown["state"] in states and all(trial["state"] != "running" for trial in shown["trials"])
+
+        until(is_there)
+
+    def completed(self, number: int) -> str | None:
+        return pick((name for name, weights in self.known.sweeps.items() if weights), number)
+
+    # Steps
+
+    def add_dataset(self, number: int) -> None:
+        name = self.name("table")
+        with closing(sqlite3.connect(self.folder / f"{name}.db")) as database, database:
+            database.execute("CREATE TABLE t AS SELECT ? AS x", [number % 3])  # some have the same rows
+        spec = {"kind": "dataset", "name": name, "source": {"url": f"sqlite:{name}.db", "table": "t"}}
+        (self.folder / "dataset.yaml").write_text(json.dumps(spec))
+        self.run("apply", "dataset.yaml")
+        self.known.datasets[name] = self.run("dataset", "show", name)["version"]
+
+    def update_dataset(self, number: int) -> None:
+        if name := pick(self.known.datasets, number):
+            with closing(sqlite3.connect(self.folder / f"{name}.db")) as database, database:
+                database.execute("INSERT INTO t VALUES (?)", [number])
+            self.run("dataset", "update", name)
+            self.known.datasets[name] = self.run("dataset", "show", name)["version"]
+
+    def train(self, number: int) -> None:
+        sweep = self.submit(number % 3, epochs=3)
+        self.wait_for(sweep, "completed")
+        self.known.sweeps[sweep] = self.weights(sweep)
+
+    def pause(self, number: int) -> None:
+        """Edits and pauses a sweep that replaces its checkpoints all the time. A backup may come in between."""
+        sweep = self.submit(number, epochs=1_000_000)
+        until(lambda: self.run("checkpoint", "list", sweep))
+        self.known.sweeps[sweep] = None
+        self.run("sweep", "edit", sweep, "--set", "search.limit.parallel=1")
+        if number % 2:
+            self.back_up(number)
+        self.run("sweep", "pause", sweep)
+        self.wait_for(sweep, "paused")
+
+    def fork(self, number: int) -> None:
+        if sweep := pick((name for name, weights in self.known.sweeps.items() if not weights), number):
+            self.run("sweep", "resume", sweep)
+            self.run("trial", "fork", f"{sweep}/0", "--set", "optimizer.lr=0.05")
+            self.run("sweep", "pause", sweep)
+            self.wait_for(sweep, "paused")
+
+    def refit(self, number: int) -> None:
+        if sweep := pick(
+            (name for name, weights in self.known.sweeps.items() if weights and "refit" not in name), number
+        ):
+            new = self.run("trial", "refit", f"{sweep}/0")["sweep"]
+            self.wait_for(new, "completed")
+            self.known.sweeps[new] = self.weights(new)
+
+    def log(self, number: int) -> None:
+        run = self.mlflow("runs/create", experiment_id="0")["run"]["info"]["run_id"]
+        self.mlflow("runs/log-parameter", run_id=run, key="first", value="1")
+        content = random.Random(number % 4).randbytes(1000)  # some have the same content
+        self.request("PUT", f"{FILES}/0/{run}/artifacts/file", content)
+        self.known.runs[run], self.known.files[run] = {"first"}, content
+
+    def register(self, number: int) -> None:
+        if sweep := self.completed(number):
+            name = f"model{number % 2}"
+            version = self.run("model", "register", f"{sweep}/0", name)["version"]
+            self.known.models[f"{name}@{version}"] = self.predictions(f"{sweep}/0")
+
+    def alias(self, number: int) -> None:
+        if version := pick((name for name in self.known.models if not name.endswith("@live")), number):
+            self.run("model", "alias", version, "live")
+            self.known.models[f"{version.split('@')[0]}@live"] = self.known.models[version]
+
+    def deploy(self, number: int) -> None:
+        if (model := pick(self.known.models, number)) and not self.known.deployments:
+            name = self.name("served")
+            (self.folder / "deployment.yaml").write_text(
+                json.dumps({"kind": "deployment", "name": name, "model": model})
+            )
+            self.run("apply", "deployment.yaml")
+            self.known.deployments[name] = model
+
+    def deletions(self) -> list[Callable[[], None]]:
+        """One function for each thing that may be deleted now."""
+        known = self.known
+
+        def sweep(name: str) -> None:
+            if not known.sweeps.pop(name):
+                self.run("sweep", "cancel", name)
+                self.wait_for(name, "cancelled")
+            self.run("sweep", "delete", name)
+            known.deleted_sweeps.add(name)
+
+        def dataset(name: str) -> None:
+            self.run("dataset", "delete", name)
+            del known.datasets[name]
+
+        def run(name: str) -> None:
+            self.mlflow("runs/delete", run_id=name)
+            del known.runs[name], known.files[name]
+
+        def model(name: str) -> None:
+            self.run("model", "delete", name)
+            known.models = {key: value for key, value in known.models.items() if not key.startswith(f"{name}@")}
+
+        def deployment(name: str) -> None:
+            self.run("deployment", "delete", name)
+            del known.deployments[name]
+
+        served = {name.split("@")[0] for name in known.deployments.values()}
+        models = sorted({name.split("@")[0] for name in known.models} - served)
+        kinds = [(sweep, known.sweeps), (dataset, known.datasets), (run, known.runs), (model, models)]
+        kinds.append((deployment, known.deployments))
+        return [lambda delete=delete, name=name: delete(name) for delete, names in kinds for name in names]
+
+    def delete(self, number: int) -> None:
+        if deletions := self.deletions():
+            deletions[number % len(deletions)]()
+
+    def collect(self, number: int) -> None:
+        self.run("gc")
+        if number % 2:
+            time.sleep(ORPHAN_SECONDS * 1.25)  # lets the collector see everything as old
+
+    def rotate(self, number: int) -> None:
+        self.run("token", "rotate", data=self.data[self.ports[number % len(self.ports)]])
+        until(lambda: len({(data / "token").read_text() for data in self.data.values()}) == 1)
+        time.sleep(3)  # each coordinator notices its new file within a second, and then ends its role
+        self.leader()
+
+    def kill(self, number: int) -> None:
+        key = [*self.ports, self.leader(), "worker"][number % (len(self.ports) + 2)]
+        self.end(key, is_kill=True)
+        self.start(key)
+        self.leader()
+
+    def upgrade(self, _: int) -> None:
+        self.binary, leader = BONFIRE, self.leader()
+        for key in [*sorted(self.ports, key=lambda port: port == leader), "worker"]:
+            self.end(key, is_kill=False)
+            self.start(key)
+            self.leader()
+
+    def back_up(self, number: int) -> None:
+        """While a program logs. Earlier versions kept nothing in a store for their backups."""
+        if self.store_port and self.binary != BONFIRE:
+            return
+        self.log(number)
+        run, stop, file = list(self.known.runs)[-1], threading.Event(), self.name("backup")
+
+        def keep_logging(thread: int) -> None:
+            for count in range(2000):
+                if stop.is_set():
+                    return
+                self.mlflow("runs/log-parameter", run_id=run, key=f"{thread}-{count}", value="1")
+                self.known.runs[run].add(f"{thread}-{count}")
+
+        before, leader = copy.deepcopy(self.known), self.leader()
+        threads = [threading.Thread(target=keep_logging, args=(thread,)) for thread in range(4)]
+        for thread in threads:
+            thread.start()
+        try:
+            self.run("coordinator", "backup", file, data=self.data[leader])
+        finally:
+            stop.set()
+            for thread in threads:
+                thread.join()
+        self.backup = file, before
+
+    def restore(self, number: int) -> None:
+        """All machines are lost. With a store, the fleet continues in its prefix or in a new one."""
+        if not self.backup:
+            return
+        for key in list(self.processes):
+            self.end(key, is_kill=key == "worker" or len(self.ports) > 1)
+        self.data = {port: self.folder / self.name("restored") for port in self.ports}
+        self.known, self.copy, flags = copy.deepcopy(self.backup[1]), None, []
+        if self.store_port:
+            self.prefix = uuid.uuid4().hex if number % 2 else self.prefix
+            flags = ["--store", f"s3://{BUCKET}/{self.prefix}"]
+        restored = self.run("coordinator", "restore", self.backup[0], *flags, data=self.data[self.ports[0]])
+        assert not restored.get("missing"), restored
+        self.start_all(*(["--anew"] if len(self.ports) > 1 else []))
+        for sweep in self.run("sweep", "list"):
+            if sweep["state"] == "running" and sweep["sweep"] in self.known.sweeps:
+                self.run("sweep", "pause", sweep["sweep"])
+                self.wait_for(sweep["sweep"], "paused")
+        self.log(number)
+        self.check()
+
+    def take_copy(self, _: int) -> None:
+        """The disk of a coordinator is copied while that is stopped."""
+        port, self.copy = self.ports[-1], self.folder / self.name("copy")
+        self.end(port, is_kill=False)
+        shutil.copytree(self.data[port], self.copy)
+        self.start(port)
+        self.leader()
+
+    def start_copy(self, number: int) -> None:
+        if not self.copy or self.binary != BONFIRE:
+            return
+        self.log(number)
+        port = free_ports(1)[0]
+        group = ["--join", f"127.0.0.1:{port}", "--anew"] if len(self.ports) > 1 else []
+        self.spawn("copy", "coordinator", "--data", self.copy, "--port", port, *self.config(), *group)
+        # A copy that is accepted gets the time to delete something.
+        with suppress(subprocess.TimeoutExpired):
+            self.processes["copy"].wait(ORPHAN_SECONDS * 2 if self.store_port else 2)
+        self.end("copy", is_kill=True)
+        self.check()
+
+    # Checks
+
+    def check(self) -> None:
+        """Everything that was acknowledged and not deleted can be read."""
+        known = self.known
+        for name, version in known.datasets.items():
+            assert self.run("dataset", "show", name)["version"] == version, name
+            self.run("dataset", "verify", name)
+        listed = {sweep["sweep"] for sweep in self.run("sweep", "list")}
+        assert listed >= set(known.sweeps) and not listed & known.deleted_sweeps, listed
+        for name, weights in known.sweeps.items():
+            found = self.weights(name)
+            assert found == weights if weights else found, name
+        for run, names in known.runs.items():
+            stored = self.mlflow(f"runs/get?run_id={run}")["run"]["data"].get("params", [])
+            assert names <= {parameter["key"] for parameter in stored}, run
+            assert self.request("GET", f"{FILES}/0/{run}/artifacts/file") == known.files[run], run
+        for name, predictions in known.models.items():
+            assert self.predictions(name) == predictions, name
+        for name in known.deployments:
+            until(lambda name=name: self.run("deployment", "show", name)["replicas"])
+
+    def stored(self) -> list[str]:
+        folders = [data / folder for data in self.data.values() for folder in ("blobs", "runs/files")]
+        names = [str(file) for folder in folders for file in folder.iterdir()]
+        if self.store_port:
+            objects = client(self.store_port).list_objects_v2(Bucket=BUCKET, Prefix=f"{self.prefix}/")
+            names += [item["Key"] for item in objects["Contents"] if not item["Key"].endswith("fleet.json")]
+        return names
+
+    def finish(self) -> None:
+        """Checks, deletes everything, and checks that nothing is left."""
+        self.check()
+        while deletions := self.deletions():
+            deletions[0]()
+        for dataset in self.run("dataset", "list"):
+            self.run("dataset", "delete", dataset["name"])
+        self.run("gc", *(["--backups"] if self.store_port else []))
+        with suppress(AssertionError):
+            until(lambda: not self.stored(), ORPHAN_SECONDS * 8)
+        assert not self.stored(), f"never freed: {self.stored()}"
+        for key in reversed(sorted(self.processes, key=str)):
+            self.end(key, is_kill=False)
+        until(lambda: not self.running(), 30)
+
+    def running(self) -> list[str]:
+        """The processes that were started for this history."""
+        found = []
+        for environment in Path("/proc").glob("[0-9]*/environ"):
+            with suppress(OSError):
+                if f"HISTORY={self.mark}".encode() in environment.read_bytes():
+                    found.append(environment.parent.name)
+        return found
+
+    def close(self) -> None:
+        for key in list(self.processes):
+            self.end(key, is_kill=True)
