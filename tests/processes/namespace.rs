@@ -1,5 +1,5 @@
 //! Runs a test again in a namespace, where it may mount file systems or change the network. On a system that does not allow this, the test
-//! is skipped.
+//! is skipped. With `CI=true` it fails then, unless `tests/may-skip.txt` names it.
 
 use std::process::Command;
 
@@ -22,6 +22,13 @@ pub fn is_inside(test: &str, kind: &str, probe: &[&str]) -> bool {
     let tried = namespace().args(probe).status();
     if !tried.is_ok_and(|status| status.success()) {
         eprintln!("not tested: unshare --map-root-user {kind} {probe:?} fails on this system");
+        let names = include_str!("../may-skip.txt").lines();
+        let mut names = names.filter_map(|line| line.split_whitespace().next());
+        let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
+        assert!(
+            !is_ci || names.any(|name| test.starts_with(name)),
+            "allow namespaces, or name {test} in tests/may-skip.txt"
+        );
         return false;
     }
     let inside = namespace()

@@ -104,15 +104,17 @@ fn check_slots(world: &World<'_>, sweep: &Sweep) -> Result<(), String> {
             "I11: {name} runs {running} trials at the same time"
         ));
     }
-    // Messages that overtake each other are sent again after seconds, so times are only checked without any delays.
     let faults = world.scenario.faults;
-    if faults.until_ms > 0 || faults.delay_ms_max > 0 {
+    if faults.until_ms > 0 {
         return Ok(());
     }
     let has_started = sweep.trials().iter().any(|trial| !trial.history.is_empty());
     let submitted_ms = world.scenario.submit_every_ms * u64::from(sweep.id.0);
     let waited_ms = world.queue.now().saturating_sub(submitted_ms);
-    if sweep.spec.resources.preempt && !has_started && waited_ms > URGENT_WAIT_MS_MAX {
+    // An event that overtakes another is sent again after two seconds, and that may happen several times. So the waiting time says
+    // something about interruptions only without delays.
+    let is_late = faults.delay_ms_max == 0 && waited_ms > URGENT_WAIT_MS_MAX;
+    if sweep.spec.resources.preempt && !has_started && is_late {
         return Err(format!("I13: {name} has waited {waited_ms} ms for a slot"));
     }
     for trial in sweep

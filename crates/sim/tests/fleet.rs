@@ -134,7 +134,11 @@ fn no_trial_starves_between_urgent_sweeps() {
                 .chain((0..6).map(urgent))
                 .collect(),
             submit_every_ms: 1_500 + seed % 7 * 100,
-            faults: if seed < 414 { in_order } else { Faults::ROUGH },
+            faults: match seed {
+                ..410 => in_order,
+                410..420 => Faults::NONE,
+                _ => Faults::ROUGH,
+            },
             pause: seed >= 430,
             ..Scenario::rough(seed)
         };
