@@ -143,7 +143,7 @@ fn filter_and_sort(rows: &mut Vec<SweepRow>, args: &ListSweeps) {
         SortSweeps::State => rows.sort_by(|a, b| a.state.cmp(&b.state)),
         SortSweeps::Best => rows.sort_by(|a, b| {
             // Only values of the same metric can be compared.
-            let key = |row: &SweepRow| (row.objective.metric.clone(), row.objective.goal.clone());
+            let key = |row: &SweepRow| (row.objective.title(), row.objective.goal.clone());
             let value = |row: &SweepRow| match (&row.best, row.objective.goal.as_str()) {
                 (None, _) => f64::INFINITY,
                 (Some(best), "maximize") => -best.value,

@@ -99,9 +99,8 @@ fn describe(document: &TrialDocument) -> String {
                 .map_or_else(|| "-".to_owned(), |d| d.chars().take(12).collect()),
         ),
     ];
-    if let Some(positive) = document.spec["data"]["positive"].as_str() {
-        facts.push(("positive class", text::visible(positive)));
-    }
+    let positive = document.spec["data"]["positive"].as_str();
+    facts.extend(positive.map(|class| ("positive class", text::visible(class))));
     if let Some(files) = &document.files {
         facts.push(("files", files.chars().take(12).collect()));
     }
@@ -117,7 +116,13 @@ fn describe(document: &TrialDocument) -> String {
         ));
     }
     for (name, value) in &row.metrics {
-        facts.push((name.as_str(), text::number(*value)));
+        // The value of the trial may be that of an earlier evaluation.
+        let when = if row.epochs > 1 {
+            " at the last evaluation"
+        } else {
+            ""
+        };
+        facts.push((name.as_str(), format!("{}{when}", text::number(*value))));
     }
     if let Some(reason) = &row.reason {
         facts.insert(2, ("reason", reason.clone()));

@@ -299,6 +299,27 @@ def test_a_positive_class_that_is_missing_or_unknown_is_refused(new_case):
         assert "data.positive" in case.attempt(*case.run_command(**settings)).stderr
 
 
+def test_labels_that_the_validation_rows_lack_are_named(new_case):
+    case = new_case("linear", "classification")
+    others = case.rows.new[case.rows.new["label"] != "fraud"]
+    valid = case.write("valid", others.assign(label=[None] * 5 + others["label"].tolist()[5:]))
+    notes = case.attempt(*case.run_command(data__valid=valid)).stderr
+    assert f"is empty in 5 of {len(others)} rows" in notes and 'no row has the positive class "fraud"' in notes
+    notes = case.json("evaluate", "best", case.write("others", others))["notes"]
+    assert any(note.startswith('no row has the positive class "fraud"') for note in notes)
+
+
+def test_a_refit_names_the_trial_whose_figures_it_shows(new_case):
+    case = new_case("linear", "classification")
+    trial = case.run()["best"]["trial"]
+    refit = case.json("trial", "refit", trial)["best"]["trial"]
+    case.text("model", "register", refit, "refit", "--threshold", "best-f1")
+    case.text("model", "card", "refit", "card.md")
+    card = (case.folder / "card.md").read_text()
+    assert "Results without the threshold" in card and "train.loss" in case.text("model", "show", "refit")
+    assert f"{trial} was trained again" in card and f"validation rows of the original trial {trial}" in card
+
+
 def test_a_threshold_is_exported_and_monitored(new_case):
     case = new_case("trees", "classification")
     case.text("model", "register", case.run()["best"]["trial"], "threshold", "--threshold", "0.1")

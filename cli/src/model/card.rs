@@ -3,12 +3,11 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use bonfire_domain::classes::with_class;
 use bonfire_domain::dataset::OutputShape;
 use serde_json::{Value, json};
 
 use super::TrainedModel;
-use super::origin::fold_note;
+use super::origin::{fold_note, refit_of};
 use crate::args::Global;
 use crate::output::drift::escape;
 use crate::output::errors::{Exit, Outcome, cannot_write};
@@ -65,9 +64,9 @@ impl Card {
             false => Value::Null,
         };
         let output = serde_json::from_value::<OutputShape>(description["output"].clone()).ok();
-        let positive = output.as_ref().and_then(|output| trained.positive(output));
-        let class = |index: usize| Some(output.as_ref()?.classes().get(index)?.as_str());
-        let title = |metric: &str| Some(with_class(metric, class(positive?.class_of(metric)?)));
+        let positive = output
+            .as_ref()
+            .and_then(|output| output.classes().get(trained.positive(output)?.class));
         let facts = [
             ("Task", &description["spec"]["task"]),
             ("Model", &model["kind"]),
@@ -82,12 +81,10 @@ impl Card {
             ),
             ("Trained part", &model["train"]),
             ("Predicts", &description["spec"]["data"]["label"]),
-            (
-                "Positive class",
-                &json!(positive.and_then(|positive| class(positive.class))),
-            ),
+            ("Positive class", &json!(positive)),
             ("Threshold", &json!(trained.threshold_note())),
             ("Cross-validation", &json!(fold_note(description))),
+            ("Refit", &json!(refit_of(description).map(|trial| format!("{trial} was trained again on all rows. No rows were left to measure this model, so see that trial for results")))),
             ("Trial", &description["trial"]),
             ("Epochs", &description["epoch"]),
             ("Dataset", &description["spec"]["data"]["dataset"]),
@@ -137,15 +134,13 @@ impl Card {
                         .collect(),
                 ),
                 section(
-                    "Results",
+                    match trained.threshold_class() {
+                        Some(_) => "Results without the threshold",
+                        None => "Results",
+                    },
                     &["metric", "value"],
                     metrics
-                        .map(|(name, value)| {
-                            vec![
-                                title(name).unwrap_or_else(|| name.clone()),
-                                value_text(value),
-                            ]
-                        })
+                        .map(|(name, value)| vec![trained.metric_title(name), value_text(value)])
                         .collect(),
                 ),
                 section(

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::classes::{ClassCounts, Positive, decision_metrics};
+use bonfire_domain::meaning::beginning;
 use bonfire_engine::Ranking;
 use serde::Serialize;
 
@@ -50,6 +51,20 @@ pub struct CalibrationBin {
     pub probability: f64,
     /// Share of correct predictions.
     pub accuracy: f64,
+}
+
+impl ClassFigures {
+    /// A note if no row has the positive class.
+    pub fn absent_note(&self) -> Option<String> {
+        let positive = self.positive.as_ref()?;
+        let is_absent = |row: &ClassRow| row.class == *positive && row.rows == 0;
+        self.by_class.iter().any(is_absent).then(|| {
+            format!(
+                "no row has the positive class {:?}, so its precision, recall and F1 are 0, and it has no ROC AUC or average precision",
+                beginning(positive)
+            )
+        })
+    }
 }
 
 /// Counts labelled predictions.

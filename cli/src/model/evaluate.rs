@@ -217,6 +217,7 @@ fn measure(
     }
     notices(&rows.assumptions());
     evaluation.notes = rows.notes();
+    evaluation.notes.extend(evaluation.figures.absent_note());
     evaluation.notes.extend(overlap.note());
     Ok(evaluation)
 }

@@ -4,6 +4,7 @@ use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use serde_json::Value;
 
 use crate::output::text;
+use crate::sweep::refit::REFIT_OF;
 
 /// A note if a checkpoint stands for its trial, but has another value.
 pub fn value_note(checkpoint: &CheckpointDocument, trial: &TrialDocument) -> Option<String> {
@@ -34,4 +35,9 @@ pub fn fold_note(description: &Value) -> Option<String> {
         "this is the model of the first of {folds} folds, and the trial's metrics are the means over all {folds}. For one model of all rows, run: bonfire trial refit {}",
         text::exact(&description["trial"])
     ))
+}
+
+/// The trial that a described model repeats on all rows.
+pub fn refit_of(description: &Value) -> Option<&str> {
+    description["spec"]["tracking"]["tags"][REFIT_OF].as_str()
 }

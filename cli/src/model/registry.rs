@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::origin::fold_note;
 use super::trained::{
     DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS, newest_version,
 };
@@ -21,7 +20,7 @@ use crate::output::{self, print_result};
 pub async fn register(global: &Global, args: &Register) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let name = &args.name;
-    let version = add_version(&link, &args.trial, name, args.threshold).await?;
+    let version = add_version(&link, &args.trial, name, args.threshold, None).await?;
     let number = text(&version["version"]);
     if let Some(alias) = &args.alias {
         set_alias(&link, name, &number, alias, None).await?;
@@ -34,27 +33,40 @@ pub async fn register(global: &Global, args: &Register) -> Outcome {
 /// Adds a version and returns its number. Its threshold is chosen in the same way as that of the newest version.
 ///
 /// # Errors
-/// The trial cannot be served.
+/// The trial cannot be served, or the threshold would be for another class.
 pub async fn register_version(link: &Link, trial: &str, name: &str) -> Result<i64, Failure> {
     let newest = super::registered(&link.api(), name).await.ok();
-    let threshold = newest.and_then(|newest| newest.chosen_threshold());
-    let added = add_version(link, trial, name, threshold).await?;
+    let threshold = newest.as_ref().and_then(TrainedModel::chosen_threshold);
+    let class = newest.as_ref().and_then(TrainedModel::threshold_class);
+    let added = add_version(link, trial, name, threshold, class).await?;
     let version = added["version"].as_str();
     let version = version.and_then(|version| version.parse().ok());
     version.ok_or_else(|| Failure::failed("the new version has no number"))
 }
 
 /// Returns the new version in MLflow's format, and its `trial`.
+///
+/// - `class`: the class that the threshold must be for.
 async fn add_version(
     link: &Link,
     trial: &str,
     name: &str,
     threshold: Option<Threshold>,
+    class: Option<&str>,
 ) -> Result<Value, Failure> {
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
+    if let Some((old, new)) = class.zip(trained.threshold_class())
+        && old != new
+    {
+        let text = format!(
+            "the threshold of {name} is for the class {old:?}, but the positive class of {trial} is {new:?}"
+        );
+        return Err(
+            Failure::invalid(text).hint(format!("set data.positive to {old:?} in its spec"))
+        );
+    }
     output::notices(trained.threshold_note().as_slice());
-    output::notices(fold_note(&trained.description).as_slice());
     // Only models that can be served are registered.
     trained.check_servable()?;
     let (api, model) = (link.api(), json!({ "name": name }));
@@ -87,7 +99,7 @@ async fn add_version(
         "name": name,
         "source": format!("mlflow-artifacts:/{folder}"),
         "run_id": run_id(trial),
-        "tags": [{ "key": "bonfire.trial", "value": trial }, { "key": "bonfire.value", "value": value }],
+        "tags": [{ "key": "bonfire.trial", "value": trial }, { "key": "bonfire.value", "value": value }, { "key": "bonfire.metric", "value": trained.objective_title() }],
     });
     let created = api.mlflow(Method::POST, "model-versions/create", body);
     let mut created = created.await?["model_version"].take();
@@ -161,6 +173,7 @@ pub async fn show(global: &Global, name: &str) -> Outcome {
                 ("version", Right, &|version| text(&version["version"])),
                 ("aliases", Left, &names),
                 ("trial", Left, &|version| tag(version, "bonfire.trial")),
+                ("metric", Left, &|version| tag(version, "bonfire.metric")),
                 ("value", Right, &|version| {
                     output::text::optional(tag(version, "bonfire.value").parse().ok())
                 }),

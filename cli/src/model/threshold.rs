@@ -1,11 +1,12 @@
 //! Which class a model predicts: the most probable one, or the positive one of two from a threshold on.
 
-use bonfire_domain::classes::{Positive, default_positive};
+use bonfire_domain::classes::{Positive, default_positive, with_class};
 use bonfire_domain::dataset::OutputShape;
 use bonfire_engine::export;
 use serde_json::json;
 
 use super::TrainedModel;
+use super::origin::refit_of;
 use crate::args::Threshold;
 use crate::connect::Link;
 use crate::dataset::prepared::Parts;
@@ -46,6 +47,27 @@ impl TrainedModel {
                 default_positive(names, counts).map(Positive::at)
             }
             _ => Positive::of(&self.spec().ok()?, output),
+        }
+    }
+
+    /// A metric with the class that it is about, such as `valid.f1 of "fraud"`.
+    pub fn metric_title(&self, metric: &str) -> String {
+        let output = serde_json::from_value::<OutputShape>(self.description["output"].clone()).ok();
+        let class = output.as_ref().and_then(|output| {
+            let class = self.positive(output)?.class_of(metric)?;
+            Some(output.classes()[class].as_str())
+        });
+        with_class(metric, class)
+    }
+
+    /// The same for the objective of its trial. Empty for a program without one.
+    pub fn objective_title(&self) -> String {
+        match self.description["spec"]["search"]["objective"]["metric"].as_str() {
+            Some(metric) => self.metric_title(metric),
+            None => self
+                .spec()
+                .map(|spec| spec.objective.metric)
+                .unwrap_or_default(),
         }
     }
 
@@ -110,10 +132,15 @@ impl TrainedModel {
         }
     }
 
+    /// The class of the threshold in the description.
+    pub fn threshold_class(&self) -> Option<&str> {
+        self.description["threshold"]["class"].as_str()
+    }
+
     /// A sentence about the threshold, if there is one.
     pub fn threshold_note(&self) -> Option<String> {
         let stored = &self.description["threshold"];
-        let (class, from) = (stored["class"].as_str()?, stored["probability"].as_f64()?);
+        let (class, from) = (self.threshold_class()?, stored["probability"].as_f64()?);
         let metric = |name: &str| {
             Some(format!(
                 "{name} {:.3}",
@@ -124,8 +151,11 @@ impl TrainedModel {
             .into_iter()
             .map(metric)
             .collect();
-        let metrics =
-            metrics.map(|metrics| format!("; on the validation rows: {}", metrics.join(", ")));
+        let whose =
+            refit_of(&self.description).map(|trial| format!(" of the original trial {trial}"));
+        let whose = whose.unwrap_or_default();
+        let metrics = metrics
+            .map(|metrics| format!("; on the validation rows{whose}: {}", metrics.join(", ")));
         Some(format!(
             "{class:?} is predicted if its probability is at least {}{}",
             text::exact(&json!(from)),

@@ -14,7 +14,7 @@ use http::Method;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::origin::value_note;
+use super::origin::{fold_note, value_note};
 use super::{checkpoint_data, weights};
 use crate::args::Global;
 use crate::connect::web::{self, Api};
@@ -325,6 +325,7 @@ async fn fetch(link: &Link, checkpoint: &str, best: bool) -> Result<TrainedModel
         notices(value_note(&document, &trial).as_slice());
     }
     let mut description = weights::describe(link, &document, &manifest, &trial).await?;
+    notices(fold_note(&description).as_slice());
     let (part, files) = match checkpoint_data::files_part(&manifest) {
         Some(part) => {
             description["format"] = json!("program");

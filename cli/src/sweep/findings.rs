@@ -7,7 +7,7 @@ use bonfire_data::RowSample;
 use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
-use bonfire_domain::meaning::Accepted;
+use bonfire_domain::meaning::{Accepted, Categories};
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
 use bonfire_domain::validate::{
     complete, feature_columns, name_positive, notices, several_labels, unused_notices,
@@ -167,6 +167,59 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
         let value = text::number(format!("{value:.2e}").parse().unwrap_or(value));
         format!("{what} gives a {metric} of about {value}{about}; a useful model must be better")
     }));
+    notes
+}
+
+/// Notes about the labels of `data.valid`: rows without one, and a positive class without rows.
+pub fn of_valid_labels(
+    spec: &Spec,
+    dataset: &DatasetManifest,
+    valid: &DatasetManifest,
+) -> Vec<String> {
+    let label =
+        labelled(spec).and_then(|(_, label)| valid.columns.iter().find(|c| c.name == label));
+    let Some(label) = label else {
+        return Vec::new();
+    };
+    let mut notes = Vec::new();
+    if label.nulls > 0 {
+        notes.push(format!(
+            "data.valid: the label {:?} is empty in {} of {} rows; such rows are left out",
+            label.name, label.nulls, valid.rows
+        ));
+    }
+    let mut named = spec.clone();
+    name_positive(&mut named, &dataset.columns);
+    let classes = Categories::new(label.top.iter().map(|(class, _)| class));
+    let lists_all = label.distinct == Some(label.top.len() as u64);
+    if let Some(positive) = named
+        .positive()
+        .filter(|class| lists_all && classes.find(class).is_none())
+    {
+        notes.push(format!(
+            "data.valid: no row has the positive class {positive:?}, so no metric shows how well it is found"
+        ));
+    }
+    notes
+}
+
+/// Notes about sweeps in `search.from` whose average precision may be that of another class. The fleet refuses those that name another one.
+pub async fn of_earlier_sweeps(link: &Link, spec: &Spec) -> Vec<String> {
+    let metric = &spec.objective.metric;
+    let positive = spec
+        .positive()
+        .filter(|_| metric == "valid.average_precision");
+    let mut notes = Vec::new();
+    for name in spec.search.iter().flat_map(|search| &search.from) {
+        if let Some(positive) = positive
+            && let Ok(earlier) = super::find(link, name).await
+            && earlier.objective.class.is_none()
+        {
+            notes.push(format!(
+                "search.from: {name} names no positive class, so its {metric} is that of the second class in sorted order; here it is that of {positive:?}"
+            ));
+        }
+    }
     notes
 }
 

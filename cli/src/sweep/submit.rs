@@ -115,6 +115,7 @@ pub async fn prepare(
     }));
     let mut spec = bonfire_domain::validate::complete(&spec, &manifest.columns, manifest.rows);
     bonfire_domain::validate::name_positive(&mut spec, &manifest.columns);
+    notices(&findings::of_earlier_sweeps(link, &spec).await);
     Ok(Submission {
         spec,
         dataset: Some(manifest.version),
@@ -186,6 +187,7 @@ async fn prepare_valid(
         }
     };
     notices(&valid_notices(&file.spec, dataset.1, &valid));
+    notices(&findings::of_valid_labels(&file.spec, dataset.1, &valid));
     Ok(Some((format!("{name}@{}", valid.version.hex()), valid)))
 }
 

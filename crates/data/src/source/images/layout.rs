@@ -125,8 +125,10 @@ impl Layout {
 impl Folder {
     /// The purpose of one of its folders, if that is a set. A name alone does not decide: `train`, `valid` and `test_tube` are classes, too.
     fn purpose_of(&self, name: &str) -> Option<Purpose> {
-        let (purpose, rest) = parse(name)?;
         let folder = &self.folders[name];
+        let Some((purpose, rest)) = parse(name) else {
+            return self.has_set_like(folder).then_some(Purpose::Other);
+        };
         let mut others = self.folders.keys().filter_map(|other| parse(other));
         let has_partner = others.any(|other| other.0 != purpose && other.1 == rest);
         let is_only = self.folders.len() == 1;
@@ -141,6 +143,21 @@ impl Folder {
             (false, true) => false,
         };
         (has_partner || is_set).then_some(purpose)
+    }
+
+    /// Whether one of its folders is named like a set, and has all the classes of `folder`, as `train/cat` has beside `extra/cat`.
+    fn has_set_like(&self, folder: &Folder) -> bool {
+        let has_classes = |set: &Folder| {
+            folder
+                .folders
+                .keys()
+                .all(|class| set.folders.contains_key(class))
+        };
+        let mut sets = self
+            .folders
+            .iter()
+            .filter(|(name, _)| parse(name).is_some_and(|(_, rest)| rest.is_empty()));
+        folder.images.is_empty() && sets.any(|(_, set)| has_classes(set))
     }
 
     /// Whether it shares the name of one of its folders with another folder of `parent`, as sets with the same classes do.
@@ -214,6 +231,7 @@ mod tests {
             ("seg_train/seg_train/cat seg_test/seg_test/cat", "cat cat"),
             ("training_set/cat TestSet/dog val2017/cat", "cat dog cat"),
             ("train/cat train_extra/cat", "cat cat"),
+            ("train/cat train/dog valid/cat extra/cat", "cat dog cat cat"),
             ("archive/pets/train/cat archive/pets/test/dog", "cat dog"),
             (
                 "fold1/train/cat fold1/val/cat fold2/train/dog fold2/val/dog",
