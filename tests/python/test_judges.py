@@ -129,7 +129,10 @@ def check_figures(case, evaluation, predicted, description, positive):
     assert evaluation["rows"] == len(labels)
     assert (found.pop("top3", None) is not None) == (case.kind == "custom")
     if value := description["output"].get("value"):
-        assert found == pytest.approx(outside.regression_figures(labels, predicted, value["std"]), rel=1e-4, abs=0)
+        expected = outside.regression_figures(labels, predicted, value["std"])
+        # R² is 1 minus a ratio. Near 0, the rounding of that ratio is larger than any share of it.
+        assert found.pop("r2") == pytest.approx(expected.pop("r2"), rel=1e-4, abs=1e-7)
+        assert found == pytest.approx(expected, rel=1e-4, abs=0)
         return
     metrics, by_class, confusion = outside.classification_figures(labels, predicted, positive)
     assert found == pytest.approx(metrics, rel=1e-9, abs=1e-12)

@@ -7,7 +7,7 @@ use bonfire_domain::dataset::OutputShape;
 use serde_json::{Value, json};
 
 use super::TrainedModel;
-use super::origin::{fold_note, refit_of};
+use super::origin::{fold_note, refit_note};
 use crate::args::Global;
 use crate::output::drift::escape;
 use crate::output::errors::{Exit, Outcome, cannot_write};
@@ -84,7 +84,7 @@ impl Card {
             ("Positive class", &json!(positive)),
             ("Threshold", &json!(trained.threshold_note())),
             ("Cross-validation", &json!(fold_note(description))),
-            ("Refit", &json!(refit_of(description).map(|trial| format!("{trial} was trained again on all rows. No rows were left to measure this model, so see that trial for results")))),
+            ("Refit", &json!(refit_note(description))),
             ("Trial", &description["trial"]),
             ("Epochs", &description["epoch"]),
             ("Dataset", &description["spec"]["data"]["dataset"]),

@@ -41,3 +41,11 @@ pub fn fold_note(description: &Value) -> Option<String> {
 pub fn refit_of(description: &Value) -> Option<&str> {
     description["spec"]["tracking"]["tags"][REFIT_OF].as_str()
 }
+
+/// A note if a described model is a refit.
+pub fn refit_note(description: &Value) -> Option<String> {
+    let trial = refit_of(description)?;
+    Some(format!(
+        "{trial} was trained again on all rows. No rows were left to measure this model, so see that trial for results"
+    ))
+}

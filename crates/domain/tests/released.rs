@@ -16,8 +16,15 @@ fn sweep<'a>(cluster: &'a Cluster, name: &str) -> &'a Sweep {
 #[test]
 fn snapshots_have_their_sweeps_and_trials() {
     for (bytes, applied, sweeps, name, best, state) in [
-        (FORMAT_6, 639, 3, "mlp-4i5", 0.969_359, TrialState::Pruned),
-        (FORMAT_7, 239, 8, "flowers-nzp", 1.0, TrialState::Completed),
+        (
+            FORMAT_6,
+            639,
+            3,
+            "mlp-4i5",
+            0.969_359,
+            TrialState::Completed,
+        ),
+        (FORMAT_7, 239, 8, "flowers-nzp", 1.0, TrialState::Pruned),
         (
             FORMAT_8,
             245,

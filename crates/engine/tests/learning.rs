@@ -358,10 +358,12 @@ fn every_metric_of_a_task_is_reported() {
             OutputShape::Value { .. } => Task::Regression,
             OutputShape::NextByte => Task::LanguageModel,
         };
-        if let (OutputShape::Classes { names, .. }, Some(data)) = (&toy.output, &mut toy.spec.data)
-        {
-            data.positive = names.first().cloned();
-        }
+        // With more than two classes, some metrics need `data.positive`.
+        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\n\
+                    data: { dataset: d, label: y, positive: 0 }";
+        toy.spec.data = bonfire_spec::spec::check(text.as_bytes(), &[])
+            .unwrap()
+            .data;
         let mut trainer = toy.build();
         let evaluated = toy.evaluate(&mut *trainer);
         let report = toy.train(&mut *trainer, 0..1, 2).remove(0);
