@@ -52,7 +52,8 @@ impl Model for Residual {
 
     fn metrics() -> &'static [OwnMetric] {
         &[("top3", |answer, class| {
-            let right = answer[class as usize];
+            // A regression has a single output, and its target is no index.
+            let right = answer[(class as usize).min(answer.len() - 1)];
             let better = answer.iter().filter(|other| **other > right).count();
             f64::from(u8::from(better < 3))
         })]
