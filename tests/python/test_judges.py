@@ -210,6 +210,7 @@ def test_each_way_to_train_works_or_is_refused(new_case, kind, action):
             settings = {"search": search(case, limit={"trials": 2}, confirm={"trials": 2, "seeds": 2})}
         case "pbt":
             settings = {"search": search(case, scheduler={"kind": "pbt", "population": 4, "interval": 1})}
+            settings["train__epochs"] = 6
         case "fork":
             settings |= {"checkpoint": {"every": "1 epoch", "keep": {"last": 3}}, "train__evaluate": "1 epoch"}
         case "two workers":
