@@ -159,7 +159,7 @@ fn measure(
     let mut counter = ClassCounter::new(classes, rule, trained.positive(&columns.output));
     // The engine computes the metrics of a regression, and those that a custom model has defined.
     let needs_engine = classes.is_empty() || trained.spec()?.has_custom_metrics();
-    // Images and pretrained networks take long, so their predictions are kept for the metrics. Other rows are read twice.
+    // For that it reads the rows again. Images and pretrained networks take long, so their predictions are kept instead.
     let is_slow = columns
         .encodings
         .iter()
