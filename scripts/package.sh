@@ -58,7 +58,7 @@ strip -o "$archive/bonfire" "$binary"
 "$binary" completions fish >"$archive/completions/bonfire.fish"
 cp README.md "$archive"
 cp LICENSE-APACHE LICENSE-MIT crates/search/NOTICE "$archive/licences"
-cp coordinator/src/pages/uplot.LICENSE "$archive/licences"
+cp coordinator/src/api/pages/uplot.LICENSE "$archive/licences"
 cp configs/data/README.md "$archive/licences/DATA.md" # the binary contains the digits
 python package/licences.py "$features" "$target" >"$archive/licences/DEPENDENCIES.txt"
 tar --create --gzip --sort=name --owner=0 --group=0 --file "$work/dist/$name.tar.gz" --directory "$work" "$name"

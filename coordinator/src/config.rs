@@ -1,5 +1,8 @@
 //! The configuration of a coordinator, and its file.
 
+pub(crate) mod data_dir;
+pub(crate) mod error;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,10 +10,10 @@ use std::time::Duration;
 use bonfire_proto::{Token, address};
 use serde::Deserialize;
 
-use crate::pools::{PoolConfig, RawPool, check_pools};
-use crate::retrain::Retrainer;
-use crate::store::parse_store_address;
-use crate::tls::is_valid_name;
+use crate::access::tls::is_valid_name;
+use crate::blobs::store::parse_store_address;
+use crate::duties::pools::{PoolConfig, RawPool, check_pools};
+use crate::duties::retrain::Retrainer;
 
 /// The default port for workers and clients.
 pub const PORT: u16 = 7400;

@@ -3,44 +3,16 @@
 //! The `domain` crate makes all decisions. This crate adds the clock, connections and disks. It does not read the content of datasets or
 //! tensors.
 
-mod accept;
+mod access;
+mod api;
 mod app;
-mod asks;
-mod auth;
-mod backup;
-pub mod bucket;
-mod clock;
-mod commands;
+mod blobs;
 mod config;
-mod connections;
-mod context;
-mod data_dir;
-mod deployments;
-mod documents;
-mod error;
-mod grants;
-mod grpc;
-mod health;
-mod hidden_addresses;
-mod http;
-mod ini;
-mod janitor;
-mod leader_services;
-mod metrics;
-mod notify;
+mod duties;
+mod observe;
 mod peers;
-mod permissions;
-mod pools;
-mod references;
-mod replicas;
-mod retrain;
-mod runs;
-mod stacks;
-mod store;
-mod tls;
-mod tokens;
-mod tracker;
-mod trial_runs;
+mod server;
+mod tracking;
 
 #[cfg(test)]
 mod tests;
@@ -59,37 +31,36 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use backup::{Backup, BackupGaps};
-/// The reports of model servers.
-pub use bonfire_records::{Counts, FailedRequest, Quality, Report};
-pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
-pub use connections::{TOO_MANY_CONNECTIONS, raise_open_files_limit};
-pub use data_dir::{ADDRESS, discover};
-pub use error::{RunError, StartError};
-pub use ini::ini_section;
-pub use metrics::escape_label;
-pub use pools::{PoolConfig, read_pool_file};
-pub use retrain::{Retrainer, Retraining};
-pub use store::{
-    RestoredStore, STORE_FILE, StoreFault, parse_store_address, restore_store, store_of,
-};
-pub use tls::AUTHORITY;
-pub use tokens::jobs::inherit_jobs;
-pub use tokens::rotation::rotate_token;
-pub use tokens::{
+pub use access::tls::AUTHORITY;
+pub use access::tokens::jobs::inherit_jobs;
+pub use access::tokens::rotation::rotate_token;
+pub use access::tokens::{
     NamedToken, Role, TokensError, WORKER_TOKEN, create_token, list_tokens, revoke_token,
 };
+pub use blobs::backup::{Backup, BackupGaps};
+pub use blobs::store::{
+    RestoredStore, STORE_FILE, StoreFault, parse_store_address, restore_store, store_of,
+};
+/// The reports of model servers.
+pub use bonfire_records::{Counts, FailedRequest, Quality, Report};
+pub use config::data_dir::{ADDRESS, discover};
+pub use config::error::{RunError, StartError};
+pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
+pub use duties::pools::{PoolConfig, read_pool_file};
+pub use duties::retrain::{Retrainer, Retraining};
+pub use observe::metrics::escape_label;
+pub use server::connections::{TOO_MANY_CONNECTIONS, raise_open_files_limit};
 
+use access::tls::Encryption;
+use access::tokens::Tokens;
 use app::{App, Input, MainLoopParts, RunningLoop};
-use clock::Clock;
-use data_dir::DataDir;
-use health::Health;
-use leader_services::{LeaderServices, LeaderServicesParts};
-use metrics::Metrics;
-use runs::Runs;
-use store::Attachment;
-use tls::Encryption;
-use tokens::Tokens;
+use blobs::store::Attachment;
+use config::data_dir::DataDir;
+use observe::clock::Clock;
+use observe::health::Health;
+use observe::metrics::Metrics;
+use server::leader_services::{LeaderServices, LeaderServicesParts};
+use tracking::runs::Runs;
 
 /// Time between two checks whether all unused blobs have been deleted.
 const DELETION_CHECK_PAUSE: Duration = Duration::from_millis(10);
@@ -108,7 +79,7 @@ pub struct RunningCoordinator {
     /// `None` if there are several coordinators, because the main loop is then replaced whenever this one loses the lead.
     app: Option<App>,
     /// `None` if there are several coordinators.
-    pools: Option<pools::PoolsHandle>,
+    pools: Option<duties::pools::PoolsHandle>,
     handle: JoinHandle<Result<(), RunError>>,
 }
 
@@ -175,10 +146,14 @@ impl Disk {
         let keeps_file = config.for_command && authority.is_none();
         let token = data.open_token(authority, keeps_file)?;
         let worker_token = (!config.for_command).then(|| {
-            tokens::open_worker_token(data.path(), token.authority(), tokens::system_time())
-                .inspect_err(|error| tracing::warn!(%error, "cannot create a token for workers"))
+            access::tokens::open_worker_token(
+                data.path(),
+                token.authority(),
+                access::tokens::system_time(),
+            )
+            .inspect_err(|error| tracing::warn!(%error, "cannot create a token for workers"))
         });
-        if let Err(error) = tokens::jobs::inherit_if_copied(&data) {
+        if let Err(error) = access::tokens::jobs::inherit_if_copied(&data) {
             tracing::warn!(%error, "cannot note which jobs of pools this directory has started");
         }
         let blobs = LocalBlobs::open(&data.blobs())?;

@@ -30,7 +30,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
-use crate::{CoordinatorConfig, RunningCoordinator};
+use crate::RunningCoordinator;
+use crate::config::CoordinatorConfig;
 
 /// A test fails if a step takes longer.
 const TIMEOUT: Duration = Duration::from_secs(120);

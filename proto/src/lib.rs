@@ -4,8 +4,10 @@
 
 pub mod address;
 pub mod blobs;
+pub mod bucket;
 pub mod client;
 pub mod forwarded_for;
+pub mod ini;
 pub mod tls;
 use tonic_prost as _; // only the generated code uses it
 

@@ -395,7 +395,7 @@ def lab(colour):
 
 
 def test_colours_can_be_read_and_told_apart():
-    style = (Path(__file__).parents[2] / "coordinator/src/pages/style.css").read_text()
+    style = (Path(__file__).parents[2] / "coordinator/src/api/pages/style.css").read_text()
     light, dark = re.findall(r":root \{(.*?)\}", style, re.S)
     for mode in (light, dark):
         colours = {}

@@ -23,10 +23,10 @@ use super::suggester::Suggesters;
 use super::timed_log::TimedLog;
 use super::waiting_clients::WaitingClients;
 use super::{App, Attempts, INPUTS_MAX, LoopMessage};
-use crate::RunError;
-use crate::clock::{Clock, LoopTime};
-use crate::health::{Component, Health};
-use crate::metrics::Metrics;
+use crate::config::error::RunError;
+use crate::observe::clock::{Clock, LoopTime};
+use crate::observe::health::{Component, Health};
+use crate::observe::metrics::Metrics;
 use crate::peers::Peers;
 
 /// The node id of a single coordinator.

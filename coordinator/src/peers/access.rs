@@ -18,8 +18,8 @@ use super::bootstrap::PeerStatus;
 use super::interface::PeerServer;
 use super::requests::{PeerError, get_json, post_json};
 use crate::Disk;
-use crate::tokens::rotation::{Rotation, adopt};
-use crate::tokens::{self, Tokens, TokensError, system_time};
+use crate::access::tokens::rotation::{Rotation, adopt};
+use crate::access::tokens::{self, Tokens, TokensError, system_time};
 
 pub(super) const NAMED_TOKENS: &str = "/v1/peers/tokens";
 const ROTATION: &str = "/v1/peers/rotation";

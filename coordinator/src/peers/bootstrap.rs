@@ -12,11 +12,12 @@ use super::first_snapshot::{enter_generation, has_log, replace_log};
 use super::interface::PeerServer;
 use super::membership::JoinRequest;
 use super::requests::{get_json, post_json};
+use crate::Disk;
+use crate::access::tls::{AUTHORITY, AUTHORITY_KEY};
+use crate::blobs::store::{Attachment, Record};
 use crate::config::CoordinatorConfig;
-use crate::data_dir::{TOKEN, create_private_dir, io_error, write_private, write_token};
-use crate::store::{Attachment, Record};
-use crate::tls::{AUTHORITY, AUTHORITY_KEY};
-use crate::{Disk, RunError, StartError};
+use crate::config::data_dir::{TOKEN, create_private_dir, io_error, write_private, write_token};
+use crate::config::error::{RunError, StartError};
 
 const FILE: &str = "nodes.json";
 /// Time between two rounds of requests.

@@ -17,9 +17,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::bootstrap::{Authority, Coordinators, store_nodes};
 use super::requests::{get_bytes, get_json};
 use super::runs_follower;
+use crate::Disk;
 use crate::app::{ClusterMachine, MembershipChange, RunsEntries, RunsEntry};
-use crate::data_dir::{TIME, io_error, write_private};
-use crate::{Disk, RunError, StartError};
+use crate::config::data_dir::{TIME, io_error, write_private};
+use crate::config::error::{RunError, StartError};
 
 /// The file with the generation, the last log index, and the state.
 const FILE: &str = "beginning";

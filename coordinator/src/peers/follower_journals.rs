@@ -7,7 +7,7 @@ use bonfire_domain::Cluster;
 use bonfire_domain::metric::ReportBatch;
 use bonfire_store::{Journal, StoreError};
 
-use crate::tracker::{journals, remove_journal, unsealed};
+use crate::tracking::tracker::{journals, remove_journal, unsealed};
 
 /// The journals with the copies. Cheap to clone.
 #[derive(Clone)]

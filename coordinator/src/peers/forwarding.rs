@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use crate::accept::answer_once;
+use crate::access::tls::Encryption;
+use crate::api::http::without_leader;
 use crate::config::Limits;
-use crate::http::without_leader;
-use crate::tls::Encryption;
+use crate::server::accept::answer_once;
 
 /// Timeout for connecting to the leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

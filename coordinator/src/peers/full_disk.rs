@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::api::context::Context;
 use crate::app::Input;
-use crate::context::Context;
 
 /// Time between two checks. If all disks are full, the lead changes this often.
 const PAUSE: Duration = Duration::from_secs(5);

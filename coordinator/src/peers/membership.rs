@@ -16,8 +16,8 @@ use super::interface::PeerServer;
 use super::missing_blobs::{BlobStores, digests};
 use super::replicator::Replicator;
 use super::requests::{PeerError, get_json};
+use crate::api::context::Context;
 use crate::app::{App, Input, MembershipChange};
-use crate::context::Context;
 
 /// Time between two checks whether there is a newer generation.
 const PAUSE: Duration = Duration::from_secs(1);

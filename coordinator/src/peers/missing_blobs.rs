@@ -9,8 +9,8 @@ use bonfire_store::LocalBlobs;
 use super::replicator::{BlobStore, Replicator};
 use crate::Disk;
 use crate::app::App;
-use crate::references::References;
-use crate::runs::Runs;
+use crate::blobs::references::References;
+use crate::tracking::runs::Runs;
 
 /// Minimum time between two checks.
 const PAUSE: Duration = Duration::from_secs(2);

@@ -33,15 +33,18 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::{App, Input, MainLoopParts, RaftGroup, RunningLoop, RunsEntries};
-use crate::clock::Clock;
+use crate::blobs::janitor::delete_orphans_as_follower;
 use crate::config::CoordinatorConfig;
-use crate::connections::Acceptor;
-use crate::health::Health;
-use crate::janitor::delete_orphans_as_follower;
-use crate::leader_services::{LeaderServices, LeaderServicesParts, MainLoopEnd, TICK, store_time};
-use crate::metrics::Metrics;
-use crate::tracker::merge;
-use crate::{Disk, RunError, StartError, bind, log_listening};
+use crate::config::error::{RunError, StartError};
+use crate::observe::clock::Clock;
+use crate::observe::health::Health;
+use crate::observe::metrics::Metrics;
+use crate::server::connections::Acceptor;
+use crate::server::leader_services::{
+    LeaderServices, LeaderServicesParts, MainLoopEnd, TICK, store_time,
+};
+use crate::tracking::tracker::merge;
+use crate::{Disk, bind, log_listening};
 
 pub(crate) use bootstrap::{Coordinators, has_others, is_joined};
 pub(crate) use first_snapshot::has_log;
@@ -86,7 +89,7 @@ impl Node {
         }
         let exchanging = access::exchange_regularly(self.peer_server.clone(), self.disk.clone());
         let _exchanging = AbortOnDropHandle::new(tokio::spawn(exchanging));
-        let publishing = crate::store::kept::publish_regularly(self.disk.store.clone());
+        let publishing = crate::blobs::store::kept::publish_regularly(self.disk.store.clone());
         let _publishing = AbortOnDropHandle::new(tokio::spawn(publishing));
         loop {
             let (nodes, token) = (self.peer_server.nodes(), self.disk.tokens.fleet());

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use super::access::NAMED_TOKENS;
 use super::bootstrap::{Coordinators, PeerStatus};
 use super::peer_address;
-use crate::NamedToken;
+use crate::access::tokens::NamedToken;
 
 /// Prefix of the paths under which coordinators exchange files of runs.
 pub(super) const FILES_PATH: &str = "/files";

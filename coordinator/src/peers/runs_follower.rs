@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::bootstrap::Coordinators;
 use super::requests::get_stream;
 use crate::app::RunsEntry;
-use crate::runs::Runs;
+use crate::tracking::runs::Runs;
 
 /// Time before another attempt to copy the database of the leader.
 const PAUSE: Duration = Duration::from_millis(500);

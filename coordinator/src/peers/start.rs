@@ -7,10 +7,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::interface::{self, PeerServer};
 use super::{Node, bootstrap, first_snapshot, runs_follower};
+use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
-use crate::metrics::Metrics;
-use crate::store::Attachment;
-use crate::{Disk, RunError, RunningCoordinator, StartError, bind, publish_address};
+use crate::config::error::{RunError, StartError};
+use crate::observe::metrics::Metrics;
+use crate::{Disk, RunningCoordinator, bind, publish_address};
 
 /// Starts one of several coordinators. The fleet is served once all have found each other, and as long as a majority of them runs.
 pub(crate) async fn start(

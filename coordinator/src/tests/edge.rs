@@ -7,10 +7,9 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::tokens::system_time;
-use crate::{
-    Role, StartError, TOO_MANY_CONNECTIONS, create_token, discover, revoke_token, rotate_token,
-};
+use crate::access::tokens::{create_token, system_time};
+use crate::config::error::StartError;
+use crate::{Role, TOO_MANY_CONNECTIONS, discover, revoke_token, rotate_token};
 
 #[tokio::test]
 async fn only_health_checks_need_no_token() {

@@ -9,7 +9,8 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::{Role, create_token};
+use crate::Role;
+use crate::access::tokens::create_token;
 
 #[tokio::test]
 async fn the_last_notification_is_delivered_before_the_coordinator_ends() {

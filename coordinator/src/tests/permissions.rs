@@ -10,8 +10,9 @@ use http_body_util::Full;
 use serde_json::json;
 
 use super::*;
-use crate::permissions::{Group, Party, group};
-use crate::{Role, create_token};
+use crate::Role;
+use crate::access::permissions::{Group, Party, group};
+use crate::access::tokens::create_token;
 
 const MLFLOW: &str = "/api/2.0/mlflow";
 const METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
@@ -30,18 +31,18 @@ fn words_in_arms<'a>(source: &'a str, start: &str) -> BTreeSet<&'a str> {
 
 /// Paths for all routes of the router. Two handlers take many paths; their words are read from the source.
 fn paths() -> BTreeSet<String> {
-    let router = format!("{:?}", crate::http::routes(None));
+    let router = format!("{:?}", crate::api::http::routes(None));
     let routes = quoted(&router).filter(|route| route.starts_with('/'));
     let routes = routes.filter(|route| *route != "/v1/{*path}" && !route.contains("fallback"));
     let mut paths: BTreeSet<String> = routes.map(|r| r.replace(['{', '}', '*'], "")).collect();
     assert!(paths.contains("/v1/sources/dataset"), "{router}");
-    let documents = include_str!("../documents.rs").lines();
+    let documents = include_str!("../api/documents.rs").lines();
     let documents = documents.filter(|line| line.trim().starts_with("[\""));
     paths.extend(documents.flat_map(|line| quoted(line).next().map(|word| format!("/v1/{word}"))));
     let calls = [
-        include_str!("../http/mlflow/mod.rs"),
-        include_str!("../http/mlflow/calls.rs"),
-        include_str!("../http/mlflow/models.rs"),
+        include_str!("../api/http/mlflow/mod.rs"),
+        include_str!("../api/http/mlflow/calls.rs"),
+        include_str!("../api/http/mlflow/models.rs"),
     ];
     let mut words = BTreeSet::new();
     words.extend(calls.iter().flat_map(|source| words_in_arms(source, "(\"")));

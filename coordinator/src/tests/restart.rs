@@ -5,7 +5,7 @@ use bonfire_proto::client::ClientError;
 
 use super::*;
 use crate::app::ClusterMachine;
-use crate::{RunError, StartError};
+use crate::config::error::{RunError, StartError};
 
 #[tokio::test]
 async fn acknowledged_changes_survive_a_restart() {

@@ -6,7 +6,7 @@ use super::{assert_clean, assert_one};
 const PAGE: &str = "docs/reference.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
-const METRICS: &str = "coordinator/src/metrics.rs";
+const METRICS: &str = "coordinator/src/observe/metrics.rs";
 
 fn check_reference(files: &[SourceFile]) -> Vec<String> {
     let page = files.iter().find(|file| file.path == PAGE);

@@ -44,16 +44,16 @@ const CONFINED: &[Confined] = &[
     Confined {
         words: &["pb::"],
         within: &[],
-        homes: &["proto/", "coordinator/src/grpc", "worker/src/link.rs"],
+        homes: &["proto/", "coordinator/src/api/grpc", "worker/src/link.rs"],
         reason: "generated types stop at the door",
     },
     Confined {
         words: &["tonic::", "prost::"],
         within: &["coordinator/", "worker/"],
         homes: &[
-            "coordinator/src/grpc",
-            "coordinator/src/auth.rs",
-            "coordinator/src/http/mod.rs",
+            "coordinator/src/api/grpc",
+            "coordinator/src/api/auth.rs",
+            "coordinator/src/api/http/mod.rs",
             "worker/src/link.rs",
         ],
         reason: "the wire stops at the door",
@@ -204,7 +204,7 @@ fn a_word_outside_its_room_is_found() {
     check("cli/src/a.rs", "use epb::Trial;", &[]);
     check("cli/src/notes.md", "pb::Trial", &[]);
     check("proto/src/wire/a.rs", "use crate::pb::Trial;", &[]);
-    check("coordinator/src/grpc/a.rs", "pb::Trial", &[]);
+    check("coordinator/src/api/grpc/a.rs", "pb::Trial", &[]);
     check("coordinator/src/act.rs", "use tonic::Status;", &["tonic::"]);
     check("worker/src/link.rs", "use tonic::Status;", &[]);
     check(

@@ -8,7 +8,7 @@ use bonfire_domain::leader::{self, Time};
 use super::super::LoopMessage;
 use super::super::input::{AppError, Input};
 use super::{CLIENT_TAG, MainLoop, RUNS_STORED_PAUSE, role};
-use crate::RunError;
+use crate::config::error::RunError;
 
 impl MainLoop {
     pub(super) fn handle_outputs(

@@ -6,7 +6,7 @@ use bonfire_domain::leader::{Leader, Time};
 use bonfire_domain::{Cluster, WallMs};
 
 use super::{CLIENT_TAG, MainLoop};
-use crate::health::Component;
+use crate::observe::health::Component;
 
 /// The tag of [`Command::ShiftTimes`]. Clients' tags have a number above 0 in the lower bits.
 pub(super) const CLOCK_TAG: u64 = CLIENT_TAG;

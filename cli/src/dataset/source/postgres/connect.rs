@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_coordinator::ini_section;
+use bonfire_proto::ini::ini_section;
 use bonfire_proto::web::{Check, Trust, certificate_problem, variable};
 use rustls::ClientConfig;
 use tokio_postgres::error::SqlState;

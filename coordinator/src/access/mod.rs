@@ -1,0 +1,5 @@
+//! Who may connect and what they may do: tokens, permissions and certificates.
+
+pub(crate) mod permissions;
+pub(crate) mod tls;
+pub(crate) mod tokens;

@@ -1,0 +1,261 @@
+//! Who may do what: one table puts each route and call into a group, and another says which callers may use a group. No I/O.
+
+use http::Method;
+
+use crate::access::tokens::Role;
+use crate::api::documents::decode;
+use crate::api::http::pages::is_page;
+
+/// For whom a request is made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Party {
+    /// The fleet's own token.
+    Owner,
+    /// A named token.
+    Token(Role),
+    /// The program of a running attempt, whose worker forwards the request.
+    Trial { run: String },
+    /// A running attempt that serves a model.
+    Server {
+        model: String,
+        deployment: Option<String>,
+    },
+}
+
+/// Routes and calls that need the same permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Group {
+    /// Needs no token.
+    Public,
+    /// Greet the coordinator, and download blobs and manifests by their digests.
+    Connect,
+    /// Take orders and report results.
+    Work,
+    UploadBlobs,
+    /// Read sweeps, datasets and the fleet, and ask deployments for predictions.
+    Read,
+    /// Read runs, models and features.
+    ReadModels,
+    /// Log runs and register models.
+    Log,
+    /// Report the statistics of a served model, which the path names.
+    ReportModel,
+    /// Announce a server of the deployment that the path names.
+    Announce,
+    /// Submit and control work, decide what is served, and delete.
+    Control,
+    /// Change the group of coordinators, and read the addresses for alerts.
+    Administer,
+}
+
+/// The groups of routes: methods and a path, in which `*` stands for one part and `**` for the rest. The first match counts.
+#[rustfmt::skip]
+const ROUTES: &[(Group, &str, &str)] = &[
+    (Group::Public,      "GET",        "/healthz"),
+    (Group::Public,      "GET",        "/readyz"),
+    (Group::Connect,     "POST",       "/bonfire.v1.Control/Hello"),
+    (Group::Connect,     "POST",       "/bonfire.v1.Worker/FetchPrepared|FetchDataset"),
+    (Group::Connect,     "GET",        "/v1/blobs/*"),
+    (Group::UploadBlobs, "PUT",        "/v1/blobs/*"),
+    (Group::UploadBlobs, "POST",       "/v1/blobs/*/pieces"),
+    (Group::Work,        "POST",       "/bonfire.v1.Worker/Session|Report|FindUnused"),
+    (Group::Read,        "POST",       "/bonfire.v1.Control/Get|Read|Watch"),
+    (Group::Read,        "POST",       "/grpc.health.v1.Health|grpc.reflection.v1.ServerReflection/*"),
+    (Group::Read,        "POST",       "/login"),
+    (Group::Read,        "GET",        "/metrics"),
+    (Group::Read,        "GET",        "/show/**"),
+    (Group::Read,        "GET",        "/v1/sweeps|trials|checkpoints|datasets|fleet|deployments/**"),
+    (Group::Read,        "GET",        "/v1/runs|logged-models/*/files"),
+    (Group::Read,        "GET",        "/v1/runs|experiments|curves"),
+    (Group::Read,        "GET",        "/v1/experiments/*/keys"),
+    (Group::Read,        "*",          "/serve/**"),
+    (Group::ReadModels,  "GET POST",   "/v1/features"),
+    (Group::ReadModels,  "GET",        "/v1/rollouts|monitoring/*"),
+    (Group::ReadModels,  "GET",        "/api/2.0|3.0/mlflow|mlflow-artifacts/**"),
+    (Group::ReadModels,  "POST",       "/api/2.0/mlflow/*/search|get-latest-versions"),
+    (Group::Log,         "POST",       "/api/2.0/mlflow/experiments/create|set-experiment-tag"),
+    (Group::Log,         "POST",       "/api/2.0/mlflow/runs/create|update|set-tag|delete-tag|outputs"),
+    (Group::Log,         "POST",       "/api/2.0/mlflow/runs/log-batch|log-metric|log-parameter|log-inputs|log-model"),
+    (Group::Log,         "POST PATCH", "/api/2.0/mlflow/logged-models/**"),
+    (Group::Log,         "POST PATCH", "/api/2.0/mlflow/registered-models|model-versions/create|update|set-tag"),
+    (Group::Log,         "PUT",        "/api/2.0/mlflow-artifacts/artifacts/**"),
+    // All changes of a rollout except for reports of servers also need `Control`. Only the body shows which change it is.
+    (Group::ReportModel, "POST",       "/v1/rollouts|monitoring/*"),
+    (Group::Announce,    "POST",       "/v1/deployments/*/replicas"),
+    (Group::Control,     "POST",       "/bonfire.v1.Control/Submit|ControlSweep|ControlTrial|Fork|Ask|Tell"),
+    (Group::Control,     "POST",       "/bonfire.v1.Control/AddDataset|AddArtifact|DeleteCheckpoint|Admit"),
+    (Group::Control,     "POST",       "/v1/sweeps|trials/**"),
+    (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
+    (Group::Control,     "PUT",        "/v1/features/*"),
+    (Group::Control,     "DELETE",     "/v1/datasets|features/*"),
+    // The address of a source may contain a key.
+    (Group::Control,     "GET PUT",    "/v1/sources/*"),
+    (Group::Control,     "POST",       "/api/2.0/mlflow/experiments/update|delete|restore|delete-experiment-tag"),
+    (Group::Control,     "POST",       "/api/2.0/mlflow/runs/delete|restore"),
+    (Group::Control,     "DELETE",     "/api/2.0/mlflow/logged-models/**"),
+    (Group::Control,     "POST",       "/v1/gc"),
+    (Group::Control,     "POST",       "/api/2.0/mlflow/registered-models/rename|alias"),
+    (Group::Control,     "POST",       "/api/2.0/mlflow/model-versions/transition-stage"),
+    (Group::Control,     "DELETE",     "/api/2.0/mlflow/registered-models|model-versions/delete|delete-tag|alias"),
+    (Group::Control,     "DELETE",     "/api/2.0/mlflow-artifacts/artifacts/**"),
+    (Group::Administer,  "DELETE",     "/v1/coordinators/*"),
+    (Group::Administer,  "*",          "/v1/peers/**"),
+    (Group::Administer,  "*",          "/files/**"),
+];
+
+/// The group of a request. `None` if it has no row, in which case only the fleet's own token reaches a handler.
+pub(crate) fn group(method: &Method, path: &str) -> Option<Group> {
+    if is_page(path) {
+        return Some(Group::Public);
+    }
+    let method = match *method {
+        Method::HEAD => "GET",
+        _ => method.as_str(),
+    };
+    let has_method = |methods: &str| methods == "*" || methods.split(' ').any(|m| m == method);
+    let mut rows = ROUTES.iter();
+    let row = rows.find(|(_, methods, pattern)| has_method(methods) && matches(pattern, path));
+    row.map(|(group, ..)| *group)
+}
+
+fn matches(pattern: &str, path: &str) -> bool {
+    let mut parts = path.split('/');
+    for wanted in pattern.split('/') {
+        if wanted == "**" {
+            return true;
+        }
+        let is_wanted = |part| wanted == "*" || wanted.split('|').any(|word| word == part);
+        if !parts.next().is_some_and(is_wanted) {
+            return false;
+        }
+    }
+    parts.next().is_none()
+}
+
+impl Party {
+    /// Whether it may use a group.
+    pub(crate) fn may(&self, group: Group) -> bool {
+        use Group::{
+            Announce, Connect, Control, Log, Public, Read, ReadModels, ReportModel, UploadBlobs,
+            Work,
+        };
+        #[rustfmt::skip]
+        let groups: &[Group] = match self {
+            Party::Owner               => return true,
+            Party::Token(Role::User)   => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, Control],
+            Party::Token(Role::Read)   => &[Connect, Read, ReadModels],
+            Party::Token(Role::Worker) => &[Connect, UploadBlobs, Work],
+            Party::Trial { .. }        => &[ReadModels, Log],
+            Party::Server { .. }       => &[ReadModels, ReportModel, Announce],
+        };
+        group == Public || groups.contains(&group)
+    }
+
+    /// Whether it may make a request of this group. A server may only report about its own model and deployment.
+    pub(crate) fn may_request(&self, group: Group, path: &str) -> bool {
+        let named = || path.split('/').nth(3).map(decode);
+        self.may(group)
+            && match (self, group) {
+                (Party::Server { model, .. }, Group::ReportModel) => {
+                    named().as_ref() == Some(model)
+                }
+                (Party::Server { deployment, .. }, Group::Announce) => named() == *deployment,
+                _ => true,
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// `expected`: who may make the request, apart from the owner.
+    #[track_caller]
+    fn check(request: &str, expected: &str) {
+        let (method, path) = request.split_once(' ').unwrap();
+        let path = path.replace('~', "/api/2.0/mlflow");
+        let server = Party::Server {
+            model: "my model".to_owned(),
+            deployment: Some("d".to_owned()),
+        };
+        let parties = [
+            ("user", Party::Token(Role::User)),
+            ("read", Party::Token(Role::Read)),
+            ("worker", Party::Token(Role::Worker)),
+            ("trial", Party::Trial { run: String::new() }),
+            ("server", server),
+        ];
+        let group = group(&method.parse().unwrap(), &path);
+        let may = |party: &Party| group.is_some_and(|group| party.may_request(group, &path));
+        let allowed = parties.iter().filter(|(_, party)| may(party));
+        let found: Vec<&str> = allowed.map(|(name, _)| *name).collect();
+        assert_eq!(found.join(" "), expected, "{request}");
+    }
+
+    #[test]
+    fn only_users_decide_what_is_served_and_delete() {
+        for request in [
+            "POST ~/registered-models/alias",
+            "DELETE ~/registered-models/alias",
+            "DELETE ~/registered-models/delete",
+            "POST ~/registered-models/rename",
+            "DELETE ~/model-versions/delete",
+            "POST ~/model-versions/transition-stage",
+            "POST ~/experiments/delete",
+            "POST ~/runs/delete",
+            "DELETE ~/logged-models/m-1",
+            "POST /v1/gc",
+            "DELETE ~-artifacts/artifacts/0/a/search",
+            "PUT /v1/deployments/d",
+            "PUT /v1/features/f",
+            "DELETE /v1/features/f",
+            "DELETE /v1/datasets/d@1f3a",
+            "GET /v1/sources/s",
+            "HEAD /v1/sources/s",
+            "POST /v1/sweeps/a/ask",
+            "POST /v1/sweeps/a/edit",
+            "POST /bonfire.v1.Control/Submit",
+        ] {
+            check(request, "user");
+        }
+        check("DELETE /v1/coordinators/a:1", "");
+        check("GET /v1/peers/tokens", "");
+    }
+
+    #[test]
+    fn each_party_has_what_it_needs() {
+        check("POST /bonfire.v1.Worker/Session", "worker");
+        check("POST /bonfire.v1.Control/Hello", "user read worker");
+        check("POST /bonfire.v1.Worker/FetchDataset", "user read worker");
+        check("PUT /v1/blobs/00", "user worker");
+        check("POST /v1/blobs/00/pieces", "user worker");
+        check("POST /bonfire.v1.Control/Get", "user read");
+        check("GET /v1/sweeps", "user read");
+        check("GET /metrics", "user read");
+        check("POST /serve/d/v1/predict", "user read");
+        check("POST ~/runs/search", "user read trial server");
+        check("POST /v1/features", "user read trial server");
+        check("POST ~/runs/create", "user trial");
+        check("POST ~/model-versions/create", "user trial");
+        check("PUT ~-artifacts/artifacts/0/a/search", "user trial");
+    }
+
+    #[test]
+    fn servers_only_report_about_themselves() {
+        check("POST /v1/monitoring/my%20model", "user server");
+        check("POST /v1/monitoring/other", "user");
+        check("POST /v1/rollouts/my%20model", "user server");
+        check("POST /v1/rollouts/other", "user");
+        check("POST /v1/deployments/d/replicas", "user server");
+        check("POST /v1/deployments/e/replicas", "user");
+    }
+
+    #[test]
+    fn other_spellings_of_a_path_have_no_row() {
+        check("POST ~/registered-models/alias/", "");
+        check("POST ~/runs/search/../delete", "");
+        check("GET /v1/%73ources/s", "");
+        check("GET /v1//sources/s", "");
+    }
+}

@@ -1,0 +1,221 @@
+//! The tokens that a running coordinator accepts. `bonfire token` changes their files without telling the coordinator, so it watches them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, SystemTime};
+
+use bonfire_domain::{Digest, WallMs};
+use bonfire_proto::Token;
+use subtle::ConstantTimeEq;
+use tokio::sync::watch;
+
+use super::{FILE, NamedToken, Role, all};
+use crate::config::data_dir::{TOKEN, read_token};
+
+/// Time between two checks whether the files have changed or a token has expired.
+const CHECK_PAUSE: Duration = Duration::from_millis(500);
+
+/// To whom a token belongs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// It is the fleet's own token.
+    Fleet,
+    Named(String, Role),
+}
+
+/// The tokens that are valid at present. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Tokens(Arc<Inner>);
+
+struct Inner {
+    data: PathBuf,
+    files: Mutex<Files>,
+    valid: watch::Sender<Valid>,
+}
+
+/// What was last read from the files.
+#[derive(Default)]
+struct Files {
+    /// Inode, size and modification time of the file with `named`. `None` if there was no file.
+    version: Option<(u64, u64, Option<SystemTime>)>,
+    named: Vec<NamedToken>,
+    /// Why a file could not be read. Empty if both could.
+    problem: String,
+}
+
+#[derive(PartialEq, Eq)]
+struct Valid {
+    fleet: Token,
+    /// By the digest of the secret.
+    named: BTreeMap<Digest, Holder>,
+}
+
+impl Valid {
+    fn find(&self, secret: &[u8]) -> Option<Holder> {
+        if secret.ct_eq(self.fleet.expose().as_bytes()).into() {
+            return Some(Holder::Fleet);
+        }
+        // The time for comparing digests says nothing about the secrets.
+        self.named.get(&Digest::of(secret)).cloned()
+    }
+}
+
+impl Tokens {
+    /// Reads the tokens of a data directory, and follows their changes in a task until all clones are dropped.
+    ///
+    /// - `fleet`: the fleet's token. Its fingerprint stays, whatever the file says.
+    pub(crate) fn watch(data: &Path, fleet: Token) -> Tokens {
+        let tokens = Tokens::read(data, fleet);
+        let weak = Arc::downgrade(&tokens.0);
+        tokio::spawn(async move {
+            while let Some(inner) = weak.upgrade() {
+                Tokens(inner).update(system_time());
+                tokio::time::sleep(CHECK_PAUSE).await;
+            }
+        });
+        tokens
+    }
+
+    pub(super) fn read(data: &Path, fleet: Token) -> Tokens {
+        let named = BTreeMap::new();
+        let tokens = Tokens(Arc::new(Inner {
+            data: data.to_owned(),
+            files: Mutex::default(),
+            valid: watch::Sender::new(Valid { fleet, named }),
+        }));
+        tokens.update(system_time());
+        tokens
+    }
+
+    /// The data directory.
+    pub(crate) fn data(&self) -> &Path {
+        &self.0.data
+    }
+
+    /// The fleet's own token.
+    pub(crate) fn fleet(&self) -> Token {
+        self.0.valid.borrow().fleet.clone()
+    }
+
+    /// The holder of the token with this secret; `None` if it is not valid.
+    pub(crate) fn find(&self, secret: &[u8]) -> Option<Holder> {
+        let find = || self.0.valid.borrow().find(secret);
+        find().or_else(|| {
+            // It may have been created since the last check.
+            self.update(system_time());
+            find()
+        })
+    }
+
+    /// Waits until the token with this secret is revoked, has expired or is replaced.
+    pub(crate) async fn wait_invalid(self, secret: Vec<u8>) {
+        let mut valid = self.0.valid.subscribe();
+        // Cannot fail, because `self` has the sender.
+        let _ = valid.wait_for(|valid| valid.find(&secret).is_none()).await;
+    }
+
+    /// Waits until the fleet's own token is another than this one.
+    pub(crate) async fn wait_replaced(self, token: Token) {
+        self.wait_invalid(token.expose().into()).await;
+    }
+
+    /// Reads what has changed in the files. If one of them cannot be read, its earlier tokens stay valid.
+    pub(crate) fn update(&self, now: WallMs) {
+        let Inner { data, files, valid } = &*self.0;
+        let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut fleet, mut problem) = (self.fleet(), String::new());
+        match read_token(&data.join(TOKEN)) {
+            Ok(stored) if stored.expose() == fleet.expose() => {}
+            Ok(stored) => {
+                tracing::info!("the fleet's token is replaced");
+                fleet = stored.with_authority(fleet.authority().map(str::to_owned));
+            }
+            Err(error) => problem = error.to_string(),
+        }
+        let metadata = fs::metadata(data.join(FILE)).ok();
+        let version = metadata.map(|file| (file.ino(), file.len(), file.modified().ok()));
+        if version != files.version {
+            match all(data) {
+                Ok(named) => (files.version, files.named) = (version, named),
+                Err(error) => problem = error.to_string(),
+            }
+        }
+        if !problem.is_empty() && problem != files.problem {
+            let text = "cannot read a file of tokens; its last readable version stays in effect";
+            tracing::error!(error = problem, "{text}");
+        }
+        files.problem = problem;
+        let named = files.named.iter().filter(|token| token.is_valid(now));
+        let named = named.map(|t| (t.digest, Holder::Named(t.name.clone(), t.role)));
+        let named = named.collect();
+        let found = Valid { fleet, named };
+        // Each open stream waits for changes, so they are only sent if there are any.
+        if *valid.borrow() != found {
+            valid.send_replace(found);
+        }
+    }
+}
+
+/// The time of the system clock, by which tokens expire.
+pub(crate) fn system_time() -> WallMs {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    WallMs(since.map_or(0, |since| since.as_millis() as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::access::tokens::create_token;
+    use crate::config::data_dir::write_token;
+
+    fn open(data: &Path) -> Tokens {
+        let fleet = Token::from_bits([1; 32]);
+        write_token(&data.join(TOKEN), &fleet).unwrap();
+        Tokens::read(data, fleet)
+    }
+
+    fn is_valid(tokens: &Tokens, token: &Token, now: u64) -> bool {
+        tokens.update(WallMs(now));
+        let found = tokens.0.valid.borrow().find(token.expose().as_bytes());
+        found.is_some()
+    }
+
+    #[test]
+    fn tokens_are_read_again_after_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let (tokens, path) = (open(dir.path()), dir.path().join(FILE));
+        let token = create_token(dir.path(), "ann", Role::User, WallMs(5), None).unwrap();
+        let text = fs::read(&path).unwrap();
+        let write = |text: &[u8]| {
+            fs::write(&path, text).unwrap();
+            let file = fs::File::options().write(true).open(&path).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        };
+        write(&vec![b'?'; text.len()]);
+        assert!(!is_valid(&tokens, &token, 6));
+        write(&text);
+        assert!(is_valid(&tokens, &token, 6));
+        fs::write(&path, b"unreadable").unwrap();
+        fs::write(dir.path().join(TOKEN), b"unreadable").unwrap();
+        for token in [&token, &Token::from_bits([1; 32])] {
+            let text = "a short problem must not disconnect everybody";
+            assert!(is_valid(&tokens, token, 6), "{text}");
+        }
+        fs::remove_file(&path).unwrap();
+        assert!(!is_valid(&tokens, &token, 6));
+    }
+
+    #[test]
+    fn a_token_works_until_it_expires() {
+        let dir = tempfile::tempdir().unwrap();
+        let tokens = open(dir.path());
+        let token = create_token(dir.path(), "ann", Role::User, WallMs(5), Some(WallMs(9)));
+        let token = token.unwrap();
+        assert!(is_valid(&tokens, &token, 8));
+        assert!(!is_valid(&tokens, &token, 9));
+    }
+}

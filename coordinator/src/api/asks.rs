@@ -1,0 +1,86 @@
+//! Handles requests for external trials and reports about them. They arrive over gRPC and HTTP.
+
+use std::time::Duration;
+
+use bonfire_domain::command::Command;
+use bonfire_domain::effect::{Effect, Refusal};
+use bonfire_domain::view::{AskDocument, TellDocument};
+use bonfire_domain::{AttemptId, select};
+use bonfire_proto::wire::{Ask, Tell};
+
+use crate::api::commands::{CommandError, find_trial, no_random_bytes};
+use crate::api::context::Context;
+use crate::app::AppError;
+
+/// How long a request waits for a slow sampler. Shorter than the timeout of our own clients.
+const ASK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Returns a trial, or the reason why there is none now.
+pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, CommandError> {
+    // Not `read_local`: if there are no more trials, nothing is written to the log, so only this read shows whether this coordinator still
+    // leads.
+    let sweep = context
+        .app
+        .read(move |view| select::sweep(view.cluster, &request.sweep))
+        .await??;
+    let request_id = match request.request_id {
+        Some(request_id) => request_id,
+        None => getrandom::u64().map_err(no_random_bytes)?,
+    };
+    let answer = context.app.ask_trial(sweep, request_id);
+    let answer = tokio::time::timeout(ASK_TIMEOUT, answer).await;
+    Ok(answer.unwrap_or(Err(AppError::SamplerBusy))?)
+}
+
+/// Records a report about a trial.
+pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocument, CommandError> {
+    let Tell {
+        trial,
+        attempt,
+        report,
+        metrics,
+    } = request;
+    let id = find_trial(context, trial).await?;
+    let at = context.clock.wall();
+    let attempt_id = AttemptId { trial: id, attempt };
+    let command = match metrics.is_empty() {
+        true => Command::Tell {
+            id: attempt_id,
+            report,
+            at,
+        },
+        false => Command::TellMeasured {
+            id: attempt_id,
+            report,
+            metrics,
+            at,
+        },
+    };
+    let effects = context.app.propose(command).await?;
+    let result = effects.iter().find_map(|e| match e {
+        Effect::TrialReported {
+            repeated,
+            proceed,
+            kept,
+            ..
+        } => Some((*repeated, *proceed, *kept)),
+        _ => None,
+    });
+    let (repeated, proceed, kept) = result.unwrap_or_default();
+    let shown = context.app.read_local(move |view| {
+        let sweep = view.cluster.sweep(id.sweep)?;
+        let state = sweep.trial(id.number)?.state;
+        Some((sweep.label_of(id.number), state.name().to_owned()))
+    });
+    // The sweep was deleted in the meantime.
+    let deleted = CommandError::App(AppError::Refused(Refusal::NoSuchTrial));
+    let (trial, state) = shown.await?.ok_or(deleted)?;
+    Ok(TellDocument {
+        trial,
+        attempt: attempt.0,
+        state,
+        repeated,
+        kept,
+        proceed,
+    })
+}

@@ -1,0 +1,418 @@
+//! Checks the token and the permission of each gRPC and HTTP request, and limits the time of gRPC calls. Callers can set a shorter limit
+//! (`grpc-timeout`). When a token is revoked, expires or is replaced, its gRPC streams end.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use bonfire_proto::forwarded_for;
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode, header};
+use hyper::body::Frame;
+use serde_json::json;
+use tonic::Status;
+
+use crate::access::permissions::{self, Group, Party};
+use crate::access::tokens::{Holder, Role, Tokens};
+use crate::api::grants;
+use crate::app::{App, AppError};
+
+/// A header that our own pages send. Other sites cannot set it, so it protects against cross-site request forgery.
+const CSRF_HEADER: &str = "x-bonfire";
+
+/// Parameters of [`guard`]. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct AuthRules {
+    tokens: Tokens,
+    deadline_max: Duration,
+    /// Name of the cookie with the token of a logged-in user.
+    cookie_name: Arc<str>,
+    /// Knows the running attempts. `None` on the port for other coordinators.
+    app: Option<App>,
+}
+
+impl AuthRules {
+    pub(crate) fn new(
+        tokens: Tokens,
+        deadline_max: Duration,
+        port: u16,
+        app: Option<App>,
+    ) -> AuthRules {
+        AuthRules {
+            app,
+            cookie_name: cookie_name(port).into(),
+            tokens,
+            deadline_max,
+        }
+    }
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(header::CONTENT_TYPE);
+    content_type.is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// Why a request is refused.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AuthError {
+    #[error(
+        "missing or unknown token (it may have expired, or been revoked or replaced): send `Authorization: Bearer TOKEN`, with the token in the coordinator's data directory or one from `bonfire token create`"
+    )]
+    InvalidToken,
+    /// The token is in a cookie, and the request may come from another site.
+    #[error(
+        "a request that changes something with the login cookie also needs the header `{CSRF_HEADER}: page`; programs send `Authorization: Bearer TOKEN` instead"
+    )]
+    CrossSite,
+    /// The text says what is not allowed, and what to do.
+    #[error("{0}")]
+    Forbidden(String),
+    /// The request has no row in the table of permissions.
+    #[error("bonfire does not support {0}")]
+    Unknown(String),
+    #[error(transparent)]
+    App(#[from] AppError),
+}
+
+/// Who has made a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Caller {
+    /// The name of the token; `None` for the fleet's own token.
+    name: Option<String>,
+    party: Party,
+}
+
+impl Caller {
+    /// The error for something that this caller may not do.
+    fn forbid(&self, group: Option<Group>, what: &str) -> AuthError {
+        AuthError::Forbidden(match &self.party {
+            _ if group == Some(Group::Administer) => {
+                format!("only the fleet's own token allows {what}")
+            }
+            Party::Token(role) => format!(
+                "the token {} has the role {}, which does not allow {what}: use a token with another role (bonfire token create NAME --role ROLE)",
+                self.name.as_deref().unwrap_or_default(),
+                format!("{role:?}").to_lowercase(),
+            ),
+            _ => format!(
+                "the permissions of a trial do not allow {what}: do this outside of the trial, or give the program a token of the role user, with MLFLOW_TRACKING_URI and MLFLOW_TRACKING_TOKEN in its secrets"
+            ),
+        })
+    }
+}
+
+/// The name includes the port, because browsers send cookies to all ports of a host.
+pub(crate) fn cookie_name(port: u16) -> String {
+    format!("bonfire-{port}")
+}
+
+/// The secret part of the token of a request, from the authorization header or this cookie. Clients may also send the complete content of
+/// the token file, where a dot and a fingerprint follow the secret.
+pub(crate) fn secret<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
+    let token = token(headers, cookie_name)?;
+    token.split(|byte| *byte == b'.').next()
+}
+
+fn token<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a [u8]> {
+    if let Some(value) = headers.get(header::AUTHORIZATION) {
+        return value.as_bytes().strip_prefix(b"Bearer ");
+    }
+    let cookies = headers.get_all(header::COOKIE).iter();
+    let mut values = cookies.filter_map(|value| value.to_str().ok());
+    values.find_map(|value| {
+        let mut pairs = value
+            .split(';')
+            .filter_map(|pair| pair.trim().split_once('='));
+        pairs.find_map(|(name, value)| (name == cookie_name).then_some(value.as_bytes()))
+    })
+}
+
+/// Whether the request changes something, and may come from another site that uses the cookie of a logged-in user.
+fn may_be_csrf(headers: &HeaderMap, method: &Method) -> bool {
+    let is_write = !matches!(*method, Method::GET | Method::HEAD);
+    is_write && !headers.contains_key(header::AUTHORIZATION) && !headers.contains_key(CSRF_HEADER)
+}
+
+/// Checks the token of a request.
+fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<Caller, AuthError> {
+    let secret = secret(headers, &rules.cookie_name).ok_or(AuthError::InvalidToken)?;
+    if may_be_csrf(headers, method) {
+        return Err(AuthError::CrossSite);
+    }
+    let (name, party) = match rules.tokens.find(secret) {
+        Some(Holder::Fleet) => (None, Party::Owner),
+        Some(Holder::Named(name, role)) => (Some(name), Party::Token(role)),
+        None => return Err(AuthError::InvalidToken),
+    };
+    Ok(Caller { name, party })
+}
+
+/// Checks the token and the permission of a request. `None` if it needs no token.
+async fn check(
+    rules: &AuthRules,
+    headers: &HeaderMap,
+    method: &Method,
+    path: &str,
+) -> Result<Option<Caller>, AuthError> {
+    let group = permissions::group(method, path);
+    if group == Some(Group::Public) {
+        return Ok(None);
+    }
+    let mut caller = identify(rules, headers, method)?;
+    // Workers upload files and forward metrics all the time. Only their sessions are logged.
+    let is_routine = caller.party == Party::Token(Role::Worker) && !path.ends_with("/Session");
+    // A request that a worker forwards has the permissions of the attempt, even if the worker has the fleet's own token.
+    if let Some(value) = headers.get(forwarded_for::HEADER) {
+        let app = rules.app.as_ref().filter(|_| caller.party.may(Group::Work));
+        let (Some(app), Some((worker, id))) = (app, forwarded_for::read(value)) else {
+            return Err(caller.forbid(None, "this request for a trial"));
+        };
+        let party = app.read_local(move |view| grants::party(view.cluster, worker, id));
+        let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
+        caller.party = party.await?.ok_or_else(ended)?;
+    }
+    let request = || format!("{method} {path}");
+    match group {
+        Some(group) if caller.party.may_request(group, path) => {}
+        None if caller.party == Party::Owner => {}
+        None if caller.party.may(Group::ReadModels) => return Err(AuthError::Unknown(request())),
+        _ => return Err(caller.forbid(group, &request())),
+    }
+    let only_reads = group.is_some_and(|group| Party::Token(Role::Read).may(group));
+    if let Some(name) = caller.name.as_ref().filter(|_| !only_reads && !is_routine) {
+        tracing::info!(by = name, %method, path, "a request that may change something");
+    }
+    Ok(Some(caller))
+}
+
+/// The time limit of a gRPC request: up to eight digits and a unit. Anything else is ignored.
+fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    if digits.len() > 8 {
+        return None;
+    }
+    let n: u64 = digits.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(n * 3_600),
+        "M" => Duration::from_secs(n * 60),
+        "S" => Duration::from_secs(n),
+        "m" => Duration::from_millis(n),
+        "u" => Duration::from_micros(n),
+        "n" => Duration::from_nanos(n),
+        _ => return None,
+    })
+}
+
+impl AuthError {
+    /// The response to a request with HTTP.
+    ///
+    /// - `is_mlflow`: whether the client expects MLflow's form of errors.
+    pub(crate) fn response(&self, is_mlflow: bool) -> Response {
+        let text = format!("{self}\n");
+        let (status, code) = match self {
+            AuthError::InvalidToken | AuthError::CrossSite => {
+                let bearer = [(header::WWW_AUTHENTICATE, "Bearer")];
+                return (StatusCode::UNAUTHORIZED, bearer, text).into_response();
+            }
+            AuthError::Forbidden(_) => (StatusCode::FORBIDDEN, "PERMISSION_DENIED"),
+            AuthError::Unknown(_) => (StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND"),
+            AuthError::App(_) => (StatusCode::SERVICE_UNAVAILABLE, "TEMPORARILY_UNAVAILABLE"),
+        };
+        let json = json!({ "error_code": code, "message": self.to_string() });
+        match is_mlflow {
+            true => (status, axum::Json(json)).into_response(),
+            false => (status, text).into_response(),
+        }
+    }
+
+    /// Clients of a served model expect errors as JSON.
+    fn inference_response(&self) -> Response {
+        let (mut parts, _) = self.response(false).into_parts();
+        parts.headers.remove(header::CONTENT_TYPE);
+        let text = self.to_string();
+        (parts, axum::Json(json!({ "error": text, "message": text }))).into_response()
+    }
+
+    fn grpc_response(&self) -> Response {
+        let text = self.to_string();
+        let status = match self {
+            AuthError::InvalidToken | AuthError::CrossSite => Status::unauthenticated(text),
+            AuthError::Forbidden(_) => Status::permission_denied(text),
+            AuthError::Unknown(_) => Status::unimplemented(text),
+            AuthError::App(_) => Status::unavailable(text),
+        };
+        status.into_http()
+    }
+}
+
+/// The body of a gRPC response that ends when the token of the request becomes invalid. The handler of a stream notices this, because the
+/// stream is closed.
+struct RevocableBody {
+    body: Body,
+    /// Completes when the token becomes invalid.
+    revoked: Pin<Box<dyn Future<Output = ()> + Send>>,
+}
+
+impl HttpBody for RevocableBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.revoked.as_mut().poll(cx).is_pending() {
+            return Pin::new(&mut self.body).poll_frame(cx);
+        }
+        self.revoked = Box::pin(pending());
+        self.body = Body::empty();
+        let mut trailers = HeaderMap::new();
+        // Cannot fail, because the text is encoded.
+        let _ = Status::unauthenticated("the token is no longer valid").add_header(&mut trailers);
+        Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+tokio::task_local! {
+    /// See [`caller`].
+    static CALLER: Option<Caller>;
+}
+
+/// The name of the named token that the current request has sent. `None` if it has sent the fleet's own token.
+///
+/// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check permissions only in the handler itself.
+pub(crate) fn caller() -> Option<String> {
+    current()?.name
+}
+
+/// The run of the trial for which the current request is made, if there is one.
+pub(crate) fn calling_run() -> Option<String> {
+    match current()?.party {
+        Party::Trial { run } => Some(run),
+        _ => None,
+    }
+}
+
+/// Checks that the current request also has the permission for another group. For handlers in which method and path do not show what a
+/// request does.
+///
+/// - `what`: what it does, for the error.
+pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
+    let caller = current().ok_or(AuthError::InvalidToken)?;
+    match caller.party.may(group) {
+        true => Ok(()),
+        false => Err(caller.forbid(Some(group), what)),
+    }
+}
+
+fn current() -> Option<Caller> {
+    CALLER.try_with(Clone::clone).ok().flatten()
+}
+
+/// Middleware that refuses requests without permission, and limits the time of gRPC calls. Must be the outermost layer of a router.
+pub(crate) async fn guard(
+    State(rules): State<AuthRules>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (headers, path) = (request.headers(), request.uri().path());
+    let method = request.method();
+    let caller = match check(&rules, headers, method, path).await {
+        Ok(caller) => caller,
+        Err(error) if is_grpc(headers) => return error.grpc_response(),
+        Err(error) if path.starts_with("/serve/") => return error.inference_response(),
+        Err(error) => return error.response(path.starts_with("/api/")),
+    };
+    // HTTP requests have no deadline; stalled uploads are ended by `STALL_TIMEOUT` in `http/blobs.rs`. For gRPC streams, the deadline only
+    // covers the response headers.
+    let deadline_max = rules.deadline_max;
+    let deadline = is_grpc(headers)
+        .then(|| grpc_timeout(headers).map_or(deadline_max, |t| t.min(deadline_max)));
+    let secret = caller.as_ref().and(secret(headers, &rules.cookie_name));
+    let secret = secret.map(<[u8]>::to_vec);
+    let response = CALLER.scope(caller, next.run(request));
+    let Some(deadline) = deadline else {
+        return response.await;
+    };
+    // The handler is dropped at the deadline. Proposed commands are applied nevertheless.
+    let text = "the call took longer than its deadline";
+    let expired = |_| Status::deadline_exceeded(text).into_http();
+    let response = tokio::time::timeout(deadline, response)
+        .await
+        .unwrap_or_else(expired);
+    let Some(secret) = secret else {
+        return response;
+    };
+    let revoked = Box::pin(rules.tokens.wait_invalid(secret));
+    response.map(|body| Body::new(RevocableBody { body, revoked }))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use bonfire_proto::Token;
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[track_caller]
+    fn check_timeout(text: &'static str, expected: Option<Duration>) {
+        let mut headers = HeaderMap::new();
+        headers.insert("grpc-timeout", HeaderValue::from_static(text));
+        assert_eq!(grpc_timeout(&headers), expected, "{text}");
+    }
+
+    #[test]
+    fn invalid_deadlines_are_ignored() {
+        check_timeout("20S", Some(Duration::from_secs(20)));
+        check_timeout("150m", Some(Duration::from_millis(150)));
+        check_timeout("99999999H", Some(Duration::from_secs(99_999_999 * 3_600)));
+        check_timeout("999999999S", None);
+        check_timeout("-1S", None);
+        check_timeout("S", None);
+        check_timeout("", None);
+        check_timeout("10x", None);
+    }
+
+    #[track_caller]
+    fn check_token(value: Option<&str>, is_accepted: bool) {
+        let dir = tempfile::tempdir().unwrap();
+        let token = Token::parse(&"ab".repeat(32)).unwrap();
+        let rules = AuthRules::new(Tokens::watch(dir.path(), token), Duration::ZERO, 1, None);
+        let mut headers = HeaderMap::new();
+        if let Some(value) = value {
+            headers.insert(header::AUTHORIZATION, HeaderValue::from_str(value).unwrap());
+        }
+        match identify(&rules, &headers, &Method::POST) {
+            Ok(caller) => assert!(is_accepted && caller.party == Party::Owner, "{value:?}"),
+            Err(error) => {
+                let is_invalid = matches!(error, AuthError::InvalidToken);
+                assert!(!is_accepted && is_invalid, "{value:?}: {error}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_complete_tokens_are_accepted() {
+        let secret = "ab".repeat(32);
+        check_token(Some(&format!("Bearer {secret}")), true);
+        let fingerprint = "cd".repeat(32);
+        check_token(Some(&format!("Bearer {secret}.{fingerprint}")), true);
+        check_token(Some(&format!("Bearer {fingerprint}.{secret}")), false);
+        check_token(Some(&format!("Bearer {}", "ab".repeat(31))), false);
+        check_token(Some(&"ab".repeat(32)), false);
+        check_token(Some("Bearer "), false);
+        check_token(None, false);
+    }
+}

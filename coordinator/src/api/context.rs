@@ -1,0 +1,204 @@
+//! Handles and settings that all gRPC and HTTP handlers share.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bonfire_domain::Digest;
+use bonfire_domain::cluster::{SweepState, TrialState};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_store::LocalBlobs;
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio_util::sync::CancellationToken;
+
+use crate::api::http::serving::Http;
+use crate::api::stacks::StackRequests;
+use crate::app::{App, AppError, SINGLE_NODE};
+use crate::blobs::references::References;
+use crate::blobs::store::{FaultKind, Store, StoreFault};
+use crate::config::Limits;
+use crate::duties::pools::PoolsHandle;
+use crate::duties::replicas::Replicas;
+use crate::duties::retrain::Retrainer;
+use crate::observe::clock::Clock;
+use crate::observe::health::Health;
+use crate::observe::metrics::{Levels, Metrics};
+use crate::peers::{Coordinators, Replicator};
+use crate::tracking::runs::Runs;
+use crate::tracking::tracker::Tracker;
+use crate::tracking::trial_runs::TrialRuns;
+
+/// Makes sure that a command is refused if one of its blobs was deleted after the check that the blob exists.
+///
+/// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a deletion, [`BlobChecks::wait_for_all`]
+/// waits for these guards before the main loop learns about the deletion. So a command with an outdated check is applied while its blobs
+/// are still marked as condemned, and is refused.
+#[derive(Clone, Default)]
+pub(crate) struct BlobChecks(Arc<RwLock<()>>);
+
+impl BlobChecks {
+    /// Begins a check. It lasts until the guard is dropped.
+    pub(crate) async fn begin(&self) -> RwLockReadGuard<'_, ()> {
+        self.0.read().await
+    }
+
+    /// Waits until all checks that have begun are done.
+    pub(crate) async fn wait_for_all(&self) {
+        drop(self.0.write().await);
+    }
+}
+
+/// What the handlers share. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub(crate) app: App,
+    pub(crate) tracker: Tracker,
+    /// With a `store`, only segments of metrics.
+    pub(crate) blobs: LocalBlobs,
+    pub(crate) store: Option<Store>,
+    pub(crate) runs: Runs,
+    pub(crate) pools: PoolsHandle,
+    pub(crate) trial_runs: TrialRuns,
+    pub(crate) blob_checks: BlobChecks,
+    pub(crate) stack_requests: StackRequests,
+    /// Running servers of deployed models, and an HTTP client for them.
+    pub(crate) replicas: Replicas,
+    pub(crate) http: Http,
+    pub(crate) retrainer: Option<Retrainer>,
+    /// The disk was full when a blob was uploaded within the last minute, and no later upload has succeeded.
+    pub(crate) is_full: Arc<AtomicBool>,
+    pub(crate) health: Health,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) clock: Clock,
+    pub(crate) address: SocketAddr,
+    /// The group of coordinators, if there are several.
+    pub(crate) nodes: Option<Coordinators>,
+    pub(crate) replicator: Option<Replicator>,
+    /// The data directory.
+    pub(crate) data: Arc<Path>,
+    pub(crate) is_encrypted: bool,
+    /// Cancelled at shutdown, which ends all streams.
+    pub(crate) stop: CancellationToken,
+}
+
+impl Context {
+    /// The node id of this coordinator.
+    pub(crate) fn node(&self) -> u64 {
+        self.nodes
+            .as_ref()
+            .map_or(SINGLE_NODE, |nodes| nodes.own_id)
+    }
+
+    /// The time, in milliseconds since 1970.
+    pub(crate) fn milliseconds(&self) -> i64 {
+        i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX)
+    }
+
+    /// All blobs that the fleet needs now.
+    pub(crate) async fn references(&self) -> Result<References, StoreFault> {
+        let cluster = self.app.snapshot().await.map_err(StoreFault::unavailable)?;
+        let read = References::read(cluster, &self.runs).await;
+        read.map_err(StoreFault::unavailable)
+    }
+
+    /// The blobs that are missing, are known to be damaged, or have another size.
+    pub(crate) async fn missing_blobs(
+        &self,
+        blobs: Vec<BlobRef>,
+    ) -> Result<Vec<Digest>, StoreFault> {
+        if let Some(store) = &self.store {
+            let missing = store.missing(blobs).await;
+            return missing.inspect_err(|fault| store.report(&fault.to_string()));
+        }
+        let local = self.blobs.clone();
+        let missing = tokio::task::spawn_blocking(move || local.missing(&blobs));
+        missing.await.map_err(StoreFault::unavailable)
+    }
+
+    /// Reads a small file of a run, and checks its digest.
+    pub(crate) async fn read_run_file(&self, digest: Digest) -> Result<Vec<u8>, StoreFault> {
+        let Some(store) = &self.store else {
+            let files = self.runs.files().clone();
+            let read = tokio::task::spawn_blocking(move || files.read(digest)).await;
+            let read = read.map_err(StoreFault::unavailable)?;
+            return read.map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
+        };
+        let (mut reader, mut bytes) = (store.read_file(digest).await?, Vec::new());
+        while let Some(chunk) = reader.next().await? {
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
+    }
+
+    /// The current problem of this coordinator, usually a full disk.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let text = "the coordinator's disk is full: free some space, and it continues by itself";
+        let is_full = self.is_full.load(Ordering::Relaxed);
+        let disk_full = || is_full.then(|| text.to_owned());
+        self.health.problems().or_else(disk_full)
+    }
+
+    /// The metrics for Prometheus.
+    pub(crate) async fn scrape(&self) -> Result<String, AppError> {
+        let ready = self.health.is_ready();
+        let uptime_seconds = self.clock.now().now.0 as f64 / 1e3;
+        let since = self.milliseconds() - 3_600_000;
+        let drift = self.runs.read(move |db| bonfire_records::drifts(db, since));
+        // If the database cannot be read, the other metrics are still useful.
+        let drift = drift.await.unwrap_or_default();
+        let failed_checks = self.runs.read(bonfire_records::failed_checks).await;
+        let failed_checks = failed_checks.unwrap_or_default();
+        let data = Arc::clone(&self.data);
+        let disk_free_bytes = tokio::task::spawn_blocking(move || free_bytes(&data));
+        let disk_free_bytes = disk_free_bytes.await.unwrap_or_default();
+        let coordinators = self.nodes.as_ref().map_or(1, |nodes| nodes.addresses.len());
+        let coordinators_missing = match &self.replicator {
+            Some(replicator) => replicator.unreachable_peers().await.len(),
+            None => 0,
+        };
+        let levels = self.app.read(move |view| {
+            let cluster = view.cluster;
+            let sweeps_in = |state: SweepState| {
+                let name = state.name();
+                let found = cluster.sweeps().filter(|sweep| sweep.state.name() == name);
+                (name, found.count() as u64)
+            };
+            let states = [
+                SweepState::Running,
+                SweepState::Paused,
+                SweepState::Completed,
+                SweepState::Cancelled,
+                SweepState::Failed,
+            ];
+            let trials_in = |state: TrialState| {
+                let counts = cluster.sweeps().map(|sweep| u64::from(sweep.count(state)));
+                (state.name(), counts.sum())
+            };
+            let connected = cluster.workers().filter(|w| view.is_connected(w.id()));
+            Levels {
+                disk_free_bytes,
+                term: view.term,
+                coordinators,
+                coordinators_missing,
+                applied_index: cluster.applied().0,
+                workers: cluster.workers().count(),
+                workers_connected: connected.count(),
+                sweeps: states.map(sweeps_in).to_vec(),
+                trials: TrialState::ALL.map(trials_in).to_vec(),
+                ready,
+                uptime_seconds,
+                drift,
+                failed_checks,
+            }
+        });
+        Ok(self.metrics.render(levels.await?))
+    }
+}
+
+/// The space that users without privileges may still use on the file system of a path.
+fn free_bytes(path: &Path) -> Option<f64> {
+    let found = nix::sys::statvfs::statvfs(path).ok()?;
+    Some(found.blocks_available() as f64 * found.fragment_size() as f64)
+}

@@ -1,0 +1,473 @@
+//! The JSON documents. They are the same over gRPC (`Get`, `Read`, `Watch`) and HTTP (`GET`).
+//!
+//! | path | document |
+//! |---|---|
+//! | `/v1/sweeps` | every sweep without its trials, oldest first |
+//! | `/v1/sweeps/NAME` | a sweep with its trials: what `run` and `sweep show` print |
+//! | `/v1/sweeps/NAME/summary` | the same without the trials, for watching a large sweep |
+//! | `/v1/sweeps/NAME/next` | what its sampler would suggest next, and why; `?count=N` for several suggestions |
+//! | `/v1/sweeps/NAME/trials`, `/spec` | only its trials; its canonical spec |
+//! | `/v1/sweeps/NAME/metrics` | a list with the last value of each metric, for each trial |
+//! | `/v1/sweeps/NAME/curves` | a metric of all trials with fewer points; `?key=NAME`, by default the objective |
+//! | `/v1/sweeps/NAME/importance` | how much each parameter matters |
+//! | `/v1/trials/NAME/17` | a trial; also `/logs`, `/why`, `/checkpoints`, `/stacks` |
+//! | `/v1/trials/NAME/17/system`, `/v1/sweeps/NAME/system` | mean and peak of each `system.` metric |
+//! | `/v1/trials/NAME/17/metrics` | a list of the points of its metrics; only some metrics with `?key=NAME&key=NAME` |
+//! | `/v1/checkpoints/NAME/17@1200` | a checkpoint; without `@STEP` the latest, with `?best` the best |
+//! | `/v1/datasets`, `/v1/datasets/NAME[@VERSION]` | datasets; also `/manifest`, `/sweeps` |
+//! | `/v1/fleet` | nodes and workers |
+//!
+//! `NAME` is a selector: a name, a unique prefix, or `last`.
+
+mod curves;
+mod pieces;
+pub(crate) mod run_curves;
+mod system;
+mod trial;
+mod why;
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::cluster::{Cluster, Sweep};
+use bonfire_domain::select::{self, SelectError};
+use bonfire_domain::spec::{hidden_address, with_notify_address};
+use bonfire_domain::view::{self, FleetDocument, NodeDocument, SUGGESTIONS_MAX};
+use bonfire_domain::{Digest, SweepId, WallMs};
+use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document, PATH_BYTES_MAX};
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use serde_json::json;
+use tokio::task::spawn_blocking;
+
+use crate::api::context::Context;
+use crate::app::AppError;
+use crate::tracking::tracker::LogEntry;
+use why::{Conditions, WaitingReasons, waiting_reasons};
+
+pub(crate) use curves::history;
+pub(crate) use pieces::Pieces;
+
+/// Why a document is not available.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DocumentError {
+    #[error("{0}")]
+    NotFound(String),
+    #[error("{0}")]
+    InvalidRequest(String),
+    #[error("{0}")]
+    Failed(String),
+    #[error(transparent)]
+    App(#[from] AppError),
+}
+
+fn failed(error: impl std::fmt::Display) -> DocumentError {
+    DocumentError::Failed(error.to_string())
+}
+
+impl From<SelectError> for DocumentError {
+    fn from(error: SelectError) -> DocumentError {
+        if error.is_wrong_request() {
+            DocumentError::InvalidRequest(error.to_string())
+        } else {
+            DocumentError::NotFound(error.to_string())
+        }
+    }
+}
+
+/// The document that a path names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Request {
+    Sweeps,
+    Sweep(String),
+    SweepSummary(String),
+    SweepTrials(String),
+    SweepSpec(String),
+    SweepNext { name: String, count: u32 },
+    SweepMetrics(String),
+    SweepCurves { name: String, key: Option<String> },
+    SweepImportance(String),
+    SweepSystem(String),
+    Trial(String),
+    TrialMetrics { trial: String, keys: Vec<String> },
+    TrialLogs { trial: String, from: usize },
+    TrialWhy(String),
+    TrialStacks(String),
+    TrialSystem(String),
+    TrialCheckpoints(String),
+    Checkpoint { text: String, best: bool },
+    Datasets,
+    Dataset(String),
+    DatasetManifest(String),
+    DatasetSweeps(String),
+    Fleet,
+}
+
+impl Request {
+    /// The selector of the only sweep that a document from the state needs.
+    fn sweep(&self) -> Option<&str> {
+        match self {
+            Request::Sweep(name)
+            | Request::SweepSummary(name)
+            | Request::SweepTrials(name)
+            | Request::SweepSpec(name)
+            | Request::SweepNext { name, .. } => Some(name),
+            Request::TrialCheckpoints(text) | Request::Checkpoint { text, .. } => {
+                Some(sweep_of_trial(text))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The selector of the sweep in that of a trial or checkpoint.
+fn sweep_of_trial(text: &str) -> &str {
+    text.rsplit_once('/').map_or("last", |(name, _)| name)
+}
+
+/// Parses a path with its query.
+fn parse(path: &str) -> Result<Request, DocumentError> {
+    let unknown = || DocumentError::NotFound(format!("no document at {path}"));
+    if path.len() > PATH_BYTES_MAX {
+        return Err(DocumentError::InvalidRequest(format!(
+            "the path has {} bytes, the limit is {PATH_BYTES_MAX}",
+            path.len()
+        )));
+    }
+    let rest = path.strip_prefix("/v1/").ok_or_else(unknown)?;
+    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let decoded: Vec<String> = rest.split('/').map(decode).collect();
+    let parts: Vec<&str> = decoded.iter().map(String::as_str).collect();
+    let trial = |name: &str, number: &str| format!("{name}/{number}");
+    Ok(match parts.as_slice() {
+        ["sweeps"] => Request::Sweeps,
+        ["sweeps", name] => Request::Sweep((*name).to_owned()),
+        ["sweeps", name, "summary"] => Request::SweepSummary((*name).to_owned()),
+        ["sweeps", name, "trials"] => Request::SweepTrials((*name).to_owned()),
+        ["sweeps", name, "next"] => Request::SweepNext {
+            name: (*name).to_owned(),
+            count: parse_count(query)?,
+        },
+        ["sweeps", name, "spec"] => Request::SweepSpec((*name).to_owned()),
+        ["sweeps", name, "metrics"] => Request::SweepMetrics((*name).to_owned()),
+        ["sweeps", name, "curves"] => Request::SweepCurves {
+            name: (*name).to_owned(),
+            key: query.strip_prefix("key=").map(decode),
+        },
+        ["sweeps", name, "importance"] => Request::SweepImportance((*name).to_owned()),
+        ["sweeps", name, "system"] => Request::SweepSystem((*name).to_owned()),
+        ["trials", name @ ("last" | "best")] => Request::Trial((*name).to_owned()),
+        ["trials", name, number] => Request::Trial(trial(name, number)),
+        ["trials", name, number, "metrics"] => {
+            let keys = query
+                .split('&')
+                .filter_map(|part| part.strip_prefix("key="));
+            let keys = keys.map(decode).collect();
+            let trial = trial(name, number);
+            Request::TrialMetrics { trial, keys }
+        }
+        ["trials", name, number, "logs"] => Request::TrialLogs {
+            trial: trial(name, number),
+            from: parse_line(query)?,
+        },
+        ["trials", name, number, "why"] => Request::TrialWhy(trial(name, number)),
+        ["trials", name, number, "stacks"] => Request::TrialStacks(trial(name, number)),
+        ["trials", name, number, "system"] => Request::TrialSystem(trial(name, number)),
+        ["trials", name, number, "checkpoints"] => Request::TrialCheckpoints(trial(name, number)),
+        ["checkpoints", name, number] => Request::Checkpoint {
+            text: trial(name, number),
+            best: query == "best",
+        },
+        ["datasets"] => Request::Datasets,
+        ["datasets", name] => Request::Dataset((*name).to_owned()),
+        ["datasets", name, "manifest"] => Request::DatasetManifest((*name).to_owned()),
+        ["datasets", name, "sweeps"] => Request::DatasetSweeps((*name).to_owned()),
+        ["fleet"] => Request::Fleet,
+        _ => return Err(unknown()),
+    })
+}
+
+/// Decodes a part of a path. Invalid escapes are left as they are.
+pub(crate) fn decode(part: &str) -> String {
+    percent_decode_str(part).decode_utf8_lossy().into_owned()
+}
+
+/// The number of suggestions in a query.
+fn parse_count(query: &str) -> Result<u32, DocumentError> {
+    let count = match query {
+        "" => Some(1),
+        query => query.strip_prefix("count=").and_then(|n| n.parse().ok()),
+    };
+    let count = count.filter(|count| (1..=SUGGESTIONS_MAX).contains(count));
+    let problem = || format!("count must be from 1 to {SUGGESTIONS_MAX}, found {query:?}");
+    count.ok_or_else(|| DocumentError::InvalidRequest(problem()))
+}
+
+/// The number of the first log line in a query, from 0.
+fn parse_line(query: &str) -> Result<usize, DocumentError> {
+    let from = match query {
+        "" => Some(0),
+        query => query.strip_prefix("from=").and_then(|n| n.parse().ok()),
+    };
+    from.ok_or_else(|| {
+        DocumentError::InvalidRequest(format!(
+            "from must be the number of a line, found {query:?}"
+        ))
+    })
+}
+
+/// The document at a path.
+///
+/// # Errors
+/// [`DocumentError`] if the path is invalid or names nothing that exists.
+pub(crate) async fn get(context: &Context, path: &str) -> Result<Document, DocumentError> {
+    let mut pieces = Pieces::open(context, path).await?;
+    let revision = pieces.revision;
+    match pieces.join(DOCUMENT_BYTES_MAX).await? {
+        (json, true) => Ok(Document { json, revision }),
+        (_, false) => Err(DocumentError::Failed(format!(
+            "{path} has more than {} MB: read it over HTTP, or with a newer version of bonfire",
+            DOCUMENT_BYTES_MAX >> 20
+        ))),
+    }
+}
+
+/// Creates a document that is a single piece.
+async fn create_document(context: &Context, request: Request) -> Result<Document, DocumentError> {
+    match request {
+        Request::Fleet => fleet(context).await,
+        Request::Trial(text) => trial::trial(context, text).await,
+        Request::TrialWhy(text) => why::trial(context, text).await,
+        Request::TrialStacks(text) => {
+            let (document, revision) = crate::api::stacks::collect(context, text).await?;
+            encode(&document).map(|json| Document { json, revision })
+        }
+        Request::TrialSystem(text) => system::of_trial(context, text).await,
+        Request::SweepSystem(name) => system::of_sweep(context, name).await,
+        Request::TrialLogs { trial, from } => logs(context, &trial, from).await,
+        Request::SweepCurves { name, key } => curves::curves(context, name, key).await,
+        Request::SweepImportance(name) => curves::importances(context, name).await,
+        request => {
+            let waiting_reasons = match &request {
+                Request::Sweeps | Request::Sweep(_) | Request::SweepSummary(_) => {
+                    waiting_reasons(context, request.sweep().map(str::to_owned)).await?
+                }
+                _ => WaitingReasons::new(),
+            };
+            let cluster = match request.sweep() {
+                Some(name) => context.app.snapshot_of(name).await?,
+                None => context.app.snapshot().await?,
+            };
+            let wall = context.clock.wall();
+            on_blocking_thread(move || {
+                let revision = cluster.applied().0;
+                create_from_state(&cluster, request, wall, &waiting_reasons)
+                    .map(|json| Document { json, revision })
+            })
+            .await
+        }
+    }
+}
+
+/// Runs long work on a blocking thread.
+async fn on_blocking_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, DocumentError> + Send + 'static,
+) -> Result<T, DocumentError> {
+    spawn_blocking(work)
+        .await
+        .unwrap_or_else(|e| Err(failed(e)))
+}
+
+fn encode(document: &impl Serialize) -> Result<Bytes, DocumentError> {
+    Ok(serde_json::to_vec(document).map_err(failed)?.into())
+}
+
+/// Creates a document that only needs the replicated state.
+fn create_from_state(
+    cluster: &Cluster,
+    request: Request,
+    wall: WallMs,
+    waiting_reasons: &WaitingReasons,
+) -> Result<Bytes, DocumentError> {
+    let add_reason = |id: SweepId, reason: &mut Option<String>| {
+        *reason = waiting_reasons.get(&id).cloned().or(reason.take());
+    };
+    let row = |sweep: &Sweep| {
+        let mut row = view::sweep_row(sweep, wall);
+        add_reason(sweep.id, &mut row.reason);
+        row
+    };
+    let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
+    match request {
+        Request::Sweeps => encode(&cluster.sweeps().map(row).collect::<Vec<_>>()),
+        Request::Sweep(name) => {
+            let id = select::sweep(cluster, &name)?;
+            let mut document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
+            add_reason(id, &mut document.reason);
+            encode(&document)
+        }
+        Request::SweepSummary(name) => {
+            let id = select::sweep(cluster, &name)?;
+            let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
+            encode(&row(sweep))
+        }
+        Request::SweepTrials(name) => {
+            let id = select::sweep(cluster, &name)?;
+            let document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
+            encode(&document.trials)
+        }
+        Request::SweepSpec(name) => {
+            let id = select::sweep(cluster, &name)?;
+            let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
+            let url = hidden_address(&sweep.spec.tracking.notify.url);
+            Ok(with_notify_address(&sweep.spec_text, &url).into())
+        }
+        Request::SweepNext { name, count } => {
+            let id = select::sweep(cluster, &name)?;
+            encode(&view::suggestions(cluster, id, count).ok_or_else(|| deleted(&name))?)
+        }
+        Request::TrialCheckpoints(text) => {
+            let id = select::trial(cluster, &text)?;
+            let document = view::trial(cluster, id).ok_or_else(|| deleted(&text))?;
+            encode(&document.checkpoints)
+        }
+        Request::Checkpoint { text, best } => {
+            let (id, step) = select::checkpoint(cluster, &text, best)?;
+            let document = view::trial(cluster, id).ok_or_else(|| deleted(&text))?;
+            let found = document.checkpoints.into_iter().find(|c| c.step == step);
+            encode(&found.ok_or_else(|| deleted(&text))?)
+        }
+        Request::Datasets => encode(&view::datasets(cluster)),
+        Request::Dataset(text) => {
+            let (name, version) = dataset(cluster, &text)?;
+            encode(&view::dataset(cluster, &name, Some(version)).ok_or_else(|| deleted(&text))?)
+        }
+        Request::DatasetManifest(text) => {
+            let (_, version) = dataset(cluster, &text)?;
+            let manifest = cluster
+                .library()
+                .version_text(version)
+                .ok_or_else(|| deleted(&text))?;
+            Ok(Bytes::copy_from_slice(manifest.as_bytes()))
+        }
+        Request::DatasetSweeps(text) => {
+            let (name, _) = dataset(cluster, &text)?;
+            encode(&curves::sweeps_of_dataset(cluster, &name))
+        }
+        Request::SweepMetrics(_)
+        | Request::SweepCurves { .. }
+        | Request::SweepImportance(_)
+        | Request::Trial(_)
+        | Request::TrialMetrics { .. }
+        | Request::TrialLogs { .. }
+        | Request::TrialWhy(_)
+        | Request::TrialStacks(_)
+        | Request::TrialSystem(_)
+        | Request::SweepSystem(_)
+        | Request::Fleet => Err(DocumentError::Failed(
+            "this document needs more than the replicated state".to_owned(),
+        )),
+    }
+}
+
+/// Finds a dataset by its name, a unique prefix or `last`. `@` and the first digits of a version select an older version.
+fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentError> {
+    let (name, version) = text
+        .split_once('@')
+        .map_or((text, None), |(n, v)| (n, Some(v)));
+    let name = select::dataset(cluster, name)?;
+    let versions = cluster
+        .library()
+        .datasets()
+        .get(name)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let found = match version {
+        None => versions.last().copied(),
+        Some(wanted) => {
+            let hexes: Vec<String> = versions.iter().map(Digest::hex).collect();
+            let hex = select::choose("dataset version", wanted, hexes.iter().map(String::as_str))?;
+            Digest::parse(hex)
+        }
+    };
+    let found =
+        found.ok_or_else(|| DocumentError::NotFound(format!("no dataset is named {text}")))?;
+    Ok((name.to_owned(), found))
+}
+
+async fn fleet(context: &Context) -> Result<Document, DocumentError> {
+    let own_id = context.node();
+    let nodes = match &context.nodes {
+        Some(nodes) => nodes.addresses.clone(),
+        None => [(own_id, context.address.to_string())].into(),
+    };
+    let unreachable = match &context.replicator {
+        Some(replicator) => replicator.unreachable_peers().await,
+        None => BTreeSet::new(),
+    };
+    let conditions = Conditions::of(context);
+    let read = context.app.read(move |view| {
+        let is_leading = view.leader.is_some();
+        let node = |(node, address): (u64, String)| {
+            let role = match node {
+                node if is_leading && node == own_id => "leader",
+                node if unreachable.contains(&node) => "away",
+                _ => "follower",
+            };
+            NodeDocument {
+                node,
+                address,
+                role: role.to_owned(),
+            }
+        };
+        let lost = view
+            .leader
+            .map(|leader| view::lost_workers(view.cluster, leader));
+        let document = FleetDocument {
+            leader: is_leading.then_some(own_id),
+            term: view.term,
+            nodes: nodes.into_iter().map(node).collect(),
+            workers: view::workers(view.cluster, view.leader),
+            lost: lost.unwrap_or_default(),
+            notices: conditions.notices(view),
+            pools: conditions.pools,
+        };
+        (document, view.cluster.applied().0)
+    });
+    let (document, revision) = read.await?;
+    Ok(Document {
+        json: encode(&document)?,
+        revision,
+    })
+}
+
+async fn logs(context: &Context, text: &str, from: usize) -> Result<Document, DocumentError> {
+    let text = text.to_owned();
+    let read = context.app.read(move |view| {
+        select::trial(view.cluster, &text).map(|id| (id, view.cluster.applied().0))
+    });
+    let (trial, revision) = read.await??;
+    let found = pieces::find(context, vec![trial]).await?;
+    let json = on_blocking_thread(move || {
+        let series = found.into_iter().next().unwrap_or_default();
+        let lines = series.logs().map_err(failed)?;
+        let line = |l: LogEntry| json!({ "attempt": l.attempt.0, "time": view::time_text(l.line.time), "text": l.line.text });
+        let lines: Vec<serde_json::Value> = lines.into_iter().skip(from).map(line).collect();
+        encode(&lines)
+    });
+    Ok(Document {
+        json: json.await?,
+        revision,
+    })
+}
+
+/// The full name of a sweep.
+pub(crate) fn sweep_name(cluster: &Cluster, id: SweepId) -> String {
+    cluster
+        .sweep(id)
+        .map(|s| s.name.clone())
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests;

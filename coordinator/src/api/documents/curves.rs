@@ -1,0 +1,288 @@
+//! Data for the charts of the web interface: a metric of all trials with fewer points, and the importance of parameters.
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::cluster::Cluster;
+use bonfire_domain::importance::importance;
+use bonfire_domain::metric::Point;
+use bonfire_domain::spec::DataSpec;
+use bonfire_domain::view;
+use bonfire_domain::{SweepId, TrialId, select};
+use bonfire_proto::wire::Document;
+use serde::Serialize;
+use serde_json::json;
+
+use super::pieces::{Chain, chain, find, is_external};
+use super::{DocumentError, encode, failed, on_blocking_thread};
+use crate::api::context::Context;
+use crate::tracking::tracker::{Points, Series};
+
+/// Maximum number of points in the document, for all trials together.
+const POINTS_MAX: usize = 40_000;
+/// Number of trials whose metrics are read together.
+const TRIALS_MAX: usize = 1_000;
+
+/// `/v1/sweeps/NAME/curves?key=METRIC`
+#[derive(Serialize)]
+struct Curves {
+    key: String,
+    /// All metrics of the trials.
+    keys: BTreeSet<String>,
+    /// Whether there are more points than the document contains.
+    thinned: bool,
+    trials: Vec<Curve>,
+}
+
+/// Lists of equal length, with one number for each point.
+#[derive(Default, Serialize)]
+struct Curve {
+    number: u32,
+    steps: Vec<u64>,
+    epochs: Vec<f64>,
+    /// Seconds since the trial's first point.
+    seconds: Vec<f64>,
+    values: Vec<f64>,
+}
+
+/// The document with the curves of all trials.
+///
+/// - `key`: the metric; `None` for the objective.
+pub(super) async fn curves(
+    context: &Context,
+    name: String,
+    key: Option<String>,
+) -> Result<Document, DocumentError> {
+    let cluster = context.app.snapshot_of(&name).await?;
+    let revision = cluster.applied().0;
+    let id = select::sweep(&cluster, &name)?;
+    let deleted = || DocumentError::NotFound(format!("{name} was deleted"));
+    let sweep = cluster.sweep(id).ok_or_else(deleted)?;
+    let key = key.unwrap_or_else(|| sweep.spec.objective.metric.clone());
+    let numbers: Vec<u32> = (0..sweep.next).collect();
+    let mut result = Curves {
+        key,
+        keys: BTreeSet::new(),
+        thinned: false,
+        trials: Vec::with_capacity(numbers.len()),
+    };
+    if is_external(&cluster, id) {
+        add_reported_values(&cluster, id, &mut result);
+    } else {
+        let points_max = (POINTS_MAX / numbers.len().max(1)).max(2);
+        for numbers in numbers.chunks(TRIALS_MAX) {
+            let ids = numbers.iter().map(|number| TrialId {
+                sweep: id,
+                number: *number,
+            });
+            let chains: Vec<Chain> = ids.map(|id| chain(&cluster, id)).collect();
+            result = read(context, chains, points_max, result).await?;
+        }
+    }
+    let json = on_blocking_thread(move || encode(&result)).await?;
+    Ok(Document { json, revision })
+}
+
+/// Adds the curves of some trials.
+async fn read(
+    context: &Context,
+    chains: Vec<Chain>,
+    points_max: usize,
+    mut result: Curves,
+) -> Result<Curves, DocumentError> {
+    let trials: Vec<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
+    let mut series = find(context, trials).await?.into_iter();
+    on_blocking_thread(move || {
+        for chain in chains {
+            let number = chain.first().map_or(0, |(id, _)| id.number);
+            let parts = chain.iter().map(|(_, last_step)| *last_step);
+            let parts: Vec<_> = series.by_ref().take(chain.len()).zip(parts).collect();
+            let (keys, found) = all_points(parts.into_iter(), &result.key)?;
+            result.keys.extend(keys);
+            result.thinned |= found.len() > points_max;
+            let first = found.first().map_or(0, |point| point.time.0);
+            let mut curve = Curve {
+                number,
+                ..Curve::default()
+            };
+            for point in reduce_points(&found, points_max) {
+                curve.steps.push(point.step);
+                curve.epochs.push(point.epoch);
+                let since = point.time.0.saturating_sub(first);
+                curve.seconds.push(since as f64 / 1e3);
+                curve.values.push(point.value);
+            }
+            result.trials.push(curve);
+        }
+        Ok(result)
+    })
+    .await
+}
+
+/// Reduces a curve to about `max` points. Keeps the lowest and the highest point of each section, so that no peak is lost.
+fn reduce_points(points: &[Point], max: usize) -> Vec<&Point> {
+    if points.len() <= max {
+        return points.iter().collect();
+    }
+    let mut reduced = Vec::with_capacity(max + 2);
+    for part in points.chunks(points.len().div_ceil((max / 2).max(1))) {
+        let order = |a: &&Point, b: &&Point| a.value.total_cmp(&b.value);
+        let ends = [part.iter().min_by(order), part.iter().max_by(order)];
+        reduced.extend(ends.into_iter().flatten());
+    }
+    reduced.extend([points.first(), points.last()].into_iter().flatten());
+    reduced.sort_by_key(|point| point.step);
+    reduced.dedup_by_key(|point| point.step);
+    reduced
+}
+
+/// Adds the curves of external trials, whose clients report the values.
+fn add_reported_values(cluster: &Cluster, sweep: SweepId, result: &mut Curves) {
+    let numbers = 0..cluster.sweep(sweep).map_or(0, |sweep| sweep.next);
+    for number in numbers {
+        let mut curve = Curve {
+            number,
+            ..Curve::default()
+        };
+        for point in view::reported_values(cluster, TrialId { sweep, number }) {
+            let key = point["key"].as_str().unwrap_or_default();
+            result.keys.insert(key.to_owned());
+            if key == result.key {
+                curve.steps.push(point["step"].as_u64().unwrap_or_default());
+                curve
+                    .epochs
+                    .push(point["epoch"].as_f64().unwrap_or_default());
+                curve.seconds.push(0.0);
+                curve
+                    .values
+                    .push(point["value"].as_f64().unwrap_or(f64::NAN));
+            }
+        }
+        result.trials.push(curve);
+    }
+}
+
+/// All points of one metric of a trial.
+pub(crate) async fn history(
+    context: &Context,
+    trial: String,
+    key: &str,
+) -> Result<Vec<Point>, DocumentError> {
+    let read = context.app.read(move |view| {
+        let id = select::trial(view.cluster, &trial)?;
+        Ok::<_, DocumentError>(chain(view.cluster, id))
+    });
+    let (trials, last_step): (Vec<TrialId>, Vec<_>) = read.await??.into_iter().unzip();
+    let series = find(context, trials).await?;
+    let key = key.to_owned();
+    on_blocking_thread(move || {
+        all_points(series.into_iter().zip(last_step), &key).map(|(_, found)| found)
+    })
+    .await
+}
+
+/// The names of all metrics of a trial, and all points of the metric `key`.
+fn all_points(
+    parts: impl Iterator<Item = (Series, Option<u64>)>,
+    key: &str,
+) -> Result<(Vec<String>, Vec<Point>), DocumentError> {
+    let mut points = Points::open(parts).map_err(failed)?;
+    let keys = points.keys().map(str::to_owned).collect();
+    points.select(&[key.to_owned()]);
+    let mut found = Vec::new();
+    loop {
+        let piece = points.next_piece().map_err(failed)?;
+        if piece.is_empty() {
+            return Ok((keys, found));
+        }
+        found.extend(piece);
+    }
+}
+
+/// `/v1/sweeps/NAME/importance`
+pub(super) async fn importances(
+    context: &Context,
+    name: String,
+) -> Result<Document, DocumentError> {
+    let (cluster, wall) = (context.app.snapshot().await?, context.clock.wall());
+    on_blocking_thread(move || {
+        let revision = cluster.applied().0;
+        let id = select::sweep(&cluster, &name)?;
+        let deleted = || DocumentError::NotFound(format!("{name} was deleted"));
+        let sweep = cluster.sweep(id).ok_or_else(deleted)?;
+        let trials = view::sweep(&cluster, id, wall).ok_or_else(deleted)?.trials;
+        let found = importance(&sweep.spec, &trials);
+        let found = found.map_err(|error| DocumentError::InvalidRequest(error.to_string()))?;
+        let json = encode(&found.importances.parameters)?;
+        Ok(Document { json, revision })
+    })
+    .await
+}
+
+/// `/v1/datasets/NAME/sweeps`: the sweeps that used any of its versions, newest first. If a sweep used it through `data.join`, `dataset`
+/// and `version` are those of the joined rows.
+pub(super) fn sweeps_of_dataset(cluster: &Cluster, name: &str) -> serde_json::Value {
+    let versions = cluster.library().datasets().get(name);
+    let versions = versions.map(Vec::as_slice).unwrap_or_default();
+    let mut sweeps: Vec<_> = cluster.sweeps().collect();
+    sweeps.reverse();
+    let used = sweeps.into_iter().filter_map(|sweep| {
+        let version = sweep.dataset?;
+        let dataset = if versions.contains(&version) {
+            name
+        } else {
+            let data = sweep.spec.data.as_ref();
+            let data = data.filter(|data| is_joined(data, name))?;
+            data.dataset.split('@').next()?
+        };
+        Some(json!({ "sweep": sweep.name, "version": version.hex(), "dataset": dataset }))
+    });
+    used.collect()
+}
+
+/// Whether `data.join` uses this dataset, either for the rows or for the features.
+fn is_joined(data: &DataSpec, name: &str) -> bool {
+    // The command line shortens long names before it adds the suffix.
+    let joined = format!("{name:.57}.joined@");
+    data.dataset.starts_with(&joined) || data.join.iter().any(|view| view == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use bonfire_domain::WallMs;
+    use bonfire_domain::spec::check;
+
+    use super::*;
+
+    #[test]
+    fn joined_datasets_and_views_are_used() {
+        let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\n\
+                    data: { dataset: churn.joined@0123, label: y, entity: id, time: at, join: [activity] }\n";
+        let data = check(text.as_bytes(), &[]).unwrap().data.unwrap();
+        for (name, expected) in [
+            ("churn", true),
+            ("activity", true),
+            ("chur", false),
+            ("sales", false),
+        ] {
+            assert_eq!(is_joined(&data, name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn reduced_curves_keep_their_ends_and_peaks() {
+        let point = |step| Point {
+            key: "a".into(),
+            step,
+            epoch: 0.0,
+            value: if step == 777 { 9.0 } else { 0.5 },
+            time: WallMs(0),
+        };
+        let points: Vec<Point> = (0..10_000).map(point).collect();
+        let reduced = reduce_points(&points, 100);
+        assert!(reduced.len() <= 102, "{}", reduced.len());
+        let steps: Vec<u64> = reduced.iter().map(|point| point.step).collect();
+        assert!(steps.contains(&777) && steps.is_sorted());
+        assert_eq!((steps.first(), steps.last()), (Some(&0), Some(&9_999)));
+        assert_eq!(reduce_points(&points[..100], 100).len(), 100);
+    }
+}

@@ -1,0 +1,361 @@
+//! Creates documents in pieces, so that long lists need little memory.
+//!
+//! Each piece of a long list is a list with its next entries. Other documents consist of a single piece.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bonfire_domain::cluster::Cluster;
+use bonfire_domain::metric::{Point, is_system};
+use bonfire_domain::{SweepId, TrialId, select, view};
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use serde_json::json;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{DocumentError, Request, create_document, encode, failed, on_blocking_thread, parse};
+use crate::api::context::Context;
+use crate::app::AppError;
+use crate::tracking::tracker::{Points, Series};
+
+/// Number of trials whose metrics are in one piece.
+const PIECE_TRIALS: u32 = 1_000;
+/// Maximum length of a [`Chain`]: a trial and its ancestors.
+const CHAIN_MAX: usize = 64;
+
+/// A trial and its ancestors, from which it was forked. The trial itself comes first. Of each ancestor, only the steps up to the given one
+/// are valid.
+pub(super) type Chain = Vec<(TrialId, Option<u64>)>;
+
+/// The next piece of a list; `None` at its end.
+type Piece = Result<Option<Bytes>, DocumentError>;
+
+/// A document that is created while it is read.
+pub(crate) struct Pieces {
+    context: Context,
+    /// The log index of the state that the document shows.
+    pub(crate) revision: u64,
+    rest: Rest,
+}
+
+/// The part of a document that was not returned yet.
+enum Rest {
+    /// A document that is not a long list.
+    SinglePiece(Bytes),
+    /// The metrics of a trial, before the first piece.
+    Trial {
+        name: String,
+        chain: Chain,
+        keys: Vec<String>,
+    },
+    /// The metrics of a trial, after the first piece.
+    Points(mpsc::Receiver<Piece>),
+    /// The last values of the metrics of these trials.
+    Sweep {
+        cluster: Box<Cluster>,
+        sweep: SweepId,
+        trials: Range<u32>,
+    },
+    Nothing,
+}
+
+/// An entry of `/v1/trials/NAME/NUMBER/metrics`.
+#[derive(Serialize)]
+struct PointEntry<'a> {
+    key: &'a str,
+    step: u64,
+    epoch: f64,
+    value: f64,
+    time: String,
+}
+
+impl Pieces {
+    /// Opens the document at a path.
+    ///
+    /// # Errors
+    /// [`DocumentError`] if the path is invalid or names nothing that exists. For lists, some errors only appear with the first piece.
+    pub(crate) async fn open(context: &Context, path: &str) -> Result<Pieces, DocumentError> {
+        let (rest, revision) = match parse(path)? {
+            Request::TrialMetrics { trial, keys } => trial_metrics(context, trial, keys).await?,
+            Request::SweepMetrics(name) => {
+                let cluster = context.app.snapshot_of(&name).await?;
+                let sweep = select::sweep(&cluster, &name)?;
+                let trials = 0..cluster.sweep(sweep).map_or(0, |s| s.next);
+                let revision = cluster.applied().0;
+                let cluster = Box::new(cluster);
+                let rest = Rest::Sweep {
+                    cluster,
+                    sweep,
+                    trials,
+                };
+                (rest, revision)
+            }
+            request => {
+                let document = create_document(context, request).await?;
+                (Rest::SinglePiece(document.json), document.revision)
+            }
+        };
+        let context = context.clone();
+        Ok(Pieces {
+            context,
+            revision,
+            rest,
+        })
+    }
+
+    /// The next piece; `None` at the end.
+    ///
+    /// # Errors
+    /// [`DocumentError::InvalidRequest`] for an unknown metric; [`DocumentError::Failed`] if the disk cannot be read.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, DocumentError> {
+        match std::mem::replace(&mut self.rest, Rest::Nothing) {
+            Rest::Nothing => Ok(None),
+            Rest::SinglePiece(json) => Ok(Some(json)),
+            Rest::Trial { name, chain, keys } => {
+                let (trials, last_step): (Vec<TrialId>, Vec<_>) = chain.into_iter().unzip();
+                let series = find(&self.context, trials).await?;
+                let open = move || open_points(series.into_iter().zip(last_step), &name, &keys);
+                self.next_points(read_points(open)?).await
+            }
+            Rest::Points(pieces) => self.next_points(pieces).await,
+            Rest::Sweep { trials, .. } if trials.is_empty() => Ok(None),
+            Rest::Sweep {
+                cluster,
+                sweep,
+                trials,
+            } => {
+                let end = trials.end.min(trials.start.saturating_add(PIECE_TRIALS));
+                let in_piece = trials.start..end;
+                let (cluster, json) = last_values(&self.context, cluster, sweep, in_piece).await?;
+                self.rest = Rest::Sweep {
+                    cluster,
+                    sweep,
+                    trials: end..trials.end,
+                };
+                Ok(Some(json))
+            }
+        }
+    }
+
+    /// The next piece of a trial's metrics.
+    async fn next_points(&mut self, mut pieces: mpsc::Receiver<Piece>) -> Piece {
+        let piece = pieces.recv().await;
+        let json = piece.ok_or_else(|| failed("the metrics were not read to their end"))??;
+        if json.is_some() {
+            self.rest = Rest::Points(pieces);
+        }
+        Ok(json)
+    }
+
+    /// Joins pieces until the document is complete or larger than `bytes_max`. Returns whether it is complete.
+    ///
+    /// # Errors
+    /// As [`Pieces::next`].
+    pub(crate) async fn join(&mut self, bytes_max: usize) -> Result<(Bytes, bool), DocumentError> {
+        if let Rest::SinglePiece(_) = self.rest {
+            return Ok((self.next().await?.unwrap_or_default(), true));
+        }
+        let mut joined = BytesMut::from("[");
+        while let Some(piece) = self.next().await? {
+            let entries = &piece[1..piece.len() - 1];
+            if joined.len() > 1 && !entries.is_empty() {
+                joined.extend_from_slice(b",");
+            }
+            joined.extend_from_slice(entries);
+            if joined.len() > bytes_max {
+                return Ok((joined.freeze(), false));
+            }
+        }
+        joined.extend_from_slice(b"]");
+        Ok((joined.freeze(), true))
+    }
+
+    /// The pieces as a stream, which ends after an error.
+    pub(crate) fn stream(mut self) -> ReceiverStream<Result<Bytes, DocumentError>> {
+        let (pieces, stream) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let stop = self.context.stop.clone();
+            loop {
+                let next = tokio::select! {
+                    next = self.next() => next,
+                    () = stop.cancelled() => Err(AppError::Stopping.into()),
+                };
+                let Some(piece) = next.transpose() else {
+                    return;
+                };
+                let is_last = piece.is_err();
+                if pieces.send(piece).await.is_err() || is_last {
+                    return;
+                }
+            }
+        });
+        ReceiverStream::new(stream)
+    }
+}
+
+/// Reads the metrics of a trial, slightly ahead of the receiver, until they end or the receiver is dropped.
+///
+/// One thread reads all pieces. With a pool, the allocator would keep the memory of a segment for each of its threads.
+fn read_points(
+    open: impl FnOnce() -> Result<Points, DocumentError> + Send + 'static,
+) -> Result<mpsc::Receiver<Piece>, DocumentError> {
+    let (sender, receiver) = mpsc::channel(1);
+    let read = move || {
+        let send_all = || {
+            let mut points = open()?;
+            loop {
+                let piece = points.next_piece().map_err(failed)?;
+                let entries: Vec<PointEntry<'_>> = piece.iter().map(entry).collect();
+                if piece.is_empty() || sender.blocking_send(Ok(Some(encode(&entries)?))).is_err() {
+                    return Ok(None);
+                }
+            }
+        };
+        let end: Piece = send_all();
+        // Fails only if nobody reads any more.
+        let _ = sender.blocking_send(end);
+    };
+    let thread = std::thread::Builder::new().name("metrics".into());
+    thread.spawn(read).map_err(failed)?;
+    Ok(receiver)
+}
+
+fn entry(point: &Point) -> PointEntry<'_> {
+    PointEntry {
+        key: &point.key,
+        step: point.step,
+        epoch: point.epoch,
+        value: point.value,
+        time: view::time_text(point.time),
+    }
+}
+
+pub(super) async fn find(
+    context: &Context,
+    trials: Vec<TrialId>,
+) -> Result<Vec<Series>, DocumentError> {
+    context.tracker.find(trials).await.map_err(failed)
+}
+
+/// Prepares to read the metrics of a trial. External trials have their metrics in the replicated state, all others in the tracker. The
+/// metrics of a fork begin with those of its parent.
+async fn trial_metrics(
+    context: &Context,
+    name: String,
+    keys: Vec<String>,
+) -> Result<(Rest, u64), DocumentError> {
+    let read = context.app.read(move |view| {
+        let cluster = view.cluster;
+        let id = select::trial(cluster, &name)?;
+        let rest = match is_external(cluster, id.sweep) {
+            true => {
+                let mut reported = view::reported_values(cluster, id);
+                reported.retain(|point| {
+                    keys.is_empty() || keys.iter().any(|key| point["key"] == **key)
+                });
+                Rest::SinglePiece(encode(&reported)?)
+            }
+            false => {
+                let chain = chain(cluster, id);
+                Rest::Trial { name, chain, keys }
+            }
+        };
+        Ok::<_, DocumentError>((rest, cluster.applied().0))
+    });
+    read.await?
+}
+
+pub(super) fn is_external(cluster: &Cluster, sweep: SweepId) -> bool {
+    let sweep = cluster.sweep(sweep);
+    sweep.is_some_and(|sweep| sweep.spec.is_external())
+}
+
+/// A trial and its ancestors.
+pub(super) fn chain(cluster: &Cluster, trial: TrialId) -> Chain {
+    let mut chain: Chain = vec![(trial, None)];
+    while let Some((at, last_step)) = chain.last().copied().filter(|_| chain.len() < CHAIN_MAX) {
+        let Some((number, step)) = cluster.trial(at).and_then(|t| t.parent) else {
+            break;
+        };
+        let last_step = last_step.map_or(step, |last_step: u64| last_step.min(step));
+        chain.push((TrialId { number, ..at }, Some(last_step)));
+    }
+    chain
+}
+
+/// Opens the metrics of a trial. If `keys` is not empty, only the metrics with these names.
+fn open_points(
+    chain: impl Iterator<Item = (Series, Option<u64>)>,
+    name: &str,
+    keys: &[String],
+) -> Result<Points, DocumentError> {
+    let mut points = Points::open(chain).map_err(failed)?;
+    let available: Vec<&str> = points.keys().collect();
+    let unknown = keys.iter().find(|key| !available.contains(&key.as_str()));
+    if let Some(key) = unknown.filter(|_| !available.iter().all(|key| is_system(key))) {
+        let text = format!(
+            "{name} has no metric {key}; it has {}",
+            available.join(", ")
+        );
+        return Err(DocumentError::InvalidRequest(text));
+    }
+    if !keys.is_empty() {
+        points.select(keys);
+    }
+    Ok(points)
+}
+
+/// A list with the last value of each metric, for each trial.
+async fn last_values(
+    context: &Context,
+    cluster: Box<Cluster>,
+    sweep: SweepId,
+    numbers: Range<u32>,
+) -> Result<(Box<Cluster>, Bytes), DocumentError> {
+    let ids = numbers.map(|number| TrialId { sweep, number });
+    let chains: Vec<Chain> = match is_external(&cluster, sweep) {
+        true => ids.map(|id| vec![(id, None)]).collect(),
+        false => ids.map(|id| chain(&cluster, id)).collect(),
+    };
+    // Forks can have the same ancestors, so each trial is only looked up once.
+    let trials: BTreeSet<TrialId> = chains.iter().flatten().map(|(id, _)| *id).collect();
+    let found = match is_external(&cluster, sweep) {
+        true => Vec::new(),
+        false => find(context, trials.iter().copied().collect()).await?,
+    };
+    let series: BTreeMap<TrialId, Series> = trials.into_iter().zip(found).collect();
+    let series_of = move |id: &TrialId| series.get(id).cloned().unwrap_or_default();
+    on_blocking_thread(move || {
+        let name = cluster.sweep(sweep).map_or("", |sweep| &sweep.name);
+        let mut entries = Vec::with_capacity(chains.len());
+        for chain in chains {
+            let id = chain[0].0;
+            let metrics = match is_external(&cluster, sweep) {
+                true => {
+                    let reported = view::reported_values(&cluster, id);
+                    let pair = |p: &serde_json::Value| {
+                        Some((p["key"].as_str()?.to_owned(), p["value"].clone()))
+                    };
+                    json!(
+                        reported
+                            .last()
+                            .and_then(pair)
+                            .into_iter()
+                            .collect::<serde_json::Map<_, _>>()
+                    )
+                }
+                false => {
+                    let chain = chain
+                        .into_iter()
+                        .map(|(id, last_step)| (series_of(&id), last_step));
+                    json!(Points::open(chain).map_err(failed)?.last_values())
+                }
+            };
+            entries.push(json!({ "trial": format!("{name}/{}", id.number), "metrics": metrics }));
+        }
+        let json = encode(&entries)?;
+        Ok((cluster, json))
+    })
+    .await
+}

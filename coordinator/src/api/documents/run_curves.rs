@@ -1,0 +1,246 @@
+//! `/v1/curves`: the metrics of one run or trial in one document, with few enough points for charts.
+
+use std::collections::BTreeMap;
+
+use bonfire_domain::select;
+use bonfire_domain::view::{reported_values, time_of};
+use bonfire_records::{self as runs, RunsError};
+use rusqlite::Connection;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::pieces::{chain, find, is_external};
+use super::{DocumentError, failed, on_blocking_thread, sweep_of_trial};
+use crate::api::context::Context;
+use crate::tracking::tracker::Points;
+
+/// The curves of a document share about this many points.
+const DOCUMENT_POINTS: usize = 100_000;
+/// Limits of the share of one curve.
+const CURVE_POINTS_MIN: usize = 20;
+const CURVE_POINTS_MAX: usize = 10_000;
+
+/// What a request asks for.
+pub(crate) struct Wanted {
+    /// Empty for all metrics. Those that the run does not have are left out.
+    pub keys: Vec<String>,
+    /// A lower limit for the points of each curve than the usual one.
+    pub points: Option<usize>,
+}
+
+impl Wanted {
+    /// The wanted ones of the `available` keys, and the number of points for each.
+    fn choose<'a>(&self, available: impl Iterator<Item = &'a str>) -> (Vec<String>, usize) {
+        let keys = available.map(str::to_owned);
+        let keys = keys.filter(|key| self.keys.is_empty() || self.keys.contains(key));
+        let keys: Vec<String> = keys.collect();
+        let share = DOCUMENT_POINTS / keys.len().max(1);
+        let points = share.min(self.points.unwrap_or(share));
+        (keys, points.clamp(CURVE_POINTS_MIN, CURVE_POINTS_MAX))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    step: i64,
+    epoch: Option<f64>,
+    /// Milliseconds since 1970.
+    time: Option<i64>,
+    value: f64,
+}
+
+/// A metric. The lists have an entry for each point, or none if that is unknown.
+#[derive(Debug, Serialize)]
+pub(crate) struct Curve {
+    steps: Vec<i64>,
+    epochs: Vec<f64>,
+    times: Vec<i64>,
+    /// Numbers, or the texts `NaN`, `Infinity` and `-Infinity`.
+    values: Vec<Value>,
+    /// Number of points before the curve was thinned out.
+    count: usize,
+}
+
+pub(crate) type Curves = BTreeMap<String, Curve>;
+
+impl Curve {
+    /// Of a step that was logged several times, the latest value counts. If all values have the same step, the program has given no steps,
+    /// and they are numbered instead.
+    fn of(mut samples: Vec<Sample>, points_max: usize) -> Curve {
+        samples.sort_by_key(|sample| (sample.step, sample.time));
+        if let [first, .., last] = samples[..]
+            && first.step == last.step
+        {
+            for (step, sample) in (0..).zip(&mut samples) {
+                sample.step = step;
+            }
+        }
+        let steps = samples.chunk_by(|one, next| one.step == next.step);
+        let samples: Vec<Sample> = steps.filter_map(<[Sample]>::last).copied().collect();
+        let count = samples.len();
+        let kept = thin_out(samples, points_max);
+        let times: Option<Vec<i64>> = kept.iter().map(|sample| sample.time).collect();
+        Curve {
+            steps: kept.iter().map(|sample| sample.step).collect(),
+            epochs: kept.iter().filter_map(|sample| sample.epoch).collect(),
+            times: times.unwrap_or_default(),
+            values: kept.iter().map(|sample| number(sample.value)).collect(),
+            count,
+        }
+    }
+}
+
+fn number(value: f64) -> Value {
+    match value {
+        value if value.is_nan() => json!("NaN"),
+        f64::INFINITY => json!("Infinity"),
+        f64::NEG_INFINITY => json!("-Infinity"),
+        value => json!(value),
+    }
+}
+
+/// Keeps the ends of a curve, and of each section the lowest value, the highest value, and the first one that is not finite.
+fn thin_out(samples: Vec<Sample>, points_max: usize) -> Vec<Sample> {
+    if samples.len() <= points_max {
+        return samples;
+    }
+    let mut kept: Vec<Sample> = Vec::new();
+    for section in samples.chunks(samples.len().div_ceil(points_max / 2)) {
+        let finite = || section.iter().filter(|sample| sample.value.is_finite());
+        let order = |a: &&Sample, b: &&Sample| a.value.total_cmp(&b.value);
+        kept.extend(finite().min_by(order));
+        kept.extend(finite().max_by(order));
+        kept.extend(section.iter().find(|sample| !sample.value.is_finite()));
+    }
+    kept.extend(samples.first().into_iter().chain(samples.last()));
+    kept.sort_by_key(|sample| sample.step);
+    kept.dedup_by_key(|sample| sample.step);
+    kept
+}
+
+/// The curves of a run that MLflow's client has logged.
+pub(crate) fn of_run(db: &Connection, run: &str, wanted: &Wanted) -> Result<Curves, RunsError> {
+    let latest = runs::run(db, run)?.data.metrics;
+    let (keys, points_max) = wanted.choose(latest.iter().map(|metric| metric.key.as_str()));
+    let mut curves = Curves::new();
+    for key in keys {
+        let values = runs::all_values(db, run, &key)?;
+        let samples = values.iter().map(|metric| Sample {
+            step: metric.step,
+            epoch: None,
+            time: Some(metric.time),
+            value: metric.value,
+        });
+        curves.insert(key, Curve::of(samples.collect(), points_max));
+    }
+    Ok(curves)
+}
+
+/// The curves of a trial, including its use of the machine.
+pub(crate) async fn of_trial(
+    context: &Context,
+    trial: String,
+    wanted: Wanted,
+) -> Result<Curves, DocumentError> {
+    let cluster = context.app.snapshot_of(sweep_of_trial(&trial)).await?;
+    let id = select::trial(&cluster, &trial)?;
+    if is_external(&cluster, id.sweep) {
+        return Ok(of_reports(&reported_values(&cluster, id), &wanted));
+    }
+    let (trials, last_steps): (Vec<_>, Vec<_>) = chain(&cluster, id).into_iter().unzip();
+    let series = find(context, trials).await?;
+    on_blocking_thread(move || {
+        let mut points = Points::open(series.into_iter().zip(last_steps)).map_err(failed)?;
+        let (keys, points_max) = wanted.choose(points.keys());
+        let mut curves = Curves::new();
+        for key in keys {
+            points.select(std::slice::from_ref(&key));
+            curves.insert(key, Curve::of(selected_samples(&mut points)?, points_max));
+        }
+        Ok(curves)
+    })
+    .await
+}
+
+fn selected_samples(points: &mut Points) -> Result<Vec<Sample>, DocumentError> {
+    let mut samples = Vec::new();
+    loop {
+        let piece = points.next_piece().map_err(failed)?;
+        if piece.is_empty() {
+            return Ok(samples);
+        }
+        samples.extend(piece.iter().map(|point| Sample {
+            step: i64::try_from(point.step).unwrap_or(i64::MAX),
+            epoch: Some(point.epoch),
+            time: i64::try_from(point.time.0).ok(),
+            value: point.value,
+        }));
+    }
+}
+
+/// The curves of an external trial, from the values that its client has reported.
+fn of_reports(reports: &[Value], wanted: &Wanted) -> Curves {
+    let mut all: BTreeMap<&str, Vec<Sample>> = BTreeMap::new();
+    for report in reports {
+        let key = report["key"].as_str().unwrap_or_default();
+        let time = report["time"].as_str().and_then(time_of);
+        all.entry(key).or_default().push(Sample {
+            step: report["step"].as_i64().unwrap_or_default(),
+            epoch: report["epoch"].as_f64(),
+            time: time.and_then(|time| i64::try_from(time.0).ok()),
+            value: report["value"].as_f64().unwrap_or(f64::NAN),
+        });
+    }
+    let (keys, points_max) = wanted.choose(all.keys().copied());
+    let curve = |key: String| {
+        let samples = all.remove(key.as_str()).unwrap_or_default();
+        (key, Curve::of(samples, points_max))
+    };
+    keys.into_iter().map(curve).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `points`: steps and values, in the order in which they were logged.
+    fn curve(points: impl IntoIterator<Item = (i64, f64)>, points_max: usize) -> Curve {
+        let samples = (0..).zip(points).map(|(time, (step, value))| Sample {
+            step,
+            epoch: None,
+            time: Some(time),
+            value,
+        });
+        Curve::of(samples.collect(), points_max)
+    }
+
+    #[test]
+    fn a_repeated_step_has_its_latest_value() {
+        let found = curve([(0, 3.0), (1, 2.0), (2, 9.0), (1, 2.5), (2, 1.0)], 20);
+        assert_eq!(found.steps, [0, 1, 2]);
+        assert_eq!(found.values, [3.0, 2.5, 1.0]);
+    }
+
+    #[test]
+    fn values_without_steps_are_numbered() {
+        let found = curve([(0, 3.0), (0, 2.0), (0, 1.0)], 20);
+        assert_eq!(found.steps, [0, 1, 2]);
+        assert_eq!(found.values, [3.0, 2.0, 1.0]);
+        assert_eq!(curve([(7, 1.0)], 20).steps, [7]);
+    }
+
+    #[test]
+    fn thinned_curves_keep_ends_peaks_and_the_first_nan() {
+        let value = |step| match step {
+            777 => 9.0,
+            801.. => f64::NAN,
+            _ => 0.5,
+        };
+        let found = curve((0..10_000).map(|step| (step, value(step))), 20);
+        assert!(found.steps.len() <= 32 && found.count == 10_000);
+        for step in [0, 777, 801, 9_999] {
+            assert!(found.steps.contains(&step), "{step}");
+        }
+        assert_eq!(found.values.last(), Some(&json!("NaN")));
+    }
+}

@@ -1,0 +1,56 @@
+//! What trials have used: mean and peak of their `system.` metrics.
+
+use std::collections::BTreeMap;
+
+use bonfire_domain::metric::Usage;
+use bonfire_domain::{TrialId, select};
+use bonfire_proto::wire::Document;
+
+use super::pieces::find;
+use super::{DocumentError, encode, failed, on_blocking_thread};
+use crate::api::context::Context;
+use crate::tracking::tracker::Points;
+
+/// Of a larger sweep, only the newest trials count.
+const TRIALS_MAX: u32 = 256;
+
+/// `/v1/trials/NAME/NUMBER/system`
+pub(super) async fn of_trial(context: &Context, text: String) -> Result<Document, DocumentError> {
+    let read = context
+        .app
+        .read(move |view| (select::trial(view.cluster, &text), view.cluster.applied().0));
+    let (trial, revision) = read.await?;
+    summarize(context, vec![trial?], revision).await
+}
+
+/// `/v1/sweeps/NAME/system`
+pub(super) async fn of_sweep(context: &Context, name: String) -> Result<Document, DocumentError> {
+    let read = context.app.read(move |view| {
+        let sweep = select::sweep(view.cluster, &name)?;
+        let next = view.cluster.sweep(sweep).map_or(0, |sweep| sweep.next);
+        Ok::<_, DocumentError>((sweep, next, view.cluster.applied().0))
+    });
+    let (sweep, next, revision) = read.await??;
+    let numbers = next.saturating_sub(TRIALS_MAX)..next;
+    let trials = numbers.map(|number| TrialId { sweep, number }).collect();
+    summarize(context, trials, revision).await
+}
+
+async fn summarize(
+    context: &Context,
+    trials: Vec<TrialId>,
+    revision: u64,
+) -> Result<Document, DocumentError> {
+    let found = find(context, trials).await?;
+    on_blocking_thread(move || {
+        let mut all: BTreeMap<String, Usage> = BTreeMap::new();
+        for series in found {
+            let points = Points::open([(series, None)]).map_err(failed)?;
+            for (key, usage) in points.usage() {
+                all.entry(key.clone()).or_default().add(*usage);
+            }
+        }
+        encode(&all).map(|json| Document { json, revision })
+    })
+    .await
+}

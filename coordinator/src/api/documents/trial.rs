@@ -1,0 +1,42 @@
+//! The document of a trial.
+
+use bonfire_domain::view::{self, ArtifactDocument};
+use bonfire_domain::{WallMs, select};
+use bonfire_proto::wire::Document;
+use bonfire_records::{RunsError, files_of_run};
+
+use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
+use crate::api::context::Context;
+
+/// Creates the document of a trial. Its artifacts include the files that the trial has logged through MLflow's client.
+pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
+    let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
+    let revision = cluster.applied().0;
+    let document = on_blocking_thread(move || {
+        let id = select::trial(&cluster, &text)?;
+        let deleted = || DocumentError::NotFound(format!("{text} was deleted"));
+        view::trial(&cluster, id).ok_or_else(deleted)
+    });
+    let mut document = document.await?;
+    let run = view::run_id(&document.row.trial);
+    let logged = match context.runs.read(move |db| files_of_run(db, &run)).await {
+        Ok(files) => files,
+        // The trial has not used MLflow's client.
+        Err(RunsError::Refused(_)) => Vec::new(),
+        Err(error) => return Err(failed(error)),
+    };
+    let artifacts = &mut document.artifacts;
+    artifacts.extend(logged.into_iter().map(|file| ArtifactDocument {
+        name: file.name,
+        bytes: file.bytes,
+        digest: file.digest,
+        added: view::time_text(WallMs(file.time)),
+    }));
+    // If an attached file and a logged file have the same name, the attached one comes first and is kept.
+    artifacts.sort_by(|a, b| a.name.cmp(&b.name));
+    artifacts.dedup_by(|a, b| a.name == b.name);
+    Ok(Document {
+        json: encode(&document)?,
+        revision,
+    })
+}

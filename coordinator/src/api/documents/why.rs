@@ -1,0 +1,127 @@
+//! Why sweeps and trials wait: the reasons of the leader, and the conditions of the coordinator itself.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use bonfire_domain::cluster::{Sweep, SweepState};
+use bonfire_domain::view::PoolDocument;
+use bonfire_domain::{SweepId, select, view};
+use bonfire_proto::wire::Document;
+use serde_json::json;
+
+use super::{DocumentError, encode};
+use crate::api::context::Context;
+use crate::app::View;
+
+pub(super) type WaitingReasons = BTreeMap<SweepId, String>;
+
+/// What the main loop does not know about the coordinator.
+pub(super) struct Conditions {
+    problem: Option<String>,
+    notices: Vec<String>,
+    address: SocketAddr,
+    pub(super) pools: Vec<PoolDocument>,
+}
+
+impl Conditions {
+    pub(super) fn of(context: &Context) -> Conditions {
+        Conditions {
+            problem: context.problem(),
+            notices: context.health.notices(Instant::now()),
+            address: context.address,
+            pools: context.pools.documents(),
+        }
+    }
+
+    /// What may keep workers from joining, each with its remedy.
+    pub(super) fn notices(&self, view: &View<'_>) -> Vec<String> {
+        let (mut notices, address) = (self.notices.clone(), self.address);
+        let has_workers = view.cluster.workers().next().is_some();
+        if address.ip().is_loopback() && !has_workers && !view.is_for_command {
+            notices.push(format!(
+                "the coordinator listens on {address} only: for workers on other machines, start it with --listen 0.0.0.0"
+            ));
+        }
+        notices
+    }
+
+    /// What the pools do for a sweep that waits for slots.
+    fn of_pools(&self, sweep: &Sweep) -> impl Iterator<Item = String> {
+        let pools = self.pools.iter();
+        pools.filter_map(move |pool| pool.explain(&sweep.name, &sweep.spec))
+    }
+}
+
+/// Why the sweep with this name waits; without a name, why each one does.
+pub(super) async fn waiting_reasons(
+    context: &Context,
+    name: Option<String>,
+) -> Result<WaitingReasons, DocumentError> {
+    let conditions = Conditions::of(context);
+    let read = context.app.read(move |view| {
+        let cluster = view.cluster;
+        let mut sweeps: Vec<&Sweep> = match name.map(|name| select::sweep(cluster, &name)) {
+            Some(id) => Vec::from_iter(id.ok().and_then(|id| cluster.sweep(id))),
+            None => cluster.sweeps().collect(),
+        };
+        sweeps.retain(|sweep| sweep.state == SweepState::Running);
+        if let Some(problem) = &conditions.problem {
+            return sweeps.iter().map(|s| (s.id, problem.clone())).collect();
+        }
+        let reasons = view.leader.map(|leader| leader.why_sweeps(cluster, sweeps));
+        let mut reasons = reasons.unwrap_or_default();
+        let notices = conditions.notices(view);
+        for (id, reason) in &mut reasons {
+            let waiting = cluster
+                .sweep(*id)
+                .filter(|sweep| sweep.running().is_empty());
+            let of_pools = waiting
+                .into_iter()
+                .flat_map(|sweep| conditions.of_pools(sweep));
+            for notice in of_pools.chain(notices.clone()) {
+                *reason = format!("{reason}; {notice}");
+            }
+        }
+        reasons
+    });
+    Ok(read.await?)
+}
+
+/// The document of `trial why`.
+pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
+    let conditions = Conditions::of(context);
+    let read = context.app.read(move |view| {
+        let id = select::trial(view.cluster, &text)?;
+        let document = view::trial(view.cluster, id)
+            .ok_or_else(|| DocumentError::NotFound(format!("{text} was deleted")))?;
+        let mut reasons = match view.leader {
+            Some(leader) => leader.why_trial(view.time, view.cluster, id),
+            None => vec!["no coordinator leads".to_owned()],
+        };
+        let sweep = view.cluster.sweep(id.sweep).filter(|s| s.runs_on_workers());
+        let trial = sweep.and_then(|sweep| sweep.live_trial(id.number));
+        let waiting = sweep.filter(|sweep| sweep.waiting().contains(&id.number));
+        reasons.extend(
+            waiting
+                .into_iter()
+                .flat_map(|sweep| conditions.of_pools(sweep)),
+        );
+        if trial.is_some_and(|trial| !trial.state.is_terminal()) {
+            reasons.extend(conditions.notices(view));
+            reasons.extend(conditions.problem);
+        }
+        let document = json!({
+            "trial": document.row.trial,
+            "state": document.row.state,
+            "reasons": reasons,
+            "attempts": document.attempt_history,
+        });
+        Ok::<_, DocumentError>((document, view.cluster.applied().0))
+    });
+    let (document, revision) = read.await??;
+    Ok(Document {
+        json: encode(&document)?,
+        revision,
+    })
+}

@@ -1,0 +1,31 @@
+//! Finds out for which attempt a worker forwards a request. The attempt has its permissions as long as it runs on that worker.
+
+use std::path::Path;
+
+use bonfire_domain::select::DEPLOYMENT;
+use bonfire_domain::view::run_id;
+use bonfire_domain::{AttemptId, Cluster, WorkerId};
+
+use crate::access::permissions::Party;
+
+/// The attempt as a party. `None` if it has ended, or belongs to another worker. Ids of workers are random, and the role `worker` cannot
+/// list them.
+pub(crate) fn party(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> Option<Party> {
+    let trial = cluster.current(id)?;
+    let mut attempts = cluster.worker(worker)?.attempts();
+    attempts.find(|(_, attempt)| *attempt == id)?;
+    let sweep = cluster.sweep(id.trial.sweep)?;
+    Some(match sweep.spec.program.as_ref()?.command.as_slice() {
+        [program, verb, model, ..]
+            if Path::new(program).ends_with("bonfire") && verb == "serve" =>
+        {
+            Party::Server {
+                model: model.split('@').next().unwrap_or_default().to_owned(),
+                deployment: sweep.spec.tracking.tags.get(DEPLOYMENT).cloned(),
+            }
+        }
+        _ => Party::Trial {
+            run: run_id(&sweep.label_of(trial.number)),
+        },
+    })
+}

@@ -1,0 +1,234 @@
+//! The gRPC service `Control`, for the command line and scripts.
+
+use std::pin::Pin;
+use std::time::{Duration, Instant};
+
+use bonfire_proto::pb;
+use bonfire_proto::pb::control_server::Control;
+use bonfire_proto::wire::Document;
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
+use tonic::{Request, Response, Status};
+
+use crate::api::context::Context;
+use crate::api::documents::{self, DocumentError, Pieces};
+use crate::api::{asks, commands};
+
+/// Minimum time between two versions of a watched document.
+const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
+/// A watched document is also read after this time, because the reasons why sweeps wait change without a log entry.
+const WATCH_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause is at least this many times as long as it takes to create the document.
+const WATCH_PAUSE_FACTOR: u32 = 10;
+
+pub(super) struct ControlService {
+    context: Context,
+}
+
+impl ControlService {
+    pub(super) fn new(context: Context) -> ControlService {
+        ControlService { context }
+    }
+}
+
+fn name_response(name: String) -> Response<pb::Named> {
+    Response::new(pb::Named { name })
+}
+
+/// A JSON response without a revision, because it does not show the replicated state.
+fn json_response(answer: &impl serde::Serialize) -> Result<Response<pb::Document>, Status> {
+    let json = serde_json::to_vec(answer).map_err(|e| Status::internal(e.to_string()))?;
+    Ok(Response::new(pb::Document {
+        json: json.into(),
+        revision: 0,
+    }))
+}
+
+#[tonic::async_trait]
+impl Control for ControlService {
+    async fn hello(
+        &self,
+        _: Request<pb::HelloRequest>,
+    ) -> Result<Response<pb::HelloReply>, Status> {
+        Ok(Response::new(pb::HelloReply {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            node: self.context.node(),
+        }))
+    }
+
+    async fn submit(
+        &self,
+        request: Request<pb::SubmitRequest>,
+    ) -> Result<Response<pb::SubmitReply>, Status> {
+        let request = request.into_inner().try_into()?;
+        let name = commands::submit(&self.context, request).await?;
+        Ok(Response::new(pb::SubmitReply { name }))
+    }
+
+    async fn control_sweep(
+        &self,
+        request: Request<pb::ControlSweepRequest>,
+    ) -> Result<Response<pb::Named>, Status> {
+        let request = request.into_inner().try_into()?;
+        Ok(name_response(
+            commands::control_sweep(&self.context, request).await?,
+        ))
+    }
+
+    async fn control_trial(
+        &self,
+        request: Request<pb::ControlTrialRequest>,
+    ) -> Result<Response<pb::Named>, Status> {
+        let request = request.into_inner().try_into()?;
+        Ok(name_response(
+            commands::control_trial(&self.context, request).await?,
+        ))
+    }
+
+    async fn fork(&self, request: Request<pb::ForkRequest>) -> Result<Response<pb::Named>, Status> {
+        let request = request.into_inner().try_into()?;
+        Ok(name_response(commands::fork(&self.context, request).await?))
+    }
+
+    async fn ask(
+        &self,
+        request: Request<pb::AskRequest>,
+    ) -> Result<Response<pb::Document>, Status> {
+        let request = request.into_inner().try_into()?;
+        json_response(&asks::ask(&self.context, request).await?)
+    }
+
+    async fn tell(
+        &self,
+        request: Request<pb::TellRequest>,
+    ) -> Result<Response<pb::Document>, Status> {
+        let request = request.into_inner().try_into()?;
+        json_response(&asks::tell(&self.context, request).await?)
+    }
+
+    async fn add_dataset(
+        &self,
+        request: Request<pb::AddDatasetRequest>,
+    ) -> Result<Response<pb::AddDatasetReply>, Status> {
+        let request = request.into_inner().try_into()?;
+        let (version, changed) = commands::add_dataset(&self.context, request).await?;
+        Ok(Response::new(pb::AddDatasetReply {
+            version: version.0.to_vec().into(),
+            changed,
+        }))
+    }
+
+    async fn add_artifact(
+        &self,
+        request: Request<pb::AddArtifactRequest>,
+    ) -> Result<Response<pb::Named>, Status> {
+        let request = request.into_inner().try_into()?;
+        Ok(name_response(
+            commands::add_artifact(&self.context, request).await?,
+        ))
+    }
+
+    async fn delete_checkpoint(
+        &self,
+        request: Request<pb::DeleteCheckpointRequest>,
+    ) -> Result<Response<pb::Named>, Status> {
+        let request = request.into_inner().try_into()?;
+        Ok(name_response(
+            commands::delete_checkpoint(&self.context, request).await?,
+        ))
+    }
+
+    async fn admit(
+        &self,
+        request: Request<pb::AdmitRequest>,
+    ) -> Result<Response<pb::Named>, Status> {
+        let request = request.into_inner().try_into()?;
+        Ok(name_response(
+            commands::set_admission(&self.context, request).await?,
+        ))
+    }
+
+    async fn get(
+        &self,
+        request: Request<pb::GetRequest>,
+    ) -> Result<Response<pb::Document>, Status> {
+        let path = request.into_inner().path;
+        let document = documents::get(&self.context, &path).await?;
+        Ok(Response::new(document.into()))
+    }
+
+    type ReadStream = Pin<Box<dyn Stream<Item = Result<pb::Document, Status>> + Send>>;
+
+    async fn read(
+        &self,
+        request: Request<pb::GetRequest>,
+    ) -> Result<Response<Self::ReadStream>, Status> {
+        let path = request.into_inner().path;
+        let pieces = Pieces::open(&self.context, &path).await?;
+        let revision = pieces.revision;
+        let message = move |piece: Result<Bytes, DocumentError>| {
+            let document = piece.map(|json| pb::Document { json, revision });
+            document.map_err(Status::from)
+        };
+        Ok(Response::new(Box::pin(pieces.stream().map(message))))
+    }
+
+    type WatchStream = ReceiverStream<Result<pb::Document, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<pb::GetRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let path = request.into_inner().path;
+        let first = documents::get(&self.context, &path).await?;
+        let (documents, stream) = mpsc::channel(1);
+        tokio::spawn(send_changes(self.context.clone(), path, first, documents));
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+}
+
+/// Sends a document whenever it has changed. Ends when the client disconnects, the document no longer exists, or the coordinator stops.
+async fn send_changes(
+    context: Context,
+    path: String,
+    first: Document,
+    documents: mpsc::Sender<Result<pb::Document, Status>>,
+) {
+    let (mut applied, mut reported) = (context.app.changes(), context.tracker.changes());
+    let mut sent = first.json.clone();
+    let mut pause = WATCH_PAUSE_MIN;
+    let mut next = Some(Ok(first.into()));
+    loop {
+        if let Some(message) = next.take() {
+            let failed = message.is_err();
+            // Waits for slow clients. They skip versions that have been replaced meanwhile.
+            if documents.send(message).await.is_err() || failed {
+                return;
+            }
+        }
+        tokio::select! {
+            () = documents.closed() => return,
+            () = context.stop.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+        tokio::select! {
+            () = documents.closed() => return,
+            () = context.stop.cancelled() => return,
+            changed = applied.changed() => if changed.is_err() { return },
+            changed = reported.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(WATCH_PAUSE_MAX) => {}
+        }
+        let start = Instant::now();
+        match documents::get(&context, &path).await {
+            Ok(document) if document.json != sent => {
+                sent = document.json.clone();
+                next = Some(Ok(document.into()));
+            }
+            Ok(_) => {}
+            Err(error) => next = Some(Err(error.into())),
+        }
+        pause = WATCH_PAUSE_MIN.max(start.elapsed() * WATCH_PAUSE_FACTOR);
+    }
+}

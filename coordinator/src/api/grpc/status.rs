@@ -1,0 +1,69 @@
+//! Converts errors to gRPC statuses. Clients derive their exit code from the status.
+
+use bonfire_domain::effect::Refusal;
+use tonic::Status;
+
+use crate::api::commands::CommandError;
+use crate::api::documents::DocumentError;
+use crate::app::AppError;
+
+impl From<AppError> for Status {
+    fn from(error: AppError) -> Status {
+        let text = error.to_string();
+        match error {
+            AppError::Refused(refusal) => match refusal {
+                Refusal::NoSuchSweep
+                | Refusal::NoSuchTrial
+                | Refusal::NoSuchWorker
+                | Refusal::NoSuchCheckpoint { .. }
+                | Refusal::NoSuchDataset { .. } => Status::not_found(text),
+                Refusal::NameTaken { .. } => Status::already_exists(text),
+                Refusal::SpecUnreadable { .. }
+                | Refusal::ManifestUnreadable { .. }
+                | Refusal::InvalidArtifactName { .. }
+                | Refusal::NotExternal
+                | Refusal::NoFork { .. }
+                | Refusal::NoSuchMetric { .. }
+                | Refusal::NoSuchSource { .. }
+                | Refusal::NoSource { .. }
+                | Refusal::MetricMissing { .. }
+                | Refusal::NotFinite => Status::invalid_argument(text),
+                Refusal::BeingDeleted { .. } => Status::resource_exhausted(text),
+                _ => Status::failed_precondition(text),
+            },
+            AppError::Busy | AppError::DiskFull | AppError::SamplerBusy => {
+                Status::resource_exhausted(text)
+            }
+            // Not a status that clients repeat, because the command may still be applied.
+            AppError::Queued => Status::internal(text),
+            AppError::TooLarge(_) => Status::invalid_argument(text),
+            AppError::NotLeader | AppError::Stopping => Status::unavailable(text),
+        }
+    }
+}
+
+impl From<CommandError> for Status {
+    fn from(error: CommandError) -> Status {
+        let text = error.to_string();
+        match error {
+            CommandError::App(error) => error.into(),
+            CommandError::Select(error) if !error.is_wrong_request() => Status::not_found(text),
+            CommandError::Select(_) | CommandError::InvalidRequest(_) => {
+                Status::invalid_argument(text)
+            }
+            CommandError::MissingBlobs { .. } => Status::failed_precondition(text),
+            CommandError::Store(_) => Status::resource_exhausted(text),
+        }
+    }
+}
+
+impl From<DocumentError> for Status {
+    fn from(error: DocumentError) -> Status {
+        match error {
+            DocumentError::NotFound(text) => Status::not_found(text),
+            DocumentError::InvalidRequest(text) => Status::invalid_argument(text),
+            DocumentError::Failed(text) => Status::internal(text),
+            DocumentError::App(error) => error.into(),
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! The gRPC service `Worker`: control streams, report streams and manifests.
+
+mod blobs;
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use bonfire_domain::job::JOB_LABEL;
+use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
+use bonfire_domain::order::{Order, WorkerEvent};
+use bonfire_domain::{Digest, WallMs, WorkerId, leader};
+use bonfire_proto::pb;
+use bonfire_proto::pb::worker_server::Worker;
+use bonfire_proto::wire::{Ack, REPORT_BYTES_MAX};
+use bonfire_proto::{FromWorker, ToWorker, Welcome, WireError};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::{Request, Response, Status, Streaming};
+
+use self::blobs::{Numbered, blobs_of, separate_incomplete};
+use crate::access::tokens::jobs::job_of;
+use crate::api::auth;
+use crate::api::context::Context;
+use crate::app::{AppError, Input, Stream, View};
+
+/// Timeout for the first message of a control stream.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+/// While blobs are checked, the main loop is told at this interval that the worker is connected.
+const ALIVE_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum number of batches of a report stream that wait for their acknowledgement.
+const UNACKNOWLEDGED_MAX: usize = 16;
+
+pub(super) struct WorkerService {
+    context: Context,
+    /// The number for the next control stream.
+    next_stream: AtomicU64,
+}
+
+impl WorkerService {
+    pub(super) fn new(context: Context) -> WorkerService {
+        WorkerService {
+            context,
+            next_stream: AtomicU64::new(0),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Worker for WorkerService {
+    type SessionStream = Orders;
+
+    async fn session(
+        &self,
+        request: Request<Streaming<pb::FromWorker>>,
+    ) -> Result<Response<Self::SessionStream>, Status> {
+        let mut inbound = request.into_inner();
+        let first = tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await;
+        let first = first
+            .map_err(|_| Status::deadline_exceeded("the worker did not send hello in time"))??;
+        let first = FromWorker::try_from(first.ok_or_else(|| WireError::missing("hello"))?)?;
+        let FromWorker::Hello { info, status } = first else {
+            return Err(WireError::new("message", "the first message must be hello").into());
+        };
+        if let Some(job) = auth::caller().as_deref().and_then(job_of)
+            && info.labels.get(JOB_LABEL).is_none_or(|label| label != job)
+        {
+            let text = format!("this token is only for the worker of the job {job}");
+            return Err(Status::permission_denied(text));
+        }
+        let number = self.next_stream.fetch_add(1, Ordering::Relaxed);
+        let (orders, queue) = mpsc::channel(self.context.limits.orders_max + 2);
+        let replaced = CancellationToken::new();
+        let session = Session {
+            context: self.context.clone(),
+            worker: info.worker,
+            number,
+            orders: orders.clone(),
+            replaced: replaced.clone(),
+        };
+        // Always the first message on the stream, because the queue is empty.
+        let _ = orders.try_send(ToWorker::Welcome(Welcome {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            report_points_max: REPORT_POINTS_MAX as u32,
+            report_bytes_max: REPORT_BYTES_MAX as u64,
+        }));
+        let stream = Stream {
+            number,
+            orders,
+            replaced,
+        };
+        self.context
+            .app
+            .send(Input::Connected {
+                info,
+                status,
+                stream,
+            })
+            .await?;
+        tokio::spawn(session.receive(inbound));
+        let stop = Box::pin(self.context.stop.clone().cancelled_owned());
+        Ok(Response::new(Orders {
+            queue,
+            stop: Some(stop),
+        }))
+    }
+
+    type ReportStream = ReceiverStream<Result<pb::ReportAck, Status>>;
+
+    async fn report(
+        &self,
+        request: Request<Streaming<pb::ReportBatch>>,
+    ) -> Result<Response<Self::ReportStream>, Status> {
+        let (responses, response_stream) = mpsc::channel(UNACKNOWLEDGED_MAX);
+        let (pending, acks) = mpsc::channel(UNACKNOWLEDGED_MAX);
+        tokio::spawn(acknowledge(acks, responses.clone()));
+        tokio::spawn(receive_reports(
+            self.context.clone(),
+            request.into_inner(),
+            pending,
+            responses,
+        ));
+        Ok(Response::new(ReceiverStream::new(response_stream)))
+    }
+
+    async fn fetch_prepared(
+        &self,
+        request: Request<pb::DigestRequest>,
+    ) -> Result<Response<pb::Document>, Status> {
+        let key = digest(&request.into_inner())?;
+        let read = self.context.app.read(move |view| {
+            let manifest = view.cluster.library().prepared(key);
+            document(view, manifest.unwrap_or_default())
+        });
+        Ok(read.await?)
+    }
+
+    async fn fetch_dataset(
+        &self,
+        request: Request<pb::DigestRequest>,
+    ) -> Result<Response<pb::Document>, Status> {
+        let version = digest(&request.into_inner())?;
+        let read = self.context.app.read(move |view| {
+            let manifest = view.cluster.library().version_text(version)?;
+            Some(document(view, manifest))
+        });
+        let found = read.await?;
+        found.ok_or_else(|| Status::not_found(format!("no dataset version {}", version.short())))
+    }
+
+    async fn find_unused(
+        &self,
+        request: Request<pb::Digests>,
+    ) -> Result<Response<pb::Digests>, Status> {
+        let blobs = Vec::<Digest>::try_from(request.into_inner())?;
+        // Nothing refers to these blobs yet, but they may be about to be used. So workers only ask about blobs that they have not used for
+        // a while.
+        let read = self.context.app.read(move |view| {
+            let references = view.cluster.library().blobs();
+            let is_unused = |blob: &Digest| !references.is_referenced(blob);
+            blobs.into_iter().filter(is_unused).collect::<Vec<Digest>>()
+        });
+        let unused = read.await?;
+        Ok(Response::new(unused.into()))
+    }
+}
+
+fn document(view: &View<'_>, manifest: &str) -> Response<pb::Document> {
+    Response::new(pb::Document {
+        json: manifest.to_owned().into(),
+        revision: view.cluster.applied().0,
+    })
+}
+
+fn digest(request: &pb::DigestRequest) -> Result<Digest, Status> {
+    let bytes: Result<[u8; 32], _> = request.digest.as_ref().try_into();
+    bytes
+        .map(Digest)
+        .map_err(|_| WireError::new("digest", "must have 32 bytes").into())
+}
+
+/// The stream of messages to a worker. Ends with a farewell when the coordinator stops or no longer leads.
+pub(super) struct Orders {
+    queue: mpsc::Receiver<ToWorker>,
+    /// Completes when the stream must end. `None` after the farewell.
+    stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+}
+
+impl tokio_stream::Stream for Orders {
+    type Item = Result<pb::ToWorker, Status>;
+
+    fn poll_next(
+        mut self: Pin<&mut Self>,
+        cx: &mut std::task::Context<'_>,
+    ) -> Poll<Option<Self::Item>> {
+        let Orders { queue, stop } = &mut *self;
+        let Some(stopped) = stop else {
+            return Poll::Ready(None);
+        };
+        if let Poll::Ready(order) = queue.poll_recv(cx) {
+            return Poll::Ready(order.map(|order| Ok(order.into())));
+        }
+        ready!(stopped.as_mut().poll(cx));
+        *stop = None;
+        let reason = AppError::Stopping.to_string();
+        Poll::Ready(Some(Ok(ToWorker::Farewell { reason }.into())))
+    }
+}
+
+/// Handles the messages on a control stream.
+struct Session {
+    context: Context,
+    worker: WorkerId,
+    /// Distinguishes the stream from earlier streams of the same worker.
+    number: u64,
+    orders: mpsc::Sender<ToWorker>,
+    /// Cancelled when the worker opens a newer stream.
+    replaced: CancellationToken,
+}
+
+impl Session {
+    /// Receives messages until the stream ends. Must not stop reading before, because an unread stream blocks other streams of the
+    /// connection.
+    async fn receive(self, mut inbound: Streaming<pb::FromWorker>) {
+        let worker = self.worker;
+        loop {
+            let next = tokio::select! {
+                next = inbound.message() => next,
+                // The worker has closed its receiving side. Its client does not end the sending side by itself.
+                () = self.orders.closed() => break,
+                () = self.replaced.cancelled() => return,
+                () = self.context.stop.cancelled() => return,
+            };
+            let message = match next {
+                Ok(Some(message)) => message,
+                Ok(None) => break,
+                Err(status) => {
+                    tracing::debug!(worker = %self.worker, code = ?status.code(), "a control stream was lost");
+                    break;
+                }
+            };
+            match FromWorker::try_from(message) {
+                Ok(FromWorker::Heartbeat(status)) => {
+                    self.pass_on(leader::Input::Heartbeat { worker, status });
+                }
+                Ok(FromWorker::Events(events)) => {
+                    let check = async {
+                        let guard = self.context.blob_checks.begin().await;
+                        (guard, self.check_blobs(events).await)
+                    };
+                    let (_guard, events) = self.keep_alive_during(check).await;
+                    self.pass_on(leader::Input::Events { worker, events });
+                }
+                Ok(FromWorker::Stacks(reply)) => self.context.stack_requests.answer(worker, reply),
+                Ok(FromWorker::Goodbye) => break,
+                Ok(FromWorker::Hello { .. }) => {
+                    tracing::warn!(worker = %self.worker, "ignoring a second hello on a control stream")
+                }
+                Err(error) => {
+                    tracing::warn!(worker = %self.worker, %error, "closing a control stream because of an invalid message");
+                    break;
+                }
+            }
+        }
+        let closed = self.input(leader::Input::Disconnected { worker });
+        // Fails only while the coordinator stops.
+        let _ = self.context.app.send(closed).await;
+    }
+
+    fn input(&self, message: leader::Input) -> Input {
+        Input::WorkerMessage {
+            worker: self.worker,
+            stream: self.number,
+            message,
+        }
+    }
+
+    /// Passes a message to the main loop, or drops it if the loop is too busy. That is safe: heartbeats are regular, and workers repeat
+    /// events until they are acknowledged.
+    fn pass_on(&self, message: leader::Input) {
+        if let Err(error) = self.context.app.try_send(self.input(message)) {
+            tracing::debug!(worker = %self.worker, %error, "a message of a worker was dropped");
+        }
+    }
+
+    /// Waits for `check`, which may read huge checkpoints. Meanwhile, heartbeats are not received, but the worker must not count as lost.
+    async fn keep_alive_during<T>(&self, check: impl Future<Output = T>) -> T {
+        let mut check = std::pin::pin!(check);
+        loop {
+            if let Ok(result) = tokio::time::timeout(ALIVE_PAUSE, &mut check).await {
+                return result;
+            }
+            if !self.orders.is_closed() {
+                let (worker, events) = (self.worker, Vec::new());
+                self.pass_on(leader::Input::Events { worker, events });
+            }
+        }
+    }
+
+    /// Checks the blobs to which events refer. Events about checkpoints with missing blobs are removed: the worker is told to upload the
+    /// blobs again, and repeats the event later. Events about prepared data with missing blobs remain, but without the manifest: they are
+    /// acknowledged, and the data will be prepared again. Kept files without a blob are left out.
+    ///
+    /// While the store is away, all events with blobs are removed. The worker repeats them.
+    async fn check_blobs(&self, mut events: Vec<Numbered>) -> Vec<Numbered> {
+        let has_blobs = |(_, event): &Numbered| {
+            matches!(
+                event,
+                WorkerEvent::Checkpointed { .. }
+                    | WorkerEvent::Prepared { .. }
+                    | WorkerEvent::Kept { .. }
+            )
+        };
+        if !events.iter().any(has_blobs) {
+            return events;
+        }
+        let blobs = events.iter().filter_map(|(_, event)| blobs_of(event));
+        let blobs = blobs.flatten().collect();
+        let Ok(mut missing) = self.context.missing_blobs(blobs).await else {
+            events.retain(|event| !has_blobs(event));
+            return events;
+        };
+        missing.sort_unstable();
+        let (complete, incomplete) = separate_incomplete(events, &missing);
+        for (id, chunks) in incomplete {
+            tracing::info!(worker = %self.worker, chunks = chunks.len(), "blobs of a checkpoint are missing");
+            let order = Order::UploadAgain { id, chunks };
+            let _ = self.orders.try_send(ToWorker::Order(order));
+        }
+        complete
+    }
+}
+
+/// The acknowledgement of a batch, and a signal that the batch is stored. `None` for batches that are ignored.
+type Pending = (Ack, Option<oneshot::Receiver<()>>);
+
+/// Passes batches to the tracker. Stops reading while too many of them wait, which only affects this connection.
+async fn receive_reports(
+    context: Context,
+    mut inbound: Streaming<pb::ReportBatch>,
+    pending: mpsc::Sender<Pending>,
+    responses: mpsc::Sender<Result<pb::ReportAck, Status>>,
+) {
+    let end = loop {
+        let next = tokio::select! {
+            next = inbound.message() => next,
+            () = responses.closed() => return,
+            () = context.stop.cancelled() => break Status::from(AppError::Stopping),
+        };
+        let Ok(Some(message)) = next else { return };
+        let sent = WallMs(message.sent_ms);
+        let mut batch = match ReportBatch::try_from(message) {
+            Ok(batch) => batch,
+            Err(error) => break error.into(),
+        };
+        // Older workers do not send their time.
+        if sent != WallMs(0) {
+            batch.correct_times(sent, context.clock.wall());
+        }
+        let ack = Ack {
+            trial: batch.trial,
+            attempt: batch.attempt,
+            sequence: batch.sequence,
+        };
+        let durable = match is_current(&context, &batch).await {
+            Ok(true) => match context.tracker.report(batch).await {
+                Ok(durable) => Some(durable),
+                Err(error) => break Status::unavailable(error.to_string()),
+            },
+            // A batch of an outdated attempt is ignored. It is acknowledged, so that the worker does not repeat it.
+            Ok(false) => {
+                context.metrics.report_batches_fenced.inc();
+                None
+            }
+            Err(status) => break status,
+        };
+        if pending.send((ack, durable)).await.is_err() {
+            return;
+        }
+    };
+    let _ = responses.send(Err(end)).await;
+}
+
+/// Whether the batch belongs to the current attempt of the trial.
+async fn is_current(context: &Context, batch: &ReportBatch) -> Result<bool, Status> {
+    let trial = batch.trial;
+    let attempts = context.app.attempts();
+    let latest = match attempts.latest(trial) {
+        Some(latest) => Some(latest),
+        None => {
+            let read = context
+                .app
+                .read(move |view| view.cluster.trial(trial).map(|t| t.attempt));
+            let latest = read.await?;
+            if let Some(latest) = latest {
+                attempts.set_started(trial, latest);
+            }
+            latest
+        }
+    };
+    Ok(latest == Some(batch.attempt.without_member()))
+}
+
+/// Sends acknowledgements in the order of the batches. If a batch cannot be stored, the stream ends, and the worker sends the batch again
+/// on a new stream.
+async fn acknowledge(
+    mut pending: mpsc::Receiver<Pending>,
+    responses: mpsc::Sender<Result<pb::ReportAck, Status>>,
+) {
+    while let Some((ack, durable)) = pending.recv().await {
+        let is_durable = match durable {
+            None => true,
+            Some(durable) => durable.await.is_ok(),
+        };
+        let message = if is_durable {
+            Ok(ack.into())
+        } else {
+            Err(Status::resource_exhausted(
+                "the coordinator's disk is full: send the metrics again",
+            ))
+        };
+        if responses.send(message).await.is_err() || !is_durable {
+            return;
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Addresses of notifications in deployments and submitted specs. Documents show a placeholder instead. Clients may send a document or spec
+//! back with its placeholder, which then stands for the stored address.
+
+use bonfire_domain::spec::{
+    hidden_address, is_hidden_address, notify_address, with_notify_address,
+};
+use bonfire_records::Deployment;
+use serde_json::Value;
+
+use crate::api::context::Context;
+
+/// A placeholder for which this fleet has no address.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "notify.url: {0} only stands for an address, which this fleet does not know: write the address itself"
+)]
+pub(crate) struct UnknownAddress(String);
+
+/// Replaces the addresses in a deployment by placeholders.
+pub(crate) fn hide(deployment: &mut Deployment) {
+    replace(deployment, hidden_address);
+}
+
+/// Replaces the placeholders in a deployment by their addresses.
+pub(crate) async fn restore(
+    context: &Context,
+    deployment: &mut Deployment,
+) -> Result<(), UnknownAddress> {
+    for shown in addresses(deployment) {
+        let address = find(context, &shown).await?;
+        replace(deployment, |old| match old == shown {
+            true => address.clone(),
+            false => old.to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// Replaces the placeholder in a canonical spec by its address.
+pub(crate) async fn restore_in_spec(
+    context: &Context,
+    spec: &str,
+) -> Result<String, UnknownAddress> {
+    let shown = notify_address(spec);
+    Ok(with_notify_address(spec, &find(context, &shown).await?))
+}
+
+/// The address for which a text stands. Texts that are not placeholders stand for themselves.
+async fn find(context: &Context, shown: &str) -> Result<String, UnknownAddress> {
+    if !is_hidden_address(shown) {
+        return Ok(shown.to_owned());
+    }
+    let deployments = context.runs.read(bonfire_records::deployments).await;
+    let mut known: Vec<String> = deployments.iter().flatten().flat_map(addresses).collect();
+    let cluster = context.app.snapshot().await;
+    let sweeps = cluster.iter().flat_map(|cluster| cluster.sweeps());
+    known.extend(sweeps.map(|sweep| sweep.spec.tracking.notify.url.clone()));
+    let is_meant = |url: &String| url != shown && hidden_address(url) == shown;
+    let found = known.into_iter().find(is_meant);
+    found.ok_or_else(|| UnknownAddress(shown.to_owned()))
+}
+
+/// The address for alerts, and that in the spec for retraining.
+fn addresses(deployment: &Deployment) -> Vec<String> {
+    let mut found = Vec::new();
+    replace(&mut deployment.clone(), |address| {
+        found.push(address.to_owned());
+        address.to_owned()
+    });
+    found
+}
+
+fn replace(deployment: &mut Deployment, mut new: impl FnMut(&str) -> String) {
+    if let Some(Value::String(url)) = deployment.spec.pointer_mut("/monitor/notify/url") {
+        *url = new(url);
+    }
+    let retrain = deployment.retrain.as_mut();
+    if let Some(Value::String(spec)) = retrain.and_then(|retrain| retrain.get_mut("spec")) {
+        *spec = with_notify_address(spec, &new(&notify_address(spec)));
+    }
+}

@@ -1,0 +1,160 @@
+//! `DELETE /v1/datasets/NAME[@VERSION]` and `DELETE /v1/features/NAME`: deletes what nothing uses, or names the users.
+
+mod users;
+
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete, get};
+use axum::{Json, Router};
+use bonfire_domain::Digest;
+use bonfire_domain::command::Command;
+use bonfire_domain::select::{self, SelectError};
+use bonfire_records::{self as runs, DataWrite, RunsError, Write};
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::asks::status_code;
+use super::{HttpError, document, error_response};
+use crate::api::commands::CommandError;
+use crate::api::context::Context;
+use crate::app::AppError;
+use crate::blobs::store::{FaultKind, StoreFault};
+use users::{Deletion, User};
+
+/// Maximum number of users in the text of a refusal.
+const NAMED_MAX: usize = 20;
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/datasets/{name}", get(document).delete(delete_dataset))
+        .route("/v1/features/{view}", delete(delete_view))
+}
+
+#[derive(Debug, thiserror::Error)]
+enum DeleteError {
+    #[error(transparent)]
+    App(#[from] AppError),
+    #[error(transparent)]
+    Select(#[from] SelectError),
+    #[error(transparent)]
+    Runs(#[from] RunsError),
+    #[error(transparent)]
+    Store(#[from] StoreFault),
+    #[error("{selector} is not deleted, because it is used by {}", describe(users))]
+    InUse { selector: String, users: Vec<User> },
+}
+
+fn describe(users: &[User]) -> String {
+    let named = users.iter().take(NAMED_MAX);
+    let mut named: Vec<String> = named.map(ToString::to_string).collect();
+    if users.len() > NAMED_MAX {
+        named.push(format!("and {} more", users.len() - NAMED_MAX));
+    }
+    named.join(", ")
+}
+
+impl IntoResponse for DeleteError {
+    fn into_response(self) -> Response {
+        let text = self.to_string();
+        let error: CommandError = match self {
+            DeleteError::App(error) => error.into(),
+            DeleteError::Select(error) => error.into(),
+            DeleteError::Store(error) => error.into(),
+            DeleteError::Runs(error) => return HttpError(error).into_response(),
+            DeleteError::InUse { users, .. } => {
+                let body = json!({ "error": text, "message": text, "used_by": users });
+                return (StatusCode::CONFLICT, Json(body)).into_response();
+            }
+        };
+        error_response(status_code(&error), text)
+    }
+}
+
+async fn delete_view(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+) -> Result<Json<Value>, DeleteError> {
+    let views = context.runs.read(runs::feature_views).await?;
+    if views.get(&name).is_none() {
+        let (kind, text) = ("feature view", name);
+        return Err(SelectError::None { kind, text }.into());
+    }
+    delete_dataset(State(context), Path(name)).await
+}
+
+/// The name must be complete, so that a typing error deletes nothing.
+async fn delete_dataset(
+    State(context): State<Context>,
+    Path(selector): Path<String>,
+) -> Result<Json<Value>, DeleteError> {
+    let (name, prefix) = match selector.split_once('@') {
+        Some((name, prefix)) => (name, Some(prefix)),
+        None => (selector.as_str(), None),
+    };
+    let cluster = context.app.snapshot().await?;
+    let sources = context.runs.read(runs::sources).await?;
+    let all = cluster.library().datasets().get(name);
+    // An interrupted import or deletion may have left only the source.
+    if all.is_none() && !sources.contains_key(name) {
+        let (kind, text) = ("dataset", name.to_owned());
+        return Err(SelectError::None { kind, text }.into());
+    }
+    let all = all.map_or(&[][..], Vec::as_slice);
+    let versions = match prefix {
+        Some(prefix) => {
+            let hexes: Vec<String> = all.iter().map(Digest::hex).collect();
+            let hex = select::choose("dataset version", prefix, hexes.iter().map(String::as_str))?;
+            Digest::parse(hex).into_iter().collect()
+        }
+        None => all.to_vec(),
+    };
+    let deletion = Deletion {
+        name,
+        versions: &versions,
+        is_whole: versions.len() == all.len(),
+    };
+    let deployments = context.runs.read(runs::deployments).await?;
+    let mut users = deletion.users(&cluster, &sources, &deployments);
+    let source = sources.get(name);
+    if deletion.is_whole && source.is_some_and(|source| source["view"].is_object()) {
+        users.extend(models_joining(&context, name.to_owned()).await?);
+    }
+    if !users.is_empty() {
+        return Err(DeleteError::InUse { selector, users });
+    }
+    let command = Command::DeleteDataset {
+        name: name.to_owned(),
+        versions: versions.clone(),
+    };
+    context.app.propose(command).await?;
+    if deletion.is_whole && source.is_some() {
+        let write = Write::Data(DataWrite::Delete(name.to_owned()));
+        context.runs.write(write).await?;
+    }
+    let versions: Vec<String> = versions.iter().map(Digest::hex).collect();
+    Ok(Json(
+        json!({ "name": name, "versions": versions, "deleted": true }),
+    ))
+}
+
+/// The versions of registered models that look up features in a view.
+async fn models_joining(context: &Context, view: String) -> Result<Vec<User>, DeleteError> {
+    let descriptions = context.runs.read(runs::descriptions).await?;
+    let mut users = Vec::new();
+    for (model, digest) in descriptions {
+        let Some(digest) = Digest::parse(&digest) else {
+            continue;
+        };
+        let json = match context.read_run_file(digest).await {
+            Ok(json) => json,
+            // A model whose description is damaged cannot be served either.
+            Err(fault) if fault.kind == FaultKind::Damaged => continue,
+            Err(fault) => return Err(fault.into()),
+        };
+        let description: Value = serde_json::from_slice(&json).unwrap_or_default();
+        if users::joins(&description["spec"], &view) {
+            users.push(User::Model(model));
+        }
+    }
+    Ok(users)
+}

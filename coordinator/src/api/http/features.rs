@@ -1,0 +1,69 @@
+//! `/v1/features`: the feature views, and the newest feature values of entities.
+
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::routing::{get, put};
+use axum::{Json, Router};
+use bonfire_records::{self as runs, Code, DataWrite, FeaturesWrite, Refusal, RunsError, Write};
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::HttpError;
+use crate::api::context::Context;
+
+const BODY_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of entities in a request, multiplied by the number of views.
+const FEATURES_MAX: usize = 100_000;
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/features", get(list).post(find))
+        .route("/v1/features/{view}", put(publish))
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+}
+
+async fn list(State(context): State<Context>) -> Result<Json<Value>, HttpError> {
+    Ok(Json(context.runs.read(runs::feature_views).await?))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FeatureQuery {
+    views: Vec<String>,
+    /// The keys of the entities: texts or numbers.
+    entities: Vec<Value>,
+}
+
+/// The body is read as JSON, whatever the content type of the request is.
+async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<Value>, HttpError> {
+    let query: FeatureQuery = serde_json::from_slice(&body).map_err(|e| {
+        invalid(format!(
+            "the body must have \"views\" and \"entities\": {e}"
+        ))
+    })?;
+    if query.views.len().saturating_mul(query.entities.len()) > FEATURES_MAX {
+        return Err(invalid(format!(
+            "too many features: entities times views must be at most {FEATURES_MAX}"
+        )));
+    }
+    let now = context.milliseconds() as f64 / 1e3;
+    let found = context
+        .runs
+        .read(move |db| runs::features(db, &query.views, &query.entities, now));
+    Ok(Json(json!({ "rows": found.await? })))
+}
+
+fn invalid(message: String) -> HttpError {
+    let code = Code::Invalid;
+    RunsError::from(Refusal { code, message }).into()
+}
+
+async fn publish(
+    State(context): State<Context>,
+    Path(view): Path<String>,
+    Json(write): Json<FeaturesWrite>,
+) -> Result<Json<Value>, HttpError> {
+    let write = Write::Data(DataWrite::Features(FeaturesWrite { view, ..write }));
+    context.runs.write(write).await?;
+    Ok(Json(json!({})))
+}

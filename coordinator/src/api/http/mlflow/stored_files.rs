@@ -1,0 +1,47 @@
+//! Files of runs in a store. MLflow's client knows no signed addresses here, so their bytes pass through the coordinator.
+
+use axum::body::Body;
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use tokio::io::{AsyncSeekExt, AsyncWriteExt};
+
+use crate::api::context::Context;
+use crate::api::http::blobs::{Upload, next_chunk};
+use crate::api::http::stored_blobs;
+use crate::blobs::store::{Area, Store, StoreFault};
+
+/// Stores a body as a file. The inner error says why the body is not complete.
+pub(super) async fn upload(
+    context: &Context,
+    store: &Store,
+    mut body: Body,
+) -> Result<Result<BlobRef, Upload>, StoreFault> {
+    // The names of the objects contain the digest, so the file waits on the disk until that is known.
+    let file = tempfile::tempfile_in(&context.data).map_err(StoreFault::unavailable)?;
+    let (mut file, mut hash) = (tokio::fs::File::from_std(file), blake3::Hasher::new());
+    loop {
+        let chunk = match next_chunk(&mut body).await {
+            Ok(chunk) => chunk,
+            Err(Upload::Complete) => break,
+            Err(end) => return Ok(Err(end)),
+        };
+        if hash.update(&chunk).count() > context.limits.blob_bytes_max {
+            return Ok(Err(Upload::TooLarge));
+        }
+        let written = file.write_all(&chunk).await;
+        written.map_err(StoreFault::unavailable)?;
+    }
+    file.flush().await.map_err(StoreFault::unavailable)?;
+    file.rewind().await.map_err(StoreFault::unavailable)?;
+    let blob = BlobRef {
+        digest: Digest(*hash.finalize().as_bytes()),
+        bytes: hash.count(),
+    };
+    let stored = store.put_file(Area::Files, blob, file).await;
+    stored.inspect_err(|fault| store.report(&fault.to_string()))?;
+    Ok(Ok(blob))
+}
+
+pub(super) async fn download(store: &Store, digest: Digest) -> Result<Body, StoreFault> {
+    stored_blobs::body(store.read_file(digest).await?).await
+}

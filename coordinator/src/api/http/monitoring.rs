@@ -1,0 +1,269 @@
+//! `GET` and `POST /v1/monitoring/MODEL`: statistics of the data that a model gets in production, and alerts if it changes too much.
+
+use axum::extract::{Path, Query, State};
+use axum::routing::get;
+use axum::{Json, Router};
+use bonfire_domain::spec::Notify;
+use bonfire_records::{
+    self as runs, Deployment, MonitorReport, Report, RunsError, ServingWrite, Write, WriteResult,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::HttpError;
+use crate::api::context::Context;
+use crate::duties::{notify, retrain};
+
+const HOUR_MS: i64 = 3_600_000;
+const DAY_MS: i64 = 24 * HOUR_MS;
+/// There are no alerts if there were fewer rows in the last hour.
+const ALERT_ROWS_MIN: u64 = 200;
+/// Maximum number of columns that an alert lists.
+const ALERT_COLUMNS_MAX: usize = 20;
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new().route("/v1/monitoring/{model}", get(show).post(report))
+}
+
+#[derive(Deserialize)]
+struct MonitoringQuery {
+    version: Option<i64>,
+    /// Milliseconds since 1970; the default is a day ago.
+    since: Option<i64>,
+}
+
+async fn show(
+    State(context): State<Context>,
+    Path(model): Path<String>,
+    Query(query): Query<MonitoringQuery>,
+) -> Result<Json<MonitorReport>, HttpError> {
+    let since = query
+        .since
+        .unwrap_or_else(|| context.milliseconds() - DAY_MS);
+    let found = context
+        .runs
+        .read(move |db| runs::monitor_report(db, &model, query.version, since));
+    Ok(Json(found.await?))
+}
+
+async fn report(
+    State(context): State<Context>,
+    Path(model): Path<String>,
+    Json(report): Json<Report>,
+) -> Result<Json<Value>, HttpError> {
+    let time = context.milliseconds();
+    let write = ServingWrite::Report {
+        model: model.clone(),
+        report,
+        time,
+    };
+    context.runs.write(Write::Serving(write)).await?;
+    // The report is already stored. The next report checks the thresholds again.
+    if let Err(error) = check_thresholds(&context, model, time).await {
+        tracing::warn!(%error, "cannot check the thresholds of a deployment");
+    }
+    Ok(Json(json!({})))
+}
+
+/// The deployments that need an alert, each with the messages to send.
+///
+/// - `report`: the statistics of the version that a deployment serves, if there are any.
+fn find_alerts(
+    deployments: Vec<Deployment>,
+    report: impl Fn(&Deployment) -> Option<MonitorReport>,
+) -> Vec<(Deployment, Vec<Value>)> {
+    let alerts = deployments.into_iter().filter_map(|deployment| {
+        let messages = alert_messages(&deployment, &report(&deployment)?);
+        (!messages.is_empty()).then_some((deployment, messages))
+    });
+    alerts.collect()
+}
+
+/// One message for each threshold that was passed.
+fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> {
+    let monitor = &deployment.spec["monitor"];
+    let rows = found
+        .predictions
+        .as_ref()
+        .map_or(0, |predictions| predictions.rows);
+    let common = json!({
+        "deployment": deployment.name,
+        "model": found.model,
+        "version": found.version,
+        "rows": rows,
+    });
+    let message = |event: &str, limit: f64, more: Value| {
+        let mut body = json!({ "event": event, "limit": limit });
+        for part in [&common, &more] {
+            for (key, value) in part.as_object().into_iter().flatten() {
+                body[key] = value.clone();
+            }
+        }
+        body
+    };
+    let mut messages = Vec::new();
+    if let Some(limit) = monitor["drift"].as_f64()
+        && rows >= ALERT_ROWS_MIN
+        && let Some((column, psi)) = found.worst().filter(|(_, psi)| *psi > limit)
+    {
+        let more =
+            json!({ "column": column, "psi": psi, "columns": changed_columns(found, limit) });
+        messages.push(message("drift", limit, more));
+    }
+    if let (Some(limit), Some(accuracy)) = (monitor["accuracy"].as_f64(), found.accuracy)
+        && found.labelled >= ALERT_ROWS_MIN
+        && accuracy < limit
+    {
+        let more = json!({ "accuracy": accuracy, "labelled": found.labelled });
+        messages.push(message("quality", limit, more));
+    }
+    messages
+}
+
+/// The input columns whose PSI is above a limit, with what has changed. Those that have changed most come first.
+fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
+    let columns = found.columns.iter();
+    let columns = columns.filter_map(|column| Some((column, column.drift?.psi)));
+    let mut changed: Vec<_> = columns.filter(|(_, psi)| *psi > limit).collect();
+    changed.sort_by(|a, b| b.1.total_cmp(&a.1));
+    let changed = changed.into_iter().take(ALERT_COLUMNS_MAX);
+    let described = changed.map(|(column, psi)| {
+        json!({
+            "column": column.name,
+            "psi": psi,
+            "missing": column.missing,
+            "missing_before": column.missing_before,
+            "unknown": column.unknown,
+            "example": column.example,
+        })
+    });
+    described.collect()
+}
+
+/// Sends an alert for each threshold that was passed in the last hour. Also retrains the model if the deployment asks for that.
+async fn check_thresholds(context: &Context, model: String, time: i64) -> Result<(), RunsError> {
+    let found = context.runs.read(move |db| {
+        let mut watched = runs::deployments(db)?;
+        watched.retain(|deployment| {
+            deployment.model == model && deployment.spec["monitor"].is_object()
+        });
+        let is_rolling_out = runs::rollout(db, &model).is_ok_and(|rollout| rollout.is_open());
+        let report = |deployment: &Deployment| {
+            let report = |version| runs::monitor_report(db, &model, version, time - HOUR_MS).ok();
+            // The servers may run another version than the deployment's file says.
+            report(deployment.version(db).ok()?).or_else(|| report(None))
+        };
+        Ok((find_alerts(watched, report), is_rolling_out))
+    });
+    let (alerts, is_rolling_out) = found.await?;
+    for (deployment, messages) in alerts {
+        for body in messages {
+            let event = body["event"].as_str().unwrap_or_default();
+            if record(context, &deployment, event, time).await? {
+                tracing::warn!(%body, "the data or the accuracy of a model has changed too much");
+                send(&deployment, body);
+            }
+        }
+        // During a rollout, no retraining starts. If it is still needed afterwards, a later check starts it.
+        if !is_rolling_out
+            && deployment.retrain.is_some()
+            && context.retrainer.is_some()
+            && record(context, &deployment, "retrain", time).await?
+        {
+            retrain::start(context, &deployment.name);
+        }
+    }
+    Ok(())
+}
+
+/// Records an alert or the start of retraining. Returns false if the last one of this kind was too recent.
+async fn record(
+    context: &Context,
+    deployment: &Deployment,
+    kind: &str,
+    time: i64,
+) -> Result<bool, RunsError> {
+    if !deployment.may_alert(kind, time) {
+        return Ok(false);
+    }
+    let write = ServingWrite::Alert {
+        deployment: deployment.name.clone(),
+        kind: kind.to_owned(),
+        time,
+    };
+    // Checked again, because another server may have reported the same at the same time.
+    Ok(context.runs.write(Write::Serving(write)).await? != WriteResult::Nothing)
+}
+
+/// Sends an alert to the address in the file of the deployment, if there is one.
+fn send(deployment: &Deployment, body: Value) {
+    let to = &deployment.spec["monitor"]["notify"];
+    let text = |key: &str| to[key].as_str().unwrap_or_default().to_owned();
+    let notify = Notify {
+        url: text("url"),
+        secret: text("secret"),
+        on: Vec::new(),
+    };
+    if !notify.is_off()
+        && let Some(http) = notify::client()
+    {
+        tokio::spawn(notify::send(http, notify, body));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn monitored(accuracy: Option<f64>) -> MonitorReport {
+        MonitorReport {
+            model: "m".to_owned(),
+            version: 1,
+            since: 0,
+            columns: vec![],
+            predictions: None,
+            labelled: 1_000,
+            accuracy,
+            positive: None,
+            precision: None,
+            recall: None,
+            f1: None,
+            mae: None,
+            rmse: None,
+        }
+    }
+
+    /// A deployment with an alert below this accuracy.
+    fn deployment(name: &str, accuracy: f64) -> Deployment {
+        Deployment {
+            name: name.to_owned(),
+            model: "m".to_owned(),
+            spec: json!({ "monitor": { "accuracy": accuracy } }),
+            last_alerts_ms: Default::default(),
+            alert_interval_ms: DAY_MS,
+            retrain: None,
+            retraining: String::new(),
+        }
+    }
+
+    #[test]
+    fn all_deployments_of_a_model_are_checked() {
+        let deployments = vec![deployment("lenient", 0.5), deployment("strict", 0.9)];
+        let alerts = find_alerts(deployments, |_| Some(monitored(Some(0.8))));
+        let names = alerts.iter().map(|(found, _)| found.name.as_str());
+        assert_eq!(names.collect::<Vec<_>>(), ["strict"]);
+    }
+
+    #[test]
+    fn only_low_accuracy_causes_an_alert() {
+        let deployment = deployment("d", 0.9);
+        let events = |accuracy| {
+            let messages = alert_messages(&deployment, &monitored(accuracy));
+            let events = messages.iter().map(|body| body["event"].clone());
+            events.collect::<Vec<_>>()
+        };
+        assert_eq!(events(Some(0.8)), [json!("quality")]);
+        assert!(events(Some(0.95)).is_empty());
+        assert!(events(None).is_empty());
+    }
+}

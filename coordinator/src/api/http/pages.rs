@@ -1,0 +1,205 @@
+//! The web interface: its pages, which are compiled into the program, the login, and logged files.
+
+use std::sync::LazyLock;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use bonfire_domain::Digest;
+use http::{HeaderMap, StatusCode, header};
+use serde_json::json;
+use tokio_util::io::ReaderStream;
+
+use super::blobs::READ_BYTES;
+use super::stored_blobs;
+use crate::api::auth::{cookie_name, secret};
+use crate::api::context::Context;
+
+/// All of these paths return `index.html`, whose script shows the page for the path.
+const PAGE_PATHS: [&str; 12] = [
+    "/",
+    "/sweeps",
+    "/sweeps/{name}",
+    "/trials/{name}/{number}",
+    "/compare",
+    "/datasets",
+    "/datasets/{name}",
+    "/experiments",
+    "/experiments/{id}",
+    "/runs/{id}",
+    "/models",
+    "/models/{name}",
+];
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => { [$(($name, include_str!(concat!("../pages/", $name)))),*] };
+}
+const FILES: &[(&str, &str)] = &files![
+    "app.js",
+    "chart.js",
+    "compare.js",
+    "datasets.js",
+    "dom.js",
+    "experiment.js",
+    "figure.js",
+    "files.js",
+    "format.js",
+    "icon.svg",
+    "metrics.js",
+    "models.js",
+    "overview.js",
+    "parallel.js",
+    "parts.js",
+    "plot.js",
+    "requests.js",
+    "run.js",
+    "runs.js",
+    "series.js",
+    "sidebar.js",
+    "style.css",
+    "sweep.js",
+    "table.js",
+    "trial.js",
+    "uplot.css",
+    "uplot.js",
+    "uplot.LICENSE",
+];
+const INDEX_HTML: &str = include_str!("../pages/index.html");
+
+/// `index.html` names the files with this folder, which changes with their contents. So browsers can keep them, and still get new ones
+/// after an upgrade.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let contents: String = FILES.iter().map(|(_, content)| *content).collect();
+    Digest::of(contents.as_bytes()).short()
+});
+
+/// Content security policy: nothing from other sites, no inline scripts, no frames.
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; connect-src 'self'; frame-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
+/// Content security policy for logged files: no scripts, and no requests.
+const FILE_POLICY: &str =
+    "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'self'";
+/// A login is valid for 30 days.
+const LOGIN_SECONDS: u32 = 30 * 24 * 3_600;
+
+pub(super) fn routes() -> Router<Context> {
+    let pages = PAGE_PATHS
+        .iter()
+        .fold(Router::new(), |router, path| router.route(path, get(index)));
+    pages
+        .route("/pages/{*file}", get(page_file))
+        .route("/login", post(login))
+        .route("/show/{digest}/{*name}", get(show_file))
+}
+
+/// Whether a path returns a part of the web interface. These contain no data, so they need no token.
+pub(crate) fn is_page(path: &str) -> bool {
+    let folders = [
+        "/pages/",
+        "/sweeps/",
+        "/trials/",
+        "/datasets/",
+        "/experiments/",
+        "/runs/",
+        "/models/",
+    ];
+    PAGE_PATHS.contains(&path) || folders.iter().any(|folder| path.starts_with(folder))
+}
+
+fn page(content_type: &'static str, content: impl IntoResponse, may_be_kept: bool) -> Response {
+    let caching = match may_be_kept {
+        true => "max-age=31536000, immutable",
+        false => "no-cache",
+    };
+    let headers = [
+        (
+            header::CONTENT_TYPE,
+            format!("{content_type}; charset=utf-8"),
+        ),
+        (header::CONTENT_SECURITY_POLICY, PAGE_POLICY.to_owned()),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
+        (header::REFERRER_POLICY, "no-referrer".to_owned()),
+        (header::CACHE_CONTROL, caching.to_owned()),
+    ];
+    (headers, content).into_response()
+}
+
+async fn index() -> Response {
+    let html = INDEX_HTML.replace("/pages/", &format!("/pages/{}/", *VERSION));
+    page("text/html", html, false)
+}
+
+async fn page_file(Path(path): Path<String>) -> Response {
+    let (version, name) = path.split_once('/').unwrap_or(("", path.as_str()));
+    let Some((_, content)) = FILES.iter().find(|(file_name, _)| *file_name == name) else {
+        return (StatusCode::NOT_FOUND, "no such page\n").into_response();
+    };
+    let content_type = match name.rsplit('.').next() {
+        Some("js") => "text/javascript",
+        Some("css") => "text/css",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain",
+    };
+    page(content_type, *content, version == VERSION.as_str())
+}
+
+/// Stores the token of the request in a cookie that scripts and other sites cannot read.
+async fn login(State(context): State<Context>, headers: HeaderMap) -> Response {
+    let cookie_name = cookie_name(context.address.port());
+    let token = secret(&headers, &cookie_name).unwrap_or_default();
+    let token = String::from_utf8_lossy(token);
+    let secure = if context.is_encrypted { "; Secure" } else { "" };
+    let cookie = format!(
+        "{cookie_name}={token}; Path=/; Max-Age={LOGIN_SECONDS}; HttpOnly; SameSite=Strict{secure}"
+    );
+    ([(header::SET_COOKIE, cookie)], axum::Json(json!({}))).into_response()
+}
+
+/// The content type of a logged file.
+fn content_type(name: &str) -> &'static str {
+    let extension = name.rsplit('.').next().unwrap_or_default();
+    match extension.to_ascii_lowercase().as_str() {
+        "png" => "image/png",
+        "jpg" | "jpeg" => "image/jpeg",
+        "gif" => "image/gif",
+        "webp" => "image/webp",
+        "bmp" => "image/bmp",
+        "svg" => "image/svg+xml",
+        "html" | "htm" => "text/html; charset=utf-8",
+        "txt" | "csv" | "json" | "yaml" | "yml" | "md" | "log" | "py" => {
+            "text/plain; charset=utf-8"
+        }
+        _ => "application/octet-stream",
+    }
+}
+
+/// A logged file, for display in a page.
+async fn show_file(
+    State(context): State<Context>,
+    Path((digest, name)): Path<(String, String)>,
+) -> Response {
+    let body = match (Digest::parse(&digest), &context.store) {
+        (None, _) => None,
+        (Some(digest), Some(store)) => match stored_blobs::whole_body(store, digest).await {
+            Ok(body) => body,
+            Err(fault) => return stored_blobs::fault_response(store, &fault),
+        },
+        (Some(digest), None) => {
+            let stores = [&context.blobs, context.runs.files()];
+            let file = stores.iter().find_map(|store| store.file(digest).ok());
+            let stream =
+                |file| ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_BYTES);
+            file.map(stream).map(Body::from_stream)
+        }
+    };
+    let Some(body) = body else {
+        return (StatusCode::NOT_FOUND, "there is no such file\n").into_response();
+    };
+    let headers = [
+        (header::CONTENT_TYPE, content_type(&name)),
+        (header::CONTENT_SECURITY_POLICY, FILE_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    (headers, body).into_response()
+}

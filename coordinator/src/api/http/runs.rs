@@ -1,0 +1,209 @@
+//! Lists, curves and files of runs for the web interface, and the removal of deleted runs.
+
+use std::time::Duration;
+
+use axum::extract::{Path, Query, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use bonfire_records::{
+    self as runs, ExperimentRow, Garbage, Keys, LifecycleStage, LoggedFile, RunList, Search, Write,
+};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+
+use super::{HttpError, document_error, error_response};
+use crate::access::permissions::Group;
+use crate::api::auth::require;
+use crate::api::context::Context;
+use crate::api::documents::run_curves::{self, Wanted};
+use crate::blobs::janitor;
+use crate::blobs::store::kept::BackupSpace;
+
+/// Number of runs in a page, unless the request names another.
+const PAGE_RUNS: usize = 100;
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/experiments", get(experiments))
+        .route("/v1/experiments/{id}/keys", get(keys))
+        .route("/v1/runs", get(list))
+        .route("/v1/runs/{id}/files", get(files_of_run))
+        .route("/v1/logged-models/{id}/files", get(files_of_model))
+        .route("/v1/curves", get(curves))
+        .route("/v1/gc", post(remove_garbage))
+}
+
+async fn experiments(
+    State(context): State<Context>,
+) -> Result<Json<Vec<ExperimentRow>>, HttpError> {
+    context.trial_runs.update_for_reading(&context).await?;
+    Ok(Json(context.runs.read(runs::experiment_rows).await?))
+}
+
+async fn keys(
+    State(context): State<Context>,
+    Path(id): Path<i64>,
+) -> Result<Json<Keys>, HttpError> {
+    Ok(Json(context.runs.read(move |db| runs::keys(db, id)).await?))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ListQuery {
+    experiment: Option<i64>,
+    filter: String,
+    order: Option<String>,
+    offset: u32,
+    limit: Option<usize>,
+    /// Leaves out runs whose parent is listed.
+    grouped: bool,
+    deleted: bool,
+}
+
+async fn list(
+    State(context): State<Context>,
+    Query(query): Query<ListQuery>,
+) -> Result<Json<RunList>, HttpError> {
+    context.trial_runs.update_for_reading(&context).await?;
+    let (experiment, is_grouped) = (query.experiment, query.grouped);
+    let search = Search {
+        filter: query.filter,
+        order: query.order.into_iter().collect(),
+        stages: match query.deleted {
+            true => LifecycleStage::Deleted,
+            false => LifecycleStage::Active,
+        },
+        limit: Some(query.limit.unwrap_or(PAGE_RUNS)),
+        page: query.offset.to_string(),
+        ..Search::default()
+    };
+    let found = context
+        .runs
+        .read(move |db| runs::run_list(db, experiment, is_grouped, &search));
+    Ok(Json(found.await?))
+}
+
+async fn files_of_run(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<LoggedFile>>, HttpError> {
+    let found = context.runs.read(move |db| runs::files_of_run(db, &id));
+    Ok(Json(found.await?))
+}
+
+async fn files_of_model(
+    State(context): State<Context>,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<LoggedFile>>, HttpError> {
+    let found = context
+        .runs
+        .read(move |db| runs::files_in(db, runs::logged_model(db, &id)?.location()));
+    Ok(Json(found.await?))
+}
+
+/// The query has `run` or `trial`, any number of `key`, and perhaps `points`.
+async fn curves(
+    State(context): State<Context>,
+    Query(query): Query<Vec<(String, String)>>,
+) -> Response {
+    let values = |name: &str| -> Vec<String> {
+        let found = query.iter().filter(|(key, _)| key == name);
+        found.map(|(_, value)| value.clone()).collect()
+    };
+    let invalid = |text: &str| error_response(StatusCode::BAD_REQUEST, text);
+    let points = values("points").pop().map(|text| text.parse::<usize>());
+    let Ok(points) = points.transpose() else {
+        return invalid("points must be a whole number");
+    };
+    let keys = values("key");
+    let wanted = Wanted { keys, points };
+    match (values("run").pop(), values("trial").pop()) {
+        (Some(run), None) => {
+            let found = context
+                .runs
+                .read(move |db| run_curves::of_run(db, &run, &wanted));
+            found.await.map(Json).map_err(HttpError).into_response()
+        }
+        (None, Some(trial)) => {
+            let found = run_curves::of_trial(&context, trial, wanted).await;
+            found.map(Json).map_err(document_error).into_response()
+        }
+        _ => invalid("give either run=ID or trial=NAME/NUMBER"),
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct GarbageQuery {
+    older_than_seconds: u64,
+    dry_run: bool,
+    backups: bool,
+}
+
+#[derive(Serialize)]
+struct Removed {
+    #[serde(flatten)]
+    garbage: Garbage,
+    /// `None` without a store, or if it cannot be reached.
+    backups: Option<BackupSpace>,
+}
+
+async fn remove_garbage(
+    State(context): State<Context>,
+    Query(query): Query<GarbageQuery>,
+) -> Result<Json<Removed>, Response> {
+    if query.backups {
+        let allowed = require(Group::Administer, "freeing the files of backups");
+        allowed.map_err(|error| error.response(true))?;
+    }
+    let failed = |error| HttpError(error).into_response();
+    // This marks the trials of deleted sweeps as deleted.
+    let updated = context.trial_runs.update(&context, Duration::ZERO).await;
+    updated.map_err(failed)?;
+    let cluster = context.app.snapshot().await;
+    let cluster = cluster.map_err(|error| document_error(error.into()))?;
+    let sweeps: Vec<String> = cluster.sweeps().map(|sweep| sweep.name.clone()).collect();
+    let age_ms = query.older_than_seconds.saturating_mul(1_000);
+    let before = context.milliseconds().saturating_sub_unsigned(age_ms);
+    let names = sweeps.clone();
+    let uploaded = janitor::uploads_finished(&context);
+    let garbage = context.runs.read(move |db| {
+        let mut garbage = runs::garbage(db, before, &names)?;
+        let of_models = runs::unused_model_files(db, uploaded)?;
+        garbage.bytes += of_models.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        Ok(garbage)
+    });
+    let garbage = garbage.await.map_err(failed)?;
+    if !query.dry_run {
+        let uploaded_before = Some(uploaded);
+        let write = Write::RemoveGarbage {
+            before,
+            sweeps,
+            uploaded_before,
+        };
+        context.runs.write(write).await.map_err(failed)?;
+        // A newer file may belong to an upload that is not yet recorded. It is deleted later.
+        let age = context.limits.orphan_age();
+        context.runs.delete_unused_files(age).await;
+    }
+    let mut backups = None;
+    if let Some(store) = &context.store {
+        let give_up = query.backups.then(|| {
+            crate::access::tokens::system_time()
+                .0
+                .saturating_sub(age_ms)
+        });
+        match store.backup_space(&context, give_up, query.dry_run).await {
+            Ok(space) => backups = Some(space),
+            Err(fault) if query.backups => {
+                return Err(super::stored_blobs::fault_response(store, &fault));
+            }
+            Err(_) => {}
+        }
+        if backups.is_some() && !query.dry_run {
+            janitor::collect(&context).await;
+        }
+    }
+    Ok(Json(Removed { garbage, backups }))
+}

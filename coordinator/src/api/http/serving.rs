@@ -1,0 +1,321 @@
+//! `/v1/deployments`: deployed models. `/serve/NAME/...` forwards requests to one of the servers of a deployment.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::extract::rejection::BytesRejection;
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get, post};
+use axum::{Json, Router};
+use bonfire_domain::deployment::Wanted;
+use bonfire_domain::leader::Review;
+use bonfire_domain::{AttemptId, select};
+use bonfire_records::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Full};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use serde_json::{Value, json};
+
+use super::{HttpError, error_response};
+use crate::access::permissions::Group;
+use crate::api::auth::require;
+use crate::api::context::Context;
+use crate::api::hidden_addresses;
+use crate::blobs::references;
+use crate::blobs::store::Area;
+use crate::duties::deployments;
+use crate::duties::replicas::Replica;
+
+/// Maximum size of a request. The servers have the same limit.
+const BODY_BYTES_MAX: usize = 64 << 20;
+/// How long to look for a server that responds.
+const SERVER_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time before all servers are tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the response of a server. Longer than the server's own limit.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The headers of a server's response that are passed on, apart from the content type.
+const RESPONSE_HEADERS: [&str; 3] = ["allow", "retry-after", "inference-header-content-length"];
+/// The content types that are passed on. Browsers neither run them nor show them as pages.
+const RESPONSE_TYPES: [&str; 2] = ["application/json", "text/plain"];
+
+pub(crate) type Http = Client<HttpConnector, Full<Bytes>>;
+
+/// Creates a client for the servers.
+pub(crate) fn client() -> Http {
+    let mut connector = HttpConnector::new();
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    connector.set_nodelay(true);
+    Client::builder(TokioExecutor::new()).build(connector)
+}
+
+pub(super) fn routes() -> Router<Context> {
+    let forward = any(forward).layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
+    Router::new()
+        .route("/v1/deployments", get(list))
+        .route("/v1/deployments/{name}", get(show).put(put).delete(delete))
+        .route("/v1/deployments/{name}/replicas", post(register))
+        .route("/serve/{name}/{*path}", forward)
+}
+
+/// The JSON document of a deployment, with its running servers.
+async fn document(context: &Context, mut deployment: Deployment) -> Value {
+    let (name, now) = (deployment.name.clone(), context.clock.now().now.0);
+    let review = match Wanted::read(&name, &deployment.spec) {
+        Ok(wanted) => deployments::review(context, name, Some(wanted))
+            .await
+            .map_err(|e| e.to_string()),
+        Err(problem) => Err(problem),
+    };
+    let review = review.unwrap_or_else(|problem| {
+        let mut review = Review::default();
+        review.status.problem = Some(problem);
+        review
+    });
+    // Whoever has the fleet's own token can also read the data directory.
+    if require(Group::Administer, "reading addresses").is_err() {
+        hidden_addresses::hide(&mut deployment);
+    }
+    let mut document = json!(deployment);
+    document["sweep"] = json!(review.sweep);
+    document["status"] = json!(review.status);
+    document["replicas"] = json!(context.replicas.running(&deployment.name, now));
+    document
+}
+
+async fn list(State(context): State<Context>) -> Result<Json<Vec<Value>>, HttpError> {
+    let mut documents = Vec::new();
+    for one in context.runs.read(runs::deployments).await? {
+        documents.push(document(&context, one).await);
+    }
+    Ok(Json(documents))
+}
+
+async fn find(context: &Context, name: String) -> Result<Deployment, RunsError> {
+    context
+        .runs
+        .read(move |db| runs::deployment(db, &name))
+        .await
+}
+
+async fn show(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+) -> Result<Json<Value>, HttpError> {
+    let deployment = find(&context, name).await?;
+    Ok(Json(document(&context, deployment).await))
+}
+
+async fn put(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    Json(mut new): Json<Deployment>,
+) -> Result<Json<Value>, HttpError> {
+    new.name.clone_from(&name);
+    if let Err(error) = hidden_addresses::restore(&context, &mut new).await {
+        let (code, message) = (Code::Invalid, error.to_string());
+        return Err(RunsError::from(Refusal { code, message }).into());
+    }
+    let checking = context.blob_checks.begin().await;
+    check_new_blobs(&context, &new).await?;
+    let write = Write::Serving(ServingWrite::Put(new));
+    context.runs.write(write).await?;
+    drop(checking);
+    show(State(context), Path(name)).await
+}
+
+/// Refuses a deployment if files for its retraining were deleted since they were uploaded.
+async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), RunsError> {
+    let known = context.runs.read(references::uncounted).await?;
+    for digest in references::of_deployment(new) {
+        if known.contains(&digest) {
+            continue;
+        }
+        let is_there = !context.app.is_condemned(digest)
+            && match &context.store {
+                // If the store is away, nothing is deleted there either.
+                Some(store) => !matches!(store.find(Area::Blobs, digest).await, Ok(None)),
+                None => context.blobs.size(digest).is_some(),
+            };
+        if !is_there {
+            let message = format!(
+                "the file {} for retraining has just been deleted: apply the deployment again",
+                digest.short()
+            );
+            let code = Code::Invalid;
+            return Err(Refusal { code, message }.into());
+        }
+    }
+    Ok(())
+}
+
+async fn delete(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+) -> Result<Json<Value>, HttpError> {
+    let write = Write::Serving(ServingWrite::Delete(name));
+    context.runs.write(write).await?;
+    Ok(Json(json!({})))
+}
+
+/// Receives the regular report of a running server.
+async fn register(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+    Json(mut replica): Json<Replica>,
+) -> Json<Value> {
+    let label = replica.trial.clone();
+    let attempt = context.app.read_local(move |view| {
+        let trial = select::trial(view.cluster, &label).ok()?;
+        let attempt = view.cluster.trial(trial)?.attempt;
+        Some(AttemptId { trial, attempt })
+    });
+    replica.attempt = attempt.await.ok().flatten();
+    let now = context.clock.now().now.0;
+    context.replicas.update(&name, replica, now);
+    Json(json!({}))
+}
+
+/// Forwards a request to one server after the other, until one responds. This is safe, because requests change nothing.
+///
+/// Labels belong to an earlier prediction, which only the server that made it knows. The others respond with 404, so they are skipped.
+async fn forward(
+    State(context): State<Context>,
+    Path((name, _)): Path<(String, String)>,
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Result<Bytes, BytesRejection>,
+) -> Response {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    let body = match body {
+        Ok(body) => body,
+        Err(refused) => return error_response(refused.status(), refused.body_text()),
+    };
+    if let Err(error) = find(&context, name.clone()).await {
+        return HttpError::from(error).into_response();
+    }
+    // After `/serve/NAME/`, still encoded, because the name of a model may contain spaces.
+    let path = uri.path().splitn(4, '/').nth(3).unwrap_or_default();
+    let is_for_labels = path == "v1/labels";
+    let path = match uri.query() {
+        Some(query) => format!("{path}?{query}"),
+        None => path.to_owned(),
+    };
+    let start = Instant::now();
+    loop {
+        let now = context.clock.now().now.0;
+        let mut replicas = context.replicas.running(&name, now);
+        let first = NEXT.fetch_add(1, Ordering::Relaxed) % replicas.len().max(1);
+        replicas.rotate_left(first);
+        let (mut not_found, mut has_failed) = (None, false);
+        for replica in replicas {
+            let Some(request) = build_request(&replica, &method, &path, &headers, &body) else {
+                return error_response(
+                    StatusCode::BAD_REQUEST,
+                    format!("{path:?} is not a valid path"),
+                );
+            };
+            match tokio::time::timeout(RESPONSE_TIMEOUT, send(&context.http, request)).await {
+                Ok(Ok(response)) if is_for_labels && response.status() == StatusCode::NOT_FOUND => {
+                    not_found = Some(response);
+                }
+                Ok(Ok(response)) => return response,
+                Ok(Err(error)) => {
+                    tracing::info!(name, replica.address, %error, "a server of a model does not respond");
+                    context.replicas.remove(&name, &replica.address);
+                    has_failed = true;
+                }
+                Err(_) => {
+                    let text = "the server did not respond in time".to_owned();
+                    return error_response(StatusCode::GATEWAY_TIMEOUT, text);
+                }
+            }
+        }
+        if let Some(response) = not_found.filter(|_| !has_failed) {
+            return response;
+        }
+        if start.elapsed() > SERVER_SEARCH_TIMEOUT {
+            let text = format!("no server of {name} responds");
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, text);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn build_request(
+    replica: &Replica,
+    method: &Method,
+    path: &str,
+    headers: &HeaderMap,
+    body: &Bytes,
+) -> Option<Request<Full<Bytes>>> {
+    const NOT_FORWARDED: [header::HeaderName; 7] = [
+        header::ACCEPT_ENCODING,
+        header::HOST,
+        header::CONNECTION,
+        header::COOKIE,
+        header::CONTENT_LENGTH,
+        header::TRANSFER_ENCODING,
+        header::AUTHORIZATION,
+    ];
+    let mut request = Request::builder()
+        .method(method)
+        .uri(format!("http://{}/{path}", replica.address))
+        .header(header::AUTHORIZATION, format!("Bearer {}", replica.token))
+        .body(Full::new(body.clone()))
+        .ok()?;
+    let forwarded = headers
+        .iter()
+        .filter(|(name, _)| !NOT_FORWARDED.contains(name));
+    for (name, value) in forwarded {
+        request.headers_mut().append(name, value.clone());
+    }
+    Some(request)
+}
+
+async fn send(
+    http: &Http,
+    request: Request<Full<Bytes>>,
+) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
+    let (parts, body) = http.request(request).await?.into_parts();
+    // Reads the complete body, so that another server can be tried if this one fails halfway.
+    let body = body.collect().await?.to_bytes();
+    let headers = response_headers(&parts.headers);
+    Ok((parts.status, headers, Body::from(body)).into_response())
+}
+
+/// The headers for passing on the response of a server. Browsers take it for a response of the coordinator, so it must not be a page or a
+/// script, set a cookie, or redirect.
+fn response_headers(from_server: &HeaderMap) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for name in RESPONSE_HEADERS {
+        if let Some(value) = from_server.get(name) {
+            headers.insert(name, value.clone());
+        }
+    }
+    let sent = from_server.get(header::CONTENT_TYPE);
+    let sent = sent.and_then(|value| value.to_str().ok()?.split(';').next());
+    let known = RESPONSE_TYPES.into_iter().find(|kind| Some(*kind) == sent);
+    for (name, value) in [
+        (
+            header::CONTENT_TYPE,
+            known.unwrap_or("application/octet-stream"),
+        ),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "sandbox; default-src 'none'",
+        ),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    headers
+}

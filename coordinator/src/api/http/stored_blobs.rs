@@ -1,0 +1,261 @@
+//! `/v1/blobs/DIGEST` if the fleet has a store. Clients that ask for it get signed addresses. For others, the bytes pass through.
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Extension, Path, Query, State};
+use axum::middleware::map_response;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{post, put};
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_proto::blobs::header_text;
+use bonfire_proto::blobs::signed::{
+    BYTES_HEADER, CHECKSUM_HEADER, DIRECT_HEADER, PIECE_BYTES, PROBLEM_HEADER, STORE_HEADER,
+    piece_count,
+};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use serde::Deserialize;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::blobs::{
+    SMALL_BLOB_BYTES_MAX, Upload, UploadQuery, being_deleted, content_response, invalid_digest,
+    next_chunk, parse_range, range_outside, response, too_large,
+};
+use crate::api::context::Context;
+use crate::blobs::store::{Area, BlobCopy, FaultKind, Reader, Store, StoreFault};
+
+/// Length of an MD5 digest in Base64.
+const CHECKSUM_CHARS: usize = 24;
+
+type Answer = Result<Response, Response>;
+
+pub(super) fn routes(store: &Store) -> Router<Context> {
+    let announce = |mut response: Response| async move {
+        let value = HeaderValue::from_static("true");
+        response.headers_mut().insert(STORE_HEADER, value);
+        response
+    };
+    Router::new()
+        .route("/v1/blobs/{digest}", put(upload).get(download))
+        .route("/v1/blobs/{digest}/pieces", post(sign_piece))
+        .layer(map_response(announce))
+        .layer(Extension(store.clone()))
+}
+
+/// The response if the store fails. The problem is also shown as the reason why trials wait.
+pub(super) fn fault_response(store: &Store, fault: &StoreFault) -> Response {
+    if fault.kind == FaultKind::Damaged {
+        return response(StatusCode::NOT_FOUND, 0, fault);
+    }
+    let text = fault.to_string();
+    store.report(&text);
+    let code = match store.is_temporary(fault) {
+        true => StatusCode::SERVICE_UNAVAILABLE,
+        false => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    // The response to `HEAD` has no body.
+    let problem = [(PROBLEM_HEADER, header_text(&text))];
+    (problem, response(code, 0, text)).into_response()
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Notes the problem that a client had with a signed address.
+fn note_problem(store: &Store, headers: &HeaderMap) {
+    if let Some(problem) = text(headers, PROBLEM_HEADER) {
+        store.report(&header_text(problem));
+    }
+}
+
+/// Whether a blob is being deleted, or is about to be. A client that wants to use it must wait for that, and upload it again.
+async fn is_going(context: &Context, digest: Digest) -> bool {
+    let read = context.app.read_local(move |view| {
+        let blobs = view.cluster.library().blobs();
+        blobs.is_condemned(&digest) || blobs.garbage().contains(&digest)
+    });
+    read.await
+        .unwrap_or_else(|_| context.app.is_condemned(digest))
+}
+
+#[derive(Deserialize)]
+struct PieceQuery {
+    /// The size of the whole blob.
+    bytes: u64,
+    upload: u64,
+    index: u64,
+}
+
+async fn sign_piece(
+    State(context): State<Context>,
+    Extension(store): Extension<Store>,
+    Path(digest): Path<String>,
+    Query(query): Query<PieceQuery>,
+    headers: HeaderMap,
+) -> Answer {
+    let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
+    note_problem(&store, &headers);
+    if query.bytes > context.limits.blob_bytes_max {
+        return Err(too_large(context.limits.blob_bytes_max));
+    }
+    let checksum = text(&headers, CHECKSUM_HEADER).unwrap_or_default();
+    if query.index >= piece_count(query.bytes) || checksum.len() != CHECKSUM_CHARS {
+        let text = format!("expected the index of a piece, and its MD5 in {CHECKSUM_HEADER}");
+        return Err(response(StatusCode::BAD_REQUEST, 0, text));
+    }
+    if is_going(&context, digest).await {
+        return Err(being_deleted());
+    }
+    let copy = BlobCopy {
+        digest,
+        upload: query.upload,
+        bytes: query.bytes,
+    };
+    let signed = store.sign_upload(copy, query.index, checksum).await;
+    Ok(match signed.map_err(|f| fault_response(&store, &f))? {
+        None => StatusCode::NO_CONTENT.into_response(),
+        Some(address) => {
+            let location = [(header::LOCATION, address.as_str())];
+            (StatusCode::ACCEPTED, location).into_response()
+        }
+    })
+}
+
+async fn upload(
+    State(context): State<Context>,
+    Extension(store): Extension<Store>,
+    Path(digest): Path<String>,
+    Query(query): Query<UploadQuery>,
+    headers: HeaderMap,
+    mut body: Body,
+) -> Answer {
+    let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
+    let failed = |fault: StoreFault| match fault.kind {
+        FaultKind::Damaged => response(StatusCode::UNPROCESSABLE_ENTITY, 0, fault),
+        _ => fault_response(&store, &fault),
+    };
+    // Clients leave out the length of an empty body.
+    let length = axum::body::HttpBody::size_hint(&body).exact();
+    let length = length.or_else(|| text(&headers, "content-length")?.parse().ok());
+    let Some(bytes) = length else {
+        let text = "an upload to a fleet with a store needs the header content-length";
+        return Err(response(StatusCode::LENGTH_REQUIRED, 0, text));
+    };
+    if bytes > context.limits.blob_bytes_max {
+        return Err(too_large(context.limits.blob_bytes_max));
+    }
+    if query.offset > 0 {
+        let text = "this upload cannot be continued: send the whole blob";
+        return Err(response(StatusCode::CONFLICT, 0, text));
+    }
+    if is_going(&context, digest).await {
+        return Err(being_deleted());
+    }
+    let found = store.find_for_use(Area::Blobs, digest).await;
+    if !matches!(found, Ok(None)) && bytes <= SMALL_BLOB_BYTES_MAX {
+        // Otherwise the connection would be closed.
+        while next_chunk(&mut body).await.is_ok() {}
+    }
+    if let Some(copy) = found.map_err(failed)? {
+        return Ok(response(StatusCode::OK, copy.bytes, "already stored"));
+    }
+    let writer = store.writer(Area::Blobs, BlobRef { digest, bytes }).await;
+    let mut writer = writer.map_err(failed)?;
+    loop {
+        match next_chunk(&mut body).await {
+            Ok(chunk) => writer.write(&chunk).await.map_err(failed)?,
+            Err(Upload::Complete) => break,
+            Err(_) => {
+                let text = "the request body is incomplete";
+                return Err(response(StatusCode::BAD_REQUEST, 0, text));
+            }
+        }
+    }
+    writer.finish().await.map_err(failed)?;
+    context.metrics.blob_received.inc_by(bytes);
+    Ok(response(StatusCode::CREATED, bytes, "stored"))
+}
+
+async fn download(
+    State(context): State<Context>,
+    Extension(store): Extension<Store>,
+    Path(digest): Path<String>,
+    method: Method,
+    headers: HeaderMap,
+) -> Answer {
+    let digest = Digest::parse(&digest).ok_or_else(invalid_digest)?;
+    let failed = |fault: StoreFault| fault_response(&store, &fault);
+    note_problem(&store, &headers);
+    let found = match method == Method::HEAD {
+        true if is_going(&context, digest).await => None,
+        // `HEAD` must not find files of runs, because clients do not upload blobs that it finds.
+        true => {
+            let found = store.find_for_use(Area::Blobs, digest).await;
+            found.map_err(failed)?.map(|copy| (Area::Blobs, copy))
+        }
+        false => find_anywhere(&store, digest).await.map_err(failed)?,
+    };
+    let Some((area, copy)) = found else {
+        let text = format!("there is no blob {} in the store", digest.short());
+        return Err(response(StatusCode::NOT_FOUND, 0, text));
+    };
+    let part = parse_range(text(&headers, "range"), copy.bytes);
+    let part = part.map_err(|()| range_outside(copy.bytes))?;
+    let (from, bytes) = part.unwrap_or((0, copy.bytes));
+    if method == Method::HEAD {
+        return Ok(content_response(digest, copy.bytes, part, Body::empty()));
+    }
+    if headers.contains_key(DIRECT_HEADER) {
+        let address = store.sign_download(area, copy, from / PIECE_BYTES).await;
+        let headers = [
+            ("location", address.map_err(failed)?.to_string()),
+            (BYTES_HEADER, copy.bytes.to_string()),
+        ];
+        return Ok((StatusCode::TEMPORARY_REDIRECT, headers).into_response());
+    }
+    let body = body(store.reader(area, copy, from..from + bytes)).await;
+    let body = body.map_err(failed)?;
+    context.metrics.blob_sent.inc_by(bytes);
+    Ok(content_response(digest, copy.bytes, part, body))
+}
+
+/// The body of a response with a blob of the fleet or a file of a run, if there is one.
+pub(super) async fn whole_body(store: &Store, digest: Digest) -> Result<Option<Body>, StoreFault> {
+    match find_anywhere(store, digest).await? {
+        Some((area, copy)) => body(store.reader(area, copy, 0..copy.bytes))
+            .await
+            .map(Some),
+        None => Ok(None),
+    }
+}
+
+async fn find_anywhere(
+    store: &Store,
+    digest: Digest,
+) -> Result<Option<(Area, BlobCopy)>, StoreFault> {
+    for area in [Area::Blobs, Area::Files] {
+        if let Some(copy) = store.find(area, digest).await? {
+            return Ok(Some((area, copy)));
+        }
+    }
+    Ok(None)
+}
+
+/// The body of a response. It breaks off if the store fails after the first bytes.
+pub(super) async fn body(mut reader: Reader) -> Result<Body, StoreFault> {
+    let mut next = reader.next().await?.map(Ok);
+    let (sender, chunks) = mpsc::channel(2);
+    tokio::spawn(async move {
+        while let Some(chunk) = next {
+            let is_last = chunk.is_err();
+            if sender.send(chunk).await.is_err() || is_last {
+                return;
+            }
+            next = reader.next().await.transpose();
+        }
+    });
+    let chunks: ReceiverStream<Result<_, StoreFault>> = ReceiverStream::new(chunks);
+    Ok(Body::from_stream(chunks))
+}

@@ -1,0 +1,12 @@
+//! The handlers of gRPC and HTTP requests.
+
+pub(crate) mod asks;
+pub(crate) mod auth;
+pub(crate) mod commands;
+pub(crate) mod context;
+pub(crate) mod documents;
+pub(crate) mod grants;
+pub(crate) mod grpc;
+pub(crate) mod hidden_addresses;
+pub(crate) mod http;
+pub(crate) mod stacks;

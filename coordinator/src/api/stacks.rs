@@ -1,0 +1,115 @@
+//! Asks the workers of a trial for the stacks of its processes. Neither the question nor the answers are stored.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bonfire_domain::order::Order;
+use bonfire_domain::stacks::{MemberStacks, ProcessStack, StacksDocument, StacksReply};
+use bonfire_domain::{AttemptId, Cluster, WorkerId, select};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use crate::api::context::Context;
+use crate::api::documents::DocumentError;
+use crate::app::Input;
+
+/// How long to wait for the workers, which need up to 10 s.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
+
+type Waiting = HashMap<(WorkerId, u64), oneshot::Sender<Vec<ProcessStack>>>;
+
+/// The requests that wait for an answer, by worker and number. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct StackRequests(Arc<Mutex<Waiting>>);
+
+/// A member of the running attempt, and the id and name of its worker.
+type Member = (AttemptId, WorkerId, String);
+
+impl StackRequests {
+    /// Passes on the answer of a worker, unless nobody waits for it.
+    pub(crate) fn answer(&self, worker: WorkerId, reply: StacksReply) {
+        if let Some(waiting) = self.lock().remove(&(worker, reply.request)) {
+            let _ = waiting.send(reply.processes);
+        }
+    }
+
+    fn add(&self, worker: WorkerId, request: u64) -> oneshot::Receiver<Vec<ProcessStack>> {
+        let (sender, answer) = oneshot::channel();
+        let mut waiting = self.lock();
+        waiting.retain(|_, sender| !sender.is_closed());
+        waiting.insert((worker, request), sender);
+        answer
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The stacks of all members of a trial, and the log index at which the members were found.
+///
+/// # Errors
+/// There is no such trial, or it is no running program.
+pub(crate) async fn collect(
+    context: &Context,
+    selector: String,
+) -> Result<(StacksDocument, u64), DocumentError> {
+    let read = context.app.read(move |view| {
+        (
+            find_members(view.cluster, &selector),
+            view.cluster.applied().0,
+        )
+    });
+    let (found, revision) = read.await?;
+    let (trial, members) = found?;
+    let mut answers = Vec::new();
+    for (id, worker, _) in members.iter().cloned() {
+        let request = getrandom::u64().map_err(|e| DocumentError::Failed(e.to_string()))?;
+        answers.push(context.stack_requests.add(worker, request));
+        let order = Order::Stacks { id, request };
+        context.app.send(Input::Order { worker, order }).await?;
+    }
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let mut document = StacksDocument {
+        trial,
+        members: Vec::new(),
+    };
+    for ((id, _, worker), answer) in members.into_iter().zip(answers) {
+        document.members.push(MemberStacks {
+            member: id.attempt.member(),
+            worker,
+            processes: timeout_at(deadline, answer).await.ok().and_then(Result::ok),
+        });
+    }
+    Ok((document, revision))
+}
+
+/// The full name of a running trial, and its members.
+fn find_members(cluster: &Cluster, selector: &str) -> Result<(String, Vec<Member>), DocumentError> {
+    let id = select::trial(cluster, selector)?;
+    let (Some(sweep), Some(trial)) = (cluster.sweep(id.sweep), cluster.trial(id)) else {
+        return Err(DocumentError::NotFound(format!("{selector} was deleted")));
+    };
+    let name = sweep.label_of(id.number);
+    if sweep.spec.program.is_none() {
+        let text = format!(
+            "{name} runs no command, so it has no Python stacks; see bonfire trial why {name}"
+        );
+        return Err(DocumentError::InvalidRequest(text));
+    }
+    let members = cluster.fleet().members(sweep.attempt_of(&trial));
+    let members = members.into_iter().filter_map(|(id, slot)| {
+        let worker = cluster.worker(slot.worker)?;
+        Some((id, slot.worker, worker.info.name.clone()))
+    });
+    let members: Vec<Member> = members.collect();
+    if members.is_empty() {
+        let state = trial.state.name();
+        let text = format!(
+            "{name} is {state}, and only a running trial has stacks; see bonfire trial logs {name}"
+        );
+        return Err(DocumentError::InvalidRequest(text));
+    }
+    Ok((name, members))
+}

@@ -1,0 +1,96 @@
+//! The one list of the blobs that a fleet needs. The collector, backups and the copying between coordinators all use it.
+//!
+//! The references of the log are counted, and [`Cluster::blob_uses`] is what the counts must agree with. Those of the database of runs are
+//! read here. Backups copy this list, and keep its blobs for a time (`store/kept.rs`).
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::spec::Spec;
+use bonfire_domain::{Cluster, Digest};
+use bonfire_records::{Deployment, RunsError};
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+use crate::blobs::store::Area;
+use crate::tracking::runs::Runs;
+
+/// Blobs that are in use, by where they are kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct References {
+    /// Segments of metrics. They are on the coordinators' disks, also if there is a store.
+    #[serde(skip)]
+    pub(crate) segments: BTreeSet<Digest>,
+    /// Datasets, checkpoints, artifacts, and the files of specs.
+    pub(crate) blobs: BTreeSet<Digest>,
+    /// Files of runs and of registered models.
+    pub(crate) files: BTreeSet<Digest>,
+}
+
+impl References {
+    /// Blocks on the disk.
+    pub(crate) fn of(cluster: &Cluster, db: &Connection) -> Result<References, RunsError> {
+        let library = cluster.library();
+        let segments: BTreeSet<Digest> = library.segments().values().map(|b| b.digest).collect();
+        let counted = library.blobs().referenced().map(|(digest, _)| *digest);
+        let mut blobs = uncounted(db)?;
+        blobs.extend(counted.filter(|digest| !segments.contains(digest)));
+        Ok(References {
+            segments,
+            blobs,
+            files: files(db)?,
+        })
+    }
+
+    pub(crate) async fn read(cluster: Cluster, runs: &Runs) -> Result<References, RunsError> {
+        runs.read(move |db| References::of(&cluster, db)).await
+    }
+
+    pub(crate) fn has(&self, area: Area, digest: &Digest) -> bool {
+        match area {
+            Area::Blobs => self.blobs.contains(digest) || self.segments.contains(digest),
+            Area::Files => self.files.contains(digest),
+        }
+    }
+
+    pub(crate) fn insert(&mut self, area: Area, digest: Digest) {
+        match area {
+            Area::Blobs => self.blobs.insert(digest),
+            Area::Files => self.files.insert(digest),
+        };
+    }
+
+    /// The blobs that belong in a store, if there is one.
+    pub(crate) fn storable(&self) -> impl Iterator<Item = (Area, Digest)> {
+        let blobs = self.blobs.iter().map(|digest| (Area::Blobs, *digest));
+        blobs.chain(self.files.iter().map(|digest| (Area::Files, *digest)))
+    }
+}
+
+/// The part of [`References::blobs`] that the log does not count. These blobs must stay even if the log condemns them.
+pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
+    let deployments = bonfire_records::deployments(db)?;
+    Ok(deployments.iter().flat_map(of_deployment).collect())
+}
+
+/// [`References::files`] alone.
+pub(crate) fn files(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
+    let all = bonfire_records::digests(db)?;
+    Ok(all.iter().filter_map(|hex| Digest::parse(hex)).collect())
+}
+
+/// The blobs that a deployment needs for retraining.
+pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
+    // Without `..`, so that a new field does not compile until it is decided here whether it refers to blobs.
+    let Deployment {
+        retrain,
+        name: _,
+        model: _,
+        spec: _,
+        last_alerts_ms: _,
+        alert_interval_ms: _,
+        retraining: _,
+    } = deployment;
+    let spec = retrain.as_ref().and_then(|r| r["spec"].as_str());
+    let spec = spec.and_then(|spec| Spec::from_canonical(spec).ok());
+    spec.map(|spec| spec.blobs()).unwrap_or_default()
+}

@@ -1,0 +1,368 @@
+//! Requests for the objects below the prefix of a fleet. Each has a timeout, and each error is a [`StoreFault`].
+
+use std::ops::Range;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bonfire_proto::blobs::signed::{CONTENT_MD5, SignedClient, checksum};
+use bonfire_proto::bucket::{self, Bucket};
+use bonfire_proto::web::Url;
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Method};
+use object_store::list::PaginatedListOptions;
+use object_store::path::Path;
+use object_store::signer::SignedUrlOptions;
+use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion};
+use tokio_stream::{Stream, StreamExt};
+
+use super::objects::Object;
+
+/// Timeout for a small request, including its retries. Clients wait longer for the coordinator.
+const TIMEOUT: Duration = Duration::from_secs(12);
+/// Timeout for writing a piece, and for deleting many objects.
+const LONG_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often the library repeats a request. After that, the error is shown, and clients repeat theirs.
+const RETRIES_MAX: usize = 4;
+/// How long a signed address is valid.
+const SIGNED_FOR: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of objects that are deleted with one request.
+const DELETE_MAX: usize = 1_000;
+/// Name of the object with which the rights are tested.
+pub(super) const PROBE: &str = "probe";
+const PROBE_ATTEMPTS: u32 = 6;
+const PROBE_PAUSE: Duration = Duration::from_millis(200);
+/// Parts of the errors that waiting does not solve.
+const REFUSALS: [&str; 5] = [
+    "400 Bad Request",
+    "401 Unauthorized",
+    "403 Forbidden",
+    "404 Not Found",
+    "redirect",
+];
+
+/// Why the store cannot be used.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct StoreFault {
+    pub(crate) kind: FaultKind,
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    /// The store is away, or throttles.
+    Unavailable,
+    /// Credentials, rights or the bucket are missing.
+    Denied,
+    /// The prefix does not belong to this data directory.
+    NotOurs,
+    /// Bytes do not match their digest.
+    Damaged,
+}
+
+impl StoreFault {
+    pub(crate) fn new(kind: FaultKind, text: impl Into<String>) -> StoreFault {
+        let text = text.into();
+        StoreFault { kind, text }
+    }
+
+    /// An error that may go away by itself.
+    pub(crate) fn unavailable(error: impl ToString) -> StoreFault {
+        StoreFault::new(FaultKind::Unavailable, error.to_string())
+    }
+}
+
+/// The bytes of an object, as they arrive.
+pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>;
+
+/// Cheap to clone. Names of objects are relative to the prefix.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) address: String,
+    bucket: Bucket,
+    /// Empty, or with a slash at its end.
+    prefix: String,
+}
+
+impl Client {
+    /// Finds the credentials. Sends no request to the bucket.
+    pub(super) async fn open(address: &str) -> Result<Client, StoreFault> {
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX,
+            ..RetryConfig::default()
+        };
+        let bucket = bucket::open_with(address, retry).await.map_err(|error| {
+            let text = format!("cannot use the store {address}: {error}");
+            StoreFault::new(FaultKind::Denied, text)
+        })?;
+        let prefix = match bucket.path.trim_end_matches('/') {
+            "" => String::new(),
+            path => format!("{path}/"),
+        };
+        Ok(Client {
+            address: address.to_owned(),
+            bucket,
+            prefix,
+        })
+    }
+
+    /// Writes, reads, lists and deletes an object, as the coordinator and its clients will.
+    pub(super) async fn check_rights(&self) -> Result<(), StoreFault> {
+        let content = Bytes::from_static(b"probe");
+        self.put(PROBE, content.clone()).await?;
+        let (signed, checksum) = (SignedClient::default(), checksum(&content));
+        let write = self.sign_put(PROBE, &checksum).await?;
+        let read = self.sign_get(PROBE).await?;
+        let mut result = Ok(());
+        for attempt in 0..PROBE_ATTEMPTS {
+            tokio::time::sleep(PROBE_PAUSE * attempt).await;
+            result = signed.put(&write, content.clone(), &checksum, 0).await;
+            if result.is_ok() {
+                result = signed.get(&read, None).await.map(drop);
+            }
+            if result.is_ok() {
+                break;
+            }
+        }
+        self.list(PROBE).await?;
+        self.delete(vec![PROBE.to_owned()]).await?;
+        result.map_err(|problem| {
+            let text = format!(
+                "cannot use signed addresses of {}: {problem}; check that the bucket's policy allows them, and that this machine's clock is right",
+                self.address
+            );
+            StoreFault::new(kind_of(&problem), text)
+        })
+    }
+
+    /// The objects whose names start with `start`.
+    pub(super) async fn list(&self, start: &str) -> Result<Vec<Object>, StoreFault> {
+        let (mut objects, mut page_token) = (Vec::new(), None);
+        loop {
+            page_token = self.list_page(start, page_token, &mut objects).await?;
+            if page_token.is_none() {
+                return Ok(objects);
+            }
+        }
+    }
+
+    /// Appends a page of a listing to `objects`. Returns the token of the next page.
+    pub(super) async fn list_page(
+        &self,
+        start: &str,
+        page_token: Option<String>,
+        objects: &mut Vec<Object>,
+    ) -> Result<Option<String>, StoreFault> {
+        let start = format!("{}{start}", self.prefix);
+        let options = PaginatedListOptions {
+            page_token,
+            ..PaginatedListOptions::default()
+        };
+        let page = self.bucket.store.list_paginated(Some(&start), options);
+        let page = self.call("list", TIMEOUT, page).await?;
+        for object in page.result.objects {
+            if let Some(name) = object.location.as_ref().strip_prefix(&self.prefix) {
+                objects.push(Object {
+                    name: name.to_owned(),
+                    bytes: object.size,
+                    modified: object.last_modified.timestamp_millis(),
+                });
+            }
+        }
+        Ok(page.page_token)
+    }
+
+    /// Reads a small object. `None` if the bucket has none with this name.
+    pub(super) async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreFault> {
+        Ok(self.get_with_version(name).await?.map(|(bytes, _)| bytes))
+    }
+
+    /// Like [`Client::get`], with the version for [`Client::replace`].
+    pub(super) async fn get_with_version(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Bytes, UpdateVersion)>, StoreFault> {
+        let path = self.path(name)?;
+        let read = async {
+            let found = match self.bucket.store.get(&path).await {
+                Err(error) if is_missing_object(&error) => return Ok(None),
+                found => found?,
+            };
+            let (e_tag, version) = (found.meta.e_tag.clone(), found.meta.version.clone());
+            Ok(Some((
+                found.bytes().await?,
+                UpdateVersion { e_tag, version },
+            )))
+        };
+        self.call("read from", TIMEOUT, read).await
+    }
+
+    /// Starts to read a range of an object.
+    pub(super) async fn read(&self, name: &str, range: Range<u64>) -> Result<Chunks, StoreFault> {
+        let path = self.path(name)?;
+        let options = GetOptions {
+            range: Some(range.into()),
+            ..GetOptions::default()
+        };
+        let found = self.bucket.store.get_opts(&path, options);
+        Ok(self.call("read from", TIMEOUT, found).await?.into_stream())
+    }
+
+    pub(super) async fn next_chunk(&self, from: &mut Chunks) -> Result<Option<Bytes>, StoreFault> {
+        self.call("read from", TIMEOUT, from.try_next()).await
+    }
+
+    pub(super) async fn put(&self, name: &str, content: Bytes) -> Result<(), StoreFault> {
+        let path = self.path(name)?;
+        let is_small = content.len() < 64 << 10;
+        let timeout = if is_small { TIMEOUT } else { LONG_TIMEOUT };
+        let put = self.bucket.store.put(&path, content.into());
+        self.call("write to", timeout, put).await.map(drop)
+    }
+
+    /// Writes an object if it still has this version, or with `None` if it does not exist. Returns whether it did.
+    pub(super) async fn replace(
+        &self,
+        name: &str,
+        content: Bytes,
+        version: Option<UpdateVersion>,
+    ) -> Result<bool, StoreFault> {
+        let (path, store) = (self.path(name)?, &self.bucket.store);
+        let mode = match version {
+            None => PutMode::Create,
+            Some(UpdateVersion {
+                e_tag: None,
+                version: None,
+            }) => PutMode::Overwrite,
+            Some(version) => PutMode::Update(version),
+        };
+        let replace = async {
+            match store
+                .put_opts(&path, content.clone().into(), mode.into())
+                .await
+            {
+                Ok(_) => Ok(true),
+                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
+                Err(error) if lacks_conditions(&error) => {
+                    store.put(&path, content.into()).await.map(|_| true)
+                }
+                Err(error) => Err(error),
+            }
+        };
+        self.call("write to", TIMEOUT * 2, replace).await
+    }
+
+    pub(super) async fn rename(&self, from: &str, to: &str) -> Result<(), StoreFault> {
+        let (from, to) = (self.path(from)?, self.path(to)?);
+        let renamed = self.bucket.store.rename(&from, &to);
+        self.call("write to", LONG_TIMEOUT, renamed).await
+    }
+
+    /// Deletes objects, if they exist.
+    pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), StoreFault> {
+        for names in names.chunks(DELETE_MAX) {
+            let mut paths = Vec::new();
+            for name in names {
+                paths.push(Ok(self.path(name)?));
+            }
+            let paths = Box::pin(tokio_stream::iter(paths));
+            let mut results = self.bucket.store.delete_stream(paths);
+            let deleted = async {
+                while let Some(result) = results.next().await {
+                    match result {
+                        Err(error) if !is_missing_object(&error) => return Err(error),
+                        _ => {}
+                    }
+                }
+                Ok(())
+            };
+            self.call("delete from", LONG_TIMEOUT, deleted).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn sign_get(&self, name: &str) -> Result<Url, StoreFault> {
+        let path = self.path(name)?;
+        let signed = self.bucket.store.signed_url(Method::GET, &path, SIGNED_FOR);
+        self.call("sign addresses of", TIMEOUT, signed).await
+    }
+
+    /// An address that only accepts bytes with this checksum. Azure cannot sign that condition.
+    pub(super) async fn sign_put(&self, name: &str, checksum: &str) -> Result<Url, StoreFault> {
+        let (path, store) = (self.path(name)?, &self.bucket.store);
+        let checksum = HeaderValue::from_str(checksum).map_err(StoreFault::unavailable)?;
+        let options = SignedUrlOptions::new()
+            .with_signed_header(HeaderName::from_static(CONTENT_MD5), checksum);
+        let signed = async {
+            let signed = store.signed_url_opts(Method::PUT, &path, SIGNED_FOR, &options);
+            match signed.await {
+                Err(Error::NotSupported { .. }) => {
+                    store.signed_url(Method::PUT, &path, SIGNED_FOR).await
+                }
+                other => other,
+            }
+        };
+        self.call("sign addresses of", TIMEOUT, signed).await
+    }
+
+    fn path(&self, name: &str) -> Result<Path, StoreFault> {
+        Path::parse(format!("{}{name}", self.prefix)).map_err(|error| {
+            let text = format!("the store {} has an invalid prefix: {error}", self.address);
+            StoreFault::new(FaultKind::Denied, text)
+        })
+    }
+
+    async fn call<T>(
+        &self,
+        action: &str,
+        timeout: Duration,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, StoreFault> {
+        let (kind, reason) = match tokio::time::timeout(timeout, request).await {
+            Ok(Ok(result)) => return Ok(result),
+            Ok(Err(error)) => {
+                let (kind, explained) = (kind_of(&error.to_string()), bucket::explain(&error));
+                // Clients do that by themselves.
+                match explained.hint == "try again later" {
+                    true => (kind, explained.problem),
+                    false => (kind, explained.to_string()),
+                }
+            }
+            Err(_) => {
+                let reason = format!("no response within {} s", timeout.as_secs());
+                (FaultKind::Unavailable, reason)
+            }
+        };
+        let text = format!("cannot {action} the store {}: {reason}", self.address);
+        Err(StoreFault::new(kind, text))
+    }
+}
+
+fn kind_of(error: &str) -> FaultKind {
+    // Deleting many objects reports errors with the status 200.
+    let is_denied = REFUSALS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");
+    match is_denied {
+        true => FaultKind::Denied,
+        false => FaultKind::Unavailable,
+    }
+}
+
+/// Whether a store has refused a request because it knows no conditions.
+fn lacks_conditions(error: &Error) -> bool {
+    let text = error.to_string();
+    let is_refused = ["400 Bad Request", "501 Not Implemented"]
+        .iter()
+        .any(|status| text.contains(status));
+    is_refused
+        || matches!(
+            error,
+            Error::NotImplemented { .. } | Error::NotSupported { .. }
+        )
+}
+
+/// Whether an object is missing, and not the whole bucket.
+fn is_missing_object(error: &Error) -> bool {
+    let text = error.to_string();
+    let lacks_bucket = text.contains("NoSuchBucket") || text.contains("ContainerNotFound");
+    matches!(error, Error::NotFound { .. }) && !lacks_bucket
+}

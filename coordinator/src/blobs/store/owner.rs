@@ -1,0 +1,398 @@
+//! Makes sure that only one fleet uses a prefix, because a fleet deletes all blobs there that it does not know.
+//!
+//! The data directory has a [`Record`] with a random id, and the prefix a [`Marker`] with the same id. The leader regularly writes a new
+//! stamp into the marker. So a copy of the data directory is refused, too, if the original runs or has gone on (decision 0032).
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::Digest;
+use bonfire_proto::Token;
+use object_store::UpdateVersion;
+use serde::{Deserialize, Serialize};
+
+use super::client::{Client, FaultKind, PROBE, StoreFault};
+use super::lease::SILENCE;
+use super::objects::{Area, Object};
+use crate::config::CoordinatorConfig;
+use crate::config::data_dir::{io_error, require_store_support, write_private};
+use crate::config::error::StartError;
+use crate::{Disk, peers};
+
+/// The file in a data directory that names its store.
+pub const STORE_FILE: &str = "store.json";
+const MARKER: &str = "fleet.json";
+const SCHEMES: [&str; 7] = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss"];
+const ADDRESS_BYTES_MAX: usize = 512;
+const HOW_TO_MOVE: &str = "to move a fleet, stop it, run bonfire coordinator backup FILE, and then bonfire coordinator restore FILE --store ADDRESS --data NEW";
+
+/// Checks the address of a store, and removes slashes at its end.
+///
+/// # Errors
+/// What is expected instead. The address is not repeated, because it may contain a password.
+pub fn parse_store_address(text: &str) -> Result<String, String> {
+    let address = text.trim_end_matches('/');
+    let (scheme, rest) = address.split_once("://").unwrap_or_default();
+    if !SCHEMES.contains(&scheme) {
+        return Err("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; for another server than Amazon's, also set AWS_ENDPOINT".to_owned());
+    }
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.=@".contains(c);
+    let is_valid = |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(is_allowed);
+    if address.len() > ADDRESS_BYTES_MAX || !rest.split('/').all(is_valid) {
+        return Err(format!(
+            "expected a bucket and a prefix of up to {ADDRESS_BYTES_MAX} letters, digits and - _ . = /; credentials and the server belong in the environment"
+        ));
+    }
+    Ok(address.to_owned())
+}
+
+/// The address of the store of a data directory, if it has one.
+pub fn store_of(data: &Path) -> Option<String> {
+    Record::read(data).ok()?.map(|record| record.address)
+}
+
+/// The content of [`STORE_FILE`]. All coordinators of a fleet have the same.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) address: String,
+    /// Stays the same when a backup is restored.
+    pub(super) fleet: String,
+    /// Changes when a backup is restored, which shuts out the previous data directory.
+    pub(super) owner: u64,
+}
+
+impl Record {
+    pub(super) fn new(address: &str, token: &Token) -> Result<Record, StoreFault> {
+        Ok(Record {
+            address: address.to_owned(),
+            fleet: Digest::of(format!("fleet {}", token.expose()).as_bytes()).hex(),
+            // JSON has 53 bits in many programs.
+            owner: getrandom::u64().map_err(StoreFault::unavailable)? >> 11,
+        })
+    }
+
+    pub(super) fn read(data: &Path) -> Result<Option<Record>, StartError> {
+        let path = data.join(STORE_FILE);
+        match std::fs::read(&path) {
+            Ok(text) => serde_json::from_slice(&text).map_err(|e| io_error(&path, e.into())),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(io_error(&path, error)),
+        }
+    }
+
+    pub(super) fn write(&self, data: &Path) -> Result<(), StartError> {
+        let path = data.join(STORE_FILE);
+        let text = serde_json::to_vec_pretty(self).map_err(|e| io_error(&path, e.into()))?;
+        require_store_support(data)?;
+        write_private(&path, &text)?;
+        Ok(bonfire_store::blobs::sync_dir(data)?)
+    }
+}
+
+/// The generation of the group of coordinators, and the index of the last applied log entry.
+pub(super) type Position = (u64, u64);
+
+/// The content of the object `fleet.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Marker {
+    pub(super) fleet: String,
+    pub(super) owner: u64,
+    /// Only decides if there is no stamp.
+    pub(super) position: Position,
+    /// The number that the leader has stored last. `None` after a restore, and if an earlier version wrote the marker.
+    #[serde(default)]
+    pub(super) stamp: Option<u64>,
+    /// The `DataDir::lock_id` of that leader.
+    #[serde(default)]
+    pub(super) lock: Option<String>,
+    /// The version of the object, when it was read.
+    #[serde(skip)]
+    version: Option<UpdateVersion>,
+    /// When a running leader wrote it, in milliseconds since 1970. `None` after a shutdown.
+    pub(super) running: Option<i64>,
+}
+
+impl Marker {
+    pub(super) fn new(record: &Record, position: Position, running: Option<i64>) -> Marker {
+        Marker {
+            fleet: record.fleet.clone(),
+            owner: record.owner,
+            position,
+            stamp: None,
+            lock: None,
+            version: None,
+            running,
+        }
+    }
+
+    pub(super) async fn read(client: &Client) -> Result<Option<Marker>, StoreFault> {
+        let Some((text, version)) = client.get_with_version(MARKER).await? else {
+            return Ok(None);
+        };
+        let marker: Marker = serde_json::from_slice(&text).map_err(|error| {
+            let address = &client.address;
+            not_ours(format!(
+                "{address}/{MARKER} is damaged or from another program ({error}): choose another prefix"
+            ))
+        })?;
+        let version = Some(version);
+        Ok(Some(Marker { version, ..marker }))
+    }
+
+    /// Takes the place of the marker that was read before, or takes an empty prefix. Returns false if somebody else has written first.
+    pub(super) async fn replace(
+        &self,
+        client: &Client,
+        before: Option<&Marker>,
+    ) -> Result<bool, StoreFault> {
+        if before.is_none() {
+            check_unused(client).await?;
+        }
+        let version = before.and_then(|before| before.version.clone());
+        client.replace(MARKER, self.encode()?, version).await
+    }
+
+    fn encode(&self) -> Result<bytes::Bytes, StoreFault> {
+        let text = serde_json::to_vec(self).map_err(StoreFault::unavailable)?;
+        Ok(text.into())
+    }
+
+    /// Checks that the prefix belongs to the data directory with this record.
+    pub(super) fn check_owner(&self, record: &Record) -> Result<(), StoreFault> {
+        match (self.owner == record.owner, self.fleet == record.fleet) {
+            (true, _) => Ok(()),
+            (false, true) => Err(superseded(&record.address)),
+            (false, false) => Err(other_fleet(&record.address)),
+        }
+    }
+}
+
+pub(super) fn not_ours(text: String) -> StoreFault {
+    StoreFault::new(FaultKind::NotOurs, text)
+}
+
+pub(super) fn other_fleet(address: &str) -> StoreFault {
+    not_ours(format!(
+        "the store {address} belongs to another fleet: choose another prefix, or use that fleet's data directory"
+    ))
+}
+
+pub(super) fn superseded(address: &str) -> StoreFault {
+    not_ours(format!(
+        "the store {address} belongs to a newer or restored data directory of this fleet: use that one. If it is lost, make a backup of this one, and restore that with --store {address}"
+    ))
+}
+
+pub(super) fn still_runs(address: &str) -> StoreFault {
+    not_ours(format!(
+        "the fleet still runs with the store {address}: stop it, or restore a backup into another prefix with --store"
+    ))
+}
+
+pub(super) fn no_marker(address: &str) -> StoreFault {
+    not_ours(format!(
+        "the store {address} lacks this fleet's object {MARKER}: check that the environment names the right server (such as AWS_ENDPOINT), and that the bucket was not emptied"
+    ))
+}
+
+/// Refuses a prefix that has files although it has no marker.
+async fn check_unused(client: &Client) -> Result<(), StoreFault> {
+    // Some stores list folders as empty objects.
+    let is_file = |object: &&Object| {
+        let is_blob = Area::ALL
+            .iter()
+            .any(|area| object.name.starts_with(area.folder()));
+        (object.bytes > 0 || is_blob) && ![PROBE, MARKER].contains(&object.name.as_str())
+    };
+    let (mut objects, mut page) = (Vec::new(), None);
+    loop {
+        // A page may be empty although more follow.
+        page = client.list_page("", page, &mut objects).await?;
+        if let Some(object) = objects.iter().find(is_file) {
+            return Err(not_ours(format!(
+                "the store {} is not empty, it has {}: choose another prefix",
+                client.address, object.name
+            )));
+        }
+        if page.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+/// The store of an open data directory. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Attachment {
+    pub(super) data: PathBuf,
+    /// See `DataDir::lock_id`.
+    pub(super) lock: Option<String>,
+    /// The marker of a leader elsewhere that was not shut down, and when it was first read.
+    watched: Arc<Mutex<Option<(Marker, Instant)>>>,
+    record: Arc<Mutex<Record>>,
+    /// `None` in a command that may not need the store, and then needs no credentials.
+    pub(super) client: Option<Client>,
+}
+
+impl Attachment {
+    /// Finds the store in the configuration or the data directory, and checks that it can be used. A store that was used before may be
+    /// away.
+    pub(crate) async fn open(
+        config: &CoordinatorConfig,
+        disk: &Disk,
+    ) -> Result<Option<Attachment>, StartError> {
+        let data = disk.data.path();
+        let stored = Record::read(data)?;
+        let record = match (&config.store, stored.clone()) {
+            (None, None) => return Ok(None),
+            (None, Some(stored)) => stored,
+            (Some(address), Some(stored)) => Record {
+                address: address.clone(),
+                ..stored
+            },
+            (Some(address), None) => {
+                check_has_no_blobs(disk)?;
+                Record::new(address, &disk.tokens.fleet())?
+            }
+        };
+        let mut attachment = Attachment {
+            data: data.to_owned(),
+            lock: disk.data.lock_id(),
+            watched: Arc::default(),
+            record: Arc::new(Mutex::new(record.clone())),
+            client: None,
+        };
+        if !config.for_command || config.store.is_some() {
+            let opened = Client::open(&record.address).await?;
+            // It gets the id of the owner from the other coordinators.
+            let is_joining = !config.join.is_empty() && !peers::has_log(data);
+            let is_known = stored.as_ref() == Some(&record);
+            // In a group, the election shows that the previous leader has ended.
+            let is_elected = is_joining || (peers::has_others(data) && !config.anew);
+            let mut checked = check(&opened, &record, stored.as_ref(), is_joining).await;
+            if checked.is_ok() && !is_elected {
+                checked = attachment.wait_for_previous(&opened).await;
+            }
+            match checked {
+                Err(error) if is_known && error.kind == FaultKind::Unavailable => {
+                    tracing::warn!(%error, "starting without the store");
+                }
+                checked => checked?,
+            }
+            if !is_known {
+                record.write(data)?;
+            }
+            attachment.client = Some(opened);
+        }
+        Ok(Some(attachment))
+    }
+
+    async fn wait_for_previous(&self, client: &Client) -> Result<(), StoreFault> {
+        while let Some(marker) = Marker::read(client).await? {
+            if self.has_ended(&marker)? {
+                break;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a leader in another directory, or before a restart of this machine, wrote the marker and was not shut down.
+    pub(super) fn is_from_elsewhere(&self, marker: &Marker) -> bool {
+        marker.running.is_some() && (self.lock.is_none() || marker.lock != self.lock)
+    }
+
+    /// Whether the leader that wrote the marker has ended. If only the time can show that, call this regularly with the current marker.
+    ///
+    /// # Errors
+    /// That leader still runs.
+    pub(super) fn has_ended(&self, marker: &Marker) -> Result<bool, StoreFault> {
+        if !self.is_from_elsewhere(marker) {
+            return Ok(true);
+        }
+        let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let (first, since) = watched.get_or_insert_with(|| {
+            let seconds = SILENCE.as_secs();
+            tracing::info!("the last coordinator of the store was not shut down: waiting {seconds} s to see that it has ended");
+            (marker.clone(), Instant::now())
+        });
+        match first == marker {
+            true => Ok(since.elapsed() >= SILENCE),
+            false => Err(still_runs(&self.record().address)),
+        }
+    }
+
+    pub(crate) fn record(&self) -> Record {
+        let record = self.record.lock();
+        record.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_record(&self, record: Record) -> Result<(), StartError> {
+        record.write(&self.data)?;
+        *self.record.lock().unwrap_or_else(PoisonError::into_inner) = record;
+        Ok(())
+    }
+}
+
+/// Checks the owner of the prefix, and the rights. `stored`: the record from the last start.
+async fn check(
+    client: &Client,
+    record: &Record,
+    stored: Option<&Record>,
+    is_joining: bool,
+) -> Result<(), StoreFault> {
+    let before = stored.filter(|stored| stored.address != record.address);
+    match (Marker::read(client).await?, before) {
+        _ if is_joining => {}
+        // Another address is accepted if the objects were copied there.
+        (Some(marker), _) => marker.check_owner(record)?,
+        (None, Some(before)) => {
+            return Err(not_ours(format!(
+                "this fleet keeps its files in {}, not in {}; {HOW_TO_MOVE}",
+                before.address, record.address
+            )));
+        }
+        (None, None) if stored.is_none() => check_unused(client).await?,
+        (None, None) => {}
+    }
+    client.check_rights().await
+}
+
+/// Refuses to give a store to a fleet that may already have blobs on disks.
+fn check_has_no_blobs(disk: &Disk) -> Result<(), StartError> {
+    let data = disk.data.path();
+    let mut local = disk.blobs.list()?;
+    local.extend(disk.runs.files().list()?);
+    if local.iter().any(|blob| !blob.part) || (peers::is_joined(data) && peers::has_log(data)) {
+        let data = data.display();
+        let text = format!("the fleet in {data} keeps its files on disk; {HOW_TO_MOVE}");
+        return Err(not_ours(text).into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_checked() {
+        let parsed = parse_store_address("s3://bucket/a/b/");
+        assert_eq!(parsed.as_deref(), Ok("s3://bucket/a/b"));
+        assert!(parse_store_address("gs://bucket").is_ok());
+        let invalid = [
+            "bucket/a",
+            "s3://",
+            "http://host/bucket",
+            "s3:///a",
+            "s3://bucket/a//b",
+            "s3://bucket/../b",
+            "s3://key:secret@bucket/a",
+            "s3://bucket/a?region=b",
+        ];
+        for address in invalid {
+            let refused = parse_store_address(address);
+            assert!(refused.is_err_and(|e| !e.contains("secret")), "{address}");
+        }
+    }
+}

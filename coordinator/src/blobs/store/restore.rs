@@ -1,0 +1,222 @@
+//! Connects a restored data directory to a store: takes over the prefix of its backup, or copies its blobs to another one.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_store::LocalBlobs;
+
+use super::client::Client;
+use super::kept::{self, Kept};
+use super::lease::SILENCE;
+use super::owner::{Marker, Record, no_marker, not_ours, other_fleet, still_runs};
+use super::{Access, Area, FaultKind, Store, StoreFault, in_parallel};
+use crate::blobs::backup;
+use crate::config::data_dir::{DataDir, TOKEN, read_token};
+use crate::config::error::StartError;
+use crate::tracking::runs::FILES;
+
+/// Number of blobs that are copied at a time.
+const COPIES_MAX: usize = 8;
+/// How long the copy of a blob waits for a store that is away.
+const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// The result of [`restore_store`].
+#[derive(Debug)]
+pub struct RestoredStore {
+    pub address: String,
+    /// Number of blobs that were copied to the store.
+    pub copied: u64,
+    /// Number of blobs that the backup names, but that are gone or damaged.
+    pub missing: u64,
+}
+
+type Name = (Area, Digest);
+
+/// Where the blobs of a backup are.
+#[derive(Clone)]
+enum Source {
+    Disk {
+        blobs: LocalBlobs,
+        files: LocalBlobs,
+    },
+    Store(Store),
+}
+
+/// Gives an unpacked backup its store: `target`, or else the one that it had. Returns `None` if there is neither.
+///
+/// - `progress`: gets what is being done, how many of its steps are done, and how many there are.
+///
+/// # Errors
+/// The prefix is in use, or a store cannot be used. Another call continues with the blobs that are not copied yet.
+pub async fn restore_store(
+    data: &Path,
+    target: Option<&str>,
+    mut progress: impl FnMut(&'static str, u64, u64),
+) -> Result<Option<RestoredStore>, StartError> {
+    let before = Record::read(data)?;
+    let old_address = before.as_ref().map(|record| record.address.as_str());
+    let Some(address) = target.or(old_address) else {
+        return Ok(None);
+    };
+    let dir = DataDir::open(data)?;
+    let mut record = Record::new(address, &read_token(&data.join(TOKEN))?)?;
+    if let Some(before) = &before {
+        record.fleet.clone_from(&before.fleet);
+    }
+    let client = Client::open(address).await?;
+    let mut marker = Marker::read(&client).await?;
+    match &mut marker {
+        Some(marker) if marker.fleet != record.fleet => return Err(other_fleet(address).into()),
+        Some(marker) => wait_until_stopped(&client, marker, &mut progress).await?,
+        None if old_address == Some(address) => return Err(no_marker(address).into()),
+        None => {}
+    }
+    client.check_rights().await?;
+
+    let store = Store::new(Access::Offline(client.clone()));
+    let (_, references) = backup::replay(dir.path())?;
+    let mut kept = Kept::read(&client, u64::MAX, &kept::Lists::new()).await?;
+    let earlier = kept.take_until(kept::time_of_backup(data));
+    let (needed, newer) = compare(&store, references.storable().collect(), &earlier).await?;
+    if target.is_none() && newer > 0 {
+        return Err(not_ours(format!(
+            "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
+        )).into());
+    }
+    let source = match old_address {
+        None => Source::Disk {
+            blobs: LocalBlobs::open(&dir.blobs())?,
+            files: LocalBlobs::open(&dir.runs().join(FILES))?,
+        },
+        Some(old) if old == address || needed.is_empty() => Source::Store(store.clone()),
+        Some(old) => {
+            let client = Client::open(old).await?;
+            Marker::read(&client).await?.ok_or_else(|| no_marker(old))?;
+            Source::Store(Store::new(Access::Offline(client)))
+        }
+    };
+    let own = Marker::new(&record, (0, 0), None);
+    if newer > 0 && old_address == Some(address) {
+        kept::keep_unknown(&client, &references).await?;
+    }
+    if !own.replace(&client, marker.as_ref()).await? {
+        return Err(still_runs(address).into());
+    }
+    if old_address != Some(address) {
+        // The backup needs its blobs in the old store. Usually there is a list of them.
+        let _ = std::fs::remove_dir_all(data.join(kept::FOLDER));
+    }
+
+    let (total, mut copied, mut missing) = (needed.len() as u64, 0, 0);
+    let copy = |name| copy_patiently(source.clone(), store.clone(), name);
+    let count = |is_copied| {
+        match is_copied {
+            true => copied += 1,
+            false => missing += 1,
+        }
+        progress("copying files to the store", copied + missing, total);
+    };
+    in_parallel(needed, COPIES_MAX, copy, count).await?;
+    record.write(data)?;
+    if let Source::Disk { blobs, files } = source {
+        for local in [blobs, files] {
+            for blob in local.list()? {
+                if !references.segments.contains(&blob.digest) {
+                    local.delete(blob.digest)?;
+                }
+            }
+        }
+    }
+    Ok(Some(RestoredStore {
+        address: record.address,
+        copied,
+        missing,
+    }))
+}
+
+/// Refuses a prefix whose fleet still runs. If it was not shut down, only the time shows that.
+async fn wait_until_stopped(
+    client: &Client,
+    marker: &mut Marker,
+    progress: &mut impl FnMut(&'static str, u64, u64),
+) -> Result<(), StoreFault> {
+    let seconds = marker.running.map_or(0, |_| SILENCE.as_secs());
+    for second in 0..seconds {
+        progress("checking that the fleet has ended", second, seconds);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        match Marker::read(client).await? {
+            Some(now) if now.running.is_none() => {
+                *marker = now;
+                break;
+            }
+            Some(now) if now != *marker => return Err(still_runs(&client.address)),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The named blobs that a store lacks, and the number of its other blobs, apart from those that earlier backups keep.
+async fn compare(
+    store: &Store,
+    mut named: BTreeSet<Name>,
+    earlier: &Kept,
+) -> Result<(Vec<Name>, u64), StoreFault> {
+    let mut others = 0;
+    for area in Area::ALL {
+        for (digest, copies) in store.list(area).await? {
+            if copies.complete(area).is_some()
+                && !named.remove(&(area, digest))
+                && !earlier.has(area, &digest)
+            {
+                others += 1;
+            }
+        }
+    }
+    Ok((named.into_iter().collect(), others))
+}
+
+/// Returns whether the source had an intact copy.
+async fn copy_patiently(source: Source, to: Store, name: Name) -> Result<bool, StoreFault> {
+    let began = Instant::now();
+    loop {
+        match copy(&source, &to, name).await {
+            Err(fault) if fault.kind == FaultKind::Damaged => return Ok(false),
+            Err(fault) if fault.kind == FaultKind::Unavailable && began.elapsed() < OUTAGE_MAX => {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn copy(source: &Source, to: &Store, (area, digest): Name) -> Result<bool, StoreFault> {
+    match source {
+        Source::Disk { blobs, files } => {
+            let local = if area == Area::Blobs { blobs } else { files };
+            let Some(bytes) = local.size(digest) else {
+                return Ok(false);
+            };
+            let file = local.file(digest).map_err(StoreFault::unavailable)?;
+            let blob = BlobRef { digest, bytes };
+            to.put_file(area, blob, file.into()).await?;
+        }
+        Source::Store(from) => {
+            let Some(copy) = from.find(area, digest).await? else {
+                return Ok(false);
+            };
+            let bytes = copy.bytes;
+            let mut reader = from.reader(area, copy, 0..bytes);
+            let mut writer = to.writer(area, BlobRef { digest, bytes }).await?;
+            while let Some(chunk) = reader.next().await? {
+                writer.write(&chunk).await?;
+            }
+            writer.finish().await?;
+        }
+    }
+    Ok(true)
+}

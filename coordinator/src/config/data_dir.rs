@@ -1,0 +1,315 @@
+//! The data directory: its lock, the fleet's token, the address of the running coordinator, and the paths of all other data.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::WallMs;
+use bonfire_proto::Token;
+
+use crate::config::error::StartError;
+
+const FORMAT: &str = "bonfire-data 1\n";
+/// The format if the blobs are in an object store. Versions that know no store refuse it.
+const FORMAT_WITH_STORE: &str = "bonfire-data 2\n";
+pub(crate) const TOKEN: &str = "token";
+/// File in a data directory with the address of its coordinator.
+pub const ADDRESS: &str = "address";
+pub(crate) const TIME: &str = "time";
+/// This file exists while the running coordinator does not encrypt, although the token file has a fingerprint.
+const UNENCRYPTED: &str = "unencrypted";
+
+/// A locked data directory. The lock is released when this value is dropped or the process ends.
+#[derive(Debug)]
+pub(crate) struct DataDir {
+    path: PathBuf,
+    lock: File,
+}
+
+impl DataDir {
+    /// Locks the directory. Creates it if it does not exist.
+    ///
+    /// # Errors
+    /// [`StartError::InUse`] if another coordinator uses it; [`StartError::Format`] if a different version has written it.
+    pub(crate) fn open(path: &Path) -> Result<DataDir, StartError> {
+        create_private_dir(path)?;
+        // An absolute path does not depend on the working directory.
+        let path = fs::canonicalize(path).map_err(|e| io_error(path, e))?;
+        let lock_path = path.join("lock");
+        let lock = File::create(&lock_path).map_err(|e| io_error(&lock_path, e))?;
+        match lock.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(StartError::InUse { data: path }),
+            // Some network file systems have no locks.
+            Err(TryLockError::Error(e)) => return Err(io_error(&lock_path, e)),
+        }
+        check_format(&path)?;
+        // A killed coordinator leaves these behind.
+        for name in [ADDRESS, UNENCRYPTED] {
+            let _ = fs::remove_file(path.join(name));
+        }
+        Ok(DataDir { path, lock })
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Names the lock of this directory until the machine restarts. Whoever finds the same name in a store knows that the process which
+    /// wrote it has ended. `None` if the system does not tell its start.
+    pub(crate) fn lock_id(&self) -> Option<String> {
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let lock = self.lock.metadata().ok()?;
+        Some(format!("{}.{}.{}", boot.trim(), lock.dev(), lock.ino()))
+    }
+
+    /// Differs between a directory and its copies. Renaming it, mounting it again and restarting the machine do not change it.
+    pub(crate) fn identity(&self) -> String {
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let lock = self.lock.metadata().ok();
+        let inode = lock.as_ref().map_or(0, MetadataExt::ino);
+        let created = lock.and_then(|lock| {
+            lock.created()
+                .ok()?
+                .duration_since(std::time::UNIX_EPOCH)
+                .ok()
+        });
+        format!(
+            "{} {inode} {}\n",
+            host.trim(),
+            created.unwrap_or_default().as_nanos()
+        )
+    }
+
+    /// The fleet's token, with the given fingerprint. Creates the token if there is none. Its file is written at most once, so that nobody
+    /// can copy a token whose fingerprint is still missing.
+    ///
+    /// - `authority`: the fingerprint, if this coordinator encrypts.
+    /// - `for_command`: the coordinator is part of a command. It then leaves the file as it is, for the fleet's next start.
+    pub(crate) fn open_token(
+        &self,
+        authority: Option<String>,
+        for_command: bool,
+    ) -> Result<Token, StartError> {
+        let path = self.path.join(TOKEN);
+        if !path.try_exists().map_err(|e| io_error(&path, e))? {
+            let token = random_token(&path)?.with_authority(authority);
+            write_token(&path, &token)?;
+            return Ok(token);
+        }
+        let stored = read_token(&path)?;
+        let token = stored.clone().with_authority(authority);
+        if token == stored {
+            return Ok(token);
+        }
+        if for_command {
+            // If this fails, only other commands cannot use this coordinator.
+            let _ = File::create(self.path.join(UNENCRYPTED));
+        } else {
+            write_token(&path, &token)?;
+            tracing::info!(file = %path.display(), "the token file has changed, because encryption was turned on or off: replace its copies");
+        }
+        Ok(token)
+    }
+
+    pub(crate) fn log(&self) -> PathBuf {
+        self.path.join("log")
+    }
+
+    pub(crate) fn blobs(&self) -> PathBuf {
+        self.path.join("blobs")
+    }
+
+    /// The file with the last known time at which a coordinator ran here, in milliseconds since 1970.
+    pub(crate) fn time_file(&self) -> PathBuf {
+        self.path.join(TIME)
+    }
+
+    /// The last known time at which a coordinator ran here.
+    pub(crate) fn last_time(&self) -> Option<WallMs> {
+        let text = fs::read_to_string(self.time_file()).ok()?;
+        // Without a line break at the end, the file was not written completely.
+        text.strip_suffix('\n')?.parse().ok().map(WallMs)
+    }
+
+    pub(crate) fn tracker(&self) -> PathBuf {
+        self.path.join("tracker")
+    }
+
+    /// The database of runs that programs log.
+    pub(crate) fn runs(&self) -> PathBuf {
+        self.path.join("runs")
+    }
+
+    /// Writes the address of the coordinator to the directory, where local clients find it.
+    pub(crate) fn publish_address(&self, address: SocketAddr) -> Result<(), StartError> {
+        write_private(&self.path.join(ADDRESS), format!("{address}\n").as_bytes())
+    }
+
+    pub(crate) fn remove_address(&self) {
+        for name in [ADDRESS, UNENCRYPTED] {
+            let _ = fs::remove_file(self.path.join(name));
+        }
+    }
+}
+
+/// The address and the token of the coordinator that uses a data directory. The address may be outdated after a crash, so only a successful
+/// call shows that the coordinator is running.
+pub fn discover(data: &Path) -> Option<(String, Token)> {
+    let address = fs::read_to_string(data.join(ADDRESS)).ok()?;
+    let mut token = Token::read(&data.join(TOKEN)).ok()?;
+    if data.join(UNENCRYPTED).exists() {
+        token = token.with_authority(None);
+    }
+    Some((address.trim().to_owned(), token))
+}
+
+fn check_format(data: &Path) -> Result<(), StartError> {
+    let path = data.join("format");
+    match fs::read_to_string(&path) {
+        Ok(found) if found == FORMAT || found == FORMAT_WITH_STORE => Ok(()),
+        Ok(found) => Err(StartError::Format {
+            path,
+            found: found.trim().chars().take(64).collect(),
+        }),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => write_private(&path, FORMAT.as_bytes()),
+        Err(e) => Err(io_error(&path, e)),
+    }
+}
+
+/// Marks a data directory as one whose blobs are in an object store.
+pub(crate) fn require_store_support(data: &Path) -> Result<(), StartError> {
+    write_private(&data.join("format"), FORMAT_WITH_STORE.as_bytes())
+}
+
+pub(crate) fn read_token(path: &Path) -> Result<Token, StartError> {
+    let text = fs::read_to_string(path).map_err(|e| io_error(path, e))?;
+    Token::parse(&text).map_err(|_| StartError::Token {
+        path: path.to_path_buf(),
+    })
+}
+
+pub(crate) fn write_token(path: &Path, token: &Token) -> Result<(), StartError> {
+    write_private(path, format!("{}\n", token.text()).as_bytes())
+}
+
+/// A new token without a fingerprint. `path`: the file that it is for.
+pub(crate) fn random_token(path: &Path) -> Result<Token, StartError> {
+    let mut secret = [0; 32];
+    getrandom::fill(&mut secret).map_err(|e| io_error(path, io::Error::other(e.to_string())))?;
+    Ok(Token::from_bits(secret))
+}
+
+/// Creates a directory that only its owner can read, unless it already exists.
+pub(crate) fn create_private_dir(path: &Path) -> Result<(), StartError> {
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true).mode(0o700);
+    builder.create(path).map_err(|e| io_error(path, e))
+}
+
+/// Writes a small file atomically, so that only its owner can read it.
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
+    let write = || -> io::Result<()> {
+        let temporary = path.with_extension("new");
+        let _ = fs::remove_file(&temporary);
+        let mut options = OpenOptions::new();
+        options.write(true).create_new(true).mode(0o600);
+        let mut file = options.open(&temporary)?;
+        give_to_owner(&file, path);
+        file.write_all(bytes)?;
+        file.sync_data()?;
+        fs::rename(&temporary, path)
+    };
+    write().map_err(|e| io_error(path, e))
+}
+
+/// Gives a new file to the owner of its directory, so that a coordinator can also read the files that root has created with a command.
+pub(crate) fn give_to_owner(file: &File, path: &Path) {
+    if let Some(Ok(dir)) = path.parent().map(fs::metadata) {
+        // Other users than root may not do this, and need not.
+        let _ = fchown(file, Some(dir.uid()), Some(dir.gid()));
+    }
+}
+
+pub(crate) fn io_error(path: &Path, source: io::Error) -> StartError {
+    StartError::Io {
+        path: path.to_path_buf(),
+        source,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn the_token_is_created_once_and_is_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data");
+        let open = || DataDir::open(&data).unwrap().open_token(None, false);
+        assert_eq!(open().unwrap(), open().unwrap());
+        let mode = fs::metadata(data.join(TOKEN)).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+    }
+
+    #[test]
+    fn the_token_file_is_complete_and_commands_do_not_change_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, file) = (dir.path(), dir.path().join(TOKEN));
+        let start = |authority, for_command| {
+            let opened = DataDir::open(data).unwrap();
+            let token = opened.open_token(authority, for_command).unwrap();
+            opened.publish_address(([127, 0, 0, 1], 1).into()).unwrap();
+            assert_eq!(discover(data).unwrap().1, token);
+            token
+        };
+        drop(DataDir::open(data).unwrap());
+        assert!(!file.exists(), "the fingerprint is not known yet");
+        let authority = Some("ab".repeat(32));
+        let encrypted = start(authority.clone(), false);
+        assert_eq!(start(None, true), encrypted.clone().with_authority(None));
+        assert_eq!(read_token(&file).unwrap(), encrypted);
+        assert_eq!(start(authority, false), encrypted);
+    }
+
+    #[test]
+    fn files_belong_to_the_owner_of_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        // Only root may do this. For others, it is their own directory.
+        let _ = std::os::unix::fs::chown(dir.path(), Some(12_345), None);
+        let path = dir.path().join("file");
+        write_private(&path, b"text").unwrap();
+        let owner = |path: &Path| fs::metadata(path).unwrap().uid();
+        assert_eq!(owner(&path), owner(dir.path()));
+    }
+
+    #[test]
+    fn only_one_coordinator_can_open_a_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = DataDir::open(dir.path()).unwrap();
+        assert!(matches!(
+            DataDir::open(dir.path()),
+            Err(StartError::InUse { .. })
+        ));
+        drop(open);
+        assert!(DataDir::open(dir.path()).is_ok());
+    }
+
+    #[test]
+    fn damaged_files_are_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(DataDir::open(dir.path()).unwrap());
+        fs::write(dir.path().join(TOKEN), "short").unwrap();
+        assert!(matches!(
+            DataDir::open(dir.path()).unwrap().open_token(None, false),
+            Err(StartError::Token { .. })
+        ));
+        fs::write(dir.path().join("format"), "bonfire-data 9\n").unwrap();
+        let error = DataDir::open(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("bonfire-data 9"), "{error}");
+    }
+}

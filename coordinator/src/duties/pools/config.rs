@@ -1,0 +1,392 @@
+//! The `[[pools]]` of a configuration file.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use bonfire_domain::job::POOL_LABEL;
+use bonfire_domain::pool::{Offer, PoolSettings};
+use bonfire_domain::spec::{parse_bytes, parse_duration_ms};
+use bonfire_proto::address;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::command::Commands;
+use super::kubernetes::{Kubernetes, check_template};
+use super::slurm::Slurm;
+use crate::config::ConfigError;
+
+/// Kubernetes allows 63 characters for the name of a job.
+const NAME_CHARS_MAX: usize = 32;
+const JOBS_MAX: usize = 10_000;
+const SLOTS_MAX: u16 = 1_024;
+const GPUS_MAX: u16 = 64;
+const IDLE_MS: u64 = 300_000;
+/// Options of `sbatch` with which a job would not be one worker, or could not be found again.
+const REFUSED_OPTIONS: [&str; 8] = [
+    "--array",
+    "-a",
+    "--wrap",
+    "--wait",
+    "-W",
+    "--clusters",
+    "-M",
+    "--test-only",
+];
+/// Flags of a worker that its pool sets.
+const OWN_FLAGS: [&str; 4] = ["--coordinator", "--name", "--slots", "--idle"];
+
+/// Where and how the leader asks for workers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolConfig {
+    pub(super) settings: PoolSettings,
+    pub(super) kind: Kind,
+    /// The command that starts a worker, without the flags that the pool adds.
+    pub(super) worker: Vec<String>,
+    /// The addresses at which workers reach the coordinators, if they are configured.
+    pub(super) coordinator: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Slurm(Slurm),
+    Kubernetes(Kubernetes),
+    Command(Commands),
+}
+
+/// A pool as it is written.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawPool {
+    name: String,
+    kind: String,
+    max: usize,
+    #[serde(default)]
+    offers: RawOffer,
+    idle: Option<String>,
+    coordinator: Option<String>,
+    worker: Option<Vec<String>>,
+    options: Option<Vec<String>>,
+    setup: Option<String>,
+    namespace: Option<String>,
+    /// The name of a file, or the pod itself.
+    template: Option<Value>,
+    /// A line for a shell, or a list of words.
+    start: Option<Value>,
+    stop: Option<Value>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct RawOffer {
+    slots: Option<u16>,
+    gpus: u16,
+    memory: Option<String>,
+    labels: BTreeMap<String, String>,
+}
+
+/// Parses a file that only has `[[pools]]`. Templates are relative to `base`, the folder of the file.
+///
+/// # Errors
+/// [`ConfigError`] with the pool and the key.
+pub fn read_pool_file(text: &str, base: &Path) -> Result<Vec<PoolConfig>, ConfigError> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct PoolFile {
+        pools: Vec<RawPool>,
+    }
+    check_pools(toml::from_str::<PoolFile>(text)?.pools, base)
+}
+
+pub(crate) fn check_pools(raw: Vec<RawPool>, base: &Path) -> Result<Vec<PoolConfig>, ConfigError> {
+    let mut pools: Vec<PoolConfig> = Vec::new();
+    for raw in raw {
+        let pool = raw.name.clone();
+        let checked = match pools.iter().any(|other| other.settings.name == pool) {
+            true => Err("another pool has the same name".to_owned()),
+            false => raw.check(base),
+        };
+        pools.push(checked.map_err(|problem| ConfigError::Pool { pool, problem })?);
+    }
+    Ok(pools)
+}
+
+impl PoolConfig {
+    /// Whether its workers reach the coordinator at a loopback address.
+    pub fn is_on_this_machine(&self) -> bool {
+        let host = self.coordinator.as_deref().map(address::host);
+        host.is_some_and(|host| {
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+        })
+    }
+}
+
+impl RawPool {
+    fn check(mut self, base: &Path) -> Result<PoolConfig, String> {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let name = &self.name;
+        if !(1..=NAME_CHARS_MAX).contains(&name.len())
+            || !name.chars().all(is_allowed)
+            || name.trim_matches('-') != name
+        {
+            return Err(format!(
+                "name must have 1 to {NAME_CHARS_MAX} lower-case letters and digits, with - only between them"
+            ));
+        }
+        if !(1..=JOBS_MAX).contains(&self.max) {
+            return Err(format!("max must be from 1 to {JOBS_MAX}"));
+        }
+        let idle_ms = match &self.idle {
+            Some(text) => parse_duration_ms(text)
+                .filter(|ms| *ms >= 1_000)
+                .ok_or("idle must be a time of at least 1s, such as \"5m\"")?
+                as u64,
+            None => IDLE_MS,
+        };
+        let (kind_name, kind) = self.take_kind(base)?;
+        // The nodes of Slurm usually see the files of the machine that submits.
+        let own_binary = std::env::current_exe()
+            .ok()
+            .filter(|_| matches!(kind, Kind::Slurm(_)));
+        let binary =
+            own_binary.map_or_else(|| "bonfire".to_owned(), |path| path.display().to_string());
+        let worker = self
+            .worker
+            .unwrap_or_else(|| vec![binary, "worker".to_owned()]);
+        if worker.is_empty() {
+            return Err("worker must be a command, such as [\"bonfire\", \"worker\"]".to_owned());
+        }
+        let flags = worker.iter().skip_while(|word| *word != "worker");
+        if let Some(flag) = find_option(flags, &OWN_FLAGS) {
+            return Err(format!(
+                "worker must not have {flag}, because the pool sets it"
+            ));
+        }
+        Ok(PoolConfig {
+            settings: PoolSettings {
+                kind: kind_name,
+                can_list: !matches!(kind, Kind::Command(_)),
+                offer: self.offers.check(&self.name)?,
+                name: self.name,
+                max: self.max,
+                idle_ms,
+            },
+            kind,
+            worker,
+            coordinator: self.coordinator,
+        })
+    }
+
+    /// Takes the keys of its kind, and refuses those of others.
+    fn take_kind(&mut self, base: &Path) -> Result<(&'static str, Kind), String> {
+        let kind = match self.kind.as_str() {
+            "slurm" => {
+                let options = self.options.take().unwrap_or_default();
+                check_options(&options)?;
+                let setup = self.setup.take().unwrap_or_default();
+                ("slurm", Kind::Slurm(Slurm { options, setup }))
+            }
+            "kubernetes" => {
+                let template = self
+                    .template
+                    .take()
+                    .ok_or("template is missing: name a file with the manifest of a Pod")?;
+                let template = read_template(template, base)
+                    .map_err(|problem| format!("template: {problem}"))?;
+                let namespace = self.namespace.take();
+                (
+                    "kubernetes",
+                    Kind::Kubernetes(Kubernetes {
+                        namespace,
+                        template,
+                    }),
+                )
+            }
+            "command" => {
+                let (start, stop) = (
+                    words("start", self.start.take())?,
+                    words("stop", self.stop.take())?,
+                );
+                ("command", Kind::Command(Commands { start, stop }))
+            }
+            other => {
+                return Err(format!(
+                    "kind must be \"slurm\", \"kubernetes\" or \"command\", not {other:?}"
+                ));
+            }
+        };
+        let left = [
+            ("options", self.options.is_some()),
+            ("setup", self.setup.is_some()),
+            ("namespace", self.namespace.is_some()),
+            ("template", self.template.is_some()),
+            ("start", self.start.is_some()),
+            ("stop", self.stop.is_some()),
+        ];
+        match left.iter().find(|(_, is_set)| *is_set) {
+            Some((key, _)) => Err(format!(
+                "{key} is not for pools of the kind {}: remove it",
+                kind.0
+            )),
+            None => Ok(kind),
+        }
+    }
+}
+
+impl RawOffer {
+    fn check(mut self, pool: &str) -> Result<Offer, String> {
+        let slots = self.slots.unwrap_or(self.gpus.max(1));
+        if !(1..=SLOTS_MAX).contains(&slots) || self.gpus > GPUS_MAX {
+            return Err(format!(
+                "offers must have 1 to {SLOTS_MAX} slots, and at most {GPUS_MAX} gpus"
+            ));
+        }
+        let memory = self.memory.map(|text| {
+            parse_bytes(&text).ok_or("offers.memory must be a size, such as \"64GiB\"")
+        });
+        let is_invalid = |(key, value): &(&String, &String)| {
+            key.is_empty() || key.contains([',', '=']) || value.contains(',')
+        };
+        if let Some((key, _)) = self.labels.iter().find(is_invalid) {
+            return Err(format!(
+                "offers.labels: {key:?}: a label must have a name without = and no comma"
+            ));
+        }
+        self.labels.insert(POOL_LABEL.to_owned(), pool.to_owned());
+        Ok(Offer {
+            slots,
+            gpus: self.gpus,
+            memory: memory.transpose()?.map(|bytes| bytes as u64),
+            labels: self.labels,
+        })
+    }
+}
+
+fn check_options(options: &[String]) -> Result<(), String> {
+    if let Some(option) = find_option(options.iter(), &REFUSED_OPTIONS) {
+        return Err(format!(
+            "options must not have {option}: each job is one worker on the default cluster"
+        ));
+    }
+    let is_two = |option: &&String| {
+        option.starts_with('-')
+            && option
+                .split('=')
+                .next()
+                .is_some_and(|name| name.contains(' '))
+    };
+    match options.iter().find(is_two) {
+        Some(option) => Err(format!(
+            "options: write {option:?} as --NAME=VALUE, or as two items"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The first of `options` that is among the words, with or without a value.
+fn find_option<'a>(
+    mut words: impl Iterator<Item = &'a String>,
+    options: &[&str],
+) -> Option<&'a str> {
+    words.find_map(|word| word.split('=').next().filter(|name| options.contains(name)))
+}
+
+fn read_template(template: Value, base: &Path) -> Result<Value, String> {
+    let Value::String(file) = template else {
+        return check_template(&template);
+    };
+    let path = base.join(file);
+    let text = std::fs::read_to_string(&path)
+        .map_err(|e| format!("cannot read {}: {e}", path.display()))?;
+    let pod = serde_saphyr::from_str::<Value>(&text).map_err(|e| e.to_string());
+    pod.and_then(|pod| check_template(&pod))
+        .map_err(|problem| format!("{}: {problem}", path.display()))
+}
+
+fn words(key: &str, command: Option<Value>) -> Result<Vec<String>, String> {
+    let words = match command {
+        Some(Value::String(line)) => Some(vec!["sh".to_owned(), "-c".to_owned(), line]),
+        other => other.and_then(|list| serde_json::from_value(list).ok()),
+    };
+    let words = words.filter(|words: &Vec<String>| !words.is_empty());
+    words.ok_or_else(|| {
+        format!("{key} must be a line for the shell, or a list with a program and its arguments")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::config::CoordinatorConfig;
+
+    #[track_caller]
+    fn check_error(keys: &str, expected: &str) {
+        let text = format!("[[pools]]\nname = \"a\"\nmax = 2\n{keys}");
+        let error = read_pool_file(&text, Path::new(""))
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+
+    #[test]
+    fn errors_name_the_pool_and_the_key() {
+        let slurm =
+            |keys: &str, expected| check_error(&format!("kind = \"slurm\"\n{keys}"), expected);
+        check_error("kind = \"pbs\"", "pool a: kind must be");
+        check_error("kind = \"command\"\nstart = \"x\"", "stop must be a line");
+        check_error(
+            "kind = \"kubernetes\"\ntemplate = \"no.yaml\"",
+            "template: cannot read no.yaml",
+        );
+        check_error(
+            "kind = \"kubernetes\"\ntemplate.spec = {}",
+            "image is missing",
+        );
+        slurm(
+            "namespace = \"x\"",
+            "namespace is not for pools of the kind slurm",
+        );
+        slurm("options = [\"--array=1-9\"]", "must not have --array");
+        slurm("options = [\"--time 5\"]", "as two items");
+        slurm(
+            "worker = [\"bonfire\", \"worker\", \"--slots\", \"2\"]",
+            "must not have --slots",
+        );
+        slurm("offers = { gpu = 1 }", "unknown field `gpu`");
+        slurm("offers = { slots = 0 }", "1 to 1024 slots");
+        slurm(
+            "offers = { memory = \"64G\" }",
+            "offers.memory must be a size",
+        );
+        slurm("idle = \"5\"", "idle must be a time");
+        slurm(
+            "[[pools]]\nname = \"a\"\nkind = \"slurm\"\nmax = 1",
+            "the same name",
+        );
+        slurm(
+            "[[pools]]\nname = \"A_1\"\nkind = \"slurm\"\nmax = 1",
+            "lower-case letters",
+        );
+    }
+
+    #[test]
+    fn the_example_files_load() {
+        let read = |path: &str| std::fs::read_to_string(format!("../configs/{path}")).unwrap();
+        let slurm = read_pool_file(&read("slurm/pool.toml"), Path::new("")).unwrap();
+        assert_eq!(
+            slurm[0].settings.offer.labels[POOL_LABEL],
+            slurm[0].settings.name
+        );
+        let base = Path::new("../configs/kubernetes/one");
+        let config = CoordinatorConfig::from_toml(&read("kubernetes/one/coordinator.toml"), base);
+        let pools = config.unwrap().pools;
+        assert_eq!(
+            pools
+                .iter()
+                .map(|pool| pool.settings.offer.gpus)
+                .collect::<Vec<_>>(),
+            [0, 1]
+        );
+    }
+}

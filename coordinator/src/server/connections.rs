@@ -1,0 +1,158 @@
+//! Limits the number of open connections. Clients beyond the limit, and the log, are told the cause and the remedy.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::access::tls::Encryption;
+use crate::config::Limits;
+use crate::observe::health::{Health, Notice};
+use crate::observe::metrics::Metrics;
+use crate::server::accept::answer_once;
+
+/// The reason that a refused client gets begins with this.
+pub const TOO_MANY_CONNECTIONS: &str = "the coordinator has too many connections";
+/// Maximum number of connections beyond the limit that are answered at the same time. Further ones are closed at once.
+const REFUSALS_MAX: usize = 32;
+/// A quarter of the open files is kept for the log, blobs and other coordinators, but not more than this.
+const RESERVED_FILES_MAX: usize = 2_048;
+/// Pause after an error. The connection stays in the queue, so without a pause the loop would use a whole core.
+const ERROR_PAUSE: Duration = Duration::from_millis(20);
+/// An error is logged again only after this long without one.
+const QUIET_MIN: Duration = Duration::from_secs(60);
+
+/// Raises this process's limit of open files as far as the system allows. Child processes inherit the limit, so a process that also runs
+/// users' programs should not call this: some programs fail with file descriptors above 1023.
+pub fn raise_open_files_limit() {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
+        return;
+    };
+    // Some systems refuse a soft limit as high as the hard one. If all attempts fail, fewer connections are accepted.
+    let mut wanted = hard.min(1 << 20);
+    while wanted > soft && setrlimit(Resource::RLIMIT_NOFILE, wanted, hard).is_err() {
+        wanted /= 2;
+    }
+}
+
+/// Accepts the connections of one port.
+pub(crate) struct Acceptor {
+    pub(crate) limits: Limits,
+    pub(crate) encryption: Option<Encryption>,
+    metrics: Arc<Metrics>,
+    health: Health,
+    permits: Arc<Semaphore>,
+    refusals: Arc<Semaphore>,
+    /// Why further connections are refused, and what to do.
+    reason: Arc<str>,
+    last_error: Option<Instant>,
+}
+
+impl Acceptor {
+    /// `files_each`: the number of file descriptors that a connection needs.
+    pub(crate) fn new(
+        limits: &Limits,
+        files_each: usize,
+        encryption: Option<Encryption>,
+        metrics: Arc<Metrics>,
+        health: Health,
+    ) -> Acceptor {
+        let files = getrlimit(Resource::RLIMIT_NOFILE).ok();
+        let files = files.and_then(|(soft, _)| usize::try_from(soft).ok());
+        let files = files.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+        let (allowed, reason) = decide_limit(limits.connections_max, files, files_each);
+        Acceptor {
+            limits: limits.clone(),
+            encryption,
+            metrics,
+            health,
+            permits: Arc::new(Semaphore::new(allowed)),
+            refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
+            reason: reason.into(),
+            last_error: None,
+        }
+    }
+
+    /// The next connection within the limit. It counts until the permit is dropped. Cancelling this loses no connection.
+    pub(crate) async fn accept(
+        &mut self,
+        listener: &TcpListener,
+    ) -> (TcpStream, OwnedSemaphorePermit) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => match self.permits.clone().try_acquire_owned() {
+                    Ok(permit) => {
+                        self.metrics.connections.inc();
+                        let _ = stream.set_nodelay(true);
+                        return (stream, permit);
+                    }
+                    Err(_) => self.refuse(stream),
+                },
+                Err(error) => {
+                    let last_error = self.last_error.replace(Instant::now());
+                    if last_error.is_none_or(|at| at.elapsed() >= QUIET_MIN) {
+                        tracing::warn!(%error, "cannot accept connections; if there are too many open files, raise their limit (ulimit -n)");
+                    }
+                    tokio::time::sleep(ERROR_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn refuse(&self, stream: TcpStream) {
+        self.metrics.connections_refused.inc();
+        if self.health.set_notice(Notice::Connections, &*self.reason) {
+            tracing::warn!("{}", self.reason);
+        }
+        let Ok(permit) = self.refusals.clone().try_acquire_owned() else {
+            return;
+        };
+        let (limits, encryption) = (self.limits.clone(), self.encryption.clone());
+        let reason = Arc::clone(&self.reason);
+        tokio::spawn(async move {
+            let _permit = permit;
+            let respond = move |request: &_| Some(crate::api::http::unavailable(request, &reason));
+            answer_once(stream, &limits, encryption, respond).await;
+        });
+    }
+}
+
+/// How many connections are allowed with this limit of open files, and the reason for refusing more.
+fn decide_limit(connections_max: usize, files_max: usize, files_each: usize) -> (usize, String) {
+    let by_files = (files_max - RESERVED_FILES_MAX.min(files_max / 4)) / files_each;
+    let allowed = connections_max.min(by_files);
+    let remedy = match connections_max <= by_files {
+        true => "raise limits.connections_max in its configuration".to_owned(),
+        false => format!(
+            "raise its limit of {files_max} open files (ulimit -n, or LimitNOFILE of systemd)"
+        ),
+    };
+    let reason = format!(
+        "{TOO_MANY_CONNECTIONS} ({allowed}): {remedy} and restart it, or stop some workers"
+    );
+    (allowed, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lower_limit_counts_and_is_named() {
+        let default = Limits::default().connections_max;
+        for (configured, files, each, expected, remedy) in [
+            (10, 1_024, 1, 10, "limits.connections_max"),
+            (default, 1_024, 1, 768, "1024 open files"),
+            (default, 1_024, 2, 384, "1024 open files"),
+            (default, 20_000, 1, 17_952, "20000 open files"),
+            (default, 524_288, 2, default, "limits.connections_max"),
+        ] {
+            let (allowed, reason) = decide_limit(configured, files, each);
+            assert_eq!(allowed, expected);
+            assert!(reason.contains(remedy), "{reason}");
+        }
+        assert!(default >= 3 * 10_000, "10,000 workers must fit");
+    }
+}

@@ -1,0 +1,322 @@
+//! The services that only the leader offers: gRPC, HTTP, the tracker and background tasks. A single coordinator always leads.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use bonfire_domain::WallMs;
+use bonfire_domain::command::Command;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::Disk;
+use crate::api::auth::{AuthRules, guard};
+use crate::api::context::{BlobChecks, Context};
+use crate::api::grpc::{self, Readiness};
+use crate::api::http;
+use crate::api::stacks::StackRequests;
+use crate::app::{App, AppError, Input, LoopMessage};
+use crate::blobs::janitor;
+use crate::blobs::store::{self, LeaseParts, Store};
+use crate::config::CoordinatorConfig;
+use crate::config::error::{RunError, StartError};
+use crate::duties::pools::{self, PoolsHandle};
+use crate::duties::replicas::Replicas;
+use crate::duties::{deployments, notify, retrain};
+use crate::observe::clock::Clock;
+use crate::observe::health::{Component, Health};
+use crate::observe::metrics::Metrics;
+use crate::peers::{self, BlobStore, Coordinators, Replicator};
+use crate::server::accept;
+use crate::server::connections::Acceptor;
+use crate::tracking::tracker::{Index, Job, StoredSegment, Tracker, TrackerEnd, TrackerParts};
+use crate::tracking::trial_runs::TrialRuns;
+
+/// Interval of the ticks for the main loop.
+pub(crate) const TICK: Duration = Duration::from_millis(100);
+/// Interval of the ticks for the tracker.
+const TRACKER_TICK: Duration = Duration::from_millis(500);
+/// Interval at which the current time is stored. After a crash, up to this much time does not count towards time limits.
+const STORE_TIME_PAUSE: Duration = Duration::from_secs(1);
+
+/// Parameters of [`LeaderServices::open`].
+pub(crate) struct LeaderServicesParts<'a> {
+    pub(crate) disk: &'a Disk,
+    pub(crate) config: &'a CoordinatorConfig,
+    pub(crate) app: App,
+    pub(crate) clock: Clock,
+    pub(crate) health: Health,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) messages: mpsc::UnboundedReceiver<LoopMessage>,
+    pub(crate) listener: TcpListener,
+    pub(crate) address: SocketAddr,
+    /// The group of coordinators, if there are several.
+    pub(crate) nodes: Option<Coordinators>,
+    pub(crate) replicator: Option<Replicator>,
+}
+
+/// Receives the result of the main loop. Dropped if the loop panicked.
+pub(crate) type MainLoopEnd = oneshot::Receiver<Result<(), RunError>>;
+
+/// The running services.
+pub(crate) struct LeaderServices {
+    context: Context,
+    server: JoinHandle<()>,
+    background: Vec<JoinHandle<()>>,
+    tracker_end: TrackerEnd,
+}
+
+impl LeaderServices {
+    /// Starts the services.
+    ///
+    /// # Errors
+    /// The stored metrics cannot be read, or the store belongs to another fleet.
+    pub(crate) async fn open(parts: LeaderServicesParts<'_>) -> Result<LeaderServices, StartError> {
+        let (disk, limits) = (parts.disk, &parts.config.limits);
+        let mut store = None;
+        if let Some(attachment) = disk.store.clone() {
+            let lease = LeaseParts {
+                attachment,
+                app: parts.app.clone(),
+                runs: disk.runs.clone(),
+                has_others: parts
+                    .nodes
+                    .as_ref()
+                    .is_some_and(|nodes| nodes.addresses.len() > 1),
+                health: parts.health.clone(),
+                clock: parts.clock.clone(),
+                generation: parts.nodes.as_ref().map_or(0, |nodes| nodes.generation),
+                for_command: parts.config.for_command,
+            };
+            store = Some(Store::lead(lease, parts.nodes.is_some()).await?);
+        }
+        let (segment_sender, stored_segments) = mpsc::unbounded_channel();
+        let cluster = parts.app.snapshot().await;
+        let cluster = cluster.map_err(|e| RunError::Fatal(e.to_string()))?;
+        let (dir, blobs) = (disk.data.tracker(), disk.blobs.clone());
+        let opened = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster)).await;
+        let tracker = Tracker::start(TrackerParts {
+            dir: disk.data.tracker(),
+            blobs: disk.blobs.clone(),
+            index: opened.map_err(|_| RunError::Panicked)??,
+            journal_bytes_max: limits.journal_bytes_max,
+            health: parts.health.clone(),
+            metrics: parts.metrics.clone(),
+            replicator: parts.replicator.clone(),
+            stored_segments: segment_sender,
+        });
+        let (tracker, tracker_end) = tracker.map_err(RunError::Thread)?;
+        let stop = CancellationToken::new();
+        let (pools, pool_ends) = PoolsHandle::new(&parts.config.pools);
+        let context = Context {
+            pools,
+            blob_checks: BlobChecks::default(),
+            stack_requests: StackRequests::default(),
+            replicas: Replicas::new(parts.clock.now().now.0),
+            retrainer: parts.config.retrainer.clone(),
+            http: http::serving::client(),
+            is_full: Arc::default(),
+            app: parts.app,
+            tracker,
+            blobs: disk.blobs.clone(),
+            store,
+            runs: disk.runs.clone(),
+            trial_runs: TrialRuns::default(),
+            health: parts.health,
+            metrics: parts.metrics,
+            limits: Arc::new(limits.clone()),
+            clock: parts.clock,
+            address: parts.address,
+            nodes: parts.nodes,
+            replicator: parts.replicator,
+            data: disk.data.path().into(),
+            is_encrypted: disk.encryption.is_some(),
+            stop: stop.clone(),
+        };
+        let (grpc, readiness) = grpc::routes(&context).await;
+        let router = Router::new()
+            .merge(http::routes(context.store.as_ref()).with_state(context.clone()))
+            .merge(grpc.into_axum_router())
+            .fallback(http::not_found);
+        let port = parts.address.port();
+        let app = Some(context.app.clone());
+        let rules = AuthRules::new(disk.tokens.clone(), limits.call(), port, app);
+        let (metrics, health) = (context.metrics.clone(), context.health.clone());
+        let server = tokio::spawn(accept::serve(
+            parts.listener,
+            router.layer(from_fn_with_state(rules, guard)),
+            Acceptor::new(limits, 1, disk.encryption.clone(), metrics, health),
+            stop.clone(),
+        ));
+        let time = store_time(context.clock.clone(), disk.data.time_file(), stop);
+        let background = vec![
+            tokio::spawn(janitor::handle_messages(context.clone(), parts.messages)),
+            tokio::spawn(janitor::delete_orphans(context.clone())),
+            tokio::spawn(tick(context.clone(), readiness)),
+            tokio::spawn(log_segments(context.clone(), stored_segments)),
+            tokio::spawn(time),
+            tokio::spawn(store::hold(context.clone())),
+            tokio::spawn(notify::follow(context.clone())),
+            tokio::spawn(peers::hand_over_when_full(context.clone())),
+            tokio::spawn(deployments::run(context.clone())),
+            tokio::spawn(retrain::resume(context.clone())),
+            tokio::spawn(pools::run(
+                context.clone(),
+                parts.config.pools.clone(),
+                disk.tokens.clone(),
+                pool_ends,
+            )),
+        ];
+        Ok(LeaderServices {
+            context,
+            server,
+            background,
+            tracker_end,
+        })
+    }
+
+    pub(crate) fn pools(&self) -> PoolsHandle {
+        self.context.pools.clone()
+    }
+
+    /// Serves until `shutdown` or an error. When this returns, everything has ended, including the main loop.
+    ///
+    /// - `remove_address`: called before the services end.
+    ///
+    /// # Errors
+    /// Why the services have ended.
+    pub(crate) async fn run(
+        self,
+        mut end: MainLoopEnd,
+        shutdown: &CancellationToken,
+        remove_address: impl FnOnce(),
+    ) -> Result<(), RunError> {
+        let (context, mut tracker_end) = (self.context, self.tracker_end);
+        let (mut loop_result, mut tracker_result) = (None, None);
+        tokio::select! {
+            () = shutdown.cancelled() => {}
+            result = &mut end => loop_result = Some(result),
+            result = &mut tracker_end => tracker_result = Some(result),
+        }
+        context
+            .health
+            .set_problem(Component::Shutdown, AppError::Stopping.to_string());
+        remove_address();
+        context.stop.cancel();
+        let mut result = self.server.await.map_err(|_| RunError::Panicked);
+        for task in self.background {
+            result = result.and(task.await.map_err(|_| RunError::Panicked));
+        }
+        // Before it ends, the tracker writes the reports that are still queued.
+        if tracker_result.is_none() {
+            let _ = context.tracker.send(Job::Stop).await;
+            tracker_result = Some(tracker_end.await);
+        }
+        if loop_result.is_none() {
+            let _ = context.app.send(Input::Stop).await;
+            loop_result = Some(end.await);
+        }
+        let loop_result = loop_result
+            .and_then(Result::ok)
+            .unwrap_or(Err(RunError::Panicked));
+        let tracker_result = tracker_result
+            .and_then(Result::ok)
+            .map(|r| r.map_err(RunError::Tracker));
+        let tracker_result = tracker_result.unwrap_or(Err(RunError::Panicked));
+        loop_result.and(tracker_result).and(result)
+    }
+}
+
+/// Sends ticks to the main loop and the tracker.
+async fn tick(context: Context, mut readiness: Readiness) {
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let mut until_tracker_tick = TRACKER_TICK;
+    loop {
+        tokio::select! {
+            () = context.stop.cancelled() => return,
+            _ = ticks.tick() => {}
+        }
+        // Skipped if the main loop is busy.
+        let _ = context.app.try_send(Input::Tick);
+        readiness.report(context.health.is_ready()).await;
+        until_tracker_tick = until_tracker_tick.saturating_sub(TICK);
+        if until_tracker_tick.is_zero() {
+            until_tracker_tick = TRACKER_TICK;
+            context.tracker.tick();
+        }
+    }
+}
+
+/// Regularly stores the current time, so that the next start knows for how long no coordinator ran.
+pub(crate) async fn store_time(clock: Clock, file: PathBuf, stop: CancellationToken) {
+    let mut ticks = tokio::time::interval(STORE_TIME_PAUSE);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    loop {
+        let is_stopping = tokio::select! {
+            () = stop.cancelled() => true,
+            _ = ticks.tick() => false,
+        };
+        // If this fails, the next start continues from an older time.
+        let _ = write_time(&file, clock.wall());
+        if is_stopping {
+            return;
+        }
+    }
+}
+
+/// Overwrites the stored time. The file is not truncated before, because a full disk might then have no space for the new time.
+fn write_time(path: &Path, time: WallMs) -> std::io::Result<()> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false);
+    let text = format!("{}\n", time.0);
+    options.open(path)?.write_all_at(text.as_bytes(), 0)
+}
+
+/// Adds stored segments of metrics to the log. The tracker can then delete their journals.
+async fn log_segments(
+    context: Context,
+    mut stored_segments: mpsc::UnboundedReceiver<StoredSegment>,
+) {
+    loop {
+        let segment = tokio::select! {
+            () = context.stop.cancelled() => return,
+            segment = stored_segments.recv() => segment,
+        };
+        let Some(StoredSegment { journal, blob }) = segment else {
+            return;
+        };
+        let is_copied = match &context.replicator {
+            Some(replicator) => {
+                let path = context.blobs.path(blob.digest);
+                replicator
+                    .copy_blob(BlobStore::Fleet, blob.digest, path)
+                    .await
+            }
+            None => true,
+        };
+        let result = match is_copied {
+            true => {
+                let seal = Command::SealSegment { journal, blob };
+                let proposed = context.app.propose(seal).await;
+                proposed.map(|_| blob).map_err(|e| e.to_string())
+            }
+            false => Err("too few of the coordinators respond".to_owned()),
+        };
+        if context
+            .tracker
+            .send(Job::SegmentLogged { journal, result })
+            .await
+            .is_err()
+        {
+            return;
+        }
+    }
+}

@@ -1,0 +1,480 @@
+//! The database of runs that programs log. One thread writes to it, and others read.
+//!
+//! Changes that arrive together are committed together. They are acknowledged when they are stored.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bonfire_records::{RunsError, Write, WriteResult};
+use bonfire_store::{LocalBlobs, StoreError};
+use rusqlite::Connection;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::spawn_blocking;
+
+use crate::app::App;
+use crate::config::data_dir::io_error;
+use crate::config::error::StartError;
+
+pub(crate) const DATABASE: &str = "runs.db";
+pub(crate) const FILES: &str = "files";
+/// Maximum number of changes in the queue of the writing thread, and in one transaction.
+const WRITES_MAX: usize = 1_024;
+/// Time before logged changes are written again after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Creates a table with the index of the last log entry that the database has. Only used with several coordinators.
+const CREATE_STORED: &str = "CREATE TABLE IF NOT EXISTS stored (entry INTEGER NOT NULL)";
+
+type Reply = oneshot::Sender<Result<WriteResult, RunsError>>;
+
+/// Jobs of the writing thread.
+enum Job {
+    Write {
+        write: Box<Write>,
+        /// The log index of the change, if there are several coordinators.
+        index: Option<u64>,
+        reply: Option<Reply>,
+    },
+    /// Replaces the database by a copy of another coordinator's.
+    Replace { with: PathBuf, reply: Reply },
+}
+
+/// The database of runs, and the files of the runs. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Runs {
+    jobs: mpsc::Sender<Job>,
+    /// This list is replaced together with the database, so that connections to the previous one are not used again.
+    readers: Arc<Mutex<Readers>>,
+    path: PathBuf,
+    /// Files of runs.
+    files: LocalBlobs,
+    replication: Arc<Mutex<Replication>>,
+    /// Index of the last log entry that the database has.
+    stored: watch::Receiver<u64>,
+    /// Index of the last log entry with a change of the database.
+    last_logged: Arc<AtomicU64>,
+}
+
+/// Open connections for reading that are not in use.
+type Readers = Arc<Mutex<Vec<Connection>>>;
+
+/// How the database is replicated if there are several coordinators.
+#[derive(Default)]
+struct Replication {
+    /// Changes go through the log.
+    is_on: bool,
+    /// Set while this coordinator leads.
+    app: Option<App>,
+    /// Callers that wait for a change to be stored, by the random id of the change.
+    waiting: HashMap<u64, Reply>,
+}
+
+/// The error if the writing thread has ended, or this coordinator has lost the lead.
+fn interrupted() -> RunsError {
+    failed("the coordinator stops or no longer leads: try again in a moment")
+}
+
+/// An error of the database that does not come from SQLite.
+fn failed(text: impl Into<String>) -> RunsError {
+    rusqlite::Error::ToSqlConversionFailure(text.into().into()).into()
+}
+
+impl Runs {
+    /// Opens or creates the database in a directory. Blocks on the disk.
+    pub(crate) fn open(dir: &Path) -> Result<Runs, StartError> {
+        std::fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
+        let path = dir.join(DATABASE);
+        let connection = bonfire_records::open(&path).map_err(StartError::Runs)?;
+        let files = LocalBlobs::open(&dir.join(FILES))?;
+        let (jobs, queue) = mpsc::channel(WRITES_MAX);
+        let (stored_sender, stored) = watch::channel(0);
+        let writer = Writer {
+            connection,
+            path: path.clone(),
+            stored: stored_sender,
+        };
+        std::thread::Builder::new()
+            .name("runs".into())
+            .spawn(move || writer.run(queue))
+            .map_err(crate::config::error::RunError::Thread)?;
+        Ok(Runs {
+            jobs,
+            readers: Arc::default(),
+            path,
+            files,
+            replication: Arc::default(),
+            stored,
+            last_logged: Arc::default(),
+        })
+    }
+
+    fn replication(&self) -> MutexGuard<'_, Replication> {
+        self.replication
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// From now on, changes go through the log of the group of coordinators.
+    ///
+    /// - `app`: `None` if this coordinator does not lead. Changes are then refused.
+    pub(crate) fn replicate(&self, app: Option<App>) {
+        *self.replication() = Replication {
+            is_on: true,
+            app,
+            waiting: HashMap::new(),
+        };
+    }
+
+    /// The log indexes of the last change that the database has, and of the last change in the log.
+    pub(crate) fn progress(&self) -> (watch::Receiver<u64>, Arc<AtomicU64>) {
+        (self.stored.clone(), self.last_logged.clone())
+    }
+
+    /// Index of the last log entry in the file of the database. 0 if its changes never went through a log.
+    pub(crate) async fn last_entry(&self) -> Result<u64, RunsError> {
+        self.read(|db| match db.table_exists(None, "stored")? {
+            true => Ok(last_stored(db)?),
+            false => Ok(0),
+        })
+        .await
+    }
+
+    /// Waits until the database has all changes of the log.
+    pub(crate) async fn catch_up(&self) {
+        let mut stored = self.stored.clone();
+        let last_logged = self.last_logged.load(Ordering::Relaxed);
+        // An error means that the writing thread has ended, which is reported elsewhere.
+        let _ = stored.wait_for(|stored| *stored >= last_logged).await;
+    }
+
+    /// Applies a logged change, unless the database already has it.
+    pub(crate) async fn apply_entry(&self, index: u64, entry: &[u8]) {
+        let Ok((id, write)) = serde_json::from_slice::<(u64, Write)>(entry) else {
+            tracing::error!(index, "a log entry for the database of runs cannot be read");
+            return;
+        };
+        let reply = self.replication().waiting.remove(&id);
+        let (write, index) = (Box::new(write), Some(index));
+        let job = Job::Write {
+            write,
+            index,
+            reply,
+        };
+        let _ = self.jobs.send(job).await;
+    }
+
+    /// Replaces the database by a copy of another coordinator's.
+    pub(crate) async fn replace(&self, with: PathBuf) -> Result<(), RunsError> {
+        let (reply, answer) = oneshot::channel();
+        let sent = self.jobs.send(Job::Replace { with, reply }).await;
+        sent.map_err(|_| interrupted())?;
+        answer.await.map_err(|_| interrupted())??;
+        *self.readers.lock().unwrap_or_else(PoisonError::into_inner) = Readers::default();
+        Ok(())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn files(&self) -> &LocalBlobs {
+        &self.files
+    }
+
+    /// Deletes files that no run refers to, and those of interrupted uploads, if they are older than `age`.
+    pub(crate) async fn delete_unused_files(&self, age: Duration) {
+        let files = self.files.clone();
+        let deleted = self.read(move |db| {
+            let used = crate::blobs::references::files(db)?;
+            let store_error = |error: StoreError| failed(error.to_string());
+            for file in files.list().map_err(store_error)? {
+                let is_old = file.modified.elapsed().is_ok_and(|since| since >= age);
+                if is_old && file.part {
+                    files.delete_part(file.digest);
+                } else if is_old && !used.contains(&file.digest) {
+                    files.delete_older(file.digest, age).map_err(store_error)?;
+                }
+            }
+            Ok(())
+        });
+        if let Err(error) = deleted.await {
+            tracing::warn!(%error, "cannot delete unused files of runs yet");
+        }
+    }
+
+    /// Makes a change. It is stored when this returns.
+    pub(crate) async fn write(&self, write: Write) -> Result<WriteResult, RunsError> {
+        let (reply, answer) = oneshot::channel();
+        let (is_on, app) = {
+            let replication = self.replication();
+            (replication.is_on, replication.app.clone())
+        };
+        if !is_on {
+            let job = Job::Write {
+                write: Box::new(write),
+                index: None,
+                reply: Some(reply),
+            };
+            let sent = self.jobs.send(job).await;
+            sent.map_err(|_| interrupted())?;
+            return answer.await.map_err(|_| interrupted())?;
+        }
+        let app = app.ok_or_else(|| failed("this coordinator does not lead"))?;
+        let id = getrandom::u64().map_err(|e| failed(e.to_string()))?;
+        let entry = serde_json::to_vec(&(id, write)).map_err(|e| failed(e.to_string()))?;
+        self.replication().waiting.insert(id, reply);
+        if let Err(error) = app.append_runs_change(&entry).await {
+            self.replication().waiting.remove(&id);
+            return Err(failed(error.to_string()));
+        }
+        answer.await.map_err(|_| interrupted())?
+    }
+
+    /// Reads from the database on a blocking thread.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Connection) -> Result<T, RunsError> + Send + 'static,
+    ) -> Result<T, RunsError> {
+        let readers = self.readers.lock();
+        let readers = readers.unwrap_or_else(PoisonError::into_inner).clone();
+        let path = self.path.clone();
+        let done = spawn_blocking(move || {
+            let free = readers.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let connection = match free {
+                Some(connection) => connection,
+                None => bonfire_records::open_reader(&path)?,
+            };
+            let result = read(&connection);
+            let mut free = readers.lock().unwrap_or_else(PoisonError::into_inner);
+            free.push(connection);
+            result
+        });
+        done.await.unwrap_or_else(|e| Err(failed(e.to_string())))
+    }
+}
+
+/// Copies the database in the directory `from` to the directory `to`. A coordinator may write to the database at the same time.
+///
+/// # Errors
+/// It cannot be read, or the copy cannot be written.
+pub(crate) fn copy_runs(from: &Path, to: &Path) -> Result<(), RunsError> {
+    let reader = bonfire_records::open_reader(&from.join(DATABASE))?;
+    let to = to.join(DATABASE).display().to_string();
+    reader.execute("VACUUM INTO ?1", [to])?;
+    Ok(())
+}
+
+/// Opens the database in a directory that no coordinator uses, and applies those of these log entries that it lacks.
+pub(crate) fn open_with_changes(
+    dir: &Path,
+    entries: &[(u64, Vec<u8>)],
+) -> Result<Connection, StartError> {
+    std::fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
+    let path = dir.join(DATABASE);
+    let mut writer = Writer {
+        connection: bonfire_records::open(&path).map_err(StartError::Runs)?,
+        path,
+        stored: watch::channel(0).0,
+    };
+    let mut writes = Vec::new();
+    for (index, entry) in entries {
+        let (_, write): (u64, Write) =
+            serde_json::from_slice(entry).map_err(|e| io_error(dir, e.into()))?;
+        writes.push((write, Some(*index)));
+    }
+    writer
+        .commit(&writes)
+        .map_err(|e| StartError::Runs(e.into()))?;
+    Ok(writer.connection)
+}
+
+/// State of the writing thread.
+struct Writer {
+    connection: Connection,
+    path: PathBuf,
+    stored: watch::Sender<u64>,
+}
+
+impl Writer {
+    /// Handles jobs until the queue is closed.
+    fn run(mut self, mut queue: mpsc::Receiver<Job>) {
+        while let Some(first) = queue.blocking_recv() {
+            let (mut writes, mut replies) = (Vec::new(), Vec::new());
+            let mut job = Some(first);
+            while let Some(Job::Write {
+                write,
+                index,
+                reply,
+            }) = job
+            {
+                writes.push((*write, index));
+                replies.push(reply);
+                job = match writes.len() < WRITES_MAX {
+                    true => queue.try_recv().ok(),
+                    false => None,
+                };
+            }
+            self.write(&writes, replies);
+            if let Some(Job::Replace { with, reply }) = job {
+                let _ = reply.send(self.replace(&with));
+            }
+        }
+    }
+
+    /// Makes several changes, and answers their callers.
+    fn write(&mut self, writes: &[(Write, Option<u64>)], replies: Vec<Option<Reply>>) {
+        if writes.is_empty() {
+            return;
+        }
+        let is_replicated = writes.iter().any(|(_, index)| index.is_some());
+        let results = loop {
+            match self.commit(writes) {
+                // Logged changes must not be lost.
+                Err(error) if is_replicated => {
+                    tracing::error!(%error, "cannot write to the database of runs; trying again");
+                    std::thread::sleep(RETRY_PAUSE);
+                }
+                results => break results,
+            }
+        };
+        match results {
+            Ok(results) => {
+                for (result, reply) in results.into_iter().zip(replies) {
+                    // The caller may have stopped waiting.
+                    let _ = reply.map(|reply| reply.send(result));
+                }
+            }
+            Err(error) => {
+                tracing::error!(%error, "cannot write to the database of runs");
+                for reply in replies.into_iter().flatten() {
+                    let _ = reply.send(Err(failed(error.to_string())));
+                }
+            }
+        }
+    }
+
+    /// Makes changes in one transaction, and returns the result of each.
+    fn commit(
+        &mut self,
+        writes: &[(Write, Option<u64>)],
+    ) -> rusqlite::Result<Vec<Result<WriteResult, RunsError>>> {
+        let connection = &self.connection;
+        let is_replicated = writes.iter().any(|(_, index)| index.is_some());
+        if is_replicated {
+            connection.execute_batch(CREATE_STORED)?;
+        }
+        connection.execute_batch("BEGIN IMMEDIATE")?;
+        let committed = (|| {
+            let mut last = match is_replicated {
+                true => last_stored(connection)?,
+                false => 0,
+            };
+            let mut results = Vec::new();
+            for (write, index) in writes {
+                if index.is_some_and(|index| index <= last) {
+                    results.push(Ok(WriteResult::Nothing)); // after a restart, old log entries are applied again
+                    continue;
+                }
+                last = index.unwrap_or(last);
+                let result = write.clone().apply(connection);
+                // On some errors, such as a full disk, SQLite itself ends the transaction.
+                if connection.is_autocommit()
+                    && let Err(RunsError::Database(error)) = result
+                {
+                    return Err(error);
+                }
+                results.push(result);
+            }
+            if is_replicated {
+                connection.execute_batch(&format!(
+                    "DELETE FROM stored; INSERT INTO stored VALUES ({last})"
+                ))?;
+            }
+            connection.execute_batch("COMMIT")?;
+            Ok((last, results))
+        })();
+        match committed {
+            Ok((last, results)) => {
+                if is_replicated {
+                    self.stored.send_replace(last);
+                }
+                Ok(results)
+            }
+            Err(error) => {
+                // Fails if the transaction has already ended, which is harmless.
+                let _ = connection.execute_batch("ROLLBACK");
+                Err(error)
+            }
+        }
+    }
+
+    fn replace(&mut self, with: &Path) -> Result<WriteResult, RunsError> {
+        let closed = Connection::open_in_memory()?;
+        drop(std::mem::replace(&mut self.connection, closed));
+        for end in ["-wal", "-shm"] {
+            let _ = std::fs::remove_file(format!("{}{end}", self.path.display()));
+        }
+        std::fs::rename(with, &self.path).map_err(|e| failed(e.to_string()))?;
+        self.connection = bonfire_records::open(&self.path)?;
+        self.connection.execute_batch(CREATE_STORED)?;
+        self.stored.send_replace(last_stored(&self.connection)?);
+        Ok(WriteResult::Nothing)
+    }
+}
+
+/// Index of the last log entry that a database has.
+fn last_stored(connection: &Connection) -> rusqlite::Result<u64> {
+    let sql = "SELECT coalesce(max(entry), 0) FROM stored";
+    let entry: i64 = connection.query_row(sql, [], |row| row.get(0))?;
+    Ok(entry.unsigned_abs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The log may contain changes that the database does not have yet, and they refer to these files.
+    #[tokio::test]
+    async fn new_files_are_kept_when_the_database_is_opened_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let runs = Runs::open(dir.path()).unwrap();
+        let file = runs.files().put(b"model").unwrap();
+        let reopened = Runs::open(dir.path()).unwrap();
+        assert_eq!(reopened.files().size(file.digest), Some(5));
+    }
+
+    #[tokio::test]
+    async fn reads_find_the_content_of_a_replaced_database() {
+        let dir = tempfile::tempdir().unwrap();
+        let runs = Runs::open(&dir.path().join("old")).unwrap();
+        let other = Runs::open(&dir.path().join("new")).unwrap();
+        let create = Write::CreateExperiment {
+            name: "new".to_owned(),
+            location: None,
+            tags: Vec::new(),
+            time: 0,
+        };
+        other.write(create).await.unwrap();
+        copy_runs(&dir.path().join("new"), dir.path()).unwrap();
+        // This read begins before the database is replaced, and ends afterwards.
+        let (started, has_started) = oneshot::channel();
+        let (finish, may_finish) = std::sync::mpsc::channel::<()>();
+        let reader = runs.clone();
+        let reading = tokio::spawn(async move {
+            let read = move |_: &Connection| {
+                let _ = started.send(());
+                let _ = may_finish.recv();
+                Ok(())
+            };
+            reader.read(read).await
+        });
+        has_started.await.unwrap();
+        runs.replace(dir.path().join(DATABASE)).await.unwrap();
+        finish.send(()).unwrap();
+        reading.await.unwrap().unwrap();
+        let found = runs.read(|db| bonfire_records::experiment_by_name(db, "new"));
+        assert!(found.await.is_ok());
+    }
+}

@@ -1,0 +1,142 @@
+//! Stores reports (the metrics and log lines of trials), and reads them back. New reports are appended to a journal. Complete journals are
+//! sealed, that is, converted to compact segments.
+//!
+//! One thread owns the files. Batches that arrive together are written and synced together. Callers must check that a batch belongs to the
+//! current attempt.
+
+mod index;
+mod journal_sizes;
+mod merge;
+mod points;
+mod series;
+mod writer;
+
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::metric::ReportBatch;
+use bonfire_domain::{SweepId, TrialId};
+use bonfire_store::{LocalBlobs, StoreError};
+use tokio::sync::{mpsc, oneshot, watch};
+
+pub(crate) use index::{Index, journals, remove_journal};
+pub(crate) use merge::{merge, unsealed};
+pub(crate) use points::Points;
+pub(crate) use series::{LogEntry, Series};
+
+use crate::observe::health::Health;
+use crate::observe::metrics::Metrics;
+use crate::peers::Replicator;
+use writer::Writer;
+
+/// Maximum number of jobs that wait for the thread.
+const JOBS_MAX: usize = 64;
+
+/// Receives the result of the tracker's thread. Dropped if the thread panicked.
+pub(crate) type TrackerEnd = oneshot::Receiver<Result<(), StoreError>>;
+
+/// What the thread can do.
+pub(crate) enum Job {
+    /// Stores a batch of reports.
+    Report {
+        batch: ReportBatch,
+        /// Signalled when the batch is stored, and dropped if it cannot be.
+        durable: oneshot::Sender<()>,
+    },
+    /// Finds the reports of trials, without reading segments.
+    Find {
+        trials: Vec<TrialId>,
+        found: oneshot::Sender<Vec<Series>>,
+    },
+    /// The segment of a journal was added to the log, or could not be.
+    SegmentLogged {
+        journal: u64,
+        result: Result<BlobRef, String>,
+    },
+    SweepDeleted(SweepId),
+    Tick,
+    Stop,
+}
+
+/// The segment of a journal. It is stored as a blob, and must be added to the log.
+pub(crate) struct StoredSegment {
+    pub(crate) journal: u64,
+    pub(crate) blob: BlobRef,
+}
+
+/// Parameters of [`Tracker::start`].
+pub(crate) struct TrackerParts {
+    pub(crate) dir: PathBuf,
+    pub(crate) blobs: LocalBlobs,
+    pub(crate) index: Index,
+    pub(crate) journal_bytes_max: u64,
+    pub(crate) health: Health,
+    pub(crate) metrics: Arc<Metrics>,
+    /// Copies reports to the other coordinators, if there are several.
+    pub(crate) replicator: Option<Replicator>,
+    /// Receives stored segments. The answer is [`Job::SegmentLogged`].
+    pub(crate) stored_segments: mpsc::UnboundedSender<StoredSegment>,
+}
+
+/// A handle to the tracker's thread. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Tracker {
+    jobs: mpsc::Sender<Job>,
+    /// Changes whenever reports are stored.
+    changes: watch::Receiver<u64>,
+}
+
+/// The tracker's thread has ended.
+#[derive(Debug, thiserror::Error)]
+#[error("the tracker has ended")]
+pub(crate) struct TrackerGone;
+
+impl Tracker {
+    /// Starts the thread. It ends with an error if the disk fails.
+    pub(crate) fn start(parts: TrackerParts) -> std::io::Result<(Tracker, TrackerEnd)> {
+        let (jobs, queue) = mpsc::channel(JOBS_MAX);
+        let (changed, changes) = watch::channel(0);
+        let writer = Writer::new(parts, jobs.downgrade(), changed);
+        let (ended, end) = oneshot::channel();
+        let run = move || drop(ended.send(writer.run(queue)));
+        std::thread::Builder::new()
+            .name("tracker".into())
+            .spawn(run)?;
+        Ok((Tracker { jobs, changes }, end))
+    }
+
+    /// Queues a batch. The receiver is signalled when it is stored, and dropped if it cannot be.
+    pub(crate) async fn report(
+        &self,
+        batch: ReportBatch,
+    ) -> Result<oneshot::Receiver<()>, TrackerGone> {
+        let (durable, answer) = oneshot::channel();
+        self.send(Job::Report { batch, durable }).await?;
+        Ok(answer)
+    }
+
+    /// The reports of trials, in the given order. Segments are only read when the caller uses the result.
+    pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
+        let (found, answer) = oneshot::channel();
+        self.send(Job::Find { trials, found }).await?;
+        answer.await.map_err(|_| TrackerGone)
+    }
+
+    pub(crate) async fn send(&self, job: Job) -> Result<(), TrackerGone> {
+        self.jobs.send(job).await.map_err(|_| TrackerGone)
+    }
+
+    /// Sends a tick. Skipped if the thread is busy.
+    pub(crate) fn tick(&self) {
+        let _ = self.jobs.try_send(Job::Tick);
+    }
+
+    /// Signals when new reports have been stored.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.clone()
+    }
+}

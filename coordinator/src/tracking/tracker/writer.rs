@@ -1,0 +1,242 @@
+//! The tracker's thread. It writes all waiting batches together and then acknowledges them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::metric::ReportBatch;
+use bonfire_store::{LocalBlobs, StoreError, segment};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::index::Reports;
+use super::{Index, Job, StoredSegment, TrackerParts};
+use crate::observe::health::{Component, Health};
+use crate::observe::metrics::Metrics;
+use crate::peers::Replicator;
+
+/// Maximum number of jobs that are handled together.
+const BATCH_JOBS_MAX: usize = 64;
+/// Maximum number of batches that wait while the disk is full. Further ones are dropped, and workers send them again.
+const WAITING_MAX: usize = 128;
+/// After this many ticks without new reports, a journal becomes a segment although it has not reached its maximum size.
+const IDLE_TICKS: u32 = 120;
+/// Smaller journals wait for further reports instead.
+const IDLE_BYTES_MIN: u64 = 1 << 20;
+/// Number of ticks after a failure before the next segment is created.
+const SEAL_PAUSE_TICKS: u32 = 10;
+
+pub(super) struct Writer {
+    dir: PathBuf,
+    blobs: LocalBlobs,
+    index: Index,
+    journal_bytes_max: u64,
+    /// Number of ticks since the last new report.
+    idle_ticks: u32,
+    /// Batches that are not stored yet, each with the sender that signals its caller.
+    waiting: Vec<(ReportBatch, oneshot::Sender<()>)>,
+    /// A journal is being converted to a segment.
+    is_sealing: bool,
+    /// Number of ticks before the next segment may be created.
+    seal_pause: u32,
+    health: Health,
+    metrics: Arc<Metrics>,
+    replicator: Option<Replicator>,
+    stored_segments: mpsc::UnboundedSender<StoredSegment>,
+    jobs: mpsc::WeakSender<Job>,
+    changed: watch::Sender<u64>,
+}
+
+impl Writer {
+    pub(super) fn new(
+        parts: TrackerParts,
+        jobs: mpsc::WeakSender<Job>,
+        changed: watch::Sender<u64>,
+    ) -> Writer {
+        Writer {
+            dir: parts.dir,
+            blobs: parts.blobs,
+            index: parts.index,
+            journal_bytes_max: parts.journal_bytes_max,
+            idle_ticks: 0,
+            waiting: Vec::new(),
+            is_sealing: false,
+            seal_pause: 0,
+            health: parts.health,
+            metrics: parts.metrics,
+            replicator: parts.replicator,
+            stored_segments: parts.stored_segments,
+            jobs,
+            changed,
+        }
+    }
+
+    /// Handles jobs until it is stopped.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the disk fails for another reason than a lack of space.
+    pub(super) fn run(mut self, mut queue: mpsc::Receiver<Job>) -> Result<(), StoreError> {
+        let mut jobs = Vec::with_capacity(BATCH_JOBS_MAX);
+        while queue.blocking_recv_many(&mut jobs, BATCH_JOBS_MAX) > 0 {
+            let is_stopping = jobs.iter().any(|job| matches!(job, Job::Stop));
+            for job in jobs.drain(..) {
+                self.take(job)?;
+            }
+            self.write()?;
+            if is_stopping {
+                self.index.store_journal_sizes(&self.dir);
+                return Ok(());
+            }
+            self.seal_next();
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, job: Job) -> Result<(), StoreError> {
+        match job {
+            // Drops `durable`. The report stream then ends, and the worker sends the batch again.
+            Job::Report { .. } if self.waiting.len() >= WAITING_MAX => {}
+            Job::Report { batch, durable } => self.waiting.push((batch, durable)),
+            Job::Find { trials, found } => {
+                let series = trials.into_iter().map(|trial| self.index.find(trial));
+                drop(found.send(series.collect()));
+            }
+            Job::SegmentLogged { journal, result } => {
+                self.is_sealing = false;
+                match result {
+                    Ok(blob) => {
+                        self.index
+                            .replace_by_segment(&self.dir, journal, &self.blobs, blob)?
+                    }
+                    Err(reason) => {
+                        tracing::warn!(
+                            journal,
+                            reason,
+                            "the segment of a journal cannot be added to the log yet"
+                        );
+                        self.seal_pause = SEAL_PAUSE_TICKS;
+                    }
+                }
+            }
+            Job::SweepDeleted(sweep) => self.index.remove_sweep(sweep),
+            Job::Tick => {
+                self.idle_ticks = self.idle_ticks.saturating_add(1);
+                self.seal_pause = self.seal_pause.saturating_sub(1);
+                if self.idle_ticks >= IDLE_TICKS && self.index.current_bytes() >= IDLE_BYTES_MIN {
+                    self.index.rotate();
+                }
+            }
+            Job::Stop => {} // `run` ends after this batch of jobs
+        }
+        Ok(())
+    }
+
+    /// Writes all waiting batches to disk in one append, and acknowledges them.
+    fn write(&mut self) -> Result<(), StoreError> {
+        if self.waiting.is_empty() {
+            return Ok(());
+        }
+        // Positions of the new batches in `waiting`. Repeated batches are acknowledged but not written again.
+        let mut sequences: BTreeMap<_, u64> = BTreeMap::new();
+        let mut new_batches = BTreeSet::new();
+        for (at, (batch, _)) in self.waiting.iter().enumerate() {
+            let highest = sequences.entry((batch.trial, batch.attempt)).or_insert(0);
+            if batch.sequence > *highest && !self.index.has_batch(batch) {
+                *highest = batch.sequence;
+                new_batches.insert(at);
+            }
+        }
+        match self.append_and_copy(&new_batches) {
+            Ok(true) => {}
+            Ok(false) => {
+                // Drops the senders, so that workers send the batches again.
+                self.waiting.clear();
+                return Ok(());
+            }
+            Err(error) if error.is_full() => {
+                let reason =
+                    format!("{error}: free some space, and the coordinator continues by itself");
+                if self.health.set_problem(Component::Tracker, reason) {
+                    tracing::warn!(%error, "metrics wait for space");
+                }
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        }
+        if self.health.clear_problem(Component::Tracker) {
+            tracing::info!("writing of metrics resumed");
+        }
+        self.idle_ticks = 0;
+        let (batches, durable): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.waiting).into_iter().unzip();
+        let batches: Vec<ReportBatch> = batches
+            .into_iter()
+            .enumerate()
+            .filter(|(at, _)| new_batches.contains(at))
+            .map(|(_, b)| b)
+            .collect();
+        self.metrics.report_batches.inc_by(batches.len() as u64);
+        self.metrics
+            .report_points
+            .inc_by(batches.iter().map(|b| b.points.len() as u64).sum());
+        self.index.add_batches(batches);
+        self.changed.send_modify(|n| *n += 1);
+        for durable in durable {
+            // The caller may have stopped waiting.
+            let _ = durable.send(());
+        }
+        if self.index.current_bytes() >= self.journal_bytes_max {
+            self.index.rotate();
+        }
+        Ok(())
+    }
+
+    /// Appends new batches to the journal, and then copies them to the other coordinators. Returns false if too few of those respond.
+    /// Nothing is copied while the disk is full.
+    fn append_and_copy(&mut self, new_batches: &BTreeSet<usize>) -> Result<bool, StoreError> {
+        if new_batches.is_empty() {
+            return Ok(true);
+        }
+        let journal = self.index.journal(&self.dir)?;
+        let batches: Vec<&ReportBatch> =
+            new_batches.iter().map(|at| &self.waiting[*at].0).collect();
+        journal.append(batches.iter().copied())?;
+        Ok(match &self.replicator {
+            Some(replicator) => replicator.copy_reports_blocking(journal.number(), &batches),
+            None => true,
+        })
+    }
+
+    /// Creates the segment of the next complete journal. Uses another thread, so that acknowledgements are not delayed.
+    fn seal_next(&mut self) {
+        if self.is_sealing || self.seal_pause > 0 {
+            return;
+        }
+        let Some((journal, reports)) = self.index.next_to_seal() else {
+            return;
+        };
+        let (blobs, stored_segments, jobs) = (
+            self.blobs.clone(),
+            self.stored_segments.clone(),
+            self.jobs.clone(),
+        );
+        let seal = move || match store(&blobs, &reports) {
+            Ok(blob) => drop(stored_segments.send(StoredSegment { journal, blob })),
+            Err(error) => {
+                let result = Err(error.to_string());
+                // Fails only if the coordinator stops. The segment is created after the next start.
+                if let Some(jobs) = jobs.upgrade() {
+                    let _ = jobs.blocking_send(Job::SegmentLogged { journal, result });
+                }
+            }
+        };
+        match std::thread::Builder::new().name("seal".into()).spawn(seal) {
+            Ok(_) => self.is_sealing = true,
+            Err(error) => tracing::warn!(%error, "cannot start a thread to create a segment"),
+        }
+    }
+}
+
+fn store(blobs: &LocalBlobs, reports: &Reports) -> Result<BlobRef, StoreError> {
+    blobs.put(&segment::encode(reports)?)
+}

@@ -1,0 +1,267 @@
+//! Opens a bucket of Amazon S3 or a compatible store, of Google Cloud Storage or of Azure. Credentials are found where the provider's own
+//! tools find them.
+
+mod aws;
+mod requests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::list::PaginatedListStore;
+use object_store::multipart::MultipartStore;
+use object_store::signer::Signer;
+use object_store::{ObjectStore, RetryConfig};
+
+use self::requests::Requests;
+use crate::web::{Problem, Trust, Url, WebError, variable};
+
+/// Interrupted downloads continue until this time, so that it must be enough for large files.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+const GOOGLE_HINT: &str = "set GOOGLE_APPLICATION_CREDENTIALS to a key file, or run gcloud auth application-default login; \
+                           for a public bucket, set GOOGLE_SKIP_SIGNATURE=true";
+const AZURE_HINT: &str = "set AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT with one of AZURE_STORAGE_KEY, \
+                          AZURE_STORAGE_SAS_TOKEN and AZURE_USE_AZURE_CLI=true";
+
+/// What the stores of all providers can do.
+pub trait Store: ObjectStore + Signer + MultipartStore + PaginatedListStore {}
+
+impl<T: ObjectStore + Signer + MultipartStore + PaginatedListStore> Store for T {}
+
+#[derive(Clone, Debug)]
+pub struct Bucket {
+    pub store: Arc<dyn Store>,
+    /// What follows the name of the bucket in its address, without the first slash. May be empty.
+    pub path: String,
+}
+
+/// Why a bucket cannot be used, and what to do.
+#[derive(Debug, thiserror::Error)]
+#[error("{problem}; {hint}")]
+pub struct BucketError {
+    pub problem: String,
+    pub hint: String,
+}
+
+impl BucketError {
+    fn new(problem: impl Into<String>, hint: impl Into<String>) -> BucketError {
+        BucketError {
+            problem: problem.into(),
+            hint: hint.into(),
+        }
+    }
+
+    fn invalid_settings(error: &object_store::Error, hint: &str) -> BucketError {
+        BucketError::new(explain(error).problem, hint)
+    }
+
+    fn no_credentials(error: &object_store::Error, hint: &str) -> BucketError {
+        let problem = explain(error).problem;
+        BucketError::new(format!("no credentials were found ({problem})"), hint)
+    }
+}
+
+impl From<WebError> for BucketError {
+    fn from(error: WebError) -> BucketError {
+        BucketError::new(error.to_string(), "correct this setting")
+    }
+}
+
+/// Opens the bucket in an address such as `s3://BUCKET/PATH`, and gets the credentials for it. Sends no request to the bucket.
+///
+/// # Errors
+/// The address or a setting is invalid, or there are no credentials.
+pub async fn open(address: &str) -> Result<Bucket, BucketError> {
+    let retry = RetryConfig {
+        retry_timeout: DOWNLOAD_TIMEOUT,
+        ..RetryConfig::default()
+    };
+    open_with(address, retry).await
+}
+
+/// Like [`open`], with other limits for repeating failed requests.
+///
+/// # Errors
+/// As [`open`].
+pub async fn open_with(address: &str, retry: RetryConfig) -> Result<Bucket, BucketError> {
+    let (scheme, rest) = address.split_once("://").unwrap_or_default();
+    let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let scheme = scheme.to_ascii_lowercase();
+    let url = format!("{scheme}://{name}");
+    let store = match scheme.as_str() {
+        "s3" | "s3a" if !name.is_empty() => aws::open(&url, retry).await?,
+        "gs" if !name.is_empty() => open_google(&url, retry).await?,
+        "az" | "azure" | "abfs" | "abfss" if !name.is_empty() => open_azure(&url, retry).await?,
+        _ => {
+            let hint = "write s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH";
+            return Err(BucketError::new(
+                "this is not the address of a bucket",
+                hint,
+            ));
+        }
+    };
+    let path = path.to_owned();
+    Ok(Bucket { store, path })
+}
+
+/// Describes the error of a request in a few words.
+pub fn explain(error: &object_store::Error) -> BucketError {
+    let first: &(dyn std::error::Error + 'static) = error;
+    let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
+    if let Some(problem) = causes.find_map(|cause| cause.downcast_ref::<Problem>()) {
+        let hint = problem.hint.as_deref().unwrap_or("try again later");
+        return BucketError::new(&problem.text, hint);
+    }
+    explain_answer(&error.to_string())
+}
+
+/// - `error`: the library's text, which may end with the status and the body of an answer.
+fn explain_answer(error: &str) -> BucketError {
+    let Some((_, answer)) = error.split_once("status code: ") else {
+        return BucketError::new(error, "check the address and the settings of the store");
+    };
+    let (status, body) = answer.split_once(':').unwrap_or((answer, ""));
+    let element = |name: &str| {
+        let (_, rest) = body.split_once(&format!("<{name}>"))?;
+        rest.split(['<', '\n']).next()
+    };
+    let detail = element("Message").or_else(|| element("Code"));
+    let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
+    let hint = match (status.get(..3), element("Region")) {
+        (_, Some(region)) => format!("set AWS_REGION={region}"),
+        (Some("400" | "401" | "403"), _) => {
+            "check that the credentials are current, and that they give access to this bucket"
+                .to_owned()
+        }
+        (Some("404"), _) => "check the name of the bucket and the path".to_owned(),
+        _ => "try again later".to_owned(),
+    };
+    BucketError::new(format!("the store answered {status}{detail}"), hint)
+}
+
+/// Whether a setting is true, in one of the ways that the library accepts.
+fn is_on(setting: Option<String>) -> bool {
+    let setting = setting.unwrap_or_default().to_ascii_lowercase();
+    ["1", "true", "on", "yes", "y"].contains(&setting.as_str())
+}
+
+/// Refuses an endpoint at which the library would panic.
+fn check_endpoint(name: &str, endpoint: Option<String>) -> Result<(), BucketError> {
+    let is_valid = |text: &String| {
+        let scheme = text
+            .parse::<http::Uri>()
+            .ok()
+            .and_then(|uri| uri.into_parts().scheme);
+        Url::parse(text).is_ok() && scheme.is_some_and(|s| matches!(s.as_str(), "http" | "https"))
+    };
+    match endpoint.iter().all(is_valid) {
+        true => Ok(()),
+        false => Err(BucketError::new(
+            format!("{name} is not an address"),
+            "write it as https://HOST or http://HOST:PORT",
+        )),
+    }
+}
+
+async fn open_google(url: &str, retry: RetryConfig) -> Result<Arc<dyn Store>, BucketError> {
+    let builder = GoogleCloudStorageBuilder::from_env()
+        .with_url(url)
+        .with_retry(retry)
+        .with_http_connector(Requests::new(&Trust::system())?);
+    let endpoint = builder.get_config_value(&GoogleConfigKey::BaseUrl);
+    check_endpoint("GOOGLE_BASE_URL", endpoint)?;
+    let is_public = is_on(builder.get_config_value(&GoogleConfigKey::SkipSignature));
+    let store = builder.build();
+    let store = store.map_err(|e| BucketError::invalid_settings(&e, GOOGLE_HINT))?;
+    if !is_public {
+        let found = store.credentials().get_credential().await;
+        found.map_err(|e| BucketError::no_credentials(&e, GOOGLE_HINT))?;
+    }
+    Ok(Arc::new(store))
+}
+
+async fn open_azure(url: &str, retry: RetryConfig) -> Result<Arc<dyn Store>, BucketError> {
+    let mut builder = MicrosoftAzureBuilder::from_env()
+        .with_url(url)
+        .with_retry(retry)
+        .with_http_connector(Requests::new(&Trust::system())?);
+    // The variables of the program `az`, which the library does not read.
+    let connection = variable("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
+    let named = [
+        (AzureConfigKey::AccountName, "AZURE_STORAGE_ACCOUNT"),
+        (AzureConfigKey::AccessKey, "AZURE_STORAGE_KEY"),
+    ];
+    let named = named.map(|(key, name)| Some((key, variable(name)?)));
+    for (key, value) in azure_settings(&connection).chain(named.into_iter().flatten()) {
+        if key == AzureConfigKey::UseEmulator || builder.get_config_value(&key).is_none() {
+            builder = builder.with_config(key, value);
+        }
+    }
+    let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
+    check_endpoint("the endpoint of Azure", endpoint)?;
+    let is_public = is_on(builder.get_config_value(&AzureConfigKey::SkipSignature));
+    let store = builder.build();
+    let store = store.map_err(|e| BucketError::invalid_settings(&e, AZURE_HINT))?;
+    if !is_public {
+        let found = store.credentials().get_credential().await;
+        found.map_err(|e| BucketError::no_credentials(&e, AZURE_HINT))?;
+    }
+    Ok(Arc::new(store))
+}
+
+/// The settings in a connection string, such as `AccountName=shop;AccountKey=...`.
+fn azure_settings(connection: &str) -> impl Iterator<Item = (AzureConfigKey, String)> {
+    connection.split(';').filter_map(|setting| {
+        let (name, value) = setting.trim().split_once('=')?;
+        let key = match name.to_ascii_lowercase().as_str() {
+            "accountname" => AzureConfigKey::AccountName,
+            "accountkey" => AzureConfigKey::AccessKey,
+            "sharedaccesssignature" => AzureConfigKey::SasKey,
+            "blobendpoint" => AzureConfigKey::Endpoint,
+            "usedevelopmentstorage" => AzureConfigKey::UseEmulator,
+            _ => return None,
+        };
+        Some((key, value.to_owned()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_are_shortened() {
+        let explained = |answer: &str| {
+            let error = format!("Generic S3 error: Server returned non-2xx status code: {answer}");
+            explain_answer(&error).to_string()
+        };
+        assert_eq!(
+            explained("404 Not Found: <Error><Code>NoSuchBucket</Code></Error>"),
+            "the store answered 404 Not Found: NoSuchBucket; check the name of the bucket and the path"
+        );
+        assert_eq!(
+            explained("400 Bad Request: <Message>Wrong region</Message><Region>eu-west-1</Region>"),
+            "the store answered 400 Bad Request: Wrong region; set AWS_REGION=eu-west-1"
+        );
+        assert!(explained("403 Forbidden: ").contains("Forbidden; check that the credentials"));
+    }
+
+    #[test]
+    fn connection_strings_of_azure_are_read() {
+        let text = "DefaultEndpointsProtocol=https;AccountName=shop;AccountKey=YQ==;";
+        let expected = [
+            (AzureConfigKey::AccountName, "shop".to_owned()),
+            (AzureConfigKey::AccessKey, "YQ==".to_owned()),
+        ];
+        assert_eq!(azure_settings(text).collect::<Vec<_>>(), expected);
+    }
+
+    #[tokio::test]
+    async fn other_addresses_are_refused() {
+        for address in ["shop/sales", "ftp://shop/sales", "s3:///sales"] {
+            let error = open(address).await.unwrap_err();
+            assert!(error.hint.contains("s3://BUCKET"), "{address}");
+        }
+    }
+}
