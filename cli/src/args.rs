@@ -47,7 +47,7 @@ pub use trial::{
 #[derive(Debug, Parser)]
 #[command(
     name = "bonfire",
-    version,
+    version = env!("BONFIRE_VERSION"),
     propagate_version = true,
     arg_required_else_help = true
 )]

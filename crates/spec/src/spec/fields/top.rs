@@ -129,7 +129,7 @@ pub(in super::super) const TAIL: &[Field] = &[
     Field::new(
         "checkpoint.every",
         FieldType::Period,
-        "how often a checkpoint is saved; this also happens at rungs and at the end",
+        "how often a checkpoint is saved; this also happens at rungs, at the end, and at each evaluation that is the best so far, unless checkpoint.keep.best is 0",
         accessors!(checkpoint.every),
     ),
     Field::new(

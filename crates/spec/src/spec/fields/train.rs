@@ -210,7 +210,7 @@ pub(in super::super) const TRAIN: &[Field] = &[
     Field::new(
         "train.engine",
         FieldType::choice(&["auto", "burn", "torch"]),
-        "library that computes gradients: burn, torch (LibTorch, in builds that contain it), or auto, which uses the faster one",
+        "library that computes gradients: burn, torch (LibTorch, in builds that contain it), or auto, which means burn",
         accessors!(train.engine),
     ),
     Field::new(
