@@ -1,4 +1,4 @@
-//! Runs the commands of docs/start.md and of the README as written there.
+//! Runs the commands of docs/start.md as written there. tests/python/test_readme.py runs those of the README.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -120,12 +120,10 @@ fn the_first_steps_lead_from_a_table_with_a_leak_to_explained_predictions() {
 }
 
 #[test]
-fn the_readme_runs() {
+fn the_specs_of_the_readme_are_valid() {
     const PAGE: &str = "README.md";
     let dir = tempfile::tempdir().unwrap();
-    for block in blocks(PAGE, "sh") {
-        run(dir.path(), &block);
-    }
+    run(dir.path(), "bonfire init --example digits");
     let specs = blocks(PAGE, "yaml");
     for (i, spec) in specs.iter().enumerate() {
         let name = format!("spec-{i}.yaml");

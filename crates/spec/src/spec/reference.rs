@@ -14,7 +14,7 @@ These are all settings of `kind: sweep`. `bonfire schema sweep` prints them as a
 `bonfire validate SPEC --resolved` prints a spec with all its defaults.
 Settings marked with * can be searched: put them under `search.parameters`.
 
-Other kinds of files: [dataset](data.md#all-keys-of-a-dataset), [feature_view](data.md#feature-views),
+Other kinds of files: [dataset](data.md#all-keys-of-a-dataset), [feature_view](features.md),
 [deployment](production.md#deployments-serving-on-the-fleet).
 ";
 

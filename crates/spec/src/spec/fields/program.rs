@@ -75,7 +75,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "serve.command",
         TEXTS,
-        "program that bonfire serve starts for a model that your own program saved; see production.md",
+        "program that bonfire serve starts for a model that your own program saved; see serving.md",
         |s| get(&s.program.as_ref().filter(|p| !p.serve.is_empty())?.serve),
         accessors!(program?.serve).1,
     ),
