@@ -2,18 +2,21 @@
 
 pub(crate) mod data_dir;
 pub(crate) mod error;
+pub(crate) mod pools;
+pub(crate) mod retrainer;
+pub(crate) mod store;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_proto::{Token, address};
+use rustls::pki_types::ServerName;
 use serde::Deserialize;
 
-use crate::access::tls::is_valid_name;
-use crate::blobs::store::parse_store_address;
-use crate::duties::pools::{PoolConfig, RawPool, check_pools};
-use crate::duties::retrain::Retrainer;
+use pools::{PoolConfig, RawPool, check_pools};
+use retrainer::Retrainer;
+use store::parse_store_address;
 
 /// The default port for workers and clients.
 pub const PORT: u16 = 7400;
@@ -289,6 +292,11 @@ pub fn parse_join_address(text: &str) -> Result<String, String> {
         Some(1..=65_534_u16) => Ok(address),
         _ => Err("expected HOST:PORT, with a port from 1 to 65534".to_owned()),
     }
+}
+
+/// Whether a certificate can have this name: an IP address, or a host name whose first part may be `*`.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }
 
 #[cfg(test)]

@@ -30,8 +30,8 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
-use crate::RunningCoordinator;
 use crate::config::CoordinatorConfig;
+use crate::server::running::RunningCoordinator;
 
 /// A test fails if a step takes longer.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -2,9 +2,8 @@
 
 use http::Method;
 
+use crate::access::paths::{decode, is_page};
 use crate::access::tokens::Role;
-use crate::api::documents::decode;
-use crate::api::http::pages::is_page;
 
 /// For whom a request is made.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -27,7 +27,6 @@ pub(crate) use authority::AUTHORITY_KEY;
 use authority::{Authority, Issued};
 use custom::CustomCertificate;
 use names::Names;
-pub(crate) use names::is_valid_name;
 
 /// Minimum time between two checks whether a certificate must be replaced. A new connection starts the check.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);

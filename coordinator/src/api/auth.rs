@@ -18,6 +18,7 @@ use hyper::body::Frame;
 use serde_json::json;
 use tonic::Status;
 
+use crate::access::caller::{CALLER, Caller, current};
 use crate::access::permissions::{self, Group, Party};
 use crate::access::tokens::{Holder, Role, Tokens};
 use crate::api::grants;
@@ -78,14 +79,6 @@ pub(crate) enum AuthError {
     Unknown(String),
     #[error(transparent)]
     App(#[from] AppError),
-}
-
-/// Who has made a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Caller {
-    /// The name of the token; `None` for the fleet's own token.
-    name: Option<String>,
-    party: Party,
 }
 
 impl Caller {
@@ -284,26 +277,6 @@ impl HttpBody for RevocableBody {
     }
 }
 
-tokio::task_local! {
-    /// See [`caller`].
-    static CALLER: Option<Caller>;
-}
-
-/// The name of the named token that the current request has sent. `None` if it has sent the fleet's own token.
-///
-/// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check permissions only in the handler itself.
-pub(crate) fn caller() -> Option<String> {
-    current()?.name
-}
-
-/// The run of the trial for which the current request is made, if there is one.
-pub(crate) fn calling_run() -> Option<String> {
-    match current()?.party {
-        Party::Trial { run } => Some(run),
-        _ => None,
-    }
-}
-
 /// Checks that the current request also has the permission for another group. For handlers in which method and path do not show what a
 /// request does.
 ///
@@ -314,10 +287,6 @@ pub(crate) fn require(group: Group, what: &str) -> Result<(), AuthError> {
         true => Ok(()),
         false => Err(caller.forbid(Some(group), what)),
     }
-}
-
-fn current() -> Option<Caller> {
-    CALLER.try_with(Clone::clone).ok().flatten()
 }
 
 /// Middleware that refuses requests without permission, and limits the time of gRPC calls. Must be the outermost layer of a router.

@@ -17,7 +17,7 @@ use bonfire_proto::wire::{
 };
 use tokio::task::spawn_blocking;
 
-use crate::api::auth::caller;
+use crate::access::caller::caller;
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::api::hidden_addresses;
@@ -45,7 +45,7 @@ pub(crate) enum CommandError {
     #[error("the coordinator lacks {count} of the blobs, such as {}: upload them first", first.short())]
     MissingBlobs { count: usize, first: Digest },
     #[error(transparent)]
-    Store(#[from] crate::blobs::store::StoreFault),
+    Store(#[from] crate::config::store::StoreFault),
 }
 
 /// Submits a sweep. Returns its name, which usually gets a random suffix of three characters.
@@ -261,7 +261,7 @@ pub(crate) async fn add_dataset(
     let parsed = serde_json::from_str::<DatasetManifest>(&request.manifest);
     let manifest = parsed
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
-    let _check = context.blob_checks.begin().await;
+    let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, manifest.files.iter().map(|f| f.blob).collect()).await?;
     let command = Command::AddDataset {
         name: request.name,
@@ -277,7 +277,7 @@ pub(crate) async fn add_dataset(
 
 /// Checks that the coordinator has all of these blobs.
 async fn check_blobs_exist(context: &Context, needed: Vec<BlobRef>) -> Result<(), CommandError> {
-    let missing = context.missing_blobs(needed).await?;
+    let missing = context.blobs.missing(needed).await?;
     match missing.first() {
         Some(first) => Err(CommandError::MissingBlobs {
             count: missing.len(),
@@ -299,7 +299,7 @@ pub(crate) async fn add_artifact(
         ))
     })?;
     let trial = find_trial(context, request.trial).await?;
-    let _check = context.blob_checks.begin().await;
+    let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, vec![request.blob]).await?;
     let command = Command::AddArtifact {
         trial,

@@ -5,67 +5,42 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bonfire_domain::Digest;
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::dataset::BlobRef;
-use bonfire_store::LocalBlobs;
-use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::http::serving::Http;
 use crate::api::stacks::StackRequests;
 use crate::app::{App, AppError, SINGLE_NODE};
-use crate::blobs::references::References;
-use crate::blobs::store::{FaultKind, Store, StoreFault};
+use crate::blobs::Blobs;
+use crate::blobs::janitor::Janitor;
 use crate::config::Limits;
 use crate::duties::pools::PoolsHandle;
 use crate::duties::replicas::Replicas;
-use crate::duties::retrain::Retrainer;
+use crate::duties::retrain::Retrainings;
 use crate::observe::clock::Clock;
 use crate::observe::health::Health;
 use crate::observe::metrics::{Levels, Metrics};
-use crate::peers::{Coordinators, Replicator};
+use crate::replication::group::Coordinators;
+use crate::replication::replicator::Replicator;
 use crate::tracking::runs::Runs;
 use crate::tracking::tracker::Tracker;
 use crate::tracking::trial_runs::TrialRuns;
-
-/// Makes sure that a command is refused if one of its blobs was deleted after the check that the blob exists.
-///
-/// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a deletion, [`BlobChecks::wait_for_all`]
-/// waits for these guards before the main loop learns about the deletion. So a command with an outdated check is applied while its blobs
-/// are still marked as condemned, and is refused.
-#[derive(Clone, Default)]
-pub(crate) struct BlobChecks(Arc<RwLock<()>>);
-
-impl BlobChecks {
-    /// Begins a check. It lasts until the guard is dropped.
-    pub(crate) async fn begin(&self) -> RwLockReadGuard<'_, ()> {
-        self.0.read().await
-    }
-
-    /// Waits until all checks that have begun are done.
-    pub(crate) async fn wait_for_all(&self) {
-        drop(self.0.write().await);
-    }
-}
 
 /// What the handlers share. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) app: App,
     pub(crate) tracker: Tracker,
-    /// With a `store`, only segments of metrics.
-    pub(crate) blobs: LocalBlobs,
-    pub(crate) store: Option<Store>,
+    pub(crate) blobs: Blobs,
+    pub(crate) janitor: Janitor,
     pub(crate) runs: Runs,
     pub(crate) pools: PoolsHandle,
     pub(crate) trial_runs: TrialRuns,
-    pub(crate) blob_checks: BlobChecks,
     pub(crate) stack_requests: StackRequests,
     /// Running servers of deployed models, and an HTTP client for them.
     pub(crate) replicas: Replicas,
     pub(crate) http: Http,
-    pub(crate) retrainer: Option<Retrainer>,
+    pub(crate) retrainings: Option<Retrainings>,
     /// The disk was full when a blob was uploaded within the last minute, and no later upload has succeeded.
     pub(crate) is_full: Arc<AtomicBool>,
     pub(crate) health: Health,
@@ -93,43 +68,7 @@ impl Context {
 
     /// The time, in milliseconds since 1970.
     pub(crate) fn milliseconds(&self) -> i64 {
-        i64::try_from(self.clock.wall().0).unwrap_or(i64::MAX)
-    }
-
-    /// All blobs that the fleet needs now.
-    pub(crate) async fn references(&self) -> Result<References, StoreFault> {
-        let cluster = self.app.snapshot().await.map_err(StoreFault::unavailable)?;
-        let read = References::read(cluster, &self.runs).await;
-        read.map_err(StoreFault::unavailable)
-    }
-
-    /// The blobs that are missing, are known to be damaged, or have another size.
-    pub(crate) async fn missing_blobs(
-        &self,
-        blobs: Vec<BlobRef>,
-    ) -> Result<Vec<Digest>, StoreFault> {
-        if let Some(store) = &self.store {
-            let missing = store.missing(blobs).await;
-            return missing.inspect_err(|fault| store.report(&fault.to_string()));
-        }
-        let local = self.blobs.clone();
-        let missing = tokio::task::spawn_blocking(move || local.missing(&blobs));
-        missing.await.map_err(StoreFault::unavailable)
-    }
-
-    /// Reads a small file of a run, and checks its digest.
-    pub(crate) async fn read_run_file(&self, digest: Digest) -> Result<Vec<u8>, StoreFault> {
-        let Some(store) = &self.store else {
-            let files = self.runs.files().clone();
-            let read = tokio::task::spawn_blocking(move || files.read(digest)).await;
-            let read = read.map_err(StoreFault::unavailable)?;
-            return read.map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
-        };
-        let (mut reader, mut bytes) = (store.read_file(digest).await?, Vec::new());
-        while let Some(chunk) = reader.next().await? {
-            bytes.extend_from_slice(&chunk);
-        }
-        Ok(bytes)
+        self.clock.milliseconds()
     }
 
     /// The current problem of this coordinator, usually a full disk.

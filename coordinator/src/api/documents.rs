@@ -35,11 +35,11 @@ use bonfire_domain::view::{self, FleetDocument, NodeDocument, SUGGESTIONS_MAX};
 use bonfire_domain::{Digest, SweepId, WallMs};
 use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document, PATH_BYTES_MAX};
 use bytes::Bytes;
-use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
+use crate::access::paths::decode;
 use crate::api::context::Context;
 use crate::app::AppError;
 use crate::tracking::tracker::LogEntry;
@@ -185,11 +185,6 @@ fn parse(path: &str) -> Result<Request, DocumentError> {
         ["fleet"] => Request::Fleet,
         _ => return Err(unknown()),
     })
-}
-
-/// Decodes a part of a path. Invalid escapes are left as they are.
-pub(crate) fn decode(part: &str) -> String {
-    percent_decode_str(part).decode_utf8_lossy().into_owned()
 }
 
 /// The number of suggestions in a query.

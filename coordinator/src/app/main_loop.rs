@@ -27,7 +27,7 @@ use crate::config::error::RunError;
 use crate::observe::clock::{Clock, LoopTime};
 use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
-use crate::peers::Peers;
+use crate::replication::messages::Peers;
 
 /// The node id of a single coordinator.
 pub(crate) const SINGLE_NODE: u64 = 1;

@@ -23,7 +23,7 @@ use bonfire_domain::effect::Effect;
 use bonfire_domain::{Digest, SweepId, select};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::api::auth::caller;
+use crate::access::caller::caller;
 use input::StateReader;
 
 pub(crate) use attempts::Attempts;

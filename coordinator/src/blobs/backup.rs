@@ -15,7 +15,7 @@ use crate::app::{ClusterMachine, RunsEntries, RunsEntry};
 use crate::blobs::references::References;
 use crate::blobs::store::{kept, store_of};
 use crate::config::error::{RunError, StartError};
-use crate::peers;
+use crate::replication::group::is_joined;
 use crate::tracking::runs::{self, DATABASE, FILES};
 
 /// How long to try to get between two transactions of the coordinator, and the pause between two attempts.
@@ -137,8 +137,7 @@ impl Backup {
     /// Returns whether each coordinator that deletes blobs sees the lists. A single one also looks in its data directory.
     fn wait_until_published(&self) -> bool {
         let began = Instant::now();
-        while peers::is_joined(&self.data) && !kept::pending(&self.data).is_ok_and(|p| p.is_empty())
-        {
+        while is_joined(&self.data) && !kept::pending(&self.data).is_ok_and(|p| p.is_empty()) {
             if began.elapsed() > PUBLISH_TIMEOUT
                 || !self.data.join(crate::config::data_dir::ADDRESS).exists()
             {

@@ -2,5 +2,91 @@
 
 pub(crate) mod backup;
 pub(crate) mod janitor;
+pub(crate) mod missing;
 pub(crate) mod references;
 pub(crate) mod store;
+
+use std::sync::Arc;
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_store::LocalBlobs;
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use crate::config::store::{FaultKind, StoreFault};
+use crate::tracking::runs::Runs;
+use missing::BlobStores;
+use store::Store;
+
+/// The blobs of a leader, on its disk or in an object store. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Blobs {
+    /// With a `store`, only segments of metrics.
+    pub(crate) local: LocalBlobs,
+    pub(crate) store: Option<Store>,
+    pub(crate) checks: BlobChecks,
+    /// Has the files of runs, unless there is a `store`.
+    runs: Runs,
+}
+
+impl Blobs {
+    pub(crate) fn new(local: LocalBlobs, runs: Runs, store: Option<Store>) -> Blobs {
+        Blobs {
+            local,
+            store,
+            checks: BlobChecks::default(),
+            runs,
+        }
+    }
+
+    /// The blobs that are missing, are known to be damaged, or have another size.
+    pub(crate) async fn missing(&self, blobs: Vec<BlobRef>) -> Result<Vec<Digest>, StoreFault> {
+        if let Some(store) = &self.store {
+            let missing = store.missing(blobs).await;
+            return missing.inspect_err(|fault| store.report(&fault.to_string()));
+        }
+        let local = self.local.clone();
+        let missing = tokio::task::spawn_blocking(move || local.missing(&blobs));
+        missing.await.map_err(StoreFault::unavailable)
+    }
+
+    /// Reads a small file of a run, and checks its digest.
+    pub(crate) async fn read_run_file(&self, digest: Digest) -> Result<Vec<u8>, StoreFault> {
+        let Some(store) = &self.store else {
+            let files = self.runs.files().clone();
+            let read = tokio::task::spawn_blocking(move || files.read(digest)).await;
+            let read = read.map_err(StoreFault::unavailable)?;
+            return read.map_err(|e| StoreFault::new(FaultKind::Damaged, e.to_string()));
+        };
+        let (mut reader, mut bytes) = (store.read_file(digest).await?, Vec::new());
+        while let Some(chunk) = reader.next().await? {
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
+    }
+
+    /// The part that each coordinator keeps on its own disk.
+    pub(crate) fn local_stores(&self) -> BlobStores {
+        BlobStores::new(&self.local, &self.runs, self.store.is_some())
+    }
+}
+
+/// Makes sure that a command is refused if one of its blobs was deleted after the check that the blob exists.
+///
+/// Each check calls [`BlobChecks::begin`] and keeps the guard until its command is queued. After a deletion, [`BlobChecks::wait_for_all`]
+/// waits for these guards before the main loop learns about the deletion. So a command with an outdated check is applied while its blobs
+/// are still marked as condemned, and is refused.
+#[derive(Clone, Default)]
+pub(crate) struct BlobChecks(Arc<RwLock<()>>);
+
+impl BlobChecks {
+    /// Begins a check. It lasts until the guard is dropped.
+    pub(crate) async fn begin(&self) -> RwLockReadGuard<'_, ()> {
+        self.0.read().await
+    }
+
+    /// Waits until all checks that have begun are done.
+    pub(crate) async fn wait_for_all(&self) {
+        drop(self.0.write().await);
+    }
+}

@@ -4,6 +4,8 @@
 //! read here. Backups copy this list, and keep its blobs for a time (`store/kept.rs`).
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
 
 use bonfire_domain::spec::Spec;
 use bonfire_domain::{Cluster, Digest};
@@ -11,8 +13,9 @@ use bonfire_records::{Deployment, RunsError};
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use crate::app::App;
 use crate::blobs::store::Area;
-use crate::tracking::runs::Runs;
+use crate::tracking::runs::{Runs, used_files};
 
 /// Blobs that are in use, by where they are kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +29,17 @@ pub(crate) struct References {
     pub(crate) files: BTreeSet<Digest>,
 }
 
+/// The parts of a leader that refer to blobs: the log, the database of runs, and backups. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct BlobUsers {
+    pub(crate) app: App,
+    pub(crate) runs: Runs,
+    /// The data directory, in which backups leave their lists.
+    pub(crate) data: Arc<Path>,
+    /// How long a backup keeps its blobs in a store.
+    pub(crate) backup_keep_ms: u64,
+}
+
 impl References {
     /// Blocks on the disk.
     pub(crate) fn of(cluster: &Cluster, db: &Connection) -> Result<References, RunsError> {
@@ -37,7 +51,7 @@ impl References {
         Ok(References {
             segments,
             blobs,
-            files: files(db)?,
+            files: used_files(db)?,
         })
     }
 
@@ -70,12 +84,6 @@ impl References {
 pub(crate) fn uncounted(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
     let deployments = bonfire_records::deployments(db)?;
     Ok(deployments.iter().flat_map(of_deployment).collect())
-}
-
-/// [`References::files`] alone.
-pub(crate) fn files(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
-    let all = bonfire_records::digests(db)?;
-    Ok(all.iter().filter_map(|hex| Digest::parse(hex)).collect())
 }
 
 /// The blobs that a deployment needs for retraining.

@@ -18,6 +18,7 @@ pub(crate) const TOKEN: &str = "token";
 /// File in a data directory with the address of its coordinator.
 pub const ADDRESS: &str = "address";
 pub(crate) const TIME: &str = "time";
+pub(crate) const LOG: &str = "log";
 /// This file exists while the running coordinator does not encrypt, although the token file has a fingerprint.
 const UNENCRYPTED: &str = "unencrypted";
 
@@ -115,7 +116,7 @@ impl DataDir {
     }
 
     pub(crate) fn log(&self) -> PathBuf {
-        self.path.join("log")
+        self.path.join(LOG)
     }
 
     pub(crate) fn blobs(&self) -> PathBuf {
@@ -238,6 +239,11 @@ pub(crate) fn io_error(path: &Path, source: io::Error) -> StartError {
         path: path.to_path_buf(),
         source,
     }
+}
+
+/// Whether a data directory has a log. New coordinators can then start from its state.
+pub(crate) fn has_log(data: &Path) -> bool {
+    fs::read_dir(data.join(LOG)).is_ok_and(|mut files| files.next().is_some())
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(transparent)]
-    ObjectStore(#[from] crate::blobs::store::StoreFault),
+    ObjectStore(#[from] crate::config::store::StoreFault),
     #[error("{0}")]
     Runs(#[source] bonfire_records::RunsError),
     #[error(transparent)]

@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use bonfire_domain::deployment::Wanted;
 use bonfire_domain::leader::Review;
+use tokio_util::sync::CancellationToken;
 
-use crate::api::context::Context;
-use crate::app::{AppError, View};
+use super::replicas::Replicas;
+use crate::app::{App, AppError, View};
+use crate::tracking::runs::Runs;
 
 /// Time between two rounds in which there was nothing to do.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
 /// Runs until the coordinator stops or no longer leads. Servers go on then, and the next leader finds them.
-pub(crate) async fn run(context: Context) {
+pub(crate) async fn run(app: App, runs: Runs, replicas: Replicas, stop: CancellationToken) {
     let rounds = async {
         loop {
-            match round(&context).await {
+            match round(&app, &runs, &replicas).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "cannot look after the deployments now"),
@@ -25,12 +27,16 @@ pub(crate) async fn run(context: Context) {
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     };
-    context.stop.run_until_cancelled(rounds).await;
+    stop.run_until_cancelled(rounds).await;
 }
 
 /// Takes the next step of each deployment. Returns whether there was any.
-async fn round(context: &Context) -> Result<bool, Box<dyn Error + Send + Sync>> {
-    let stored = context.runs.read(bonfire_records::deployments).await?;
+async fn round(
+    app: &App,
+    runs: &Runs,
+    replicas: &Replicas,
+) -> Result<bool, Box<dyn Error + Send + Sync>> {
+    let stored = runs.read(bonfire_records::deployments).await?;
     let names = |view: &View<'_>| {
         let names = view
             .leader
@@ -40,7 +46,7 @@ async fn round(context: &Context) -> Result<bool, Box<dyn Error + Send + Sync>> 
             names.map(|name| (name.clone(), None)).collect();
         (all, view.is_for_command)
     };
-    let (mut all, is_for_command) = context.app.read_local(names).await?;
+    let (mut all, is_for_command) = app.read_local(names).await?;
     for one in stored {
         match Wanted::read(&one.name, &one.spec) {
             // The workers of a command such as `run` are for its own sweep.
@@ -52,8 +58,8 @@ async fn round(context: &Context) -> Result<bool, Box<dyn Error + Send + Sync>> 
     }
     let mut has_acted = false;
     for (name, wanted) in all {
-        if let Some(command) = review(context, name, wanted).await?.command {
-            match context.app.propose(command).await {
+        if let Some(command) = review(app, replicas, name, wanted).await?.command {
+            match app.propose(command).await {
                 Ok(_) => has_acted = true,
                 Err(AppError::Refused(refusal)) => tracing::debug!(%refusal, "a step is outdated"),
                 Err(error) => return Err(error.into()),
@@ -65,12 +71,13 @@ async fn round(context: &Context) -> Result<bool, Box<dyn Error + Send + Sync>> 
 
 /// Compares the servers of a deployment with the wanted ones.
 pub(crate) async fn review(
-    context: &Context,
+    app: &App,
+    replicas: &Replicas,
     name: String,
     wanted: Option<Wanted>,
 ) -> Result<Review, AppError> {
-    let replicas = context.replicas.clone();
-    let found = context.app.read_local(move |view| {
+    let replicas = replicas.clone();
+    let found = app.read_local(move |view| {
         let announced = replicas.announced(&name, view.time.now.0);
         let (time, cluster) = (view.time, view.cluster);
         Some(

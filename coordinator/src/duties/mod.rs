@@ -1,6 +1,7 @@
-//! What the leader does in the background.
+//! What only the leader does, mostly in the background.
 
 pub(crate) mod deployments;
+pub(crate) mod membership;
 pub(crate) mod notify;
 pub(crate) mod pools;
 pub(crate) mod replicas;

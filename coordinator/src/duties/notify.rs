@@ -13,10 +13,10 @@ use http::{Uri, header};
 use ring::hmac;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::api::context::Context;
-use crate::app::{AppError, View};
+use crate::app::{App, AppError, View};
 
 /// Timeout for the response to a notification.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,11 +49,11 @@ pub(crate) fn client() -> Option<Client> {
 }
 
 /// Watches all sweeps until the coordinator stops. Events from before the call are not reported.
-pub(crate) async fn follow(context: Context) {
+pub(crate) async fn follow(app: App, stop: CancellationToken) {
     let Some(http) = client() else {
         return;
     };
-    let mut changes = context.app.changes();
+    let mut changes = app.changes();
     let (mut seen, mut is_stopping) = (None, false);
     let mut statuses = Arc::new(SweepStatuses::new());
     let sending = TaskTracker::new();
@@ -63,9 +63,7 @@ pub(crate) async fn follow(context: Context) {
     loop {
         let before = Arc::clone(&statuses);
         // At the end, the other coordinators may not answer any more.
-        let read = context
-            .app
-            .read_local(move |view| compare(view, seen, &before));
+        let read = app.read_local(move |view| compare(view, seen, &before));
         match read.await {
             Ok(found) => {
                 seen = Some(found.revision);
@@ -98,7 +96,7 @@ pub(crate) async fn follow(context: Context) {
             break;
         }
         is_stopping = tokio::select! {
-            () = context.stop.cancelled() => true,
+            () = stop.cancelled() => true,
             Ok(()) = changes.changed() => false,
         };
     }

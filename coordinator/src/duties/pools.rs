@@ -1,13 +1,14 @@
 //! Carries out what the leader's pools decide ([`bonfire_domain::pool`]): stores the tokens of jobs, and runs the cluster's programs.
 
 mod command;
-mod config;
 mod kubernetes;
 mod process;
 mod site;
 mod slurm;
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,15 +20,15 @@ use bonfire_domain::view::PoolDocument;
 use bonfire_proto::Token;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, spawn_blocking};
+use tokio_util::sync::CancellationToken;
 
 use crate::access::tokens::jobs::{self, JobChanges};
 use crate::access::tokens::{Tokens, system_time};
-use crate::api::context::Context;
-use crate::app::Input;
+use crate::app::{App, Input};
+use crate::config::pools::PoolConfig;
+use crate::replication::group::Coordinators;
+use crate::replication::replicator::Replicator;
 use site::Site;
-
-pub use config::{PoolConfig, read_pool_file};
-pub(crate) use config::{RawPool, check_pools};
 
 /// Time between two decisions.
 const ROUND: Duration = Duration::from_millis(500);
@@ -104,24 +105,35 @@ impl PoolsHandle {
     }
 }
 
+/// Parameters of [`run`].
+pub(crate) struct PoolsParts {
+    pub(crate) app: App,
+    pub(crate) tokens: Tokens,
+    /// The data directory.
+    pub(crate) data: Arc<Path>,
+    /// The address on which this coordinator listens.
+    pub(crate) address: SocketAddr,
+    /// The group of coordinators, if there are several.
+    pub(crate) nodes: Option<Coordinators>,
+    pub(crate) replicator: Option<Replicator>,
+}
+
 /// Runs the pools until the coordinator stops or no longer leads. Jobs go on then, and the next leader finds them.
 pub(crate) async fn run(
-    context: Context,
+    parts: PoolsParts,
     configs: Vec<PoolConfig>,
-    tokens: Tokens,
     channels: Channels,
+    stop: CancellationToken,
 ) {
     if configs.is_empty() {
         return;
     }
     let seed = getrandom::u64().unwrap_or(system_time().0);
-    let stop = context.stop.clone();
-    let site = |config| Arc::new(Site::new(config, &context));
+    let site = |config| Arc::new(Site::new(config, &parts));
     let driver = Driver {
         pools: Pools::new(configs.iter().map(|config| config.settings.clone()), seed),
         sites: configs.into_iter().map(site).collect(),
-        context,
-        tokens,
+        parts,
         calls: JoinSet::new(),
         inherited: BTreeSet::new(),
         began: Instant::now(),
@@ -132,8 +144,7 @@ pub(crate) async fn run(
 struct Driver {
     pools: Pools,
     sites: Vec<Arc<Site>>,
-    context: Context,
-    tokens: Tokens,
+    parts: PoolsParts,
     /// Requests to clusters, each with the position of its pool.
     calls: JoinSet<(usize, Reply)>,
     /// Jobs that came with a copy of a data directory. They may work for the original.
@@ -143,7 +154,7 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, mut channels: Channels) {
-        if self.context.nodes.is_some() {
+        if self.parts.nodes.is_some() {
             tokio::time::sleep(ADOPT_PAUSE).await;
         }
         let mut rounds = tokio::time::interval(ROUND);
@@ -183,7 +194,7 @@ impl Driver {
 
     /// Takes over the stored jobs. Returns whether they could be read; if not, [`Tokens`] logs it.
     async fn adopt(&mut self) -> bool {
-        let data = self.context.data.clone();
+        let data = self.parts.data.clone();
         let read = spawn_blocking(move || (jobs::stored(&data), jobs::inherited(&data)));
         let Ok((Ok(stored), Ok(inherited))) = read.await else {
             return false;
@@ -202,7 +213,7 @@ impl Driver {
     }
 
     async fn decide(&mut self) {
-        let app = &self.context.app;
+        let app = &self.parts.app;
         let read = app.read(|view| {
             let connected = view.cluster.workers().filter(|w| view.is_connected(w.id()));
             let jobs = connected.filter_map(|worker| worker.info.labels.get(JOB_LABEL).cloned());
@@ -282,21 +293,17 @@ impl Driver {
         if changes.created.is_empty() && changes.joined.is_empty() && changes.gone.is_empty() {
             return Ok(Vec::new());
         }
-        let data = self.context.data.clone();
+        let data = self.parts.data.clone();
         let stored = spawn_blocking(move || jobs::store(&data, &changes, system_time())).await;
         let stored = stored.map_err(|e| e.to_string())?;
         let stored = stored.map_err(|e| format!("its token cannot be stored: {e}"))?;
         let (tokens, named): (Vec<_>, Vec<_>) = stored.into_iter().unzip();
-        if let Some(replicator) = self
-            .context
-            .replicator
-            .as_ref()
-            .filter(|_| !named.is_empty())
+        if let Some(replicator) = self.parts.replicator.as_ref().filter(|_| !named.is_empty())
             && !replicator.copy_tokens(&named).await
         {
             return Err("too few of the coordinators respond to store its token".to_owned());
         }
-        let authority = self.tokens.fleet().authority().map(str::to_owned);
+        let authority = self.parts.tokens.fleet().authority().map(str::to_owned);
         Ok(tokens
             .into_iter()
             .map(|token| token.with_authority(authority.clone()))

@@ -51,6 +51,11 @@ impl Clock {
         self.now().wall
     }
 
+    /// The time, in milliseconds since 1970.
+    pub(crate) fn milliseconds(&self) -> i64 {
+        i64::try_from(self.wall().0).unwrap_or(i64::MAX)
+    }
+
     /// How many milliseconds this clock is behind the system clock, if the difference is not negligible. Negative if it is ahead.
     pub(crate) fn behind_ms(&self) -> Option<i64> {
         let (system_time, wall) = (system_time().0, self.wall().0);

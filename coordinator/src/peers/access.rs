@@ -17,11 +17,11 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::bootstrap::PeerStatus;
 use super::interface::PeerServer;
 use super::requests::{PeerError, get_json, post_json};
-use crate::Disk;
 use crate::access::tokens::rotation::{Rotation, adopt};
 use crate::access::tokens::{self, Tokens, TokensError, system_time};
+use crate::replication::replicator::NAMED_TOKENS;
+use crate::server::disk::Disk;
 
-pub(super) const NAMED_TOKENS: &str = "/v1/peers/tokens";
 const ROTATION: &str = "/v1/peers/rotation";
 /// Time between two exchanges. They must be repeated, because `bonfire token` changes files without telling the coordinator.
 const PAUSE: Duration = Duration::from_secs(2);

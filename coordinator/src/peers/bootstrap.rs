@@ -8,45 +8,21 @@ use std::time::Duration;
 use bonfire_proto::Token;
 use serde::{Deserialize, Serialize};
 
-use super::first_snapshot::{enter_generation, has_log, replace_log};
+use super::first_snapshot::{enter_generation, replace_log};
 use super::interface::PeerServer;
-use super::membership::JoinRequest;
 use super::requests::{get_json, post_json};
-use crate::Disk;
 use crate::access::tls::{AUTHORITY, AUTHORITY_KEY};
 use crate::blobs::store::{Attachment, Record};
 use crate::config::CoordinatorConfig;
+use crate::config::data_dir::has_log;
 use crate::config::data_dir::{TOKEN, create_private_dir, io_error, write_private, write_token};
 use crate::config::error::{RunError, StartError};
+use crate::duties::membership::JoinRequest;
+use crate::replication::group::{Coordinators, FILE, store_nodes};
+use crate::server::disk::Disk;
 
-const FILE: &str = "nodes.json";
 /// Time between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// The group of coordinators, as each of them stores it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Coordinators {
-    /// The node id of this coordinator: a random number that belongs to its data directory.
-    #[serde(rename = "own")]
-    pub(crate) own_id: u64,
-    /// Addresses by node id. Empty until the coordinators have found each other.
-    #[serde(rename = "all")]
-    pub(crate) addresses: BTreeMap<u64, String>,
-    /// Rises with each change of the group. Each generation has its own log.
-    #[serde(default)]
-    pub(crate) generation: u64,
-    /// The log of this generation is complete, but may not have replaced the previous log yet.
-    #[serde(default, rename = "has_next")]
-    pub(crate) has_next_log: bool,
-}
-
-impl Coordinators {
-    /// Node ids and addresses of the other coordinators.
-    pub(super) fn others(&self) -> impl Iterator<Item = (&u64, &String)> {
-        let own_id = self.own_id;
-        self.addresses.iter().filter(move |(id, _)| **id != own_id)
-    }
-}
 
 /// What a coordinator tells the others about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,24 +118,6 @@ pub(crate) fn read_nodes(data: &Path, anew: bool) -> Result<Coordinators, StartE
     };
     store_nodes(data, &nodes)?;
     Ok(nodes)
-}
-
-/// Whether a data directory belongs to one of several coordinators.
-pub(crate) fn is_joined(data: &Path) -> bool {
-    data.join(FILE).exists()
-}
-
-/// Whether a data directory belongs to a group that has formed, and has other coordinators.
-pub(crate) fn has_others(data: &Path) -> bool {
-    let text = std::fs::read(data.join(FILE)).unwrap_or_default();
-    serde_json::from_slice::<Coordinators>(&text).is_ok_and(|nodes| nodes.addresses.len() > 1)
-}
-
-/// Stores the group.
-pub(super) fn store_nodes(data: &Path, nodes: &Coordinators) -> Result<(), StartError> {
-    let path = data.join(FILE);
-    let text = serde_json::to_vec_pretty(nodes).map_err(|e| io_error(&path, e.into()))?;
-    write_private(&path, &text)
 }
 
 /// Waits until this coordinator belongs to a group. Returns whether the group is new and began with the state of one of its coordinators.

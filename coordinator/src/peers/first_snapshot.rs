@@ -14,24 +14,19 @@ use std::path::Path;
 use bonfire_consensus::{DiskLog, LogStore, SnapshotFile, StateMachine};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::bootstrap::{Authority, Coordinators, store_nodes};
+use super::bootstrap::Authority;
 use super::requests::{get_bytes, get_json};
 use super::runs_follower;
-use crate::Disk;
 use crate::app::{ClusterMachine, MembershipChange, RunsEntries, RunsEntry};
-use crate::config::data_dir::{TIME, io_error, write_private};
+use crate::config::data_dir::{LOG, TIME, io_error, write_private};
 use crate::config::error::{RunError, StartError};
+use crate::replication::group::{Coordinators, store_nodes};
+use crate::server::disk::Disk;
 
 /// The file with the generation, the last log index, and the state.
 const FILE: &str = "beginning";
-const LOG: &str = "log";
 /// The directory with the log of the next generation, until it replaces the current one.
 const NEXT: &str = "log.next";
-
-/// Whether a data directory has a log. New coordinators can then start from its state.
-pub(crate) fn has_log(data: &Path) -> bool {
-    fs::read_dir(data.join(LOG)).is_ok_and(|mut files| files.next().is_some())
-}
 
 /// Stores the state at the end of this coordinator's log. Returns the change of the group that has ended the log, if there is one.
 ///

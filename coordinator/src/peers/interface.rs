@@ -1,11 +1,9 @@
 //! The HTTP interface between coordinators: messages of Raft, copies of blobs, metrics and runs, and their status. It uses the port after
 //! the normal one.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
@@ -15,117 +13,45 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_domain::metric::ReportBatch;
 use bonfire_domain::{Cluster, Digest};
-use bonfire_proto::Token;
-use bonfire_proto::blobs::HttpClient;
-use bonfire_proto::client::Fleet;
 use bonfire_store::LocalBlobs;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use http::{Method, StatusCode};
-use tokio::sync::{mpsc, watch};
+use bytes::Bytes;
+use http::StatusCode;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
-use super::bootstrap::{Authority, Coordinators, PeerStatus};
-use super::first_snapshot::{self, has_log};
+use super::bootstrap::{Authority, PeerStatus};
 use super::follower_journals::FollowerJournals;
-use super::membership::{self, JoinRequest};
-use super::missing_blobs::{BlobStores, digests};
-use super::replicator::FILES_PATH;
-use super::{access, peer_address, peer_port, runs_follower};
+use super::{access, first_snapshot, runs_follower};
+use crate::access::caller::caller;
 use crate::access::tls::{AUTHORITY, AUTHORITY_KEY, Encryption};
 use crate::access::tokens::Tokens;
-use crate::api::auth::{AuthRules, caller, guard};
+use crate::api::auth::{AuthRules, guard};
 use crate::api::http::blobs::{self, BlobState};
 use crate::app::{App, Input};
+use crate::blobs::missing::{BlobStores, digests};
 use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
-use crate::config::data_dir::TIME;
+use crate::config::data_dir::{TIME, has_log};
 use crate::config::error::StartError;
+use crate::duties::membership::{self, JoinRequest};
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
+use crate::replication::group::{Coordinators, peer_port};
+use crate::replication::messages::split_messages;
+use crate::replication::replicator::FILES_PATH;
 use crate::server::accept;
 use crate::server::connections::Acceptor;
+use crate::server::disk::Disk;
+use crate::server::listen::bind;
 use crate::tracking::runs::{DATABASE, Runs, copy_runs};
-use crate::{Disk, bind};
 
-/// Maximum number of messages that wait for one coordinator. Further ones are dropped, and Raft sends them again.
-const MESSAGES_MAX: usize = 4_096;
-/// Messages are added to a request until it has this size.
-const BODY_BYTES_TARGET: usize = 4 << 20;
 /// Maximum size of a request. Larger than any snapshot.
 const BODY_BYTES_MAX: usize = 512 << 20;
-/// Time before the next request after a failed one.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Timeout for the response to a request with messages. Such requests are not repeated, because Raft sends lost messages again.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The folder in the data directory with temporary copies of the database of runs.
 const COPIES: &str = "copies";
-
-/// Queues for Raft messages to the other coordinators, by node id.
-pub(crate) struct Peers(BTreeMap<u64, mpsc::Sender<Vec<u8>>>);
-
-impl Peers {
-    pub(super) fn start(nodes: &Coordinators, token: &Token) -> Peers {
-        let queue = |(id, address): (&u64, &String)| {
-            let (sender, queue) = mpsc::channel(MESSAGES_MAX);
-            let address = peer_address(address).unwrap_or_default();
-            if let Ok(fleet) = Fleet::at(&address, token) {
-                let path = format!("/v1/peers/{}/log/{}", nodes.own_id, nodes.generation);
-                tokio::spawn(send_messages(path, fleet.blobs(), queue));
-            }
-            (*id, sender)
-        };
-        Peers(nodes.others().map(queue).collect())
-    }
-
-    /// Sends a message without waiting. Raft repeats lost messages.
-    pub(crate) fn send(&self, to: u64, message: Vec<u8>) {
-        if let Some(queue) = self.0.get(&to) {
-            let _ = queue.try_send(message);
-        }
-    }
-}
-
-/// Sends the queued messages to one coordinator, one request at a time, until the queue is closed.
-async fn send_messages(path: String, to: HttpClient, mut queue: mpsc::Receiver<Vec<u8>>) {
-    while let Some(first) = queue.recv().await {
-        let mut body = BytesMut::new();
-        append_message(&mut body, &first);
-        while body.len() < BODY_BYTES_TARGET
-            && let Ok(next) = queue.try_recv()
-        {
-            append_message(&mut body, &next);
-        }
-        let sent = to.call(Method::POST, &path, body.freeze());
-        if !matches!(
-            tokio::time::timeout(RESPONSE_TIMEOUT, sent).await,
-            Ok(Ok(_))
-        ) {
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-    }
-}
-
-/// Adds a message to a request, with its length in front.
-fn append_message(body: &mut BytesMut, message: &[u8]) {
-    body.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
-    body.put_slice(message);
-}
-
-/// Splits the body of a request into its messages. An incomplete one at the end is ignored.
-fn split_messages(mut body: Bytes) -> Vec<Vec<u8>> {
-    let mut messages = Vec::new();
-    while body.len() >= 4 {
-        let length = body.get_u32() as usize;
-        if length > body.len() {
-            break;
-        }
-        messages.push(body.split_to(length).to_vec());
-    }
-    messages
-}
 
 /// The node id of the current leader, as far as this coordinator knows it.
 type LeaderWatch = watch::Receiver<Option<u64>>;
@@ -176,7 +102,7 @@ impl PeerServer {
             journals: FollowerJournals::new(disk.data.tracker()),
             stores_reports: AtomicBool::new(true),
             runs: disk.runs.clone(),
-            stores: BlobStores::of(disk),
+            stores: disk.blob_stores(),
             object_store: disk.store.clone(),
             blobs: blob_state(&disk.blobs),
             files: blob_state(disk.runs.files()),
@@ -451,22 +377,5 @@ async fn store_reports(
             StatusCode::INSUFFICIENT_STORAGE
         }
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn several_messages_are_sent_in_one_request() {
-        let mut body = BytesMut::new();
-        append_message(&mut body, b"one");
-        append_message(&mut body, b"");
-        append_message(&mut body, b"three");
-        let incomplete = body.clone().freeze().slice(..body.len() - 1);
-        let expected = [b"one".to_vec(), Vec::new(), b"three".to_vec()];
-        assert_eq!(split_messages(body.freeze()), expected);
-        assert_eq!(split_messages(incomplete), expected[..2]);
     }
 }

@@ -8,17 +8,13 @@ mod bootstrap;
 mod first_snapshot;
 mod follower_journals;
 mod forwarding;
-mod full_disk;
 mod interface;
-mod membership;
-mod missing_blobs;
-mod replicator;
+mod no_leader;
 mod requests;
 mod runs_follower;
 mod start;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,27 +30,25 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::{App, Input, MainLoopParts, RaftGroup, RunningLoop, RunsEntries};
 use crate::blobs::janitor::delete_orphans_as_follower;
+use crate::blobs::missing::fetch_missing_regularly;
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
 use crate::observe::clock::Clock;
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
+use crate::replication::group::Coordinators;
+use crate::replication::messages::Peers;
+use crate::replication::replicator::Replicator;
 use crate::server::connections::Acceptor;
+use crate::server::disk::Disk;
 use crate::server::leader_services::{
     LeaderServices, LeaderServicesParts, MainLoopEnd, TICK, store_time,
 };
+use crate::server::listen::{bind, log_listening};
 use crate::tracking::tracker::merge;
-use crate::{Disk, bind, log_listening};
 
-pub(crate) use bootstrap::{Coordinators, has_others, is_joined};
-pub(crate) use first_snapshot::has_log;
 use forwarding::forward;
-pub(crate) use full_disk::hand_over_when_full;
 use interface::PeerServer;
-pub(crate) use interface::Peers;
-pub(crate) use membership::remove;
-use missing_blobs::{BlobStores, fetch_missing_regularly};
-pub(crate) use replicator::{BlobStore, Replicator};
 pub(crate) use start::start;
 
 const REMOVED: &str = "this coordinator was removed or replaced: to use it again, start it with a new data directory; \
@@ -231,7 +225,7 @@ impl Node {
             self.config.limits.orphan_age(),
         );
         let deleting = AbortOnDropHandle::new(tokio::spawn(deleting));
-        let stores = BlobStores::of(&self.disk);
+        let stores = self.disk.blob_stores();
         let fetching = fetch_missing_regularly(stores, app.clone(), replicator.clone());
         let fetching = AbortOnDropHandle::new(tokio::spawn(fetching));
         let mut forwarded = JoinSet::new();
@@ -239,7 +233,7 @@ impl Node {
         // A forwarded connection has two sockets.
         let metrics = self.metrics.clone();
         let mut acceptor = Acceptor::new(limits, 2, encryption.clone(), metrics, health.clone());
-        let newer = membership::newer_generation(&self.peer_server, leader.clone(), token);
+        let newer = no_leader::newer_generation(&self.peer_server, leader.clone(), token);
         let mut newer = std::pin::pin!(newer);
         let mut newer_peer = None;
         let is_leading = loop {
@@ -337,7 +331,7 @@ impl Node {
         journals.set_closed(true);
         // The database refers to blobs, too.
         self.disk.runs.catch_up().await;
-        let stores = BlobStores::of(&self.disk);
+        let stores = self.disk.blob_stores();
         let unavailable = stores.fetch_missing(app, replicator).await?;
         // Only blobs that a majority has are acknowledged. So a blob is lost if half of the other coordinators lack it, too. In a new
         // group, a single coordinator may be the only one that has it.
@@ -425,16 +419,4 @@ async fn send_ticks(app: App) {
 
 async fn main_loop_result(end: &mut MainLoopEnd) -> Result<(), RunError> {
     end.await.unwrap_or(Err(RunError::Panicked))
-}
-
-/// The address for other coordinators: the port after the one for workers and clients.
-fn peer_port(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip(), address.port().saturating_add(1))
-}
-
-/// Like [`peer_port`], for an address as text.
-fn peer_address(address: &str) -> Option<String> {
-    let (host, port) = address.rsplit_once(':')?;
-    let port: u16 = port.parse().ok()?;
-    Some(format!("{host}:{}", port.checked_add(1)?))
 }

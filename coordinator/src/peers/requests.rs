@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::peer_address;
+use crate::replication::group::peer_address;
 
 /// Timeout for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

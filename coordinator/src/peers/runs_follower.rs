@@ -9,9 +9,9 @@ use hyper::body::Incoming;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 
-use super::bootstrap::Coordinators;
 use super::requests::get_stream;
 use crate::app::RunsEntry;
+use crate::replication::group::Coordinators;
 use crate::tracking::runs::Runs;
 
 /// Time before another attempt to copy the database of the leader.

@@ -7,11 +7,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::interface::{self, PeerServer};
 use super::{Node, bootstrap, first_snapshot, runs_follower};
-use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
+use crate::config::data_dir::has_log;
 use crate::config::error::{RunError, StartError};
 use crate::observe::metrics::Metrics;
-use crate::{Disk, RunningCoordinator, bind, publish_address};
+use crate::server::disk::Disk;
+use crate::server::listen::{bind, publish_address};
+use crate::server::running::RunningCoordinator;
 
 /// Starts one of several coordinators. The fleet is served once all have found each other, and as long as a majority of them runs.
 pub(crate) async fn start(
@@ -23,13 +25,13 @@ pub(crate) async fn start(
     let disk_config = Arc::clone(&config);
     let disk = tokio::task::spawn_blocking(move || Disk::open(&disk_config));
     let mut disk = disk.await.map_err(|_| RunError::Panicked)??;
-    disk.store = Attachment::open(&config, &disk).await?;
+    disk.attach_store(&config).await?;
     if config.anew {
         // The other coordinators are lost, so runs that are missing here cannot be copied any more.
         runs_follower::set_complete(&disk.runs);
     }
     let nodes = bootstrap::read_nodes(disk.data.path(), config.anew)?;
-    if nodes.addresses.is_empty() && first_snapshot::has_log(disk.data.path()) {
+    if nodes.addresses.is_empty() && has_log(disk.data.path()) {
         first_snapshot::save(&disk, nodes.generation).await?;
     }
     // Checks that the port is free. It is opened again later.

@@ -16,26 +16,31 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::Disk;
+use super::full_disk::hand_over_when_full;
 use crate::api::auth::{AuthRules, guard};
-use crate::api::context::{BlobChecks, Context};
+use crate::api::context::Context;
 use crate::api::grpc::{self, Readiness};
 use crate::api::http;
 use crate::api::stacks::StackRequests;
 use crate::app::{App, AppError, Input, LoopMessage};
-use crate::blobs::janitor;
-use crate::blobs::store::{self, LeaseParts, Store};
+use crate::blobs::Blobs;
+use crate::blobs::janitor::Janitor;
+use crate::blobs::references::BlobUsers;
+use crate::blobs::store::{LeaseParts, Store};
 use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
-use crate::duties::pools::{self, PoolsHandle};
+use crate::duties::pools::{self, PoolsHandle, PoolsParts};
 use crate::duties::replicas::Replicas;
-use crate::duties::{deployments, notify, retrain};
+use crate::duties::retrain::Retrainings;
+use crate::duties::{deployments, notify};
 use crate::observe::clock::Clock;
 use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
-use crate::peers::{self, BlobStore, Coordinators, Replicator};
+use crate::replication::group::Coordinators;
+use crate::replication::replicator::{BlobStore, Replicator};
 use crate::server::accept;
 use crate::server::connections::Acceptor;
+use crate::server::disk::Disk;
 use crate::tracking::tracker::{Index, Job, StoredSegment, Tracker, TrackerEnd, TrackerParts};
 use crate::tracking::trial_runs::TrialRuns;
 
@@ -115,20 +120,43 @@ impl LeaderServices {
         let (tracker, tracker_end) = tracker.map_err(RunError::Thread)?;
         let stop = CancellationToken::new();
         let (pools, pool_ends) = PoolsHandle::new(&parts.config.pools);
+        let blobs = Blobs::new(disk.blobs.clone(), disk.runs.clone(), store);
+        let janitor = Janitor {
+            blobs: blobs.clone(),
+            users: BlobUsers {
+                app: parts.app.clone(),
+                runs: disk.runs.clone(),
+                data: disk.data.path().into(),
+                backup_keep_ms: limits.backup_keep_seconds.saturating_mul(1_000),
+            },
+            orphan_age: limits.orphan_age(),
+            clock: parts.clock.clone(),
+            metrics: parts.metrics.clone(),
+        };
+        let retrainings = parts.config.retrainer.clone().map(|retrainer| Retrainings {
+            retrainer,
+            data: disk.data.path().to_owned(),
+            stop: stop.clone(),
+        });
+        let trial_runs = TrialRuns::new(
+            parts.app.clone(),
+            tracker.clone(),
+            disk.runs.clone(),
+            parts.nodes.is_some(),
+        );
         let context = Context {
             pools,
-            blob_checks: BlobChecks::default(),
             stack_requests: StackRequests::default(),
             replicas: Replicas::new(parts.clock.now().now.0),
-            retrainer: parts.config.retrainer.clone(),
+            retrainings,
             http: http::serving::client(),
             is_full: Arc::default(),
             app: parts.app,
             tracker,
-            blobs: disk.blobs.clone(),
-            store,
+            blobs,
+            janitor,
             runs: disk.runs.clone(),
-            trial_runs: TrialRuns::default(),
+            trial_runs,
             health: parts.health,
             metrics: parts.metrics,
             limits: Arc::new(limits.clone()),
@@ -142,7 +170,7 @@ impl LeaderServices {
         };
         let (grpc, readiness) = grpc::routes(&context).await;
         let router = Router::new()
-            .merge(http::routes(context.store.as_ref()).with_state(context.clone()))
+            .merge(http::routes(context.blobs.store.as_ref()).with_state(context.clone()))
             .merge(grpc.into_axum_router())
             .fallback(http::not_found);
         let port = parts.address.port();
@@ -155,25 +183,27 @@ impl LeaderServices {
             Acceptor::new(limits, 1, disk.encryption.clone(), metrics, health),
             stop.clone(),
         ));
-        let time = store_time(context.clock.clone(), disk.data.time_file(), stop);
-        let background = vec![
-            tokio::spawn(janitor::handle_messages(context.clone(), parts.messages)),
-            tokio::spawn(janitor::delete_orphans(context.clone())),
+        let pools = PoolsParts {
+            app: context.app.clone(),
+            tokens: disk.tokens.clone(),
+            data: context.data.clone(),
+            address: context.address,
+            nodes: context.nodes.clone(),
+            replicator: context.replicator.clone(),
+        };
+        let pools = pools::run(pools, parts.config.pools.clone(), pool_ends, stop.clone());
+        let mut background = spawn_duties(&context, parts.messages);
+        background.extend([
             tokio::spawn(tick(context.clone(), readiness)),
             tokio::spawn(log_segments(context.clone(), stored_segments)),
-            tokio::spawn(time),
-            tokio::spawn(store::hold(context.clone())),
-            tokio::spawn(notify::follow(context.clone())),
-            tokio::spawn(peers::hand_over_when_full(context.clone())),
-            tokio::spawn(deployments::run(context.clone())),
-            tokio::spawn(retrain::resume(context.clone())),
-            tokio::spawn(pools::run(
-                context.clone(),
-                parts.config.pools.clone(),
-                disk.tokens.clone(),
-                pool_ends,
+            tokio::spawn(store_time(
+                context.clock.clone(),
+                disk.data.time_file(),
+                stop,
             )),
-        ];
+            tokio::spawn(hand_over_when_full(context.clone())),
+            tokio::spawn(pools),
+        ]);
         Ok(LeaderServices {
             context,
             server,
@@ -232,6 +262,41 @@ impl LeaderServices {
         let tracker_result = tracker_result.unwrap_or(Err(RunError::Panicked));
         loop_result.and(tracker_result).and(result)
     }
+}
+
+/// Starts the tasks that look after blobs, notifications and deployments.
+fn spawn_duties(
+    context: &Context,
+    messages: mpsc::UnboundedReceiver<LoopMessage>,
+) -> Vec<JoinHandle<()>> {
+    let Context {
+        app,
+        janitor,
+        replicas,
+        runs,
+        stop,
+        tracker,
+        ..
+    } = context;
+    let deletions = janitor
+        .clone()
+        .handle_messages(tracker.clone(), messages, stop.clone());
+    let servers = deployments::run(app.clone(), runs.clone(), replicas.clone(), stop.clone());
+    let mut tasks = vec![
+        tokio::spawn(deletions),
+        tokio::spawn(janitor.clone().delete_orphans(stop.clone())),
+        tokio::spawn(notify::follow(app.clone(), stop.clone())),
+        tokio::spawn(servers),
+    ];
+    if let Some(store) = context.blobs.store.clone() {
+        tasks.push(tokio::spawn(
+            store.hold(context.nodes.is_some(), stop.clone()),
+        ));
+    }
+    if let Some(retrainings) = context.retrainings.clone() {
+        tasks.push(tokio::spawn(retrainings.resume(runs.clone())));
+    }
+    tasks
 }
 
 /// Sends ticks to the main loop and the tracker.
@@ -295,7 +360,7 @@ async fn log_segments(
         };
         let is_copied = match &context.replicator {
             Some(replicator) => {
-                let path = context.blobs.path(blob.digest);
+                let path = context.blobs.local.path(blob.digest);
                 replicator
                     .copy_blob(BlobStore::Fleet, blob.digest, path)
                     .await

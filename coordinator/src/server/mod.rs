@@ -2,4 +2,8 @@
 
 pub(crate) mod accept;
 pub(crate) mod connections;
+pub(crate) mod disk;
+mod full_disk;
 pub(crate) mod leader_services;
+pub(crate) mod listen;
+pub(crate) mod running;

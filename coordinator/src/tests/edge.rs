@@ -220,7 +220,7 @@ async fn tokens_identify_encrypted_fleets() {
             shutdown,
         )
     };
-    let say_hello = async |running: &crate::RunningCoordinator, token: Token| {
+    let say_hello = async |running: &crate::server::running::RunningCoordinator, token: Token| {
         let fleet = Fleet::at(&running.address.to_string(), &token).unwrap();
         fleet.hello().await.map(|_| ()).map_err(|e| e.to_string())
     };

@@ -2,12 +2,13 @@
 //!
 //! Changes that arrive together are committed together. They are acknowledged when they are stored.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bonfire_domain::Digest;
 use bonfire_records::{RunsError, Write, WriteResult};
 use bonfire_store::{LocalBlobs, StoreError};
 use rusqlite::Connection;
@@ -187,7 +188,7 @@ impl Runs {
     pub(crate) async fn delete_unused_files(&self, age: Duration) {
         let files = self.files.clone();
         let deleted = self.read(move |db| {
-            let used = crate::blobs::references::files(db)?;
+            let used = used_files(db)?;
             let store_error = |error: StoreError| failed(error.to_string());
             for file in files.list().map_err(store_error)? {
                 let is_old = file.modified.elapsed().is_ok_and(|since| since >= age);
@@ -429,6 +430,12 @@ fn last_stored(connection: &Connection) -> rusqlite::Result<u64> {
     let sql = "SELECT coalesce(max(entry), 0) FROM stored";
     let entry: i64 = connection.query_row(sql, [], |row| row.get(0))?;
     Ok(entry.unsigned_abs())
+}
+
+/// The files that runs and registered models refer to.
+pub(crate) fn used_files(db: &Connection) -> Result<BTreeSet<Digest>, RunsError> {
+    let all = bonfire_records::digests(db)?;
+    Ok(all.iter().filter_map(|hex| Digest::parse(hex)).collect())
 }
 
 #[cfg(test)]

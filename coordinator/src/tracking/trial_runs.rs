@@ -11,8 +11,9 @@ use bonfire_records::{Metric, Pair, RunsError, TrialRun, Write};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
-use crate::api::context::Context;
-use crate::tracking::tracker::Points;
+use crate::app::App;
+use crate::tracking::runs::Runs;
+use crate::tracking::tracker::{Points, Tracker};
 
 /// Usual minimum time between two updates.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -20,8 +21,15 @@ const PAUSE: Duration = Duration::from_secs(1);
 const TRIALS_MAX: usize = 1_000;
 
 /// Keeps the copies of trials up to date. Cheap to clone.
-#[derive(Clone, Default)]
-pub(crate) struct TrialRuns(Arc<Mutex<Copied>>);
+#[derive(Clone)]
+pub(crate) struct TrialRuns {
+    app: App,
+    tracker: Tracker,
+    runs: Runs,
+    /// This is one of several coordinators.
+    is_in_group: bool,
+    copied: Arc<Mutex<Copied>>,
+}
 
 #[derive(Default)]
 struct Copied {
@@ -39,26 +47,33 @@ fn fingerprint(trial: &Trial) -> Fingerprint {
 }
 
 impl TrialRuns {
-    /// Updates the copies before runs are read.
-    pub(crate) async fn update_for_reading(&self, context: &Context) -> Result<(), RunsError> {
-        let updated = self.update(context, PAUSE).await;
-        // While the disk is full, runs can still be read. With several coordinators, the error may mean that this one no longer leads.
-        match context.replicator {
-            Some(_) => updated,
-            None => Ok(()),
+    pub(crate) fn new(app: App, tracker: Tracker, runs: Runs, is_in_group: bool) -> TrialRuns {
+        TrialRuns {
+            app,
+            tracker,
+            runs,
+            is_in_group,
+            copied: Arc::default(),
         }
     }
 
+    /// Updates the copies before runs are read.
+    pub(crate) async fn update_for_reading(&self) -> Result<(), RunsError> {
+        let updated = self.update(PAUSE).await;
+        // While the disk is full, runs can still be read. With several coordinators, the error may mean that this one no longer leads.
+        if self.is_in_group { updated } else { Ok(()) }
+    }
+
     /// Copies trials that have changed, unless the last update was less than `pause` ago.
-    pub(crate) async fn update(&self, context: &Context, pause: Duration) -> Result<(), RunsError> {
-        let mut copied = self.0.lock().await;
+    pub(crate) async fn update(&self, pause: Duration) -> Result<(), RunsError> {
+        let mut copied = self.copied.lock().await;
         if copied
             .updated
             .is_some_and(|updated| updated.elapsed() < pause)
         {
             return Ok(());
         }
-        let Ok(cluster) = context.app.snapshot().await else {
+        let Ok(cluster) = self.app.snapshot().await else {
             return Ok(()); // the coordinator stops
         };
         let mut changed = Vec::new();
@@ -83,13 +98,13 @@ impl TrialRuns {
         let is_first = copied.updated.is_none();
         if changed.is_empty() && (is_first || count != copied.trials.len()) {
             let (trials, sweeps) = (Vec::new(), sweeps.clone());
-            context.runs.write(Write::Trials { trials, sweeps }).await?;
+            self.runs.write(Write::Trials { trials, sweeps }).await?;
         }
         let cluster = Arc::new(cluster);
         for changed in changed.chunks(TRIALS_MAX) {
-            let trials = read(context, &cluster, changed.iter().map(|(id, _)| *id)).await;
+            let trials = read(&self.tracker, &cluster, changed.iter().map(|(id, _)| *id)).await;
             let sweeps = sweeps.clone();
-            context.runs.write(Write::Trials { trials, sweeps }).await?;
+            self.runs.write(Write::Trials { trials, sweeps }).await?;
             copied.trials.extend(changed.iter().copied());
         }
         copied.updated = Some(Instant::now());
@@ -99,13 +114,13 @@ impl TrialRuns {
 
 /// Reads trials and the last values of their metrics.
 async fn read(
-    context: &Context,
+    tracker: &Tracker,
     cluster: &Arc<Cluster>,
     ids: impl Iterator<Item = TrialId>,
 ) -> Vec<TrialRun> {
     let ids: Vec<TrialId> = ids.collect();
     // If the tracker has ended, only the objective is known.
-    let series = context.tracker.find(ids.clone()).await.unwrap_or_default();
+    let series = tracker.find(ids.clone()).await.unwrap_or_default();
     let cluster = Arc::clone(cluster);
     let runs = spawn_blocking(move || {
         let mut series = series.into_iter();

@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use bonfire_proto::address;
 use bonfire_proto::tls::SERVER_NAME;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
-use rustls::pki_types::ServerName;
 
-use crate::config::CoordinatorConfig;
+use crate::config::{CoordinatorConfig, is_valid_name};
 
 pub(super) struct Names {
     /// `certificate_names`, and the hosts in `join`.
@@ -48,11 +47,6 @@ impl Names {
         names.retain(|name| is_valid_name(name));
         names
     }
-}
-
-/// Whether a certificate can have this name: an IP address, or a host name whose first part may be `*`.
-pub(crate) fn is_valid_name(name: &str) -> bool {
-    ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }
 
 /// The addresses of this machine. Link-local ones of IPv6 are left out: they come and go with containers, and browsers cannot use them.

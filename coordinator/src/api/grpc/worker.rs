@@ -22,8 +22,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::blobs::{Numbered, blobs_of, separate_incomplete};
+use crate::access::caller::caller;
 use crate::access::tokens::jobs::job_of;
-use crate::api::auth;
 use crate::api::context::Context;
 use crate::app::{AppError, Input, Stream, View};
 
@@ -65,7 +65,7 @@ impl Worker for WorkerService {
         let FromWorker::Hello { info, status } = first else {
             return Err(WireError::new("message", "the first message must be hello").into());
         };
-        if let Some(job) = auth::caller().as_deref().and_then(job_of)
+        if let Some(job) = caller().as_deref().and_then(job_of)
             && info.labels.get(JOB_LABEL).is_none_or(|label| label != job)
         {
             let text = format!("this token is only for the worker of the job {job}");
@@ -248,7 +248,7 @@ impl Session {
                 }
                 Ok(FromWorker::Events(events)) => {
                     let check = async {
-                        let guard = self.context.blob_checks.begin().await;
+                        let guard = self.context.blobs.checks.begin().await;
                         (guard, self.check_blobs(events).await)
                     };
                     let (_guard, events) = self.keep_alive_during(check).await;
@@ -319,7 +319,7 @@ impl Session {
         }
         let blobs = events.iter().filter_map(|(_, event)| blobs_of(event));
         let blobs = blobs.flatten().collect();
-        let Ok(mut missing) = self.context.missing_blobs(blobs).await else {
+        let Ok(mut missing) = self.context.blobs.missing(blobs).await else {
             events.retain(|event| !has_blobs(event));
             return events;
         };

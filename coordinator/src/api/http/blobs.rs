@@ -29,7 +29,7 @@ use crate::api::context::Context;
 use crate::app::App;
 use crate::config::Limits;
 use crate::observe::metrics::Metrics;
-use crate::peers::{BlobStore, Replicator};
+use crate::replication::replicator::{BlobStore, Replicator};
 
 /// Bodies up to this size are read into memory before they are written.
 pub(super) const SMALL_BLOB_BYTES_MAX: u64 = 1 << 20;
@@ -60,7 +60,7 @@ pub(crate) struct BlobState {
 impl FromRef<Context> for BlobState {
     fn from_ref(context: &Context) -> BlobState {
         BlobState {
-            blobs: context.blobs.clone(),
+            blobs: context.blobs.local.clone(),
             files: Some(context.runs.files().clone()),
             app: Some(context.app.clone()),
             limits: context.limits.clone(),

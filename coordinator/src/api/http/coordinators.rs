@@ -8,14 +8,19 @@ use http::StatusCode;
 
 use super::error_response;
 use crate::api::context::Context;
-use crate::peers;
+use crate::duties::membership;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new().route("/v1/coordinators/{address}", delete(remove))
 }
 
 async fn remove(State(context): State<Context>, Path(address): Path<String>) -> Response {
-    match peers::remove(&context, &address).await {
+    let (Some(nodes), Some(replicator)) = (&context.nodes, &context.replicator) else {
+        let reason = "the fleet has only one coordinator: stop it instead";
+        return error_response(StatusCode::CONFLICT, reason.to_owned());
+    };
+    let stores = context.blobs.local_stores();
+    match membership::remove(&context.app, nodes, replicator, &stores, &address).await {
         Ok(()) => StatusCode::ACCEPTED.into_response(),
         Err(reason) => error_response(StatusCode::CONFLICT, reason),
     }

@@ -18,7 +18,7 @@ use super::{HttpError, document, error_response};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::app::AppError;
-use crate::blobs::store::{FaultKind, StoreFault};
+use crate::config::store::{FaultKind, StoreFault};
 use users::{Deletion, User};
 
 /// Maximum number of users in the text of a refusal.
@@ -145,7 +145,7 @@ async fn models_joining(context: &Context, view: String) -> Result<Vec<User>, De
         let Some(digest) = Digest::parse(&digest) else {
             continue;
         };
-        let json = match context.read_run_file(digest).await {
+        let json = match context.blobs.read_run_file(digest).await {
             Ok(json) => json,
             // A model whose description is damaged cannot be served either.
             Err(fault) if fault.kind == FaultKind::Damaged => continue,

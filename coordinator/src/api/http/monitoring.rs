@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::HttpError;
 use crate::api::context::Context;
-use crate::duties::{notify, retrain};
+use crate::duties::notify;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -167,10 +167,10 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
         // During a rollout, no retraining starts. If it is still needed afterwards, a later check starts it.
         if !is_rolling_out
             && deployment.retrain.is_some()
-            && context.retrainer.is_some()
+            && let Some(retrainings) = &context.retrainings
             && record(context, &deployment, "retrain", time).await?
         {
-            retrain::start(context, &deployment.name);
+            retrainings.start(&deployment.name);
         }
     }
     Ok(())

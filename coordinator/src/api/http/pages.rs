@@ -14,24 +14,9 @@ use tokio_util::io::ReaderStream;
 
 use super::blobs::READ_BYTES;
 use super::stored_blobs;
+use crate::access::paths::PAGE_PATHS;
 use crate::api::auth::{cookie_name, secret};
 use crate::api::context::Context;
-
-/// All of these paths return `index.html`, whose script shows the page for the path.
-const PAGE_PATHS: [&str; 12] = [
-    "/",
-    "/sweeps",
-    "/sweeps/{name}",
-    "/trials/{name}/{number}",
-    "/compare",
-    "/datasets",
-    "/datasets/{name}",
-    "/experiments",
-    "/experiments/{id}",
-    "/runs/{id}",
-    "/models",
-    "/models/{name}",
-];
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => { [$(($name, include_str!(concat!("../pages/", $name)))),*] };
@@ -91,20 +76,6 @@ pub(super) fn routes() -> Router<Context> {
         .route("/pages/{*file}", get(page_file))
         .route("/login", post(login))
         .route("/show/{digest}/{*name}", get(show_file))
-}
-
-/// Whether a path returns a part of the web interface. These contain no data, so they need no token.
-pub(crate) fn is_page(path: &str) -> bool {
-    let folders = [
-        "/pages/",
-        "/sweeps/",
-        "/trials/",
-        "/datasets/",
-        "/experiments/",
-        "/runs/",
-        "/models/",
-    ];
-    PAGE_PATHS.contains(&path) || folders.iter().any(|folder| path.starts_with(folder))
 }
 
 fn page(content_type: &'static str, content: impl IntoResponse, may_be_kept: bool) -> Response {
@@ -179,14 +150,14 @@ async fn show_file(
     State(context): State<Context>,
     Path((digest, name)): Path<(String, String)>,
 ) -> Response {
-    let body = match (Digest::parse(&digest), &context.store) {
+    let body = match (Digest::parse(&digest), &context.blobs.store) {
         (None, _) => None,
         (Some(digest), Some(store)) => match stored_blobs::whole_body(store, digest).await {
             Ok(body) => body,
             Err(fault) => return stored_blobs::fault_response(store, &fault),
         },
         (Some(digest), None) => {
-            let stores = [&context.blobs, context.runs.files()];
+            let stores = [&context.blobs.local, context.runs.files()];
             let file = stores.iter().find_map(|store| store.file(digest).ok());
             let stream =
                 |file| ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_BYTES);

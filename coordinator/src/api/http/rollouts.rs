@@ -9,8 +9,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::HttpError;
+use crate::access::caller::caller;
 use crate::access::permissions::Group;
-use crate::api::auth::{caller, require};
+use crate::api::auth::require;
 use crate::api::context::Context;
 
 pub(super) fn routes() -> Router<Context> {

@@ -17,7 +17,6 @@ use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
 use crate::api::documents::run_curves::{self, Wanted};
-use crate::blobs::janitor;
 use crate::blobs::store::kept::BackupSpace;
 
 /// Number of runs in a page, unless the request names another.
@@ -37,7 +36,7 @@ pub(super) fn routes() -> Router<Context> {
 async fn experiments(
     State(context): State<Context>,
 ) -> Result<Json<Vec<ExperimentRow>>, HttpError> {
-    context.trial_runs.update_for_reading(&context).await?;
+    context.trial_runs.update_for_reading().await?;
     Ok(Json(context.runs.read(runs::experiment_rows).await?))
 }
 
@@ -65,7 +64,7 @@ async fn list(
     State(context): State<Context>,
     Query(query): Query<ListQuery>,
 ) -> Result<Json<RunList>, HttpError> {
-    context.trial_runs.update_for_reading(&context).await?;
+    context.trial_runs.update_for_reading().await?;
     let (experiment, is_grouped) = (query.experiment, query.grouped);
     let search = Search {
         filter: query.filter,
@@ -159,7 +158,7 @@ async fn remove_garbage(
     }
     let failed = |error| HttpError(error).into_response();
     // This marks the trials of deleted sweeps as deleted.
-    let updated = context.trial_runs.update(&context, Duration::ZERO).await;
+    let updated = context.trial_runs.update(Duration::ZERO).await;
     updated.map_err(failed)?;
     let cluster = context.app.snapshot().await;
     let cluster = cluster.map_err(|error| document_error(error.into()))?;
@@ -167,7 +166,7 @@ async fn remove_garbage(
     let age_ms = query.older_than_seconds.saturating_mul(1_000);
     let before = context.milliseconds().saturating_sub_unsigned(age_ms);
     let names = sweeps.clone();
-    let uploaded = janitor::uploads_finished(&context);
+    let uploaded = context.janitor.uploads_finished();
     let garbage = context.runs.read(move |db| {
         let mut garbage = runs::garbage(db, before, &names)?;
         let of_models = runs::unused_model_files(db, uploaded)?;
@@ -188,13 +187,16 @@ async fn remove_garbage(
         context.runs.delete_unused_files(age).await;
     }
     let mut backups = None;
-    if let Some(store) = &context.store {
+    if let Some(store) = &context.blobs.store {
         let give_up = query.backups.then(|| {
             crate::access::tokens::system_time()
                 .0
                 .saturating_sub(age_ms)
         });
-        match store.backup_space(&context, give_up, query.dry_run).await {
+        match store
+            .backup_space(&context.janitor.users, give_up, query.dry_run)
+            .await
+        {
             Ok(space) => backups = Some(space),
             Err(fault) if query.backups => {
                 return Err(super::stored_blobs::fault_response(store, &fault));
@@ -202,7 +204,7 @@ async fn remove_garbage(
             Err(_) => {}
         }
         if backups.is_some() && !query.dry_run {
-            janitor::collect(&context).await;
+            context.janitor.collect().await;
         }
     }
     Ok(Json(Removed { garbage, backups }))

@@ -69,7 +69,7 @@ pub(super) fn routes() -> Router<Context> {
 async fn document(context: &Context, mut deployment: Deployment) -> Value {
     let (name, now) = (deployment.name.clone(), context.clock.now().now.0);
     let review = match Wanted::read(&name, &deployment.spec) {
-        Ok(wanted) => deployments::review(context, name, Some(wanted))
+        Ok(wanted) => deployments::review(&context.app, &context.replicas, name, Some(wanted))
             .await
             .map_err(|e| e.to_string()),
         Err(problem) => Err(problem),
@@ -123,7 +123,7 @@ async fn put(
         let (code, message) = (Code::Invalid, error.to_string());
         return Err(RunsError::from(Refusal { code, message }).into());
     }
-    let checking = context.blob_checks.begin().await;
+    let checking = context.blobs.checks.begin().await;
     check_new_blobs(&context, &new).await?;
     let write = Write::Serving(ServingWrite::Put(new));
     context.runs.write(write).await?;
@@ -139,10 +139,10 @@ async fn check_new_blobs(context: &Context, new: &Deployment) -> Result<(), Runs
             continue;
         }
         let is_there = !context.app.is_condemned(digest)
-            && match &context.store {
+            && match &context.blobs.store {
                 // If the store is away, nothing is deleted there either.
                 Some(store) => !matches!(store.find(Area::Blobs, digest).await, Ok(None)),
-                None => context.blobs.size(digest).is_some(),
+                None => context.blobs.local.size(digest).is_some(),
             };
         if !is_there {
             let message = format!(

@@ -23,7 +23,8 @@ use super::blobs::{
     next_chunk, parse_range, range_outside, response, too_large,
 };
 use crate::api::context::Context;
-use crate::blobs::store::{Area, BlobCopy, FaultKind, Reader, Store, StoreFault};
+use crate::blobs::store::{Area, BlobCopy, Reader, Store};
+use crate::config::store::{FaultKind, StoreFault};
 
 /// Length of an MD5 digest in Base64.
 const CHECKSUM_CHARS: usize = 24;

@@ -8,14 +8,13 @@ use bonfire_domain::Digest;
 
 use super::objects::Copies;
 use super::{Area, FOUND_VALID, LISTINGS_MAX, Store, StoreFault, in_parallel};
-use crate::api::context::Context;
-use crate::blobs::references::References;
+use crate::blobs::references::{BlobUsers, References};
 
 impl Store {
     /// Deletes all copies of those blobs that are condemned. Those that a backup keeps stay, and become orphans.
     pub(crate) async fn delete_condemned(
         &self,
-        context: &Context,
+        users: &BlobUsers,
         digests: &[Digest],
     ) -> Result<(), StoreFault> {
         let list = |digest: Digest| {
@@ -24,14 +23,14 @@ impl Store {
         };
         let mut listed: Vec<(Digest, Copies)> = Vec::new();
         in_parallel(digests.to_vec(), LISTINGS_MAX, list, |l| listed.push(l)).await?;
-        let condemned = context.app.read(move |view| {
+        let condemned = users.app.read(move |view| {
             let blobs = view.cluster.library().blobs();
             listed.retain(|(digest, _)| blobs.is_condemned(digest));
             listed
         });
         let condemned = condemned.await.map_err(StoreFault::unavailable)?;
         let mut names = Vec::new();
-        let kept = self.kept(context).await?;
+        let kept = self.kept(users).await?;
         for (digest, copies) in condemned {
             if !kept.has(Area::Blobs, &digest) {
                 names.extend(copies.into_names());
@@ -44,7 +43,8 @@ impl Store {
     /// which must be condemned before they are deleted.
     pub(crate) async fn clean_up(
         &self,
-        context: &Context,
+        users: &BlobUsers,
+        now_ms: i64,
         age: Duration,
     ) -> Result<Vec<Digest>, StoreFault> {
         self.known().blobs.retain(|_, blob| {
@@ -52,15 +52,15 @@ impl Store {
                 || blob.found.is_some_and(|(_, at)| at.elapsed() < FOUND_VALID)
         });
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let old = context.milliseconds().saturating_sub_unsigned(age_ms);
+        let old = now_ms.saturating_sub_unsigned(age_ms);
 
         let files = self.list(Area::Files).await?;
         let blobs = self.list(Area::Blobs).await?;
-        let cluster = context.app.snapshot().await;
+        let cluster = users.app.snapshot().await;
         let cluster = cluster.map_err(StoreFault::unavailable)?;
-        let used = References::read(cluster.clone(), &context.runs).await;
+        let used = References::read(cluster.clone(), &users.runs).await;
         let used = used.map_err(StoreFault::unavailable)?;
-        let kept = self.kept(context).await?;
+        let kept = self.kept(users).await?;
         let is_needed = |area, digest: &Digest| used.has(area, digest) || kept.has(area, digest);
         let (mut digests, mut names) = (Vec::new(), Vec::new());
         for (digest, copies) in files {

@@ -16,6 +16,7 @@ use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, RetryConfig, Upda
 use tokio_stream::{Stream, StreamExt};
 
 use super::objects::Object;
+use crate::config::store::{FaultKind, StoreFault};
 
 /// Timeout for a small request, including its retries. Clients wait longer for the coordinator.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -39,38 +40,6 @@ const REFUSALS: [&str; 5] = [
     "404 Not Found",
     "redirect",
 ];
-
-/// Why the store cannot be used.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{text}")]
-pub struct StoreFault {
-    pub(crate) kind: FaultKind,
-    pub(super) text: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FaultKind {
-    /// The store is away, or throttles.
-    Unavailable,
-    /// Credentials, rights or the bucket are missing.
-    Denied,
-    /// The prefix does not belong to this data directory.
-    NotOurs,
-    /// Bytes do not match their digest.
-    Damaged,
-}
-
-impl StoreFault {
-    pub(crate) fn new(kind: FaultKind, text: impl Into<String>) -> StoreFault {
-        let text = text.into();
-        StoreFault { kind, text }
-    }
-
-    /// An error that may go away by itself.
-    pub(crate) fn unavailable(error: impl ToString) -> StoreFault {
-        StoreFault::new(FaultKind::Unavailable, error.to_string())
-    }
-}
 
 /// The bytes of an object, as they arrive.
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, Error>> + Send>>;

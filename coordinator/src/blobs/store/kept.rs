@@ -16,8 +16,7 @@ use super::client::Client;
 use super::objects::Copies;
 use super::{Area, Attachment, Store, StoreFault};
 use crate::access::tokens::system_time;
-use crate::api::context::Context;
-use crate::blobs::references::References;
+use crate::blobs::references::{BlobUsers, References};
 use crate::config::data_dir::{create_private_dir, give_to_owner, io_error, write_private};
 use crate::config::error::StartError;
 
@@ -201,12 +200,11 @@ impl Kept {
 
 impl Store {
     /// What backups keep. Call this after finding that the fleet does not need a blob, so that no later backup names it.
-    pub(super) async fn kept(&self, context: &Context) -> Result<Kept, StoreFault> {
+    pub(super) async fn kept(&self, users: &BlobUsers) -> Result<Kept, StoreFault> {
         let client = self.client().await?;
-        publish(&context.data, client).await?;
-        let keep_ms = context.limits.backup_keep_seconds.saturating_mul(1_000);
+        publish(&users.data, client).await?;
         let cached = self.known().lists.clone();
-        let kept = Kept::read(client, keep_ms, &cached).await?;
+        let kept = Kept::read(client, users.backup_keep_ms, &cached).await?;
         self.known().lists = kept.lists.clone();
         Ok(kept)
     }
@@ -214,17 +212,20 @@ impl Store {
     /// The space that backups take. Those up to the time `give_up` no longer keep their blobs, unless this is a dry run.
     pub(crate) async fn backup_space(
         &self,
-        context: &Context,
+        users: &BlobUsers,
         give_up: Option<u64>,
         is_dry_run: bool,
     ) -> Result<BackupSpace, StoreFault> {
-        let mut staying = self.kept(context).await?;
+        let mut staying = self.kept(users).await?;
         staying.is_all = false;
         if staying.lists.is_empty() {
             return Ok(BackupSpace::default());
         }
         let going = give_up.map_or_else(Kept::default, |time| staying.take_until(time));
-        let used = context.references().await?;
+        let cluster = users.app.snapshot().await;
+        let cluster = cluster.map_err(StoreFault::unavailable)?;
+        let used = References::read(cluster, &users.runs).await;
+        let used = used.map_err(StoreFault::unavailable)?;
         let mut space = BackupSpace {
             count: staying.lists.len(),
             ..BackupSpace::default()

@@ -5,13 +5,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
 
-use super::client::{Client, FaultKind, StoreFault};
+use super::client::Client;
 use super::owner::{Attachment, Marker, Position, Record, no_marker, superseded};
-use super::{kept, stamps};
-use crate::api::context::Context;
+use super::{Store, kept, stamps};
 use crate::app::App;
 use crate::blobs::references::References;
+use crate::config::store::{FaultKind, StoreFault};
 use crate::observe::clock::Clock;
 use crate::observe::health::{Health, Notice};
 use crate::tracking::runs::Runs;
@@ -27,7 +28,7 @@ const RENEW_ATTEMPTS: usize = 3;
 /// Time for the last write of the marker at a shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Parameters of a [`super::Store`] on the leader.
+/// Parameters of a [`Store`] on the leader.
 pub(crate) struct LeaseParts {
     pub(crate) attachment: Attachment,
     pub(crate) app: App,
@@ -216,20 +217,22 @@ impl Lease {
     }
 }
 
-/// Renews the marker until the coordinator stops.
-pub(crate) async fn hold(context: Context) {
-    let Some(lease) = context.store.as_ref().and_then(|store| store.lease()) else {
-        return;
-    };
-    tokio::select! {
-        () = context.stop.cancelled() => {}
-        () = lease.renew_regularly() => {}
-        // Each coordinator of a group does this anyway.
-        () = kept::publish_regularly(Some(lease.parts.attachment.clone())), if context.nodes.is_none() => {}
-    }
-    // With several coordinators, another one may already lead.
-    if let (Some(client), false) = (lease.client.get(), lease.parts.has_others) {
-        // If this fails, a restore waits to see that the marker does not change.
-        let _ = tokio::time::timeout(RELEASE_TIMEOUT, lease.renew(client, false)).await;
+impl Store {
+    /// Renews the marker until the coordinator stops.
+    pub(crate) async fn hold(self, is_in_group: bool, stop: CancellationToken) {
+        let Some(lease) = self.lease() else {
+            return;
+        };
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = lease.renew_regularly() => {}
+            // Each coordinator of a group does this anyway.
+            () = kept::publish_regularly(Some(lease.parts.attachment.clone())), if !is_in_group => {}
+        }
+        // With several coordinators, another one may already lead.
+        if let (Some(client), false) = (lease.client.get(), lease.parts.has_others) {
+            // If this fails, a restore waits to see that the marker does not change.
+            let _ = tokio::time::timeout(RELEASE_TIMEOUT, lease.renew(client, false)).await;
+        }
     }
 }

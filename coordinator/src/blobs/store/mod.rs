@@ -22,15 +22,14 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::web::Url;
 use tokio::task::JoinSet;
 
-pub(crate) use client::FaultKind;
-pub use client::StoreFault;
-pub(crate) use lease::{LeaseParts, hold};
+pub(crate) use lease::LeaseParts;
 pub(crate) use objects::{Area, BlobCopy};
 pub(crate) use owner::{Attachment, Record};
-pub use owner::{STORE_FILE, parse_store_address, store_of};
+pub use owner::{STORE_FILE, store_of};
 pub use restore::{RestoredStore, restore_store};
 pub(crate) use transfer::Reader;
 
+use crate::config::store::{FaultKind, StoreFault};
 use client::Client;
 use lease::Lease;
 use objects::Copies;

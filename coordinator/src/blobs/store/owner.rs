@@ -9,43 +9,24 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_proto::Token;
+use bonfire_store::LocalBlobs;
 use object_store::UpdateVersion;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Client, FaultKind, PROBE, StoreFault};
+use super::client::{Client, PROBE};
 use super::lease::SILENCE;
 use super::objects::{Area, Object};
 use crate::config::CoordinatorConfig;
-use crate::config::data_dir::{io_error, require_store_support, write_private};
+use crate::config::data_dir::{DataDir, has_log, io_error, require_store_support, write_private};
 use crate::config::error::StartError;
-use crate::{Disk, peers};
+use crate::config::store::{FaultKind, StoreFault};
+use crate::replication::group::{has_others, is_joined};
+use crate::tracking::runs::Runs;
 
 /// The file in a data directory that names its store.
 pub const STORE_FILE: &str = "store.json";
 const MARKER: &str = "fleet.json";
-const SCHEMES: [&str; 7] = ["s3", "s3a", "gs", "az", "azure", "abfs", "abfss"];
-const ADDRESS_BYTES_MAX: usize = 512;
 const HOW_TO_MOVE: &str = "to move a fleet, stop it, run bonfire coordinator backup FILE, and then bonfire coordinator restore FILE --store ADDRESS --data NEW";
-
-/// Checks the address of a store, and removes slashes at its end.
-///
-/// # Errors
-/// What is expected instead. The address is not repeated, because it may contain a password.
-pub fn parse_store_address(text: &str) -> Result<String, String> {
-    let address = text.trim_end_matches('/');
-    let (scheme, rest) = address.split_once("://").unwrap_or_default();
-    if !SCHEMES.contains(&scheme) {
-        return Err("expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; for another server than Amazon's, also set AWS_ENDPOINT".to_owned());
-    }
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.=@".contains(c);
-    let is_valid = |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(is_allowed);
-    if address.len() > ADDRESS_BYTES_MAX || !rest.split('/').all(is_valid) {
-        return Err(format!(
-            "expected a bucket and a prefix of up to {ADDRESS_BYTES_MAX} letters, digits and - _ . = /; credentials and the server belong in the environment"
-        ));
-    }
-    Ok(address.to_owned())
-}
 
 /// The address of the store of a data directory, if it has one.
 pub fn store_of(data: &Path) -> Option<String> {
@@ -239,9 +220,12 @@ impl Attachment {
     /// away.
     pub(crate) async fn open(
         config: &CoordinatorConfig,
-        disk: &Disk,
+        dir: &DataDir,
+        token: &Token,
+        blobs: &LocalBlobs,
+        runs: &Runs,
     ) -> Result<Option<Attachment>, StartError> {
-        let data = disk.data.path();
+        let data = dir.path();
         let stored = Record::read(data)?;
         let record = match (&config.store, stored.clone()) {
             (None, None) => return Ok(None),
@@ -251,13 +235,13 @@ impl Attachment {
                 ..stored
             },
             (Some(address), None) => {
-                check_has_no_blobs(disk)?;
-                Record::new(address, &disk.tokens.fleet())?
+                check_has_no_blobs(data, blobs, runs)?;
+                Record::new(address, token)?
             }
         };
         let mut attachment = Attachment {
             data: data.to_owned(),
-            lock: disk.data.lock_id(),
+            lock: dir.lock_id(),
             watched: Arc::default(),
             record: Arc::new(Mutex::new(record.clone())),
             client: None,
@@ -265,10 +249,10 @@ impl Attachment {
         if !config.for_command || config.store.is_some() {
             let opened = Client::open(&record.address).await?;
             // It gets the id of the owner from the other coordinators.
-            let is_joining = !config.join.is_empty() && !peers::has_log(data);
+            let is_joining = !config.join.is_empty() && !has_log(data);
             let is_known = stored.as_ref() == Some(&record);
             // In a group, the election shows that the previous leader has ended.
-            let is_elected = is_joining || (peers::has_others(data) && !config.anew);
+            let is_elected = is_joining || (has_others(data) && !config.anew);
             let mut checked = check(&opened, &record, stored.as_ref(), is_joining).await;
             if checked.is_ok() && !is_elected {
                 checked = attachment.wait_for_previous(&opened).await;
@@ -359,40 +343,13 @@ async fn check(
 }
 
 /// Refuses to give a store to a fleet that may already have blobs on disks.
-fn check_has_no_blobs(disk: &Disk) -> Result<(), StartError> {
-    let data = disk.data.path();
-    let mut local = disk.blobs.list()?;
-    local.extend(disk.runs.files().list()?);
-    if local.iter().any(|blob| !blob.part) || (peers::is_joined(data) && peers::has_log(data)) {
+fn check_has_no_blobs(data: &Path, blobs: &LocalBlobs, runs: &Runs) -> Result<(), StartError> {
+    let mut local = blobs.list()?;
+    local.extend(runs.files().list()?);
+    if local.iter().any(|blob| !blob.part) || (is_joined(data) && has_log(data)) {
         let data = data.display();
         let text = format!("the fleet in {data} keeps its files on disk; {HOW_TO_MOVE}");
         return Err(not_ours(text).into());
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn addresses_are_checked() {
-        let parsed = parse_store_address("s3://bucket/a/b/");
-        assert_eq!(parsed.as_deref(), Ok("s3://bucket/a/b"));
-        assert!(parse_store_address("gs://bucket").is_ok());
-        let invalid = [
-            "bucket/a",
-            "s3://",
-            "http://host/bucket",
-            "s3:///a",
-            "s3://bucket/a//b",
-            "s3://bucket/../b",
-            "s3://key:secret@bucket/a",
-            "s3://bucket/a?region=b",
-        ];
-        for address in invalid {
-            let refused = parse_store_address(address);
-            assert!(refused.is_err_and(|e| !e.contains("secret")), "{address}");
-        }
-    }
 }

@@ -8,16 +8,10 @@ use tokio::process::Command;
 
 use super::process::{command, last_lines_of, shell_line};
 use super::site::NewJob;
+use crate::config::pools::kinds::Commands;
 
 /// Time for a command to end.
 const COMMAND_MAX: Duration = Duration::from_secs(600);
-
-/// Each is a program with its arguments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Commands {
-    pub(super) start: Vec<String>,
-    pub(super) stop: Vec<String>,
-}
 
 impl Commands {
     pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), String> {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::process::{command, last_lines, run};
 use super::site::{MARK, NewJob};
+use crate::config::pools::kinds::Kubernetes;
 
 /// Labels of all objects of a job.
 const POOL: &str = "bonfire-pool";
@@ -15,14 +16,6 @@ const JOB: &str = "bonfire-job";
 const GRACE_SECONDS: u32 = 130;
 /// If no coordinator deletes a Job that has ended, Kubernetes does after this time.
 const KEPT_SECONDS: u32 = 3_600;
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Kubernetes {
-    /// `None`: that of the context of `kubectl`, or of the coordinator's pod.
-    pub(super) namespace: Option<String>,
-    /// The result of [`check_template`].
-    pub(super) template: Value,
-}
 
 impl Kubernetes {
     async fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String, String> {
@@ -103,31 +96,6 @@ impl Kubernetes {
         delete("job", "--cascade=foreground").await?;
         delete("secret", "--cascade=background").await.map(drop)
     }
-}
-
-/// Checks the manifest of a pod, and returns what a Job takes of it.
-///
-/// # Errors
-/// What is wrong with it.
-pub(super) fn check_template(pod: &Value) -> Result<Value, String> {
-    let container = &pod["spec"]["containers"][0];
-    if !container["image"].is_string() {
-        return Err("spec.containers[0].image is missing: write the manifest of a Pod".to_owned());
-    }
-    if !container["command"].is_null() || !container["args"].is_null() {
-        return Err(
-            "the first container must have no command and no args: set worker in the pool instead"
-                .to_owned(),
-        );
-    }
-    let map = |key: &str| {
-        pod["metadata"][key]
-            .as_object()
-            .cloned()
-            .unwrap_or_default()
-    };
-    let metadata = json!({ "labels": map("labels"), "annotations": map("annotations") });
-    Ok(json!({ "metadata": metadata, "spec": pod["spec"] }))
 }
 
 /// The Secret and the Job.
@@ -258,6 +226,7 @@ mod tests {
     use bonfire_proto::Token;
 
     use super::*;
+    use crate::config::pools::kinds::check_template;
 
     #[track_caller]
     fn check(pod_status: Value, expected: JobState) {

@@ -9,10 +9,11 @@ use bonfire_domain::pool::{JobState, Reply};
 use bonfire_proto::Token;
 use tokio::sync::Semaphore;
 
-use super::config::{Kind, PoolConfig};
+use super::PoolsParts;
 use super::process::last_lines_of;
-use crate::api::context::Context;
 use crate::config::data_dir::create_private_dir;
+use crate::config::pools::PoolConfig;
+use crate::config::pools::kinds::Kind;
 
 /// Maximum number of jobs of a pool that are started or stopped at a time.
 const CALLS_MAX: usize = 8;
@@ -39,8 +40,8 @@ pub(super) struct NewJob<'a> {
 }
 
 impl Site {
-    pub(super) fn new(config: PoolConfig, context: &Context) -> Site {
-        let group = context
+    pub(super) fn new(config: PoolConfig, parts: &PoolsParts) -> Site {
+        let group = parts
             .nodes
             .iter()
             .flat_map(|nodes| nodes.addresses.values());
@@ -50,10 +51,10 @@ impl Site {
             coordinators: coordinators(
                 config.coordinator.as_deref(),
                 &group,
-                context.address,
+                parts.address,
                 host.trim(),
             ),
-            logs: context.data.join("pools"),
+            logs: parts.data.join("pools"),
             calls: Semaphore::new(CALLS_MAX),
             config,
         }

@@ -6,14 +6,7 @@ use bonfire_domain::pool::JobState;
 
 use super::process::{command, run, shell_line};
 use super::site::{MARK, NewJob};
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Slurm {
-    /// For `sbatch`.
-    pub(super) options: Vec<String>,
-    /// Lines for the shell before the worker starts.
-    pub(super) setup: String,
-}
+use crate::config::pools::kinds::Slurm;
 
 impl Slurm {
     pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), String> {

@@ -30,7 +30,7 @@ pub(crate) use series::{LogEntry, Series};
 
 use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
-use crate::peers::Replicator;
+use crate::replication::replicator::Replicator;
 use writer::Writer;
 
 /// Maximum number of jobs that wait for the thread.

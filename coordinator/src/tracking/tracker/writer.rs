@@ -13,7 +13,7 @@ use super::index::Reports;
 use super::{Index, Job, StoredSegment, TrackerParts};
 use crate::observe::health::{Component, Health};
 use crate::observe::metrics::Metrics;
-use crate::peers::Replicator;
+use crate::replication::replicator::Replicator;
 
 /// Maximum number of jobs that are handled together.
 const BATCH_JOBS_MAX: usize = 64;

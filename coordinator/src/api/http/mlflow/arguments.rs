@@ -184,7 +184,7 @@ fn from_query(query: &str) -> Map<String, Value> {
     let mut fields = Map::new();
     for part in query.split('&').filter(|part| !part.is_empty()) {
         let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        let decode = |text: &str| crate::api::documents::decode(&text.replace('+', " "));
+        let decode = |text: &str| crate::access::paths::decode(&text.replace('+', " "));
         let (name, value) = (decode(name), Value::String(decode(value)));
         match fields.get_mut(&name) {
             None => _ = fields.insert(name, value),

@@ -19,11 +19,12 @@ use tokio_util::io::ReaderStream;
 
 use super::calls::new_id;
 use super::{Failure, stored_files};
+use crate::access::caller::calling_run;
 use crate::access::permissions::Group;
-use crate::api::auth::{calling_run, require};
+use crate::api::auth::require;
 use crate::api::context::Context;
 use crate::api::http::blobs::{READ_BYTES, Upload, too_large, write_body};
-use crate::peers::BlobStore;
+use crate::replication::replicator::BlobStore;
 
 const PATH_BYTES_MAX: usize = 4_096;
 
@@ -72,7 +73,7 @@ async fn upload(
             require(Group::Control, what).map_err(|error| error.response(true))?;
         }
     }
-    let stored = match &context.store {
+    let stored = match &context.blobs.store {
         Some(store) => stored_files::upload(&context, store, body)
             .await
             .map_err(unavailable),
@@ -151,7 +152,7 @@ async fn download(
     let name = path.rsplit('/').next().unwrap_or_default().to_owned();
     let (digest, bytes) = context.runs.read(move |db| runs::file(db, &path)).await?;
     let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;
-    let body = match &context.store {
+    let body = match &context.blobs.store {
         Some(store) => stored_files::download(store, digest)
             .await
             .map_err(unavailable)?,

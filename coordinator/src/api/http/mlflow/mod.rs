@@ -95,7 +95,7 @@ async fn handle(
         return result;
     }
     // The run may be a trial that was created after the last update. If the update fails, the run is still missing.
-    let _ = context.trial_runs.update(&context, Duration::ZERO).await;
+    let _ = context.trial_runs.update(Duration::ZERO).await;
     answer(&context, &method, &uri, &body).await
 }
 
@@ -132,7 +132,7 @@ async fn answer(
         ["experiments" | "runs", "get" | "get-by-name" | "search"]
     );
     if reads_runs {
-        context.trial_runs.update_for_reading(context).await?;
+        context.trial_runs.update_for_reading().await?;
     }
     let response = match (method.as_str(), parts.as_slice()) {
         (method, ["experiments", call]) => request.experiments(method, call).await?,

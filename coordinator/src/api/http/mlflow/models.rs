@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::Failure;
 use super::calls::{Call, CallResult, new_id, page};
-use crate::api::auth::caller;
-use crate::api::documents::decode;
+use crate::access::caller::caller;
+use crate::access::paths::decode;
 
 /// The dataset that an argument of a search for logged models names.
 fn dataset(item: &Value) -> Option<DatasetFilter> {

@@ -8,7 +8,8 @@ use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 use crate::api::context::Context;
 use crate::api::http::blobs::{Upload, next_chunk};
 use crate::api::http::stored_blobs;
-use crate::blobs::store::{Area, Store, StoreFault};
+use crate::blobs::store::{Area, Store};
+use crate::config::store::StoreFault;
 
 /// Stores a body as a file. The inner error says why the body is not complete.
 pub(super) async fn upload(

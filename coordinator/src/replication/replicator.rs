@@ -14,17 +14,18 @@ use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::{ClientError, Fleet};
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::access::NAMED_TOKENS;
-use super::bootstrap::{Coordinators, PeerStatus};
-use super::peer_address;
+use super::group::{Coordinators, peer_address};
 use crate::access::tokens::NamedToken;
 
 /// Prefix of the paths under which coordinators exchange files of runs.
-pub(super) const FILES_PATH: &str = "/files";
+pub(crate) const FILES_PATH: &str = "/files";
+/// The path under which coordinators exchange named tokens.
+pub(crate) const NAMED_TOKENS: &str = "/v1/peers/tokens";
 /// Timeout for storing reports on another coordinator.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the status of another coordinator.
@@ -60,6 +61,12 @@ struct Peer {
     runs_client: HttpClient,
 }
 
+/// The part of the status of a coordinator that says which one has responded.
+#[derive(Deserialize)]
+struct Identity {
+    id: u64,
+}
+
 impl Peer {
     fn client_for(&self, store: BlobStore) -> &HttpClient {
         match store {
@@ -70,7 +77,7 @@ impl Peer {
 }
 
 impl Replicator {
-    pub(super) fn new(nodes: &Coordinators, token: &Token) -> Replicator {
+    pub(crate) fn new(nodes: &Coordinators, token: &Token) -> Replicator {
         let peer = |(id, address): (&u64, &String)| {
             let address = peer_address(address)?;
             let client = |address: &str| Some(Fleet::at(address, token).ok()?.blobs());
@@ -88,7 +95,7 @@ impl Replicator {
     }
 
     /// A replicator that only copies to those of its coordinators that are in `addresses`.
-    pub(super) fn limited_to(&self, addresses: &BTreeMap<u64, String>) -> Replicator {
+    pub(crate) fn limited_to(&self, addresses: &BTreeMap<u64, String>) -> Replicator {
         let peers = self.0.peers.iter();
         Replicator(Arc::new(Inner {
             own_id: self.0.own_id,
@@ -141,7 +148,7 @@ impl Replicator {
     /// Copies reports to the other coordinators. Returns whether a majority has them.
     ///
     /// - `replaces_all`: this journal replaces all others.
-    pub(super) async fn copy_reports(&self, journal: u64, replaces_all: bool, body: Bytes) -> bool {
+    pub(crate) async fn copy_reports(&self, journal: u64, replaces_all: bool, body: Bytes) -> bool {
         let kind = if replaces_all { "all" } else { "more" };
         let path = format!("/v1/peers/{}/reports/{journal}/{kind}", self.0.own_id);
         let send = |peer: Peer| {
@@ -167,13 +174,13 @@ impl Replicator {
     }
 
     /// Number of other coordinators.
-    pub(super) fn peer_count(&self) -> usize {
+    pub(crate) fn peer_count(&self) -> usize {
         self.0.peers.len()
     }
 
     /// Copies missing blobs from any coordinator that has them. Returns the blobs that could not be copied, each with the number of
     /// coordinators that have responded that they lack it.
-    pub(super) async fn fetch_blobs(
+    pub(crate) async fn fetch_blobs(
         &self,
         store: BlobStore,
         missing: Vec<(Digest, PathBuf)>,
@@ -203,7 +210,7 @@ impl Replicator {
     /// Whether a majority of the coordinators has all blobs.
     ///
     /// - `missing_here`: blobs that this coordinator lacks itself. The others need not have them either.
-    pub(super) async fn have_all_blobs(&self, missing_here: &[Digest]) -> bool {
+    pub(crate) async fn have_all_blobs(&self, missing_here: &[Digest]) -> bool {
         let Ok(body) = postcard::to_stdvec(missing_here) else {
             return false;
         };
@@ -234,7 +241,7 @@ impl Replicator {
         let check = |peer: Peer| async move {
             let request = async {
                 let response = peer.client.call(Method::GET, "/v1/peers", Bytes::new());
-                let status: PeerStatus = serde_json::from_slice(&response.await.ok()?.1).ok()?;
+                let status: Identity = serde_json::from_slice(&response.await.ok()?.1).ok()?;
                 Some(status.id)
             };
             let id = tokio::time::timeout(STATUS_TIMEOUT, request).await;
@@ -245,7 +252,7 @@ impl Replicator {
     }
 
     /// The reports that the other coordinators have. `None` if too few of them respond.
-    pub(super) async fn fetch_reports(&self) -> Option<Vec<ReportBatch>> {
+    pub(crate) async fn fetch_reports(&self) -> Option<Vec<ReportBatch>> {
         let mut all = Vec::new();
         let mut responses = 0;
         for peer in &self.0.peers {

@@ -8,7 +8,7 @@ use crate::app::Input;
 /// Time between two checks. If all disks are full, the lead changes this often.
 const PAUSE: Duration = Duration::from_secs(5);
 
-pub(crate) async fn hand_over_when_full(context: Context) {
+pub(super) async fn hand_over_when_full(context: Context) {
     if context.replicator.is_none() {
         return;
     }

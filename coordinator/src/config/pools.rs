@@ -1,5 +1,7 @@
 //! The `[[pools]]` of a configuration file.
 
+pub(crate) mod kinds;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -11,10 +13,8 @@ use bonfire_proto::address;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::command::Commands;
-use super::kubernetes::{Kubernetes, check_template};
-use super::slurm::Slurm;
-use crate::config::ConfigError;
+use super::ConfigError;
+use kinds::{Commands, Kind, Kubernetes, Slurm, check_template};
 
 /// Kubernetes allows 63 characters for the name of a job.
 const NAME_CHARS_MAX: usize = 32;
@@ -39,19 +39,12 @@ const OWN_FLAGS: [&str; 4] = ["--coordinator", "--name", "--slots", "--idle"];
 /// Where and how the leader asks for workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolConfig {
-    pub(super) settings: PoolSettings,
-    pub(super) kind: Kind,
+    pub(crate) settings: PoolSettings,
+    pub(crate) kind: Kind,
     /// The command that starts a worker, without the flags that the pool adds.
-    pub(super) worker: Vec<String>,
+    pub(crate) worker: Vec<String>,
     /// The addresses at which workers reach the coordinators, if they are configured.
-    pub(super) coordinator: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Slurm(Slurm),
-    Kubernetes(Kubernetes),
-    Command(Commands),
+    pub(crate) coordinator: Option<String>,
 }
 
 /// A pool as it is written.

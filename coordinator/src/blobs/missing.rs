@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use bonfire_domain::{Cluster, Digest};
 use bonfire_store::LocalBlobs;
 
-use super::replicator::{BlobStore, Replicator};
-use crate::Disk;
 use crate::app::App;
 use crate::blobs::references::References;
+use crate::replication::replicator::{BlobStore, Replicator};
 use crate::tracking::runs::Runs;
 
 /// Minimum time between two checks.
@@ -19,7 +18,7 @@ const PAUSE_FACTOR: u32 = 50;
 
 /// The two blob stores of a coordinator: for the fleet, and for files of runs.
 #[derive(Clone)]
-pub(super) struct BlobStores {
+pub(crate) struct BlobStores {
     blobs: LocalBlobs,
     runs: Runs,
     /// With an object store, coordinators only keep segments of metrics.
@@ -38,11 +37,7 @@ fn missing_from(
 }
 
 impl BlobStores {
-    pub(super) fn of(disk: &Disk) -> BlobStores {
-        BlobStores::new(&disk.blobs, &disk.runs, disk.store.is_some())
-    }
-
-    pub(super) fn new(blobs: &LocalBlobs, runs: &Runs, has_object_store: bool) -> BlobStores {
+    pub(crate) fn new(blobs: &LocalBlobs, runs: &Runs, has_object_store: bool) -> BlobStores {
         BlobStores {
             blobs: blobs.clone(),
             runs: runs.clone(),
@@ -54,7 +49,7 @@ impl BlobStores {
     ///
     /// # Errors
     /// The database of runs cannot be read.
-    pub(super) async fn missing(
+    pub(crate) async fn missing(
         &self,
         cluster: Cluster,
     ) -> Result<[(BlobStore, MissingBlobs); 2], String> {
@@ -79,7 +74,7 @@ impl BlobStores {
     }
 
     /// Copies missing blobs. Returns those that could not be copied, like [`Replicator::fetch_blobs`].
-    pub(super) async fn fetch_missing(
+    pub(crate) async fn fetch_missing(
         &self,
         app: &App,
         replicator: &Replicator,
@@ -100,13 +95,13 @@ impl BlobStores {
 }
 
 /// The digests of all missing blobs.
-pub(super) fn digests(missing: &[(BlobStore, MissingBlobs)]) -> Vec<Digest> {
+pub(crate) fn digests(missing: &[(BlobStore, MissingBlobs)]) -> Vec<Digest> {
     let all = missing.iter().flat_map(|(_, missing)| missing);
     all.map(|(digest, _)| *digest).collect()
 }
 
 /// Regularly copies missing blobs. Never returns.
-pub(super) async fn fetch_missing_regularly(stores: BlobStores, app: App, replicator: Replicator) {
+pub(crate) async fn fetch_missing_regularly(stores: BlobStores, app: App, replicator: Replicator) {
     loop {
         let start = Instant::now();
         // Errors are ignored, because the next check tries again.

@@ -1,0 +1,38 @@
+//! How the path of a request is read. The table of permissions and the handlers must agree on this.
+
+use percent_encoding::percent_decode_str;
+
+/// All of these paths return `index.html`, whose script shows the page for the path.
+pub(crate) const PAGE_PATHS: [&str; 12] = [
+    "/",
+    "/sweeps",
+    "/sweeps/{name}",
+    "/trials/{name}/{number}",
+    "/compare",
+    "/datasets",
+    "/datasets/{name}",
+    "/experiments",
+    "/experiments/{id}",
+    "/runs/{id}",
+    "/models",
+    "/models/{name}",
+];
+
+/// Whether a path returns a part of the web interface. These contain no data, so they need no token.
+pub(crate) fn is_page(path: &str) -> bool {
+    let folders = [
+        "/pages/",
+        "/sweeps/",
+        "/trials/",
+        "/datasets/",
+        "/experiments/",
+        "/runs/",
+        "/models/",
+    ];
+    PAGE_PATHS.contains(&path) || folders.iter().any(|folder| path.starts_with(folder))
+}
+
+/// Decodes a part of a path. Invalid escapes are left as they are.
+pub(crate) fn decode(part: &str) -> String {
+    percent_decode_str(part).decode_utf8_lossy().into_owned()
+}

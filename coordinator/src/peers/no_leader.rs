@@ -1,0 +1,199 @@
+//! What a coordinator does while it finds no leader: it looks for a newer group, and logs why it waits.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bonfire_proto::Token;
+use tokio::sync::watch;
+
+use super::bootstrap::PeerStatus;
+use super::interface::PeerServer;
+use super::requests::{PeerError, get_json};
+use crate::replication::group::Coordinators;
+
+/// Time between two checks whether there is a newer generation.
+const PAUSE: Duration = Duration::from_secs(1);
+/// An election ends within this number of checks.
+const ELECTION_CHECKS_MAX: u32 = 10;
+/// A leader that can reach a coordinator does so within this number of checks.
+const CONTACT_CHECKS_MAX: u32 = 3;
+
+/// Waits until there is a coordinator in a newer generation. Returns its address and status. If there is no leader, logs the reason.
+pub(super) async fn newer_generation(
+    peer_server: &PeerServer,
+    leader: watch::Receiver<Option<u64>>,
+    token: &Token,
+) -> (String, PeerStatus) {
+    let (mut logged, mut checks) = (String::new(), 0);
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        if leader.borrow().is_some() {
+            (logged, checks) = (String::new(), 0);
+            continue;
+        }
+        checks += 1;
+        let nodes = peer_server.nodes();
+        let candidates: BTreeSet<&String> =
+            nodes.addresses.values().chain(peer_server.join()).collect();
+        let (mut running, mut has_other_token) = (BTreeSet::new(), false);
+        for address in candidates {
+            // A coordinator only counts as running at the address that the group has for it.
+            let expected = nodes.addresses.iter().find(|(_, at)| *at == address);
+            let expected = expected.map(|(id, _)| *id);
+            match get_json::<PeerStatus>(address, token, "/v1/peers").await {
+                Ok(status)
+                    if status.generation > nodes.generation && !status.addresses.is_empty() =>
+                {
+                    return (address.clone(), status);
+                }
+                Ok(status) => running.extend(expected.filter(|id| *id == status.id)),
+                Err(PeerError::OtherToken) => has_other_token = true,
+                Err(PeerError::Failed(_)) => {}
+            }
+        }
+        if has_other_token {
+            // The token was probably just replaced. If the difference stays, `access.rs` logs the remedy.
+            continue;
+        }
+        let reason = why_no_leader(&nodes, peer_server.join(), &running, checks);
+        if !reason.is_empty() && reason != logged {
+            tracing::info!("{reason}");
+            logged = reason;
+        }
+    }
+}
+
+/// The addresses of the coordinators that do not run, if the others have no majority. Otherwise empty.
+///
+/// - `running`: the node ids of the coordinators that respond, with or without this one.
+fn awaited(nodes: &Coordinators, running: &BTreeSet<u64>) -> String {
+    let missing = nodes.others().filter(|(id, _)| !running.contains(*id));
+    let missing: Vec<&str> = missing.map(|(_, address)| address.as_str()).collect();
+    match missing.len() * 2 >= nodes.addresses.len() {
+        true => missing.join(", "),
+        false => String::new(),
+    }
+}
+
+/// Why this coordinator finds no leader, and what to do. Empty if an election may still be running.
+///
+/// `--anew` begins a second fleet if the others still run, and a new data directory loses data unless they do. So each is only mentioned
+/// where it is safe.
+///
+/// - `join`: the `--join` list of this start.
+/// - `running`: as in [`awaited`].
+/// - `checks`: number of consecutive checks without a leader.
+fn why_no_leader(
+    nodes: &Coordinators,
+    join: &[String],
+    running: &BTreeSet<u64>,
+    checks: u32,
+) -> String {
+    let Some(own) = nodes.addresses.get(&nodes.own_id) else {
+        return String::new();
+    };
+    let others_running = nodes.others().filter(|(id, _)| running.contains(*id));
+    let others_running = others_running.count();
+    let is_renamed = !join.contains(own) && !running.contains(&nodes.own_id);
+    if is_renamed && checks >= CONTACT_CHECKS_MAX {
+        let cause = format!(
+            "the others know this coordinator as {own}, and another --join list does not rename it"
+        );
+        return match others_running * 2 > nodes.addresses.len() {
+            true => format!(
+                "{cause}: make it reachable at {own} again, or start it with a new data directory, this --join list and the fleet's token"
+            ),
+            false => {
+                let all: Vec<&str> = nodes.addresses.values().map(String::as_str).collect();
+                let all = all.join(", ");
+                format!(
+                    "{cause}: keep its data directory, and make all coordinators reachable at {all} again"
+                )
+            }
+        };
+    }
+    let missing = awaited(nodes, running);
+    if missing.is_empty() {
+        return match checks >= ELECTION_CHECKS_MAX {
+            true => format!(
+                "enough coordinators run, but this one finds no leader; check that the others can reach it at {own}"
+            ),
+            false => String::new(),
+        };
+    }
+    let waiting = format!(
+        "waiting for the coordinators {missing}, because more than half of the group must run"
+    );
+    match others_running == 0 && !is_renamed {
+        true => format!(
+            "{waiting}; only if they are lost for good, as after a restore from a backup, start this one with --anew"
+        ),
+        false => waiting,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coordinator_waits_for_others_without_a_majority() {
+        let check = |ids: &[u64], running: &[u64], expected: &str| {
+            let nodes = Coordinators {
+                own_id: 1,
+                addresses: ids.iter().map(|id| (*id, format!("{id}:1"))).collect(),
+                ..Coordinators::default()
+            };
+            let running = running.iter().copied().collect();
+            assert_eq!(awaited(&nodes, &running), expected);
+        };
+        check(&[1], &[], "");
+        check(&[1, 2], &[1], "2:1");
+        check(&[1, 2, 3], &[1, 2], "");
+        check(&[1, 2, 3], &[1], "2:1, 3:1");
+        check(&[1, 2, 3], &[1, 9], "2:1, 3:1");
+    }
+
+    /// For example, it was started from a backup while the others still run.
+    #[test]
+    fn a_coordinator_notices_that_the_others_ignore_it() {
+        let all = [(1, "a:1"), (2, "b:1"), (3, "c:1")];
+        let nodes = Coordinators {
+            own_id: 1,
+            addresses: all.map(|(id, at)| (id, at.to_owned())).into(),
+            ..Coordinators::default()
+        };
+        let why = |checks| why_no_leader(&nodes, &["a:1".to_owned()], &[1, 2, 3].into(), checks);
+        assert_eq!(why(1), "");
+        let reason = why(ELECTION_CHECKS_MAX);
+        assert!(reason.ends_with("reach it at a:1"), "{reason}");
+    }
+
+    #[test]
+    fn advice_never_begins_a_second_fleet_or_drops_needed_data() {
+        let all = [(1, "a:1"), (2, "b:1"), (3, "c:1")];
+        let nodes = Coordinators {
+            own_id: 1,
+            addresses: all.map(|(id, at)| (id, at.to_owned())).into(),
+            ..Coordinators::default()
+        };
+        let (anew, new_data) = ("--anew", "new data directory");
+        for (own, running, expected) in [
+            ("new:1", &[2, 3][..], new_data),
+            ("new:1", &[2], "keep its data directory"),
+            ("new:1", &[], "keep its data directory"),
+            // Another spelling of the same address.
+            ("10.0.0.1:1", &[1, 2, 3], "can reach it at a:1"),
+            ("a:1", &[1, 2], "can reach it at a:1"),
+            ("a:1", &[1], anew),
+        ] {
+            let join = [own, "b:1", "c:1"].map(str::to_owned);
+            let running = running.iter().copied().collect();
+            let reason = why_no_leader(&nodes, &join, &running, ELECTION_CHECKS_MAX);
+            assert!(reason.contains(expected), "{reason}");
+            for risky in [anew, new_data] {
+                assert_eq!(reason.contains(risky), expected == risky, "{reason}");
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The members of a group of coordinators, and the file in which each of them stores the list.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::data_dir::{io_error, write_private};
+use crate::config::error::StartError;
+
+pub(crate) const FILE: &str = "nodes.json";
+
+/// The group of coordinators, as each of them stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Coordinators {
+    /// The node id of this coordinator: a random number that belongs to its data directory.
+    #[serde(rename = "own")]
+    pub(crate) own_id: u64,
+    /// Addresses by node id. Empty until the coordinators have found each other.
+    #[serde(rename = "all")]
+    pub(crate) addresses: BTreeMap<u64, String>,
+    /// Rises with each change of the group. Each generation has its own log.
+    #[serde(default)]
+    pub(crate) generation: u64,
+    /// The log of this generation is complete, but may not have replaced the previous log yet.
+    #[serde(default, rename = "has_next")]
+    pub(crate) has_next_log: bool,
+}
+
+impl Coordinators {
+    /// Node ids and addresses of the other coordinators.
+    pub(crate) fn others(&self) -> impl Iterator<Item = (&u64, &String)> {
+        let own_id = self.own_id;
+        self.addresses.iter().filter(move |(id, _)| **id != own_id)
+    }
+}
+
+/// Whether a data directory belongs to one of several coordinators.
+pub(crate) fn is_joined(data: &Path) -> bool {
+    data.join(FILE).exists()
+}
+
+/// Whether a data directory belongs to a group that has formed, and has other coordinators.
+pub(crate) fn has_others(data: &Path) -> bool {
+    let text = std::fs::read(data.join(FILE)).unwrap_or_default();
+    serde_json::from_slice::<Coordinators>(&text).is_ok_and(|nodes| nodes.addresses.len() > 1)
+}
+
+/// Stores the group.
+pub(crate) fn store_nodes(data: &Path, nodes: &Coordinators) -> Result<(), StartError> {
+    let path = data.join(FILE);
+    let text = serde_json::to_vec_pretty(nodes).map_err(|e| io_error(&path, e.into()))?;
+    write_private(&path, &text)
+}
+
+/// The address for other coordinators: the port after the one for workers and clients.
+pub(crate) fn peer_port(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip(), address.port().saturating_add(1))
+}
+
+/// Like [`peer_port`], for an address as text.
+pub(crate) fn peer_address(address: &str) -> Option<String> {
+    let (host, port) = address.rsplit_once(':')?;
+    let port: u16 = port.parse().ok()?;
+    Some(format!("{host}:{}", port.checked_add(1)?))
+}

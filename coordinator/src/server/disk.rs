@@ -1,0 +1,103 @@
+//! Opens everything that a coordinator keeps in its data directory.
+
+use bonfire_consensus::{DiskLog, Recovered};
+use bonfire_proto::Token;
+use bonfire_store::LocalBlobs;
+
+use crate::access::tls::Encryption;
+use crate::access::tokens::{self, Tokens};
+use crate::blobs::missing::BlobStores;
+use crate::blobs::store::Attachment;
+use crate::config::CoordinatorConfig;
+use crate::config::data_dir::DataDir;
+use crate::config::error::StartError;
+use crate::tracking::runs::Runs;
+
+/// The open parts of a data directory, without the log.
+pub(crate) struct Disk {
+    pub(crate) data: DataDir,
+    pub(crate) encryption: Option<Encryption>,
+    pub(crate) tokens: Tokens,
+    pub(crate) worker_token: Option<Token>,
+    pub(crate) blobs: LocalBlobs,
+    pub(crate) runs: Runs,
+    /// If there is an object store, `blobs` only has segments of metrics.
+    pub(crate) store: Option<Attachment>,
+}
+
+impl Disk {
+    /// Locks and opens a data directory, without its store. Blocks on the disk.
+    ///
+    /// # Errors
+    /// [`StartError::InUse`] if another coordinator uses it; otherwise the problem and the file.
+    pub(crate) fn open(config: &CoordinatorConfig) -> Result<Disk, StartError> {
+        let data = DataDir::open(&config.data)?;
+        let encryption = match config.encrypts() {
+            true => Some(Encryption::open(data.path(), config)?),
+            false => None,
+        };
+        let authority = encryption.as_ref().map(|e| e.authority.clone());
+        // Other commands need the fingerprint in the file to reach a coordinator that encrypts.
+        let keeps_file = config.for_command && authority.is_none();
+        let token = data.open_token(authority, keeps_file)?;
+        let worker_token = (!config.for_command).then(|| {
+            tokens::open_worker_token(data.path(), token.authority(), tokens::system_time())
+                .inspect_err(|error| tracing::warn!(%error, "cannot create a token for workers"))
+        });
+        if let Err(error) = tokens::jobs::inherit_if_copied(&data) {
+            tracing::warn!(%error, "cannot note which jobs of pools this directory has started");
+        }
+        let blobs = LocalBlobs::open(&data.blobs())?;
+        let runs = Runs::open(&data.runs())?;
+        Ok(Disk {
+            tokens: Tokens::watch(data.path(), token),
+            worker_token: worker_token.and_then(Result::ok),
+            data,
+            encryption,
+            blobs,
+            runs,
+            store: None,
+        })
+    }
+
+    /// Finds and checks the object store, if there is one.
+    pub(crate) async fn attach_store(
+        &mut self,
+        config: &CoordinatorConfig,
+    ) -> Result<(), StartError> {
+        let token = self.tokens.fleet();
+        self.store = Attachment::open(config, &self.data, &token, &self.blobs, &self.runs).await?;
+        Ok(())
+    }
+
+    pub(crate) fn blob_stores(&self) -> BlobStores {
+        BlobStores::new(&self.blobs, &self.runs, self.store.is_some())
+    }
+
+    pub(crate) fn open_log(&self) -> Result<(DiskLog, Recovered), StartError> {
+        let (log, recovered) = DiskLog::open(&self.data.log()).map_err(StartError::Log)?;
+        check_log_not_lost(&self.data, &self.blobs, &recovered)?;
+        Ok((log, recovered))
+    }
+}
+
+/// Refuses to start with an empty log if there are blobs. The log was lost then, and all blobs would be deleted as unused.
+fn check_log_not_lost(
+    data: &DataDir,
+    blobs: &LocalBlobs,
+    recovered: &Recovered,
+) -> Result<(), StartError> {
+    let removed = recovered.cut_bytes();
+    if removed > 0 {
+        tracing::warn!(bytes = removed, log = %data.log().display(), "the last write to the log was incomplete and is removed");
+    }
+    if recovered.is_empty()
+        && let Some(blob) = blobs.list()?.into_iter().find(|b| !b.part)
+    {
+        return Err(StartError::LogMissing {
+            log: data.log(),
+            blob: blobs.path(blob.digest),
+        });
+    }
+    Ok(())
+}
