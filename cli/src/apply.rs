@@ -1,140 +1,102 @@
-//! `apply`: creates or updates the dataset, feature view, sweep or deployment that a file describes.
+//! `apply`, `validate` and `schema`: the commands that take all four kinds of file.
 
-use std::collections::BTreeMap;
+mod dataset_file;
+
 use std::path::Path;
 
-use bonfire_domain::spec::Reading;
-use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer};
+use bonfire_domain::spec::{BrokenRule, DeploymentSpec, FileKind, check_file, json_schema};
+use serde::Serialize;
 
-use crate::args::{Apply, Global, LocalArgs, SpecArgs, Submit};
+use self::dataset_file::DatasetFile;
+use crate::args::{Apply, Global, LocalArgs, Schema, SchemaKind, SpecArgs, Submit, Validate};
 use crate::connect::IfMissing;
-use crate::dataset::source::{self, Remote};
-use crate::dataset::{self, feature};
-use crate::deployment::{self, invalid};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::print_result;
+use crate::dataset;
+use crate::dataset::feature::{self, View};
+use crate::deployment;
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
-use crate::sweep::spec_file::SpecFile;
+use crate::sweep::spec_file::{SpecFile, problems_failure, read_bounded};
+use crate::sweep::validate::check_data;
 use crate::sweep::{resume, run};
+
+/// A file without problems of its own.
+enum File {
+    Dataset(Box<DatasetFile>),
+    FeatureView(Box<View>),
+    Sweep(Box<SpecFile>),
+    Deployment(Box<DeploymentSpec>),
+}
+
+impl File {
+    /// Reads and checks a file, without asking a fleet or a source.
+    fn read(args: &SpecArgs) -> Result<File, Failure> {
+        let path = &args.spec;
+        let text = read_bounded(path)?;
+        let failure = |problems: Vec<_>| problems_failure(&problems, path, &text);
+        let kind = FileKind::of(&text).map_err(failure)?;
+        let file = match kind {
+            FileKind::Sweep => return Ok(File::Sweep(Box::new(SpecFile::of_text(args, text)?))),
+            _ if !args.overrides.is_empty() => {
+                let text = format!("--set is only for sweeps, and this is a {}", kind.name());
+                let failure = Failure::invalid(text).context(path.display());
+                return Err(failure.hint("change the setting in the file"));
+            }
+            FileKind::Dataset => {
+                check_file(kind, &text, |file: &DatasetFile| file.broken_rules(path))
+                    .map(Box::new)
+                    .map(File::Dataset)
+            }
+            FileKind::FeatureView => check_file(kind, &text, View::broken_rules)
+                .map(Box::new)
+                .map(File::FeatureView),
+            FileKind::Deployment => {
+                check_file(kind, &text, |spec| broken_rules_of_deployment(path, spec))
+                    .map(Box::new)
+                    .map(File::Deployment)
+            }
+        };
+        file.map_err(failure)
+    }
+}
+
+fn broken_rules_of_deployment(path: &Path, spec: &DeploymentSpec) -> Vec<BrokenRule> {
+    let mut broken = spec.broken_rules();
+    if let Some(on_drift) = spec.on_drift() {
+        let sweep = path.with_file_name(&on_drift.run);
+        if let Err(error) = sweep.metadata() {
+            let message = format!("cannot read {}: {error}", sweep.display());
+            broken.push(BrokenRule::at("monitor.on_drift.run", message));
+        }
+    }
+    broken
+}
 
 /// Creates or updates what a file describes.
 pub async fn apply(global: &Global, args: &Apply) -> Outcome {
-    #[derive(Deserialize)]
-    struct Kind {
-        kind: String,
-    }
     let path = &args.file;
-    let text = std::fs::read_to_string(path).map_err(|e| invalid(path, e))?;
-    let kind: Kind = parse(path, &text)?;
-    match kind.kind.as_str() {
-        "deployment" => deployment::deploy(global, path, &parse(path, &text)?).await,
-        "sweep" => sweep(global, path).await,
-        "dataset" => {
-            let dataset: Dataset = parse(path, &text)?;
-            let (name, source) = dataset.into_source(path);
-            dataset::add_remote(global, Some(&name), &source, false).await
+    let spec = SpecArgs {
+        spec: path.clone(),
+        overrides: Vec::new(),
+    };
+    match File::read(&spec)? {
+        File::Dataset(file) => {
+            dataset::add_remote(global, Some(&file.name), &file.source(path), false).await
         }
-        "feature_view" => feature::apply(global, &parse(path, &text)?).await,
-        other => {
-            let problem = format!(
-                "kind: {other:?} is unknown; there are dataset, feature_view, sweep and deployment"
-            );
-            Err(invalid(path, problem))
-        }
-    }
-}
-
-fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Failure> {
-    serde_saphyr::from_str(text).map_err(|e| {
-        let problem = e.to_string();
-        invalid(path, problem.strip_prefix("error: ").unwrap_or(&problem))
-    })
-}
-
-/// `kind: dataset`.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Dataset {
-    #[serde(rename = "kind")]
-    _kind: String,
-    #[serde(rename = "version", default)]
-    _version: Option<u16>,
-    name: String,
-    source: Remote,
-    /// Whether an update reads only new rows.
-    #[serde(default)]
-    incremental: bool,
-    /// Kinds of columns, instead of the detected ones.
-    #[serde(default)]
-    types: BTreeMap<String, String>,
-    /// All columns with their kinds; others are refused.
-    #[serde(default)]
-    schema: BTreeMap<String, String>,
-    /// Columns that identify a row, if the source does not say so.
-    #[serde(default)]
-    key: Vec<String>,
-    #[serde(default)]
-    checks: Vec<dataset::Check>,
-    #[serde(default, deserialize_with = "share")]
-    quarantine_max: Option<f64>,
-    /// Share of rows that may be left out because they cannot be read.
-    #[serde(default, deserialize_with = "share")]
-    unreadable_max: Option<f64>,
-    #[serde(default)]
-    evolve: Option<bool>,
-}
-
-/// Reads a share of rows.
-fn share<'de, D: Deserializer<'de>>(value: D) -> Result<Option<f64>, D::Error> {
-    let share = Option::<f64>::deserialize(value)?;
-    match share.is_none_or(|share| (0.0..=1.0).contains(&share)) {
-        true => Ok(share),
-        false => Err(D::Error::custom("write a share from 0 to 1, such as 0.01")),
-    }
-}
-
-impl Dataset {
-    /// Its name and source. Paths are relative to the folder of `file`.
-    fn into_source(self, file: &Path) -> (String, dataset::DatasetSource) {
-        let mut remote = self.source;
-        remote.incremental |= self.incremental;
-        let folder = file.parent().unwrap_or(Path::new(""));
-        if !remote.url.is_empty() {
-            remote.url = source::absolute(&remote.url, folder);
-        }
-        let folder = std::fs::canonicalize(folder.join(".")).ok();
-        let source = dataset::DatasetSource {
-            folder: folder.filter(|_| !remote.command.is_empty()),
-            may_run: true,
-            remote,
-            types: self.types,
-            reading: Reading::default(),
-            schema: self.schema,
-            key: self.key,
-            checks: self.checks,
-            quarantine_max: self.quarantine_max,
-            unreadable_max: self.unreadable_max,
-            evolve: self.evolve,
-            states: Vec::new(),
-        };
-        (self.name, source)
+        File::FeatureView(view) => feature::apply(global, &view).await,
+        File::Sweep(file) => submit_once(global, spec, &file).await,
+        File::Deployment(spec) => deployment::deploy(global, path, &spec).await,
     }
 }
 
 /// Submits a sweep, unless there is one with the same spec.
-async fn sweep(global: &Global, path: &Path) -> Outcome {
-    let spec = SpecArgs {
-        spec: path.to_owned(),
-        overrides: Vec::new(),
-    };
+async fn submit_once(global: &Global, spec: SpecArgs, file: &SpecFile) -> Outcome {
     let local = LocalArgs {
         workers: None,
         slots: None,
     };
-    let file = SpecFile::read(&spec)?;
     let existing = Foreground::with(global, IfMissing::Create, local, async |front| {
-        resume::find_exact(front, &file).await
+        resume::find_exact(front, file).await
     });
     if let Some(row) = existing.await? {
         return print_result(&row, || {
@@ -151,3 +113,50 @@ async fn sweep(global: &Global, path: &Path) -> Outcome {
     };
     run::submit(global, &submit).await
 }
+
+/// Checks a file. A sweep is also checked against its data, and so is the one that a deployment runs after an alert.
+///
+/// # Errors
+/// All problems with their positions.
+pub async fn validate(global: &Global, args: &Validate) -> Outcome {
+    match File::read(&args.spec)? {
+        File::Dataset(file) => print_valid(args, &file.resolved()),
+        File::FeatureView(view) => print_valid(args, &view),
+        File::Sweep(file) => {
+            file.warn();
+            check_data(global, &file).await?;
+            print_valid(args, &file.spec.resolved())
+        }
+        File::Deployment(spec) => {
+            if let Some((file, _)) = deployment::sweep_file(&args.spec.spec, &spec)? {
+                file.warn();
+                check_data(global, &file).await?;
+            }
+            print_valid(args, &spec.resolved())
+        }
+    }
+}
+
+fn print_valid(args: &Validate, resolved: &impl Serialize) -> Outcome {
+    print_result(resolved, || {
+        if args.resolved {
+            serde_saphyr::to_string(resolved).unwrap_or_default()
+        } else {
+            format!("{} is valid", args.spec.spec.display())
+        }
+    })
+}
+
+/// Prints the JSON schema for a kind of file.
+pub fn schema(args: &Schema) -> Outcome {
+    json::print(&json_schema(match args.kind {
+        SchemaKind::Dataset => FileKind::Dataset,
+        SchemaKind::FeatureView => FileKind::FeatureView,
+        SchemaKind::Sweep => FileKind::Sweep,
+        SchemaKind::Deployment => FileKind::Deployment,
+    }));
+    Ok(Exit::Done)
+}
+
+#[cfg(test)]
+mod tests;

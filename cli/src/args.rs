@@ -156,7 +156,7 @@ pub enum Command {
         after_help = "Examples:\n  bonfire worker --coordinator host:7400 --token-file token\n  bonfire worker --config worker.toml"
     )]
     Worker(Worker),
-    /// Check a spec without running it
+    /// Check the spec of a sweep, dataset, feature view or deployment without running it
     #[command(
         after_help = "Examples:\n  bonfire validate digits.yaml\n  bonfire validate digits.yaml --resolved --set model.dropout=0.2"
     )]
@@ -341,7 +341,11 @@ pub struct Schema {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum SchemaKind {
+    Dataset,
+    #[value(name = "feature_view")]
+    FeatureView,
     Sweep,
+    Deployment,
 }
 
 /// Parses a duration such as `90m`, `12h` or `7d`.

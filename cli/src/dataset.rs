@@ -23,6 +23,7 @@ mod upload;
 pub use checks::Check;
 pub use diff::show as show_diff;
 pub use ingest::{DatasetSource, newest_version, store_source, stored_source};
+pub use merge::QUARANTINE_MAX;
 
 use checks::{CheckResult, Otherwise};
 use ingest::ingest;

@@ -1,12 +1,12 @@
 //! `deployment`: models that are served on the fleet.
 
 mod retrain;
-mod spec;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::deployment::Status;
+use bonfire_domain::spec::{DeploymentSpec, OnDrift};
 use http::Method;
 use serde_json::{Value, json};
 
@@ -19,8 +19,7 @@ use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{note, print_result, text};
 
-pub use self::retrain::retrainer;
-use self::spec::{Deployment, OnDrift, check};
+pub use self::retrain::{retrainer, sweep_file};
 
 /// `apply` gives up if no server has become ready or ended for this long, or if a new one has failed this often.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -31,14 +30,8 @@ fn api_path(name: &str) -> String {
     format!("/v1/deployments/{}", escape(name))
 }
 
-/// An error in the file at `path`.
-pub fn invalid(path: &Path, problem: impl std::fmt::Display) -> Failure {
-    Failure::invalid(format!("{}: {problem}", path.display()))
-}
-
 /// Creates or updates the deployment that the file at `path` describes.
-pub async fn deploy(global: &Global, path: &Path, new: &Deployment) -> Outcome {
-    check(new).map_err(|problem| invalid(path, problem))?;
+pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outcome {
     let link = Link::open(global, IfMissing::Create).await?;
     if new.replicas > 0 {
         check_running(&link, "run the servers")?;
@@ -76,7 +69,7 @@ fn check_running(link: &Link, what: &str) -> Result<(), Failure> {
 }
 
 /// Tells the fleet what is wanted. Returns the document of the deployment.
-async fn store(api: &Api, new: &Deployment, retrain: Value) -> Result<Value, Failure> {
+async fn store(api: &Api, new: &DeploymentSpec, retrain: Value) -> Result<Value, Failure> {
     // A model that cannot be served is refused before anything changes.
     model::registered(api, &new.model).await?.check_servable()?;
     let (path, model) = (api_path(&new.name), new.model.split('@').next());
@@ -87,8 +80,7 @@ async fn store(api: &Api, new: &Deployment, retrain: Value) -> Result<Value, Fai
             body[field] = current[field].clone();
         }
     }
-    let on_drift = new.monitor.as_ref().and_then(|m| m.on_drift.as_ref());
-    if let Some(interval) = on_drift.and_then(OnDrift::interval_ms) {
+    if let Some(interval) = new.on_drift().map(OnDrift::interval_ms) {
         body["every"] = json!(interval);
     }
     api.json(Method::PUT, &path, body).await
@@ -115,7 +107,7 @@ fn describe(document: &Value) -> String {
 }
 
 /// Shows the progress until the servers are as wanted. The leader does the work, and goes on if this command ends.
-async fn watch(link: &Link, new: &Deployment, mut document: Value) -> Result<Value, Failure> {
+async fn watch(link: &Link, new: &DeploymentSpec, mut document: Value) -> Result<Value, Failure> {
     let (name, spec, first) = (&new.name, document["spec"].clone(), status(&document));
     let (api, mut shown) = (link.api(), String::new());
     let (mut most, mut changed) = ((0, 0), Instant::now());

@@ -126,7 +126,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
             None => fleet::up::worker(global, args).await,
             Some(WorkerCommand::Check { gpus }) => fleet::worker_check::check(gpus).await,
         },
-        Command::Validate(args) => sweep::validate::validate(global, args).await,
+        Command::Validate(args) => apply::validate(global, args).await,
         Command::Sweep(command) => sweep::run(global, command).await,
         Command::Trial(command) => trial::run(global, command).await,
         Command::Checkpoint(command) => model::checkpoint::run(global, command).await,
@@ -136,7 +136,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Token(command) => fleet::token::run(global, command).await,
         Command::Init(args) => sweep::init::init(args),
         Command::Sim(args) => sweep::sim::sim(args),
-        Command::Schema(args) => sweep::validate::schema(args),
+        Command::Schema(args) => apply::schema(args),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "bonfire", &mut script);

@@ -7,6 +7,7 @@ mod newest;
 
 use std::collections::BTreeMap;
 
+use bonfire_domain::spec::BrokenRule;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -15,7 +16,7 @@ use crate::args::{FeatureCommand, Global};
 use crate::connect::signals::Signals;
 use crate::connect::web::Api;
 use crate::connect::{IfMissing, Link, documents};
-use crate::dataset::{manifest_of, remove, show_diff};
+use crate::dataset::{manifest_of, name, remove, show_diff};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left};
 use crate::output::{print_result, text};
@@ -63,26 +64,30 @@ impl View {
         name != self.entity && name != self.time && Some(name) != self.created.as_deref()
     }
 
-    /// Checks that the settings go together.
-    fn check(&self) -> Result<(), Failure> {
-        self.ttl()?;
-        let (problem, hint) = match (self.sql.trim().is_empty(), &self.dataset) {
-            _ if self.incremental => (
-                "a feature view cannot be incremental",
-                "set incremental in the files of its datasets; the view is computed again when they change",
-            ),
+    /// The settings in its file that are invalid, or do not go together.
+    pub fn broken_rules(&self) -> Vec<BrokenRule> {
+        let mut broken = Vec::from_iter(name::broken_rule(&self.name));
+        if let Some(Err(message)) = self.ttl.as_deref().map(crate::args::parse_duration) {
+            broken.push(BrokenRule::at("ttl", message));
+        }
+        if self.incremental {
+            let message = "a feature view cannot be incremental; set incremental in the files of its datasets, and the view is computed again when they change";
+            broken.push(BrokenRule::at("incremental", message));
+        }
+        let (path, message) = match (self.sql.trim().is_empty(), &self.dataset) {
             (true, None) => (
-                "there is neither sql nor a dataset",
-                "set sql to a query, or dataset to the name of a dataset with the features",
+                "sql",
+                "there is neither sql nor a dataset; set sql to a query, or dataset to the name of a dataset with the features",
             ),
-            (false, Some(_)) => ("there is both sql and a dataset", "leave one out"),
+            (false, Some(_)) => ("dataset", "there is both sql and a dataset; leave one out"),
             (true, Some(dataset)) if *dataset == self.name => (
-                "a view cannot have the name of its dataset",
-                "give the view another name",
+                "name",
+                "a view cannot have the name of its dataset; give the view another name",
             ),
-            _ => return Ok(()),
+            _ => return broken,
         };
-        Err(Failure::invalid(format!("{}: {problem}", self.name)).hint(hint))
+        broken.push(BrokenRule::at(path, message));
+        broken
     }
 
     /// The maximum age in seconds.
@@ -122,14 +127,6 @@ pub fn is_view(source: &Value) -> bool {
 
 /// Creates or changes a view, and computes it.
 pub async fn apply(global: &Global, view: &View) -> Outcome {
-    view.check()?;
-    if view.version != 1 {
-        let text = format!(
-            "{}: version {} is unknown; the only one is 1",
-            view.name, view.version
-        );
-        return Err(Failure::invalid(text));
-    }
     let link = Link::open(global, IfMissing::Create).await?;
     refresh(&link, view).await
 }

@@ -101,6 +101,16 @@ impl DatasetSource {
         self.states.iter().rfind(|state| state.version == version)
     }
 
+    /// # Errors
+    /// There is a cursor, but no key.
+    pub fn check_key(&self) -> Result<(), Failure> {
+        if self.remote.cursor.is_none() || !self.key.is_empty() {
+            return Ok(());
+        }
+        let failure = Failure::invalid("cursor needs a key, since an update reads some rows again");
+        Err(failure.hint("name the columns that identify a row, such as key: [id]"))
+    }
+
     /// Whether both read the same rows in the same way.
     fn reads_same_rows(&self, other: &DatasetSource) -> bool {
         self.remote.without_password() == other.remote.without_password()
@@ -211,12 +221,9 @@ pub async fn ingest(
     {
         previous = Some((before.clone(), state.clone()));
     }
-    if source.remote.cursor.is_some() && source.key.is_empty() {
-        let text = format!("{name}: cursor needs a key, since an update reads some rows again");
-        return Err(
-            Failure::invalid(text).hint("name the columns that identify a row, such as key: [id]")
-        );
-    }
+    source
+        .check_key()
+        .map_err(|failure| failure.context(name))?;
     let columns = previous.iter().flat_map(|(old, _)| &old.columns);
     let options = FetchOptions {
         since: previous

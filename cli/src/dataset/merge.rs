@@ -12,7 +12,7 @@ use crate::output::errors::Failure;
 use crate::output::{note, text};
 
 /// Default for the maximum share of rows in quarantine.
-const QUARANTINE_MAX: f64 = 0.1;
+pub const QUARANTINE_MAX: f64 = 0.1;
 
 /// The rows of a new version, those in quarantine, and the results of the checks.
 pub struct Merged {

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use bonfire_domain::spec::BrokenRule;
+
 /// Maximum length of a dataset's name.
 pub const NAME_MAX: usize = 64;
 
@@ -9,6 +11,19 @@ pub const NAME_MAX: usize = 64;
 pub fn derived_name(name: &str, suffix: &str) -> String {
     let length = NAME_MAX - suffix.len();
     format!("{name:.length$}{suffix}")
+}
+
+/// Why the coordinator would refuse the `name` in the file of a dataset or feature view.
+pub fn broken_rule(name: &str) -> Option<BrokenRule> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let message = if name == "last" {
+        "last always means the newest dataset; choose another name".to_owned()
+    } else if !name.chars().all(is_allowed) {
+        format!("{name:?} must consist of letters, digits or -_.")
+    } else {
+        return None;
+    };
+    Some(BrokenRule::at("name", message))
 }
 
 /// Creates a dataset name from a file or folder name, or from the folder of a pattern. Characters other than letters, digits and `-_.`

@@ -20,6 +20,7 @@ mod nats;
 mod pages;
 #[cfg(feature = "databases")]
 mod postgres;
+mod settings;
 mod sqlite;
 
 use std::collections::BTreeMap;
@@ -238,80 +239,6 @@ impl Remote {
                 "{source}: {what} {start} to {last} were deleted before they were read"
             ));
         }
-    }
-
-    /// Checks that the settings are complete and make sense for this source.
-    ///
-    /// # Errors
-    /// The setting that is missing or not allowed.
-    pub fn check(&self) -> Result<(), Failure> {
-        self.check_command()?;
-        let is_database = self.is_database();
-        let is_table = self.kind()? == Kind::Postgres && self.table.is_some();
-        if self.incremental && !is_table && !self.is_stream() {
-            let source = self.display_name();
-            let text = format!("{source}: this source does not say which rows are new");
-            return Err(Failure::invalid(text).hint(match is_database {
-                true => "leave incremental out, and set cursor to a column whose values grow",
-                false => "leave incremental out; an update reads all rows",
-            }));
-        }
-        if self.cursor.is_some() && (!is_database || self.incremental) {
-            let text = format!("{}: cursor is not supported here", self.display_name());
-            return Err(Failure::invalid(text).hint(match is_database {
-                true => "leave cursor out, since incremental needs no column",
-                false => "leave cursor out, since it is only for databases",
-            }));
-        }
-        let is_http = self.kind()? == Kind::Http;
-        if self.pages.is_some() && !is_http {
-            let text = format!("{}: pages is only for HTTP APIs", self.display_name());
-            return Err(Failure::invalid(text).hint("leave pages out"));
-        }
-        if !self.headers.is_empty() && !is_http {
-            let text = format!("{}: headers is only for HTTP", self.display_name());
-            return Err(Failure::invalid(text).hint("leave headers out"));
-        }
-        if self.rows.is_some() && !is_http && !self.is_stream() {
-            let text = format!(
-                "{}: rows is only for HTTP APIs and streams",
-                self.display_name()
-            );
-            return Err(Failure::invalid(text).hint("leave rows out"));
-        }
-        let problem = match (is_database, &self.table, &self.query) {
-            (true, None, None) => "needs a table or a query",
-            (true, Some(_), Some(_)) => "has a table and a query: leave one out",
-            (false, None, None) | (true, ..) => return Ok(()),
-            (false, ..) => "is not a database: leave the table and the query out",
-        };
-        Err(Failure::invalid(format!(
-            "{} {problem}",
-            self.display_name()
-        )))
-    }
-
-    /// Checks that there is an address or a command, and that they go together.
-    fn check_command(&self) -> Result<(), Failure> {
-        let is_files = matches!(self.kind()?, Kind::File | Kind::Cloud);
-        // A user who is asked to allow a command must see all of it, but passwords are hidden in messages.
-        let shown = format!("{:?}", self.command);
-        let (problem, hint) = match self.command.is_empty() {
-            true if self.url.is_empty() => (
-                "there is neither a url nor a command",
-                "write source: { url: orders.csv } or source: { command: [program, argument] }",
-            ),
-            false if !is_files => (
-                "with a command, url names the files that it writes",
-                "set url to a folder or bucket, or leave it out if the command prints the rows",
-            ),
-            false if crate::output::password::hide_in(&shown) != shown => (
-                "the command seems to contain a password, which would be stored with the dataset",
-                "let the program read it from the environment or its settings, or move the command to a script",
-            ),
-            _ => return Ok(()),
-        };
-        Err(Failure::invalid(format!("source: {problem}")).hint(hint))
     }
 
     /// How to read the downloaded rows. Those of databases are always written with the column names and separated by commas.

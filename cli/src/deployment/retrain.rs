@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use bonfire_coordinator::Retrainer;
-use bonfire_domain::spec::Spec;
+use bonfire_domain::spec::{DeploymentSpec, Spec};
 use bonfire_domain::validate::complete;
 use bonfire_domain::view::SweepRow;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Deployment, api_path, check_running};
+use super::{api_path, check_running};
 use crate::args::{Deploy, SpecArgs};
 use crate::connect::signals::Signals;
 use crate::connect::{Link, documents};
@@ -26,26 +26,39 @@ use crate::sweep::submit::{self, Submission};
 ///
 /// # Errors
 /// The spec is invalid or has no data.
-pub async fn prepare(link: &Link, path: &Path, deployment: &Deployment) -> Result<Value, Failure> {
-    let monitor = deployment.monitor.as_ref();
-    let Some(on_drift) = monitor.and_then(|monitor| monitor.on_drift.as_ref()) else {
+pub async fn prepare(
+    link: &Link,
+    path: &Path,
+    deployment: &DeploymentSpec,
+) -> Result<Value, Failure> {
+    let Some((file, dataset)) = sweep_file(path, deployment)? else {
         return Ok(Value::Null);
     };
-    let spec = path.parent().unwrap_or(Path::new("")).join(&on_drift.run);
-    let file = SpecFile::read(&SpecArgs {
-        spec: spec.clone(),
-        overrides: Vec::new(),
-    })?;
     let mut signals = Signals::watch()?;
     let submission = submit::prepare(link, &file, &mut signals).await?;
-    let dataset = file.dataset_name().ok_or_else(|| {
-        Failure::invalid(format!(
-            "{}: the spec has no dataset to train on",
-            spec.display()
-        ))
-    })?;
     let spec = submission.spec.canonical();
     Ok(json!({ "spec": spec, "dataset": dataset, "valid": submission.valid }))
+}
+
+/// The spec that the deployment at `path` runs after an alert, if any, and the name of its dataset.
+///
+/// # Errors
+/// The spec is invalid or has no data.
+pub fn sweep_file(
+    path: &Path,
+    deployment: &DeploymentSpec,
+) -> Result<Option<(SpecFile, String)>, Failure> {
+    let Some(on_drift) = deployment.on_drift() else {
+        return Ok(None);
+    };
+    let file = SpecFile::read(&SpecArgs {
+        spec: path.with_file_name(&on_drift.run),
+        overrides: Vec::new(),
+    })?;
+    let dataset = file.dataset_name().ok_or_else(|| {
+        Failure::invalid("the spec has no dataset to train on").context(file.path.display())
+    })?;
+    Ok(Some((file, dataset)))
 }
 
 /// Lets a coordinator in this process retrain after an alert.

@@ -59,8 +59,15 @@ impl SpecFile {
     /// # Errors
     /// The file cannot be read, or all problems with their positions.
     pub fn read(args: &SpecArgs) -> Result<SpecFile, Failure> {
+        SpecFile::of_text(args, read_bounded(&args.spec)?)
+    }
+
+    /// As [`SpecFile::read`], for a file that was already read.
+    ///
+    /// # Errors
+    /// All problems with their positions.
+    pub fn of_text(args: &SpecArgs, text: Vec<u8>) -> Result<SpecFile, Failure> {
         let path = args.spec.clone();
-        let text = read_bounded(&path)?;
         let mut spec = check(&text, &args.overrides)
             .map_err(|problems| problems_failure(&problems, &path, &text))?;
         let folder = path.parent().unwrap_or(Path::new(""));
@@ -322,14 +329,18 @@ fn data_problems(
     problems_failure(&in_file, path, text)
 }
 
-fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Failure {
+/// The error for the problems of a file, each with its line.
+pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Failure {
     let file = path.display().to_string();
     let count = text::count(problems.len() as u64, "problem");
     Failure::invalid(format!("{count} in {file}")).details(render_problems(problems, &file, text))
 }
 
 /// Reads at most one byte more than the maximum size of a spec, so that huge files are refused quickly.
-fn read_bounded(path: &Path) -> Result<Vec<u8>, Failure> {
+///
+/// # Errors
+/// The file cannot be read.
+pub fn read_bounded(path: &Path) -> Result<Vec<u8>, Failure> {
     let failed =
         |e: std::io::Error| Failure::invalid(format!("cannot read {}: {e}", path.display()));
     let mut text = Vec::new();

@@ -1,30 +1,15 @@
-//! `validate` and `schema`: checks a spec without running it.
+//! Checks the spec of a sweep against its data, without running it.
 
 use bonfire_domain::dataset::{Column, DatasetManifest};
-use bonfire_domain::spec::json_schema;
 use bonfire_domain::validate::Rows;
 
-use crate::args::{Global, Schema, SchemaKind, Validate};
+use crate::args::Global;
 use crate::connect::{IfMissing, Link};
 use crate::dataset::files::total_bytes;
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{json, note, notices, print_result};
+use crate::output::errors::Failure;
+use crate::output::{note, notices};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use crate::sweep::{findings, pretrained, submit};
-
-/// Checks a spec, alone and against its data.
-///
-/// # Errors
-/// All problems with their positions.
-pub async fn validate(global: &Global, args: &Validate) -> Outcome {
-    let file = SpecFile::read(&args.spec)?;
-    file.warn();
-    check_data(global, &file).await?;
-    print_result(&file.spec.resolved(), || match args.resolved {
-        true => file.spec.resolved_yaml(),
-        false => format!("{} is valid", file.path.display()),
-    })
-}
 
 /// The dataset of a spec.
 pub struct DatasetSummary {
@@ -106,16 +91,4 @@ async fn registered_manifest(
     submit::dataset_manifest(&link.fleet, file, key, name, version.as_deref())
         .await
         .map(Some)
-}
-
-/// Prints the JSON schema for a kind of spec.
-///
-/// # Errors
-/// None for the kinds that the command accepts.
-pub fn schema(args: &Schema) -> Outcome {
-    let SchemaKind::Sweep = args.kind;
-    let schema =
-        json_schema("sweep").ok_or_else(|| Failure::failed("there is no schema for sweep"))?;
-    json::print(&schema);
-    Ok(Exit::Done)
 }

@@ -71,9 +71,7 @@ fn addresses(deployment: &Deployment) -> Vec<String> {
 }
 
 fn replace(deployment: &mut Deployment, mut new: impl FnMut(&str) -> String) {
-    if let Some(Value::String(url)) = deployment.spec.pointer_mut("/monitor/notify/url") {
-        *url = new(url);
-    }
+    deployment.spec.replace_notify_address(&mut new);
     let retrain = deployment.retrain.as_mut();
     if let Some(Value::String(spec)) = retrain.and_then(|retrain| retrain.get_mut("spec")) {
         *spec = with_notify_address(spec, &new(&notify_address(spec)));

@@ -6,13 +6,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::id::{AttemptId, SlotId, TrialId};
-use crate::select::DEPLOYMENT;
-use crate::spec::{self, Spec};
+use crate::spec::{Spec, StoredDeploymentSpec};
 
-const REPLICAS_MAX: u64 = 1_000;
 /// A server is no longer ready if it has not announced itself for this long.
 pub const SILENCE_MS_MAX: u64 = 5_000;
 
@@ -25,35 +22,15 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// Reads the file of a deployment.
+    /// The servers that the spec of the deployment `name` asks for.
     ///
     /// # Errors
     /// The invalid setting, and why.
-    pub fn read(name: &str, file: &Value) -> Result<Wanted, String> {
-        let model = file["model"].as_str().ok_or("model: is missing")?;
-        let replicas = file["replicas"].as_u64().filter(|n| *n <= REPLICAS_MAX);
-        let replicas = replicas.ok_or(format!("replicas: must be from 0 to {REPLICAS_MAX}"))?;
-        let mut sweep = json!({
-            "kind": "sweep",
-            "version": 1,
-            "name": format!("serve-{name}"),
-            "command": ["bonfire", "serve", model, "--deployment", name],
-            "files": [],
-            // A server that ends is restarted, on any worker with free slots.
-            "retry": { "attempts": 1_000, "lost": 1_000_000 },
-            "tracking": { "tags": { DEPLOYMENT: name } },
-        });
-        for key in ["env", "resources"] {
-            if !file[key].is_null() {
-                sweep[key] = file[key].clone();
-            }
-        }
-        let spec = spec::check(sweep.to_string().as_bytes(), &[]).map_err(|problems| {
-            let problem = problems.first();
-            problem.map_or_else(String::new, |p| format!("{}: {}", p.path, p.message))
-        })?;
-        let replicas = replicas as usize;
-        Ok(Wanted { replicas, spec })
+    pub fn read(name: &str, deployment: &StoredDeploymentSpec) -> Result<Wanted, String> {
+        Ok(Wanted {
+            replicas: deployment.replicas.into(),
+            spec: deployment.servers(name)?,
+        })
     }
 
     /// Whether the trials of a sweep are the wanted servers. Earlier versions wrote other specs for the same servers.
@@ -147,6 +124,8 @@ pub struct Status {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::id::SweepId;
 
@@ -220,7 +199,7 @@ mod tests {
         let read = |key: &str, value: Value| {
             let mut file = json!({ "model": "m@1", "replicas": 2 });
             file[key] = value;
-            Wanted::read("d", &file)
+            Wanted::read("d", &file.into())
         };
         let first = read("replicas", json!(3)).unwrap();
         let stored = Spec::from_canonical(&first.spec.canonical()).unwrap();

@@ -92,8 +92,7 @@ pub fn choose<'a>(
     }
 }
 
-/// Tag of sweeps that run the servers of a deployed model.
-pub const DEPLOYMENT: &str = "bonfire.deployment";
+pub use crate::spec::DEPLOYMENT_TAG as DEPLOYMENT;
 
 /// Finds a sweep by name, unique prefix or `last`, which is the newest one that is not a deployment.
 pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_spec::spec::StoredDeploymentSpec;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,8 +18,8 @@ pub struct Deployment {
     pub name: String,
     /// The registered model, without version or alias.
     pub model: String,
-    /// The file with `kind: deployment`, as JSON.
-    pub spec: Value,
+    /// The file with `kind: deployment`.
+    pub spec: StoredDeploymentSpec,
     /// Time of the last alert of each kind, and of the last start of retraining (`retrain`), in milliseconds since 1970.
     #[serde(default, rename = "alerts")]
     pub last_alerts_ms: BTreeMap<String, i64>,
@@ -45,8 +46,7 @@ impl Deployment {
     /// # Errors
     /// [`RunsError::Database`].
     pub fn version(&self, connection: &Connection) -> Result<Option<i64>, RunsError> {
-        let model = self.spec["model"].as_str().unwrap_or_default();
-        let (_, selector) = model.split_once('@').unwrap_or_default();
+        let selector = self.spec.selector().unwrap_or_default();
         if let Ok(version) = selector.parse() {
             return Ok(Some(version));
         }
@@ -85,9 +85,7 @@ pub(crate) fn check_unused(
     for deployment in all {
         let name = &deployment.name;
         // Otherwise its servers use the newest version, and switch to the one before.
-        let is_fixed = deployment.spec["model"]
-            .as_str()
-            .is_some_and(|model| model.contains('@'));
+        let is_fixed = deployment.spec.selector().is_some();
         match version {
             None => {
                 return Err(invalid(format!(

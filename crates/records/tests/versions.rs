@@ -217,7 +217,7 @@ fn deployment_of(model: &str) -> Deployment {
     Deployment {
         name: "web".into(),
         model: model.into(),
-        spec: Value::Null,
+        spec: Value::Null.into(),
         last_alerts_ms: Default::default(),
         alert_interval_ms: 1_000,
         retrain: None,
@@ -254,7 +254,7 @@ fn a_deployed_version_cannot_be_deleted() {
     };
     for (model, deployed) in [("digits@2", 2), ("digits@live", 1)] {
         let mut deployment = deployment_of("digits");
-        deployment.spec = serde_json::json!({ "model": model });
+        deployment.spec = json!({ "model": model }).into();
         assert_eq!(deployment.version(&db).unwrap(), Some(deployed));
         let put = ServingWrite::Put(deployment);
         Write::Serving(put).apply(&db).unwrap();

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use bonfire_spec::search::{Assignment, Goal, Range, Value};
-use bonfire_spec::spec::{ClassWeights, ModelSpec, Spec, check, json_schema, render_problems};
+use bonfire_spec::spec::{
+    ClassWeights, FileKind, ModelSpec, Spec, check, json_schema, render_problems,
+};
 use proptest::prelude::*;
 
 const CONFIGS: [(&str, &[u8]); 5] = [
@@ -140,7 +142,7 @@ fn find_unknown_keys(
 
 #[test]
 fn configs_follow_the_schema() {
-    let schema = json_schema("sweep").unwrap();
+    let schema = json_schema(FileKind::Sweep);
     for (name, text) in CONFIGS {
         let document: serde_json::Value = serde_saphyr::from_slice(text).unwrap();
         assert_eq!(

@@ -81,7 +81,9 @@ fn find_alerts(
 
 /// One message for each threshold that was passed.
 fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> {
-    let monitor = &deployment.spec["monitor"];
+    let Some(monitor) = &deployment.spec.monitor else {
+        return Vec::new();
+    };
     let rows = found
         .predictions
         .as_ref()
@@ -102,7 +104,7 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
         body
     };
     let mut messages = Vec::new();
-    if let Some(limit) = monitor["drift"].as_f64()
+    if let Some(limit) = monitor.drift
         && rows >= ALERT_ROWS_MIN
         && let Some((column, psi)) = found.worst().filter(|(_, psi)| *psi > limit)
     {
@@ -110,7 +112,7 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
             json!({ "column": column, "psi": psi, "columns": changed_columns(found, limit) });
         messages.push(message("drift", limit, more));
     }
-    if let (Some(limit), Some(accuracy)) = (monitor["accuracy"].as_f64(), found.accuracy)
+    if let (Some(limit), Some(accuracy)) = (monitor.accuracy, found.accuracy)
         && found.labelled >= ALERT_ROWS_MIN
         && accuracy < limit
     {
@@ -144,9 +146,7 @@ fn changed_columns(found: &MonitorReport, limit: f64) -> Vec<Value> {
 async fn check_thresholds(context: &Context, model: String, time: i64) -> Result<(), RunsError> {
     let found = context.runs.read(move |db| {
         let mut watched = runs::deployments(db)?;
-        watched.retain(|deployment| {
-            deployment.model == model && deployment.spec["monitor"].is_object()
-        });
+        watched.retain(|deployment| deployment.model == model && deployment.spec.monitor.is_some());
         let is_rolling_out = runs::rollout(db, &model).is_ok_and(|rollout| rollout.is_open());
         let report = |deployment: &Deployment| {
             let report = |version| runs::monitor_report(db, &model, version, time - HOUR_MS).ok();
@@ -197,11 +197,12 @@ async fn record(
 
 /// Sends an alert to the address in the file of the deployment, if there is one.
 fn send(deployment: &Deployment, body: Value) {
-    let to = &deployment.spec["monitor"]["notify"];
-    let text = |key: &str| to[key].as_str().unwrap_or_default().to_owned();
+    let Some(to) = deployment.spec.notify() else {
+        return;
+    };
     let notify = Notify {
-        url: text("url"),
-        secret: text("secret"),
+        url: to.url.clone(),
+        secret: to.secret.clone(),
         on: Vec::new(),
     };
     if !notify.is_off()
@@ -238,7 +239,7 @@ mod tests {
         Deployment {
             name: name.to_owned(),
             model: "m".to_owned(),
-            spec: json!({ "monitor": { "accuracy": accuracy } }),
+            spec: json!({ "monitor": { "accuracy": accuracy } }).into(),
             last_alerts_ms: Default::default(),
             alert_interval_ms: DAY_MS,
             retrain: None,

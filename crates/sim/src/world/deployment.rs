@@ -176,7 +176,7 @@ impl World<'_> {
             self.deployment.changes += 1;
             self.deployment.wanted = match file.is_null() {
                 true => None,
-                false => Some(Wanted::read(NAME, file)?),
+                false => Some(Wanted::read(NAME, &file.clone().into())?),
             };
         }
         for place in Vec::from_iter(self.deployment.servers.keys().copied()) {

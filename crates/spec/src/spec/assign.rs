@@ -6,6 +6,7 @@ use serde_json::Value as Json;
 use super::field::{self, Field};
 use super::field_type::FieldType;
 use super::fields::OPTIONS;
+use super::fields::SWEEP;
 use super::problem::Problem;
 use super::tree::Scalar;
 use super::{ModelSpec, OptimizerKind, ScheduleKind, Spec, clash, defaults};
@@ -110,7 +111,7 @@ fn set_parameter(spec: &mut Spec, name: &str, value: &Value) -> Result<(), Strin
 pub(super) fn resolve(spec: &Spec, name: &str) -> Result<(&'static Field, Option<usize>), String> {
     let (path, index) = split_index(name)?;
     let Some(first) = field::at(path).next() else {
-        return Err(format!("unknown setting{}", field::suggest_path(path)));
+        return Err(format!("unknown setting{}", SWEEP.suggest_path(path)));
     };
     let kind = field::kind_in(spec, first.group());
     let Some(field) = field::at(path).find(|field| field.exists_for(&kind)) else {

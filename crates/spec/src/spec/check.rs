@@ -3,6 +3,7 @@
 use super::clash;
 use super::field::{self, Field};
 use super::field_type::FieldType;
+use super::fields::SWEEP;
 use super::problem::{Problem, Sink};
 use super::suggest;
 use super::tree::{self, Content, Node};
@@ -190,15 +191,15 @@ fn find_unknown(root: &Node, node: &Node, group: &str, sink: &mut Sink) {
             // An unsupported kind of model may have other keys.
         } else if entry.key == "<<" {
             sink.push(entry.at, path, "merge keys are not supported");
-        } else if !field::is_group(&path) {
-            let hint = field::suggest_path(&path);
+        } else if !SWEEP.is_group(&path) {
+            let hint = SWEEP.suggest_path(&path);
             sink.push(entry.at, path, format!("unknown key{hint}"));
         } else {
             match &entry.value.content {
                 Content::Map(_) => find_unknown(root, &entry.value, &path, sink),
                 Content::Scalar(tree::Scalar::Null, _) => {}
                 _ => {
-                    let keys = field::keys_of(&path).join(", ");
+                    let keys = SWEEP.keys_of(&path).join(", ");
                     let found = entry.value.describe();
                     sink.push(
                         entry.value.at,

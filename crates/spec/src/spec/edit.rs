@@ -3,6 +3,7 @@
 use bonfire_search::Assignment;
 use serde_json::Value as Json;
 
+use super::fields::SWEEP;
 use super::resolved::parameter_json;
 use super::{Problem, Spec, check, external, field, parameter_names};
 use crate::excerpt::shorten;
@@ -82,7 +83,7 @@ impl Spec {
 fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
     let scheduler = spec.search.as_ref().map(|search| search.scheduler);
     let has_population = scheduler.is_some_and(|kind| kind.population().is_some());
-    let is_known = field::at(path).next().is_some() || field::is_group(path);
+    let is_known = field::at(path).next().is_some() || SWEEP.is_group(path);
     let message = if !external::is_in(&KEYS, path) {
         if parameter_names(spec).contains(path) {
             return Some(format!(
@@ -97,7 +98,7 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
                 KEYS.join(", ")
             ));
         } else {
-            return Some(format!("unknown key{}", field::suggest_path(path)));
+            return Some(format!("unknown key{}", SWEEP.suggest_path(path)));
         }
     } else if scheduler.is_none() && path.starts_with("search") {
         "this sweep is a single trial and has no search"

@@ -2,6 +2,7 @@
 
 use super::field;
 use super::field_type::FieldType;
+use super::fields::SWEEP;
 use super::problem::Sink;
 use super::tree::{Content, Entry, Node, Scalar};
 use super::{Goal, Millis, ModelSpec, Objective, Spec, Trials, defaults, objectives, program};
@@ -88,7 +89,7 @@ fn keep_below(
     let mut kept = Vec::new();
     for entry in entries {
         let path = field::join(group, &entry.key);
-        let known = field::at(&path).next().is_some() || field::is_group(&path);
+        let known = field::at(&path).next().is_some() || SWEEP.is_group(&path);
         let contains_supported = keys.iter().any(|key| {
             key.strip_prefix(path.as_str())
                 .is_some_and(|rest| rest.starts_with('.'))

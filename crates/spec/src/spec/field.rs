@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::Spec;
 use super::field_type::FieldType;
-use super::fields;
+use super::fields::SWEEP;
 use super::suggest;
 
 type Get = fn(&Spec) -> Option<Json>;
@@ -22,6 +22,8 @@ pub(super) struct Field {
     /// Kinds of the field's group for which it exists, such as `mlp` for `model`. Empty: all.
     pub(super) kinds: &'static [&'static str],
     pub(super) required: bool,
+    /// Whether `null` means that it is not set.
+    pub(super) nullable: bool,
     /// Whether it can be searched.
     pub(super) searchable: bool,
     /// The value in the form of the canonical spec, with `null` for the word in [`FieldType::Or`]. `None` if the spec has no such field.
@@ -54,16 +56,21 @@ impl Field {
             doc,
             kinds: &[],
             required: false,
+            nullable: false,
             searchable: false,
             get,
             set,
         }
     }
 
+    /// A field that is no part of a [`Spec`], such as one of a deployment.
+    pub(super) const fn plain(path: &'static str, ty: FieldType, doc: &'static str) -> Field {
+        Field::custom(path, ty, doc, |_| None, |_, _| {})
+    }
+
     /// A key for which the error says that it is not supported.
     pub(super) const fn unsupported(path: &'static str) -> Field {
-        let doc = "not supported";
-        Field::custom(path, FieldType::Unsupported, doc, |_| None, |_, _| {})
+        Field::plain(path, FieldType::Unsupported, "not supported")
     }
 
     pub(super) const fn for_kinds(mut self, kinds: &'static [&'static str]) -> Field {
@@ -73,6 +80,11 @@ impl Field {
 
     pub(super) const fn required(mut self) -> Field {
         self.required = true;
+        self
+    }
+
+    pub(super) const fn nullable(mut self) -> Field {
+        self.nullable = true;
         self
     }
 
@@ -109,43 +121,91 @@ pub(super) fn set(setting: &mut impl DeserializeOwned, value: Json) {
     }
 }
 
-/// All fields in the order in which they are read and written.
-pub(super) fn all() -> impl Iterator<Item = &'static Field> {
-    fields::TABLES.iter().flat_map(|table| table.iter())
-}
+/// The fields of a kind of file.
+#[derive(Clone, Copy)]
+pub(super) struct Table(pub(super) &'static [&'static [Field]]);
 
-/// The fields with this path. There may be several, for different kinds.
-pub(super) fn at(path: &str) -> impl Iterator<Item = &'static Field> {
-    all().filter(move |field| field.path == path)
-}
+impl Table {
+    /// All fields in the order in which they are read and written.
+    pub(super) fn all(self) -> impl Iterator<Item = &'static Field> {
+        self.0.iter().flat_map(|table| table.iter())
+    }
 
-/// Whether `path` is a group of fields.
-pub(super) fn is_group(path: &str) -> bool {
-    all().any(|field| {
-        field
-            .path
-            .strip_prefix(path)
-            .is_some_and(|rest| path.is_empty() || rest.starts_with('.'))
-    })
-}
+    /// The fields with this path. There may be several, for different kinds.
+    pub(super) fn at(self, path: &str) -> impl Iterator<Item = &'static Field> {
+        self.all().filter(move |field| field.path == path)
+    }
 
-/// The keys in a group, without duplicates.
-pub(super) fn keys_of(group: &str) -> Vec<&'static str> {
-    let mut keys = Vec::new();
-    for field in all() {
-        let rest = match group {
-            "" => Some(field.path),
-            _ => field
+    /// Whether `path` is a group of fields.
+    pub(super) fn is_group(self, path: &str) -> bool {
+        self.all().any(|field| {
+            field
                 .path
-                .strip_prefix(group)
-                .and_then(|rest| rest.strip_prefix('.')),
+                .strip_prefix(path)
+                .is_some_and(|rest| path.is_empty() || rest.starts_with('.'))
+        })
+    }
+
+    /// The keys in a group, without duplicates.
+    pub(super) fn keys_of(self, group: &str) -> Vec<&'static str> {
+        let mut keys = Vec::new();
+        for field in self.all() {
+            let rest = match group {
+                "" => Some(field.path),
+                _ => field
+                    .path
+                    .strip_prefix(group)
+                    .and_then(|rest| rest.strip_prefix('.')),
+            };
+            let key = rest.and_then(|rest| rest.split('.').next());
+            if let Some(key) = key.filter(|key| !keys.contains(key)) {
+                keys.push(key);
+            }
+        }
+        keys
+    }
+
+    /// A suggestion for an unknown path: a similar key in the same group, or the same key in another one.
+    pub(super) fn suggest_path(self, path: &str) -> String {
+        let (group, key) = path.rsplit_once('.').unwrap_or(("", path));
+        let siblings = self.keys_of(group);
+        if let Some(found) = suggest::nearest(key, siblings.iter().copied()) {
+            return format!("; did you mean {}?", join(group, found));
+        }
+        let supported = || {
+            self.all()
+                .filter(|field| !matches!(field.ty, FieldType::Unsupported))
         };
-        let key = rest.and_then(|rest| rest.split('.').next());
-        if let Some(key) = key.filter(|key| !keys.contains(key)) {
-            keys.push(key);
+        let mut elsewhere: Vec<&str> = supported()
+            .filter(|field| field.key() == key)
+            .map(|field| field.path)
+            .collect();
+        elsewhere.dedup();
+        match elsewhere.as_slice() {
+            [only] => format!("; did you mean {only}?"),
+            _ => {
+                // For a typo in the group, the key must be similar as well.
+                let near = |field: &&Field| {
+                    suggest::nearest(group, [field.group()]).is_some()
+                        && suggest::nearest(key, [field.key()]).is_some()
+                };
+                let found = supported().find(near);
+                found.map_or_else(String::new, |field| {
+                    format!("; did you mean {}?", field.path)
+                })
+            }
         }
     }
-    keys
+}
+
+/// All fields of a sweep.
+pub(super) fn all() -> impl Iterator<Item = &'static Field> {
+    SWEEP.all()
+}
+
+/// The fields of a sweep with this path.
+pub(super) fn at(path: &str) -> impl Iterator<Item = &'static Field> {
+    SWEEP.at(path)
 }
 
 /// The path of a key in a group. `group` is empty for top-level keys.
@@ -187,35 +247,6 @@ pub(super) fn split_index(name: &str) -> Option<(&str, Option<usize>)> {
     }
 }
 
-/// A suggestion for an unknown path: a similar key in the same group, or the same key in another one.
-pub(super) fn suggest_path(path: &str) -> String {
-    let (group, key) = path.rsplit_once('.').unwrap_or(("", path));
-    let siblings = keys_of(group);
-    if let Some(found) = suggest::nearest(key, siblings.iter().copied()) {
-        return format!("; did you mean {}?", join(group, found));
-    }
-    let supported = || all().filter(|field| !matches!(field.ty, FieldType::Unsupported));
-    let mut elsewhere: Vec<&str> = supported()
-        .filter(|field| field.key() == key)
-        .map(|field| field.path)
-        .collect();
-    elsewhere.dedup();
-    match elsewhere.as_slice() {
-        [only] => format!("; did you mean {only}?"),
-        _ => {
-            // For a typo in the group, the key must be similar as well.
-            let near = |field: &&Field| {
-                suggest::nearest(group, [field.group()]).is_some()
-                    && suggest::nearest(key, [field.key()]).is_some()
-            };
-            let found = supported().find(near);
-            found.map_or_else(String::new, |field| {
-                format!("; did you mean {}?", field.path)
-            })
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -251,12 +282,12 @@ mod tests {
     #[test]
     fn no_path_is_both_a_field_and_a_group() {
         for field in all() {
-            assert!(!is_group(field.path), "{}", field.path);
+            assert!(!SWEEP.is_group(field.path), "{}", field.path);
             assert!(!field.doc.is_empty(), "{}", field.path);
         }
-        assert!(is_group("data.split") && is_group("") && !is_group("data.spli"));
+        assert!(SWEEP.is_group("data.split") && SWEEP.is_group("") && !SWEEP.is_group("data.spli"));
         let keys = ["train", "valid", "test", "folds", "by", "column", "seed"];
-        assert_eq!(keys_of("data.split"), keys);
+        assert_eq!(SWEEP.keys_of("data.split"), keys);
     }
 
     #[test]
@@ -290,12 +321,18 @@ mod tests {
 
     #[test]
     fn suggestions_come_from_the_same_and_other_groups() {
-        assert_eq!(suggest_path("optimizer.Lr"), "; did you mean optimizer.lr?");
         assert_eq!(
-            suggest_path("momentum"),
+            SWEEP.suggest_path("optimizer.Lr"),
+            "; did you mean optimizer.lr?"
+        );
+        assert_eq!(
+            SWEEP.suggest_path("momentum"),
             "; did you mean optimizer.momentum?"
         );
-        assert_eq!(suggest_path("optimiser.lr"), "; did you mean optimizer.lr?");
-        assert_eq!(suggest_path("xyzzy"), "");
+        assert_eq!(
+            SWEEP.suggest_path("optimiser.lr"),
+            "; did you mean optimizer.lr?"
+        );
+        assert_eq!(SWEEP.suggest_path("xyzzy"), "");
     }
 }

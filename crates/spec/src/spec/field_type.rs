@@ -1,7 +1,10 @@
 //! Types of fields. They check and convert values from the text and from trials.
 
+mod nested;
+
 use serde_json::{Value as Json, json};
 
+use self::nested::{read_items, read_record};
 use super::Millis;
 use super::problem::Sink;
 use super::suggest::hint;
@@ -70,8 +73,15 @@ pub(super) enum FieldType {
         min: i64,
         max: i64,
     },
-    /// A map with these optional keys.
+    /// A map with these keys. They are optional, unless their type is [`FieldType::Required`].
     Record(&'static [(&'static str, FieldType)]),
+    Required(&'static FieldType),
+    /// A map with exactly one of these keys.
+    OneKeyOf(&'static [(&'static str, FieldType)]),
+    ScalarOrMap {
+        scalar: &'static FieldType,
+        map: &'static FieldType,
+    },
     /// Only `false`.
     False,
     /// The parameters of a search, which `space` reads.
@@ -198,6 +208,14 @@ impl FieldType {
                 let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
                 format!("a map of {}", keys.join(", "))
             }
+            FieldType::Required(inner) => inner.expected(),
+            FieldType::OneKeyOf(fields) => {
+                let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
+                format!("a map with one of {}", keys.join(", "))
+            }
+            FieldType::ScalarOrMap { scalar, map } => {
+                format!("{}, or {}", scalar.expected(), map.expected())
+            }
             FieldType::False => "false".into(),
             FieldType::Parameters => "a map of parameters".into(),
             FieldType::Unsupported => "nothing".into(),
@@ -237,6 +255,16 @@ impl FieldType {
             (FieldType::Record(fields), Content::Map(_)) => {
                 return read_record(fields, node, path, sink);
             }
+            (FieldType::OneKeyOf(fields), Content::Map(entries)) if entries.len() == 1 => {
+                return read_record(fields, node, path, sink);
+            }
+            (FieldType::OneKeyOf(_), Content::Map(entries)) => {
+                Err(self.mismatch(&format!("{} keys", entries.len())))
+            }
+            (FieldType::Required(inner), _)
+            | (FieldType::ScalarOrMap { map: inner, .. }, Content::Map(_)) => {
+                return inner.read(node, path, sink);
+            }
             (FieldType::IntOrRange { min, max }, Content::Map(_)) => {
                 return self.read_range(FieldType::int(*min, *max), node, path, sink);
             }
@@ -263,25 +291,6 @@ impl FieldType {
         result
             .map_err(|message| sink.push(node.at, path, message))
             .ok()
-    }
-
-    fn read_range(&self, of: FieldType, node: &Node, path: &str, sink: &mut Sink) -> Option<Json> {
-        let keys = ["min", "max"];
-        if node.entries().len() != 2 || keys.iter().any(|key| node.get(key).is_none()) {
-            sink.push(node.at, path, self.mismatch(&node.describe()));
-            return None;
-        }
-        let [min, max] = keys.map(|key| {
-            let entry = node.get(key)?;
-            of.read(&entry.value, &format!("{path}.{key}"), sink)
-        });
-        let (min, max) = (min?, max?);
-        if min.as_i64() > max.as_i64() {
-            let message = format!("min {min} is above max {max}");
-            sink.push(node.at, path, message);
-            return None;
-        }
-        Some(json!({ "min": min, "max": max }))
     }
 
     /// Whether it accepts this list or map.
@@ -425,6 +434,9 @@ impl FieldType {
                     message.replacen(&inner.expected(), &self.expected(), 1)
                 }
             }),
+            (FieldType::ScalarOrMap { scalar: inner, .. }, _) => inner
+                .read_scalar(scalar)
+                .map_err(|message| message.replacen(&inner.expected(), &self.expected(), 1)),
             (FieldType::False, Scalar::Bool(false)) => Ok(false.into()),
             (FieldType::False, Scalar::Text(text)) if text == "false" => Ok(false.into()),
             _ => mismatch(),
@@ -437,29 +449,4 @@ fn is_name(text: &str) -> bool {
     let is_valid_start = text.starts_with(|c: char| c.is_ascii_alphanumeric());
     let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     is_valid_start && text.len() <= 64 && text.chars().all(is_valid)
-}
-
-fn read_items(of: &FieldType, items: &[Node], path: &str, sink: &mut Sink) -> Option<Json> {
-    let item = |(i, item)| of.read(item, &format!("{path}[{i}]"), sink);
-    let read: Vec<_> = items.iter().enumerate().map(item).collect(); // first all, so that every problem is reported
-    read.into_iter().collect()
-}
-
-fn read_record(
-    fields: &[(&str, FieldType)],
-    node: &Node,
-    path: &str,
-    sink: &mut Sink,
-) -> Option<Json> {
-    let read = node.entries().iter().map(|entry| {
-        let path = format!("{path}.{}", entry.key);
-        let Some((_, ty)) = fields.iter().find(|(key, _)| *key == entry.key) else {
-            let hint = hint(&entry.key, fields.iter().map(|field| field.0));
-            sink.push(entry.at, path, format!("unknown key{hint}"));
-            return None;
-        };
-        Some((entry.key.clone(), ty.read(&entry.value, &path, sink)?))
-    });
-    let read: Vec<_> = read.collect(); // first all, so that every problem is reported
-    read.into_iter().collect()
 }

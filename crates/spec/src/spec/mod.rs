@@ -10,11 +10,13 @@ mod confirm;
 mod continued;
 mod data;
 mod defaults;
+mod deployment;
 mod edit;
 mod external;
 mod field;
 mod field_type;
 mod fields;
+mod file;
 mod fixed;
 mod layers;
 mod limits;
@@ -64,7 +66,11 @@ pub use data::{
     Augment, ColumnKind, DELIMITERS, DataSpec, ImageColumn, Missing, Reading, Shuffle, TextColumn,
 };
 pub use defaults::{MODEL_PARAMETERS, metrics};
+pub use deployment::{
+    AlertAddress, DEPLOYMENT_TAG, DeploymentSpec, Monitor, OnDrift, StoredDeploymentSpec,
+};
 pub use edit::Edit;
+pub use file::{BrokenRule, FileKind, check_file};
 pub use limits::{Limits, SearchLimit};
 pub use locate::place;
 pub(crate) use models::{Layer, ModelInput};

@@ -49,8 +49,8 @@ impl Problem {
         }
         let mut out = format!("{file}:{}:{}: {subject}\n", self.line, self.column);
         let found = text.lines().nth(self.line as usize - 1);
-        let Some(source) = found.filter(|source| source.chars().count() <= SOURCE_COLUMNS_MAX)
-        else {
+        let found = found.filter(|source| source.chars().count() <= SOURCE_COLUMNS_MAX);
+        let Some(source) = found.filter(|source| !may_have_secret(source)) else {
             return out;
         };
         let number = self.line.to_string();
@@ -68,6 +68,12 @@ impl Problem {
         out.push_str(&format!("  {} | {indent}^\n", " ".repeat(number.len())));
         out
     }
+}
+
+/// Whether a text has an address with a user or a query, which may contain a password or a key.
+pub(super) fn may_have_secret(text: &str) -> bool {
+    let address = text.split_once("://");
+    address.is_some_and(|(_, rest)| rest.contains(['@', '?']))
 }
 
 /// A key without control characters.

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::check;
 use super::field::{self, Field};
 use super::field_type::FieldType;
+use super::fields::SWEEP;
 
 const HEAD: &str = "# Settings
 
@@ -206,7 +207,7 @@ fn page() -> String {
     let (examples, other_kinds) = (examples(), examples_of_other_kinds());
     let top = |field: &Field| {
         let top = field.path.split('.').next().unwrap_or_default();
-        if field::is_group(top) { top } else { "" }
+        if SWEEP.is_group(top) { top } else { "" }
     };
     // `False` stands for a setting without an effect.
     let is_listed = |field: &&Field| !matches!(field.ty, FieldType::Unsupported | FieldType::False);

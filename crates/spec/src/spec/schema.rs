@@ -2,29 +2,38 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use super::field::{self, Field};
+use super::FileKind;
+use super::field::{self, Field, Table};
 use super::field_type::FieldType;
 use super::tree::TEXT_BYTES_MAX;
 
-/// The JSON schema (draft 2020-12) for a kind of spec; `None` for an unknown kind.
+/// The JSON schema (draft 2020-12) for a kind of file.
 ///
 /// It describes keys, types and ranges, and what each kind of trial requires. Other rules between fields are only checked by `check`.
-pub fn json_schema(kind: &str) -> Option<Json> {
-    if kind != "sweep" {
-        return None;
-    }
-    let mut schema = group_json("");
-    let head = json!({
-        "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "title": "bonfire sweep",
-        "description": format!("a sweep of trials, or a single trial without search; at most {TEXT_BYTES_MAX} bytes"),
-    });
-    if let (Json::Object(schema), Json::Object(head)) = (&mut schema, head) {
-        for (key, value) in head.into_iter().chain(trial_rules()) {
-            schema.insert(key, value);
+pub fn json_schema(kind: FileKind) -> Json {
+    let mut schema = group_json(kind.table(), "");
+    let what = match kind {
+        FileKind::Dataset => "a dataset and the source of its rows",
+        FileKind::FeatureView => "features by entity and time",
+        FileKind::Sweep => "a sweep of trials, or a single trial without search",
+        FileKind::Deployment => "a registered model that the fleet serves",
+    };
+    schema["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
+    schema["title"] = json!(format!("bonfire {}", kind.name()));
+    schema["description"] = json!(format!("{what}; at most {TEXT_BYTES_MAX} bytes"));
+    match kind {
+        FileKind::Sweep => {
+            for (key, value) in trial_rules() {
+                schema[key] = value;
+            }
         }
+        FileKind::Dataset => schema["allOf"] = json!([{ "required": ["source"] }]),
+        FileKind::FeatureView => {
+            schema["anyOf"] = json!([{ "required": ["sql"] }, { "required": ["dataset"] }]);
+        }
+        FileKind::Deployment => {}
     }
-    Some(schema)
+    schema
 }
 
 /// Rules that depend on who runs the trials: external clients, commands or built-in models.
@@ -60,16 +69,17 @@ fn names_pattern() -> String {
     format!("^(({names})(\\[[0-9]+\\])?|model\\.options\\..+)$")
 }
 
-fn group_json(group: &str) -> Json {
+fn group_json(table: Table, group: &str) -> Json {
     let mut properties = Map::new();
     let mut required = Vec::new();
-    for key in field::keys_of(group) {
+    for key in table.keys_of(group) {
         let path = field::join(group, key);
-        let fields: Vec<&Field> = field::at(&path)
+        let fields: Vec<&Field> = table
+            .at(&path)
             .filter(|field| !matches!(field.ty, FieldType::Unsupported))
             .collect();
         let value = match fields.as_slice() {
-            [] if field::is_group(&path) => group_json(&path),
+            [] if table.is_group(&path) => group_json(table, &path),
             [] => continue,
             [only] => field_json(only),
             several => {
@@ -98,6 +108,9 @@ fn group_json(group: &str) -> Json {
 
 fn field_json(field: &Field) -> Json {
     let mut schema = type_json(&field.ty);
+    if field.nullable {
+        schema = json!({ "anyOf": [schema, { "type": "null" }] });
+    }
     let doc = match field.kinds {
         [] => field.doc.to_owned(),
         kinds => format!("{} ({})", field.doc, kinds.join(", ")),
@@ -175,19 +188,39 @@ fn type_json(ty: &FieldType) -> Json {
             });
             json!({ "anyOf": [one, both] })
         }
-        FieldType::Record(fields) => {
-            let properties = fields.iter();
-            let properties = properties.map(|(key, ty)| ((*key).to_owned(), type_json(ty)));
-            json!({
-                "type": "object",
-                "properties": properties.collect::<Map<_, _>>(),
-                "additionalProperties": false,
-            })
+        FieldType::Record(fields) => record_json(fields),
+        FieldType::Required(inner) => type_json(inner),
+        FieldType::OneKeyOf(fields) => {
+            let mut schema = record_json(fields);
+            schema["minProperties"] = json!(1);
+            schema["maxProperties"] = json!(1);
+            schema
+        }
+        FieldType::ScalarOrMap { scalar, map } => {
+            json!({ "anyOf": [type_json(scalar), type_json(map)] })
         }
         FieldType::False => json!({ "const": false }),
         FieldType::Parameters => parameters_json(),
         FieldType::Unsupported => json!(false),
     }
+}
+
+fn record_json(fields: &[(&str, FieldType)]) -> Json {
+    let properties = fields.iter();
+    let properties = properties.map(|(key, ty)| ((*key).to_owned(), type_json(ty)));
+    let mut schema = json!({
+        "type": "object",
+        "properties": properties.collect::<Map<_, _>>(),
+        "additionalProperties": false,
+    });
+    let required = fields
+        .iter()
+        .filter(|(_, ty)| matches!(ty, FieldType::Required(_)));
+    let required: Vec<&str> = required.map(|(key, _)| *key).collect();
+    if !required.is_empty() {
+        schema["required"] = json!(required);
+    }
+    schema
 }
 
 /// The schema for a value of any parameter.
@@ -244,14 +277,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Paths of the leaves: everything except the maps with fixed keys that are no field themselves.
-    fn leaves(schema: &Json, path: &str, found: &mut BTreeSet<String>) {
-        let is_group = field::at(path).next().is_none();
+    fn leaves(table: Table, schema: &Json, path: &str, found: &mut BTreeSet<String>) {
+        let is_group = table.at(path).next().is_none();
         match schema["properties"].as_object().filter(|_| is_group) {
             Some(properties) => {
                 assert_eq!(schema["additionalProperties"], json!(false), "{path}");
                 for (key, inner) in properties {
                     let path = field::join(path, key);
-                    leaves(inner, &path, found);
+                    leaves(table, inner, &path, found);
                 }
             }
             None => drop(found.insert(path.to_owned())),
@@ -260,18 +293,22 @@ mod tests {
 
     #[test]
     fn the_schema_has_exactly_the_supported_fields() {
-        let mut found = BTreeSet::new();
-        leaves(&json_schema("sweep").unwrap(), "", &mut found);
-        let supported: BTreeSet<String> = field::all()
-            .filter(|field| !matches!(field.ty, FieldType::Unsupported))
-            .map(|field| field.path.to_owned())
-            .collect();
-        assert_eq!(found, supported);
+        for kind in FileKind::ALL {
+            let mut found = BTreeSet::new();
+            leaves(kind.table(), &json_schema(kind), "", &mut found);
+            let supported: BTreeSet<String> = kind
+                .table()
+                .all()
+                .filter(|field| !matches!(field.ty, FieldType::Unsupported))
+                .map(|field| field.path.to_owned())
+                .collect();
+            assert_eq!(found, supported);
+        }
     }
 
     #[test]
     fn fields_have_types_ranges_and_descriptions() {
-        let schema = json_schema("sweep").unwrap();
+        let schema = json_schema(FileKind::Sweep);
         assert_eq!(schema["required"], json!(["kind", "version", "name"]));
         assert_eq!(schema["else"]["else"]["required"], json!(["model"]));
         let lr = &schema["properties"]["optimizer"]["properties"]["lr"];
@@ -280,6 +317,5 @@ mod tests {
         let hidden = &schema["properties"]["model"]["properties"]["hidden"]["anyOf"];
         assert_eq!(hidden[0]["type"], json!("array"));
         assert_eq!(hidden[1]["type"], json!("integer"));
-        assert_eq!(json_schema("dataset"), None);
     }
 }

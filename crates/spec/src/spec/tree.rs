@@ -1,12 +1,15 @@
 //! Parses a spec into a tree of nodes with positions. Knows YAML, but no fields.
 //!
 //! Supports the necessary part of YAML 1.2: one document, no tags, directives or merge keys. JSON is also valid YAML.
+//! [`Syntax::Lenient`] accepts more.
+
+mod lenient;
 
 use std::collections::BTreeMap;
 
 use serde_saphyr::granit_parser::{Event, Options, Parser, ScalarStyle, Span};
 
-use super::problem::{Pos, Problem};
+use super::problem::{Pos, Problem, may_have_secret};
 
 /// Maximum size of a spec.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -14,6 +17,18 @@ pub const TEXT_BYTES_MAX: usize = 1 << 20;
 pub const DEPTH_MAX: usize = 32;
 /// Maximum number of nodes, after expanding aliases.
 pub const NODES_MAX: usize = 100_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Syntax {
+    /// That of sweeps.
+    #[default]
+    Strict,
+    /// That of the other kinds of file, with directives, tags, merge keys, and the scalars of YAML 1.1.
+    Lenient {
+        /// Whether a tag stands for a key: `!key value` is then `{ key: value }`.
+        is_key: fn(&str) -> bool,
+    },
+}
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Node {
@@ -78,6 +93,10 @@ impl Node {
         at
     }
 
+    pub(super) fn is_null(&self) -> bool {
+        matches!(self.content, Content::Scalar(Scalar::Null, _))
+    }
+
     /// Describes the node in a message.
     pub(super) fn describe(&self) -> String {
         match &self.content {
@@ -97,7 +116,10 @@ impl Scalar {
             Scalar::Int(value) => value.to_string(),
             Scalar::Real(value) => format!("{value:?}"),
             Scalar::Text(value) => {
-                let short: String = value.chars().take(40).collect();
+                let mut short: String = value.chars().take(40).collect();
+                if let Some(at) = short.find("://").filter(|_| may_have_secret(value)) {
+                    short.truncate(at + "://".len());
+                }
                 let more = if short.len() < value.len() { "..." } else { "" };
                 format!("{:?}", format!("{short}{more}"))
             }
@@ -155,6 +177,12 @@ impl Scalar {
 /// # Errors
 /// Syntax errors with their positions, and all duplicate keys.
 pub(super) fn parse(text: &[u8]) -> Result<Node, Vec<Problem>> {
+    parse_with(Syntax::Strict, text)
+}
+
+/// # Errors
+/// As [`parse`].
+pub(super) fn parse_with(syntax: Syntax, text: &[u8]) -> Result<Node, Vec<Problem>> {
     let start = Pos { line: 1, column: 1 };
     let fail = |at, message: String| Err(vec![Problem::new(at, "", message)]);
     if text.len() > TEXT_BYTES_MAX {
@@ -179,13 +207,19 @@ pub(super) fn parse(text: &[u8]) -> Result<Node, Vec<Problem>> {
             "a NUL byte: this is not a text file".into(),
         );
     }
-    let mut builder = Builder::default();
+    let mut builder = Builder {
+        syntax,
+        ..Builder::default()
+    };
     let mut options = Options::default();
-    options.disallow_directives = true;
+    options.disallow_directives = matches!(syntax, Syntax::Strict);
     options.set_emit_comments(false);
     for event in Parser::new_from_str_with_options(text, options) {
         let done = match event {
-            Ok((event, span)) => builder.add(event, span),
+            Ok((event, span)) => match syntax {
+                Syntax::Strict => builder.add(event, span),
+                Syntax::Lenient { is_key } => builder.add_leniently(event, span, is_key),
+            },
             Err(error) => {
                 let mark = error.marker();
                 let at = position(mark.line(), mark.col());
@@ -224,6 +258,8 @@ struct Unfinished {
     anchor: usize,
     nodes_before: usize,
     content: PartialContent,
+    /// The key for which its tag stands.
+    key: Option<String>,
 }
 
 enum PartialContent {
@@ -234,6 +270,7 @@ enum PartialContent {
 
 #[derive(Default)]
 struct Builder {
+    syntax: Syntax,
     /// From the outermost to the innermost.
     unfinished: Vec<Unfinished>,
     root: Option<Node>,
@@ -315,6 +352,7 @@ impl Builder {
             anchor,
             nodes_before,
             content,
+            key: None,
         });
         Ok(())
     }
@@ -325,15 +363,23 @@ impl Builder {
             anchor,
             nodes_before,
             content,
+            key,
         }) = self.unfinished.pop()
         else {
             return Ok(());
         };
         let content = match content {
             PartialContent::List(items) => Content::List(items),
-            PartialContent::Map(entries, _) => Content::Map(entries),
+            PartialContent::Map(entries, _) => match self.syntax {
+                Syntax::Strict => Content::Map(entries),
+                Syntax::Lenient { .. } => Content::Map(lenient::merge(entries)),
+            },
         };
-        self.finish(Node { at, content }, anchor, self.nodes - nodes_before)
+        self.finish(
+            Node { at, content }.below(key),
+            anchor,
+            self.nodes - nodes_before,
+        )
     }
 
     /// Adds a complete node to its parent.

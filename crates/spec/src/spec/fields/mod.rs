@@ -1,4 +1,4 @@
-//! The tables of fields, with a file for each part of a spec.
+//! The tables of fields, with a file for each part of a sweep, and for each other kind of file.
 
 /// Two functions that read and write a setting in a spec:
 ///
@@ -33,6 +33,9 @@ macro_rules! accessors {
 }
 
 mod data;
+mod dataset;
+mod deployment;
+mod feature_view;
 mod model;
 mod program;
 mod scheduler;
@@ -40,10 +43,10 @@ mod search;
 mod top;
 mod train;
 
-use super::field::Field;
+use super::field::Table;
 
 /// In the order in which they are documented.
-pub(super) const TABLES: [&[Field]; 12] = [
+pub(super) const SWEEP: Table = Table(&[
     top::HEAD,
     program::FIELDS,
     data::FIELDS,
@@ -55,7 +58,13 @@ pub(super) const TABLES: [&[Field]; 12] = [
     search::FIELDS,
     scheduler::FIELDS,
     search::REST,
+    top::RESOURCES,
     top::TAIL,
-];
+]);
 
+pub(super) const DATASET: Table = Table(&[dataset::FIELDS]);
+pub(super) const FEATURE_VIEW: Table = Table(&[feature_view::FIELDS]);
+pub(super) const DEPLOYMENT: Table = Table(&[deployment::FIELDS, top::RESOURCES]);
+
+pub(super) use dataset::PAGES;
 pub(super) use model::OPTIONS;

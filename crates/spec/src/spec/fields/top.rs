@@ -48,7 +48,7 @@ pub(in super::super) const TASK: &[Field] = &[Field::new(
     accessors!(task),
 )];
 
-pub(in super::super) const TAIL: &[Field] = &[
+pub(in super::super) const RESOURCES: &[Field] = &[
     Field::new(
         "resources.slots",
         FieldType::int(1, 1_024),
@@ -114,6 +114,9 @@ pub(in super::super) const TAIL: &[Field] = &[
         "labels that a worker must have to run the trials",
         accessors!(resources.labels),
     ),
+];
+
+pub(in super::super) const TAIL: &[Field] = &[
     Field::new(
         "limits.time",
         FieldType::Or("none", &FieldType::Duration { min_ms: 1_000 }),

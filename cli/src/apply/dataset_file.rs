@@ -1,0 +1,96 @@
+//! The file that describes a dataset.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bonfire_domain::spec::{BrokenRule, Reading};
+use serde::{Deserialize, Serialize};
+
+use crate::dataset::source::{self, Remote};
+use crate::dataset::{Check, DatasetSource, QUARANTINE_MAX, name};
+use crate::output::errors::Failure;
+
+/// `kind: dataset`. The table of its fields in `crates/spec` says what they mean.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct DatasetFile {
+    kind: String,
+    version: Option<u16>,
+    pub name: String,
+    source: Remote,
+    incremental: bool,
+    types: BTreeMap<String, String>,
+    schema: BTreeMap<String, String>,
+    key: Vec<String>,
+    checks: Vec<Check>,
+    quarantine_max: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable_max: Option<f64>,
+    evolve: Option<bool>,
+}
+
+impl DatasetFile {
+    /// What is read, and how. Paths are relative to the folder of `file`.
+    pub fn source(&self, file: &Path) -> DatasetSource {
+        let mut remote = self.source.clone();
+        remote.incremental |= self.incremental;
+        let folder = file.parent().unwrap_or(Path::new(""));
+        if !remote.url.is_empty() {
+            remote.url = source::absolute(&remote.url, folder);
+        }
+        let folder = std::fs::canonicalize(folder.join(".")).ok();
+        DatasetSource {
+            folder: folder.filter(|_| !remote.command.is_empty()),
+            may_run: true,
+            remote,
+            types: self.types.clone(),
+            reading: Reading::default(),
+            schema: self.schema.clone(),
+            key: self.key.clone(),
+            checks: self.checks.clone(),
+            quarantine_max: self.quarantine_max,
+            unreadable_max: self.unreadable_max,
+            evolve: self.evolve,
+            states: Vec::new(),
+        }
+    }
+
+    /// The settings that do not go together.
+    pub fn broken_rules(&self, file: &Path) -> Vec<BrokenRule> {
+        let source = self.source(file);
+        let mut broken = Vec::from_iter(name::broken_rule(&self.name));
+        for (path, failure) in source.remote.problems() {
+            let path = match path {
+                "source.incremental" if self.incremental => "incremental",
+                path => path,
+            };
+            let rule = BrokenRule::at(path, message(failure));
+            broken.push(rule.caused_by(&[path, "source.url", "source.command"]));
+        }
+        if let Err(failure) = source.check_key() {
+            let rule = BrokenRule::at("source.cursor", message(failure));
+            broken.push(rule.caused_by(&["source.cursor", "key"]));
+        }
+        broken
+    }
+
+    /// The file with all defaults, and without the password in its address.
+    pub fn resolved(mut self) -> DatasetFile {
+        // Only an escaped password can be removed. Paths stay relative.
+        if self.source.url.contains("://") && !self.source.url.starts_with("sqlite:") {
+            self.source.url = source::absolute(&self.source.url, Path::new(""));
+        }
+        self.source = self.source.without_password();
+        self.version.get_or_insert(1);
+        self.quarantine_max.get_or_insert(QUARANTINE_MAX);
+        self.evolve.get_or_insert(true);
+        self
+    }
+}
+
+fn message(failure: Failure) -> String {
+    match failure.hint {
+        Some(hint) => format!("{}; {hint}", failure.text),
+        None => failure.text,
+    }
+}

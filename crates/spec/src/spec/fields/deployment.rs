@@ -1,0 +1,74 @@
+//! Fields of `kind: deployment`, except for `resources`, which are those of a sweep.
+
+use super::super::deployment::REPLICAS_MAX;
+use super::super::field::Field;
+use super::super::field_type::FieldType;
+
+pub(super) const FIELDS: &[Field] = &[
+    Field::plain(
+        "kind",
+        FieldType::choice(&["deployment"]),
+        "type of this file",
+    )
+    .required(),
+    Field::plain("version", FieldType::int(1, 1), "version of the schema"),
+    Field::plain(
+        "name",
+        FieldType::Text,
+        "name of the deployment: at most 40 letters, digits and -_.",
+    )
+    .required(),
+    Field::plain(
+        "model",
+        FieldType::Text,
+        "the registered model: NAME, NAME@ALIAS or NAME@VERSION",
+    )
+    .required(),
+    Field::plain(
+        "replicas",
+        FieldType::int(0, REPLICAS_MAX as i64),
+        "number of servers; default: 1. 0 keeps only the monitoring, for servers that you run yourself",
+    ),
+    Field::plain(
+        "env",
+        FieldType::Map {
+            of: &FieldType::AnyScalarAsText,
+        },
+        "environment variables of the servers",
+    ),
+    Field::plain(
+        "monitor.drift",
+        FieldType::above(0.0, f64::MAX),
+        "send an alert if the population stability index of a column is above this; 0.2 is usual",
+    )
+    .nullable(),
+    Field::plain(
+        "monitor.accuracy",
+        FieldType::real(0.0, 1.0),
+        "send an alert if the accuracy is below this",
+    )
+    .nullable(),
+    Field::plain(
+        "monitor.notify.url",
+        FieldType::Text,
+        "URL to which the coordinator sends alerts",
+    )
+    .required(),
+    Field::plain(
+        "monitor.notify.secret",
+        FieldType::Text,
+        "name of an environment variable of the coordinator, which contains the key for signing the alerts",
+    ),
+    Field::plain(
+        "monitor.on_drift.run",
+        FieldType::Text,
+        "spec of the sweep that trains a new version after an alert, relative to this file",
+    )
+    .required(),
+    Field::plain(
+        "monitor.on_drift.at_most",
+        FieldType::choice(&["1 per hour", "1 per day", "1 per week"]),
+        "how often an alert may start that sweep; default: 1 per day",
+    )
+    .nullable(),
+];
