@@ -5,22 +5,21 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bonfire_pinning::Pinned;
 use http::Uri;
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use rustls::crypto::ring;
+use rustls::pki_types::ServerName;
+use rustls::{CertificateError, ClientConfig, Error};
 use tokio::net::TcpStream;
 use tower::util::BoxCloneSyncService;
 use tower::{BoxError, ServiceExt};
 
 use crate::Token;
+
+pub use bonfire_pinning::fingerprint;
 
 /// The host name in the certificates of all coordinators.
 pub const SERVER_NAME: &str = "coordinator.bonfire.internal";
@@ -28,71 +27,6 @@ pub const SERVER_NAME: &str = "coordinator.bonfire.internal";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Additional time for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// SHA-256 of a certificate in hexadecimal digits.
-pub fn fingerprint(certificate: &[u8]) -> String {
-    let digest = ::ring::digest::digest(&::ring::digest::SHA256, certificate);
-    bonfire_domain::hex(digest.as_ref())
-}
-
-/// Accepts certificates that are signed by the fleet's certificate authority.
-#[derive(Debug)]
-struct FleetVerifier {
-    /// Fingerprint of the authority.
-    authority: String,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for FleetVerifier {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let is_authority = |issuer: &&CertificateDer<'_>| fingerprint(issuer) == self.authority;
-        let authority = chain.iter().find(is_authority);
-        let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.clone().into_owned())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(
-            Arc::new(roots),
-            Arc::clone(&self.provider),
-        );
-        let verifier = verifier
-            .build()
-            .map_err(|e| Error::General(e.to_string()))?;
-        verifier.verify_server_cert(certificate, &[], name, ocsp, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
-}
 
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 
@@ -117,10 +51,7 @@ pub(crate) fn connector(token: &Token, protocol: &str) -> Result<Connector, Erro
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
     let provider = Arc::new(ring::default_provider());
-    let verifier = FleetVerifier {
-        authority: token.authority().unwrap_or_default().to_owned(),
-        provider: Arc::clone(&provider),
-    };
+    let verifier = Pinned::authority(token.authority().unwrap_or_default());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustls::Connection;
 
-use crate::identity::{Identity, Member, fingerprint};
+use crate::identity::{Identity, Member};
 use crate::shared_memory::{Location, SharedMemory};
 use crate::stream::Stream;
 
@@ -55,7 +55,7 @@ pub(crate) fn accept(
     let other_rank = std::str::from_utf8(&received[64..72]).map_err(io::Error::other)?;
     let other_rank = usize::from_str_radix(other_rank, 16).map_err(io::Error::other)?;
     let other = members.get(other_rank).ok_or_else(refused)?;
-    let certified_key = stream.certificate().map(fingerprint);
+    let certified_key = stream.certificate().map(bonfire_pinning::fingerprint);
     let is_expected = other_rank > rank
         && hello(identity.key(), other_rank, &other.key, members).as_bytes() == received
         && certified_key.is_none_or(|certified| certified == other.key);

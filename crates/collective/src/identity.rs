@@ -4,17 +4,11 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use bonfire_pinning::{Pinned, fingerprint};
 use ring::rand::{SecureRandom, SystemRandom};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{
-    CryptoProvider, ring as provider, verify_tls12_signature, verify_tls13_signature,
-};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, DistinguishedName,
-    Error, ServerConfig, ServerConnection, SignatureScheme,
-};
+use rustls::crypto::ring as provider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, Error, ServerConfig, ServerConnection};
 
 /// The name does not matter, because certificates are identified by their fingerprint.
 const NAME: &str = "member.bonfire.internal";
@@ -91,7 +85,7 @@ impl Identity {
         let config = ClientConfig::builder_with_provider(Arc::new(provider::default_provider()))
             .with_safe_default_protocol_versions()?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(PinnedCertificates::new([key])))
+            .with_custom_certificate_verifier(Arc::new(Pinned::certificates([key])))
             .with_client_auth_cert(vec![certificate.clone()], private_key.clone_key())?;
         let name = ServerName::try_from(NAME).map_err(|e| Error::General(e.to_string()))?;
         ClientConnection::new(Arc::new(config), name).map(Some)
@@ -102,7 +96,7 @@ impl Identity {
         let Some((certificate, private_key)) = &self.certificate else {
             return Ok(None);
         };
-        let pinned = PinnedCertificates::new(members.iter().map(|member| member.key.as_str()));
+        let pinned = Pinned::certificates(members.iter().map(|member| member.key.as_str()));
         let config = ServerConfig::builder_with_provider(Arc::new(provider::default_provider()))
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(Arc::new(pinned))
@@ -111,111 +105,6 @@ impl Identity {
     }
 }
 
-/// SHA-256 in hexadecimal digits.
-pub(crate) fn fingerprint(certificate: &[u8]) -> String {
-    hex(ring::digest::digest(&ring::digest::SHA256, certificate).as_ref())
-}
-
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Accepts only certificates with these fingerprints, whoever has signed them.
-#[derive(Debug)]
-struct PinnedCertificates {
-    fingerprints: Vec<String>,
-    provider: CryptoProvider,
-}
-
-impl PinnedCertificates {
-    fn new<'a>(fingerprints: impl IntoIterator<Item = &'a str>) -> PinnedCertificates {
-        PinnedCertificates {
-            fingerprints: fingerprints.into_iter().map(str::to_owned).collect(),
-            provider: provider::default_provider(),
-        }
-    }
-
-    fn check(&self, certificate: &[u8]) -> Result<(), Error> {
-        match self.fingerprints.contains(&fingerprint(certificate)) {
-            true => Ok(()),
-            false => Err(CertificateError::UnknownIssuer.into()),
-        }
-    }
-}
-
-impl ServerCertVerifier for PinnedCertificates {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        _chain: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        self.check(certificate)
-            .map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        algorithms.supported_schemes()
-    }
-}
-
-impl ClientCertVerifier for PinnedCertificates {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        _chain: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.check(certificate)
-            .map(|()| ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls12_signature(self, message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls13_signature(self, message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ServerCertVerifier::supported_verify_schemes(self)
-    }
 }

@@ -13,10 +13,11 @@ const EDGES: &[(&str, &[&str])] = &[
         &["bonfire-domain", "bonfire-search", "bonfire-consensus"],
     ),
     ("bonfire-consensus", &[]),
-    ("bonfire-proto", &["bonfire-domain"]),
+    ("bonfire-pinning", &[]),
+    ("bonfire-proto", &["bonfire-domain", "bonfire-pinning"]),
     ("bonfire-store", &["bonfire-domain"]),
     ("bonfire-data", &["bonfire-spec", "bonfire-store"]),
-    ("bonfire-collective", &[]),
+    ("bonfire-collective", &["bonfire-pinning"]),
     ("bonfire-records", &["bonfire-spec"]),
     // The engine uses the summation tree of `collective` for groups of one.
     ("bonfire-engine", &["bonfire-spec", "bonfire-collective"]),

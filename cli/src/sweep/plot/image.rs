@@ -1,12 +1,7 @@
 //! Writes charts as SVG and PNG.
-//!
-//! Source of the PNG format: <https://www.w3.org/TR/png-3/>.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 
-use flate2::write::ZlibEncoder;
-use flate2::{Compression, Crc};
 use font8x8::UnicodeFonts;
 
 use super::{Chart, segments, ticks};
@@ -216,7 +211,7 @@ impl Canvas for Pixels {
 
 /// # Errors
 /// The image cannot be compressed.
-pub fn png(chart: &Chart) -> io::Result<Vec<u8>> {
+pub fn png(chart: &Chart) -> Result<Vec<u8>, png::EncodingError> {
     let (width, height) = ((WIDTH * SCALE) as usize, (HEIGHT * SCALE) as usize);
     let mut pixels = Pixels {
         width,
@@ -224,28 +219,11 @@ pub fn png(chart: &Chart) -> io::Result<Vec<u8>> {
         bytes: vec![255; 3 * width * height],
     };
     draw(chart, &mut pixels);
-    // Each row starts with its filter type: none.
-    let mut rows = ZlibEncoder::new(Vec::new(), Compression::default());
-    for row in pixels.bytes.chunks(3 * width) {
-        rows.write_all(&[0])?;
-        rows.write_all(row)?;
-    }
-    let size = [width as u32, height as u32].map(u32::to_be_bytes).concat();
-    // Eight bits each for red, green and blue.
-    let header = [&size[..], &[8, 2, 0, 0, 0]].concat();
-    let mut out = b"\x89PNG\r\n\x1a\n".to_vec();
-    for (name, content) in [
-        (b"IHDR", header),
-        (b"IDAT", rows.finish()?),
-        (b"IEND", vec![]),
-    ] {
-        let mut checksum = Crc::new();
-        checksum.update(name);
-        checksum.update(&content);
-        out.extend((content.len() as u32).to_be_bytes());
-        out.extend(name);
-        out.extend(content);
-        out.extend(checksum.sum().to_be_bytes());
-    }
+    let mut out = Vec::new();
+    let mut encoder = png::Encoder::new(&mut out, width as u32, height as u32);
+    encoder.set_color(png::ColorType::Rgb);
+    let mut writer = encoder.write_header()?;
+    writer.write_image_data(&pixels.bytes)?;
+    writer.finish()?;
     Ok(out)
 }

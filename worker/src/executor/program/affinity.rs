@@ -6,8 +6,13 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use bonfire_domain::Digest;
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 
 use crate::machine;
+
+/// For the kernel, 0 is the thread that calls.
+const CALLER: Pid = Pid::from_raw(0);
 
 /// Claimed cores. Each claim is a socket with an abstract name, which the kernel frees even if this process is killed.
 #[derive(Debug, Default)]
@@ -53,15 +58,16 @@ impl Cores {
         if self.0.is_empty() {
             return;
         }
-        // SAFETY: zeros are an empty set, and the numbers come from another set. The closure only makes a system call.
+        let mut set = CpuSet::new();
+        for (core, _) in &self.0 {
+            // Cannot fail, since the numbers come from another set.
+            let _ = set.set(*core);
+        }
+        // SAFETY: the closure only makes a system call.
         unsafe {
-            let mut set: libc::cpu_set_t = std::mem::zeroed();
-            for (core, _) in &self.0 {
-                libc::CPU_SET(*core, &mut set);
-            }
             command.pre_exec(move || {
                 // If this fails, the program may use all cores.
-                libc::sched_setaffinity(0, size_of_val(&set), &set);
+                let _ = sched_setaffinity(CALLER, &set);
                 Ok(())
             });
         }
@@ -69,15 +75,10 @@ impl Cores {
 }
 
 /// The cores on which this process may run; none if they are not known.
-#[allow(unsafe_code)]
 fn allowed_cores() -> Vec<usize> {
-    // SAFETY: zeros are an empty set, the call writes at most its size, and all numbers are below its capacity.
-    unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        libc::sched_getaffinity(0, size_of_val(&set), &mut set);
-        let cores = 0..size_of_val(&set) * 8;
-        cores.filter(|core| libc::CPU_ISSET(*core, &set)).collect()
-    }
+    let set = sched_getaffinity(CALLER).unwrap_or_default();
+    let cores = 0..CpuSet::count();
+    cores.filter(|core| set.is_set(*core) == Ok(true)).collect()
 }
 
 #[cfg(test)]
