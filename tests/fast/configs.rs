@@ -55,6 +55,27 @@ fn the_specs_of_examples_load() {
 }
 
 #[test]
+fn the_sweeps_in_the_manual_load() {
+    let mut count = 0;
+    for path in files(&root().join("docs"), "md") {
+        let page = std::fs::read_to_string(&path).unwrap();
+        let blocks = page
+            .split("```yaml\n")
+            .filter_map(|rest| rest.split("```").next());
+        for text in blocks.filter(|text| text.starts_with("kind: sweep\n")) {
+            assert_eq!(
+                check(text.as_bytes(), &[]).err(),
+                None,
+                "{}",
+                path.display()
+            );
+            count += 1;
+        }
+    }
+    assert!(count > 0);
+}
+
+#[test]
 fn every_node_config_is_toml() {
     for path in configs("toml") {
         let text = std::fs::read_to_string(&path).unwrap();

@@ -33,14 +33,10 @@ pub(super) fn to_type(ty: &FieldType, node: &mut Node) {
         (
             FieldType::Bool | FieldType::Int { .. } | FieldType::Real { .. },
             Content::Scalar(scalar, raw),
-        ) => {
-            let has_no_limit = matches!(ty, FieldType::Real { max: f64::MAX, .. });
-            match Scalar::plain_leniently(raw.trim()) {
-                Scalar::Real(f64::INFINITY) if has_no_limit => *scalar = Scalar::Real(f64::MAX),
-                Scalar::Null | Scalar::Text(_) => {}
-                parsed => *scalar = parsed,
-            }
-        }
+        ) => match Scalar::plain_leniently(raw.trim()) {
+            Scalar::Null | Scalar::Text(_) => {}
+            parsed => *scalar = parsed,
+        },
         _ => {}
     }
 }
