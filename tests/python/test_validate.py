@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from fleet import BONFIRE
 from jsonschema import Draft202012Validator
+
+from fleet import BONFIRE
 
 ROOT = Path(__file__).parents[2]
 KINDS = ["dataset", "feature_view", "sweep", "deployment"]

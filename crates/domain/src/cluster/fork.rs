@@ -146,7 +146,7 @@ mod tests {
         values.extend([3, 4, 5, 8, 16, 128].map(Value::Int));
         values.extend([0.1, 0.25].map(Value::Real));
         values.extend([false, true].map(Value::Bool));
-        let schema = crate::spec::json_schema("sweep").unwrap();
+        let schema = crate::spec::json_schema(crate::spec::FileKind::Sweep);
         let names = &schema["else"]["else"]["properties"]["search"]["properties"]["parameters"]["propertyNames"];
         let names = names["pattern"].as_str().unwrap();
         let names = names
