@@ -173,7 +173,7 @@ async fn update(global: &Global, name: &str, all: bool, may_run: bool) -> Outcom
     }
     if stored.is_none() && newest_version(&link, name).await?.is_none() {
         let text = format!("no dataset is named {name}");
-        return Err(Failure::not_found(text).hint("see bonfire dataset list"));
+        return Err(Failure::not_found(text).hint_command("see bonfire dataset list"));
     }
     let Some(stored) = stored else {
         let text = format!("the source of the dataset {name} is not known");

@@ -126,13 +126,14 @@ async fn watch(link: &Link, new: &DeploymentSpec, mut document: Value) -> Result
         }
         if status.failures >= first.failures + FAILURES_MAX || changed.elapsed() > PROGRESS_TIMEOUT
         {
-            let logs = status
-                .next
-                .map(|trial| format!("; see bonfire trial logs {trial}"));
-            return Err(Failure::failed(text).context(name).hint(format!(
-                "the fleet keeps trying until you apply a corrected or earlier file, or delete the deployment{}",
-                logs.unwrap_or_default()
-            )));
+            let failure = Failure::failed(text).context(name);
+            let hint = "the fleet keeps trying until you apply a corrected or earlier file, or delete the deployment";
+            return Err(match status.next {
+                Some(trial) => {
+                    failure.hint_command(format!("{hint}; see bonfire trial logs {trial}"))
+                }
+                None => failure.hint(hint),
+            });
         }
         if text != shown {
             note(&text);

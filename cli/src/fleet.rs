@@ -141,7 +141,7 @@ async fn leave(global: &Global, address: &str) -> Outcome {
         }
         if began.elapsed() > LEAVE_MAX {
             let text = format!("{address} is still one of the coordinators");
-            return Err(Failure::failed(text).hint("see bonfire fleet status"));
+            return Err(Failure::failed(text).hint_command("see bonfire fleet status"));
         }
         tokio::time::sleep(LEAVE_PAUSE).await;
     }

@@ -76,7 +76,7 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
 pub async fn find(link: &Link, selector: &str) -> Result<SweepRow, Failure> {
     let found = documents::get(&link.fleet, &documents::summary_path(selector)).await;
     found.map_err(|failure| match failure.exit {
-        Exit::Invalid | Exit::NotFound => failure.hint("see bonfire sweep list"),
+        Exit::Invalid | Exit::NotFound => failure.hint_command("see bonfire sweep list"),
         _ => failure,
     })
 }

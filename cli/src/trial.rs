@@ -99,7 +99,7 @@ fn describe(document: &TrialDocument) -> String {
                 .map_or_else(|| "-".to_owned(), |d| d.chars().take(12).collect()),
         ),
     ];
-    let positive = document.spec["data"]["positive"].as_str();
+    let positive = document.outline().positive;
     facts.extend(positive.map(|class| ("positive class", text::visible(class))));
     if let Some(files) = &document.files {
         facts.push(("files", files.chars().take(12).collect()));

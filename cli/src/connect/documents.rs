@@ -108,7 +108,7 @@ pub fn trial_path(trial: &str) -> Result<String, Failure> {
     let error = SelectError::NotATrial {
         text: trial.to_owned(),
     };
-    Err(Failure::invalid(error.to_string()).hint("see bonfire trial list last"))
+    Err(Failure::invalid(error.to_string()).hint_command("see bonfire trial list last"))
 }
 
 /// Whether a text is `last` or `best`, which stand for trials of the newest sweep.
@@ -138,7 +138,8 @@ pub fn checkpoint_path(checkpoint: &str, best: bool) -> Result<String, Failure> 
             let error = SelectError::NotACheckpoint {
                 text: checkpoint.to_owned(),
             };
-            Err(Failure::invalid(error.to_string()).hint("see bonfire checkpoint list last"))
+            Err(Failure::invalid(error.to_string())
+                .hint_command("see bonfire checkpoint list last"))
         }
     }
 }
@@ -397,7 +398,7 @@ pub async fn version_manifest(
             "dataset {name} has no version {}",
             version.unwrap_or_default()
         ))
-        .hint(format!("see bonfire dataset show {name}"))
+        .hint_command(format!("see bonfire dataset show {name}"))
     })?;
     manifest(fleet, digest).await
 }

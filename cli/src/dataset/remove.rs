@@ -38,7 +38,9 @@ async fn delete(link: &Link, noun: &str, selector: &str) -> Result<Value, Failur
     let (api, path) = (link.api(), format!("/v1/{noun}s/{}", escape(selector)));
     let deleted = api.json(Method::DELETE, &path, Value::Null).await;
     deleted.map_err(|failure| match failure.exit {
-        Exit::NotFound => failure.hint(format!("write the complete name: see bonfire {noun} list")),
+        Exit::NotFound => {
+            failure.hint_command(format!("write the complete name: see bonfire {noun} list"))
+        }
         _ if failure.text.contains(" is used by ") => Failure::failed(failure.text)
             .hint("delete these first, or delete only versions that they do not use"),
         _ => failure,

@@ -93,7 +93,7 @@ fn token_failure(error: TokensError) -> Failure {
     match error {
         TokensError::NoFleet(_) => Failure::not_found(text)
             .hint("run this on the coordinator's machine, with its --data DIR"),
-        TokensError::Unknown(_) => Failure::not_found(text).hint("see bonfire token list"),
+        TokensError::Unknown(_) => Failure::not_found(text).hint_command("see bonfire token list"),
         TokensError::Taken(_) | TokensError::Name(_) => Failure::invalid(text),
         TokensError::Full | TokensError::Io { .. } => Failure::failed(text),
     }

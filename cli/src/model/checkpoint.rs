@@ -49,7 +49,7 @@ async fn show(global: &Global, checkpoint: &str, best: bool) -> Outcome {
     let mut with_contents = serde_json::to_value(&document).unwrap_or_default();
     with_contents["contents"] = json!(manifest);
     let trial = documents::trial(&link.fleet, &document.trial).await?;
-    let positive = trial.spec["data"]["positive"].as_str();
+    let positive = trial.outline().positive;
     print_result(&with_contents, || {
         describe(&document, manifest.as_ref(), positive)
     })
@@ -131,7 +131,7 @@ async fn delete(global: &Global, checkpoint: &str) -> Outcome {
         let failure = Failure::invalid(format!(
             "{checkpoint} is a trial, not one of its checkpoints"
         ));
-        return Err(failure.hint("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));
+        return Err(failure.hint_command("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));
     }
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::checkpoint(&link.fleet, checkpoint, false).await?;

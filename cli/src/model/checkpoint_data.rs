@@ -55,7 +55,7 @@ fn download_failure(error: ClientError, digest: Digest, trial: &str) -> Failure 
         )),
         error => Failure::from(error),
     };
-    failure.hint(format!(
+    failure.hint_command(format!(
         "use another checkpoint, since earlier ones may be undamaged: see bonfire checkpoint list {trial}"
     ))
 }

@@ -4,12 +4,11 @@ mod describe;
 
 use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart};
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::network::Network;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use bonfire_engine::pretrained;
 use safetensors::tensor::TensorView;
 use safetensors::{Dtype, SafeTensors};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::args::Global;
@@ -34,7 +33,7 @@ pub async fn read_pretrained(
     part: &CheckpointPart,
     trial: &TrialDocument,
 ) -> Result<Option<Vec<u8>>, Failure> {
-    let Ok(network) = Network::deserialize(&trial.spec["model"]["network"]) else {
+    let Some(network) = trial.outline().network else {
         return Ok(None);
     };
     let get = async |blob: BlobRef| {

@@ -32,6 +32,8 @@ pub struct Failure {
     pub text: String,
     /// What to do about it.
     pub hint: Option<String>,
+    /// Whether the hint ends with a command that lacks the flags for the fleet.
+    pub hint_needs_flags: bool,
     /// Lines before the error, such as the problems of a spec with their positions.
     pub details: String,
 }
@@ -42,6 +44,7 @@ impl Failure {
             exit,
             text: text.into(),
             hint: None,
+            hint_needs_flags: false,
             details: String::new(),
         }
     }
@@ -69,12 +72,18 @@ impl Failure {
         self
     }
 
-    /// If the hint ends with `see bonfire COMMAND`, adds flags to that command, so that it uses the same fleet.
+    /// Like [`Failure::hint`], for a hint that ends with a command. [`Failure::with_flags`] completes it.
+    #[must_use]
+    pub fn hint_command(mut self, hint: impl Into<String>) -> Failure {
+        self.hint_needs_flags |= self.hint.is_none();
+        self.hint(hint)
+    }
+
+    /// Adds flags to the command of [`Failure::hint_command`], so that it uses the same fleet.
     #[must_use]
     pub fn with_flags(mut self, flags: &str) -> Failure {
         if let Some(hint) = &mut self.hint
-            && hint.contains("see bonfire ")
-            && !hint.contains(flags)
+            && std::mem::take(&mut self.hint_needs_flags)
         {
             hint.push_str(flags);
         }
@@ -167,18 +176,17 @@ mod tests {
 
     #[test]
     fn commands_in_hints_name_the_fleet() {
-        let failure = |hint: &str| {
-            Failure::not_found("none")
-                .hint(hint)
-                .with_flags(" --data d")
-        };
+        let failure = || Failure::not_found("none");
+        let command = "run it, or see bonfire sweep list";
         check(
-            &failure("run it, or see bonfire sweep list"),
+            &failure().hint_command(command).with_flags(" --data d"),
             "error: none\n  next: run it, or see bonfire sweep list --data d",
         );
-        let said = "see bonfire sweep list --data d";
-        check(&failure(said), &format!("error: none\n  next: {said}"));
-        check(&failure("name one"), "error: none\n  next: name one");
+        let other = failure().hint("name one").hint_command(command);
+        check(
+            &other.with_flags(" --data d"),
+            "error: none\n  next: name one",
+        );
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The state of a sweep and its best trials, as text.
 
 use bonfire_domain::classes::with_class;
+use bonfire_domain::fault::EARLIER_LINES;
 use bonfire_domain::metric::TEST_PREFIX;
 use bonfire_domain::search::Goal;
 use bonfire_domain::view::SweepDocument;
@@ -14,8 +15,6 @@ const REASONS_MAX: usize = 3;
 /// Maximum length of such an error, and how much of its end is kept: it begins with what failed, and the last log lines say why.
 const REASON_CHARACTERS_MAX: usize = 300;
 const REASON_END: usize = 240;
-/// Separates the error of a program from the log lines before it.
-const EARLIER_LINES: &str = " (before that: ";
 
 /// Explains that the best trial is usable, although its state sounds like a failure.
 const PRUNED_WINNER: &str = "\n\"pruned\" means stopped early, not failed: the best trial can be used like a completed one.\n";

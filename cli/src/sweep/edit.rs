@@ -1,6 +1,5 @@
 //! `sweep edit`: changes settings of a sweep while it runs.
 
-use bonfire_domain::view::SweepDocument;
 use http::Method;
 use serde_json::{Map, Value, json};
 
@@ -30,10 +29,4 @@ pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
         true => format!("{name} already has these settings"),
         false => lines.join("\n"),
     })
-}
-
-/// Whether a sweep was edited, so that its file no longer describes it.
-pub fn was_edited(document: &SweepDocument) -> bool {
-    let mut history = document.history.iter();
-    history.any(|act| act.what.starts_with("changed "))
 }

@@ -49,6 +49,7 @@ async fn compute(link: &Link, selector: &str) -> Result<ImportanceResult, Failur
     };
     let result = result.map_err(|error| Failure::failed(error.to_string()))?;
     result.map_err(|error| {
+        let failure = Failure::failed(error.to_string()).context(&document.sweep);
         let hint = match &error {
             ImportanceError::TooFew { .. } => {
                 format!(
@@ -60,10 +61,9 @@ async fn compute(link: &Link, selector: &str) -> Result<ImportanceResult, Failur
                 "add search.parameters to the spec to search".to_owned()
             }
             ImportanceError::Constant { .. } | ImportanceError::Unexplained { .. } => {
-                format!("see bonfire sweep top {}", document.sweep)
+                return failure.hint_command(format!("see bonfire sweep top {}", document.sweep));
             }
         };
-        let failure = Failure::failed(error.to_string()).context(&document.sweep);
         failure.hint(hint)
     })
 }

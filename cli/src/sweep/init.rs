@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use bonfire_data::{ImportOptions, image_sets, peek};
-use bonfire_domain::draft::{Draft, NO_FEATURES, Table, draft};
+use bonfire_domain::draft::{Draft, DraftError, Table, draft};
 use bonfire_domain::spec::{Reading, check};
 use serde_json::json;
 
@@ -107,7 +107,7 @@ fn for_table(
                 ))
             }
             Some(_) => failure,
-            None if why.starts_with(NO_FEATURES) => failure,
+            None if matches!(why, DraftError::NoFeatures { .. }) => failure,
             None => failure.hint("name the column to predict with --label COLUMN"),
         }
     })?;

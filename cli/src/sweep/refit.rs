@@ -64,7 +64,8 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Failure> {
             "{name} does not train a built-in or custom model to predict a label, so it cannot be refitted"
         ))
     };
-    if trial.spec.get("command").is_some() || trial.spec["data"]["label"].is_null() {
+    let outline = trial.outline();
+    if outline.is_program || outline.label.is_none() {
         return Err(unsupported());
     }
     let spec = documents::trial_spec(&trial.spec, name)?;
@@ -99,11 +100,9 @@ pub async fn next_commands(link: &Link, name: &str) -> Vec<(&'static str, String
         return Vec::new();
     };
     let Ok(spec) = spec_of(&trial) else {
-        let is_refit = trial.spec["data"]["split"]["by"] == "none";
-        let model = trial.spec["name"]
-            .as_str()
-            .unwrap_or("model")
-            .trim_end_matches(SUFFIX);
+        let outline = trial.outline();
+        let is_refit = outline.trains_on_all_rows;
+        let model = outline.name.unwrap_or("model").trim_end_matches(SUFFIX);
         let register = format!("bonfire model register {name} {model}{flags}");
         return Vec::from_iter(is_refit.then_some(("register the model", register)));
     };

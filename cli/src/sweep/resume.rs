@@ -41,7 +41,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
             file.path.display()
         );
         let hint = "run it without --resume, or see bonfire sweep list; a sweep that was edited continues with bonfire sweep resume";
-        return Err(Failure::not_found(text).hint(hint));
+        return Err(Failure::not_found(text).hint_command(hint));
     };
     let name = matched.row.sweep.clone();
     if has_other_files(file, &matched.spec)? {

@@ -10,7 +10,7 @@ use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::{is_json, json, note, print, table, text};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{edit, find, has_files, idle_gpus, optimism, refit, resume, submit, unfinished};
+use crate::sweep::{find, has_files, idle_gpus, optimism, refit, resume, submit, unfinished};
 
 /// Runs a sweep to its end.
 ///
@@ -145,7 +145,7 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
 fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> String {
     let flags = front.link.flags();
     // The workers of a remote fleet continue the sweep without this command, so the spec is not needed.
-    if front.link.is_remote() || edit::was_edited(document) {
+    if front.link.is_remote() || document.was_edited() {
         return format!("bonfire sweep resume {}{flags}", document.sweep);
     }
     let sets = args
@@ -280,8 +280,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
 
 /// Whether `sweep resume` would run more trials of a failed sweep, because it ended early at `limit.failed_trials`.
 async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> bool {
-    let reason = document.reason.as_deref().unwrap_or_default();
-    if !reason.contains("limit.failed_trials") {
+    if !document.has_too_many_failures() {
         return false;
     }
     let mut trials = document.trials.iter();
@@ -303,7 +302,7 @@ async fn export_suffix(front: &Foreground, trial: &str) -> Option<&'static str> 
     let trial = documents::trial(&front.link.fleet, trial).await.ok()?;
     let mut checkpoints = trial.checkpoints.iter();
     let is_saved = checkpoints.any(|c| c.manifest.is_some() && c.value.is_some());
-    let is_program = trial.spec.get("command").is_some();
+    let is_program = trial.outline().is_program;
     is_saved.then_some(if is_program { "-best" } else { ".safetensors" })
 }
 

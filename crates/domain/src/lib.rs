@@ -18,6 +18,7 @@ pub mod order;
 pub mod origin;
 pub mod placement;
 pub mod pool;
+pub mod reason;
 pub mod select;
 pub mod session;
 pub mod stacks;

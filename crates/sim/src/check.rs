@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bonfire_domain::cluster::{Sweep, Trial, TrialState};
 use bonfire_domain::placement::is_server;
+use bonfire_domain::reason::Reason;
 use bonfire_domain::search::{Assignment, SchedulerKind, explore};
 use bonfire_domain::spec::ModelSpec;
 use bonfire_domain::{Cluster, Digest, Suggester, SweepId};
@@ -185,11 +186,8 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
             // Trials may end early with a reason: the plateau rule completes them, and the median rule stops them. A trial that trained
             // ahead of its promotion (`cluster/early.rs`) is pruned if its turn does not come. If its worker died after the last value,
             // such a trial has all its epochs.
-            let recalled = trial.state == TrialState::Pruned
-                && trial
-                    .reason
-                    .as_deref()
-                    .is_some_and(|r| r.contains("its turn did not come"));
+            let recalled =
+                trial.state == TrialState::Pruned && trial.reason == Some(Reason::NotItsTurn);
             let has_ended_early = (ends_trials_early && trial.reason.is_some()) || recalled;
             if (trial.state == TrialState::Completed) != (epochs == budget) && !has_ended_early {
                 let (number, state) = (trial.number, trial.state);

@@ -16,7 +16,6 @@ use crate::dataset::Column;
 use crate::glob::escape;
 use crate::spec::{Problem, Reading, Task, check};
 use crate::validate::{Rows, beside, not_used, own_columns, square_shape, validate};
-pub use choose::NO_FEATURES;
 use choose::{Choice, Input, choose};
 pub use text::quoted;
 use text::{comment, name_of};
@@ -58,11 +57,21 @@ pub struct Draft {
     pub text: String,
 }
 
+/// Why no spec can be created.
+#[derive(Debug, thiserror::Error)]
+pub enum DraftError {
+    /// There is a label, but nothing to predict it from. `reasons` has a line for each group of columns that are not used.
+    #[error("no column is left to learn from beside the label {label:?}{reasons}")]
+    NoFeatures { label: String, reasons: String },
+    #[error("{0}")]
+    Unsuitable(String),
+}
+
 /// Creates a spec for a table. `label`: the column to predict, if the user has named one.
 ///
 /// # Errors
 /// The table or the label is unsuitable.
-pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, String> {
+pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, DraftError> {
     let choice = choose(table, label)?;
     let first_message = |problems: Vec<Problem>| {
         let problem = problems.into_iter().next();
@@ -83,7 +92,7 @@ pub fn draft(table: &Table<'_>, label: Option<&str>) -> Result<Draft, String> {
         label: choice.label.map(|label| label.name.clone()),
         task: choice.task,
         notes: notes(table, &choice),
-        text: valid_text(batch)?,
+        text: valid_text(batch).map_err(DraftError::Unsuitable)?,
     })
 }
 

@@ -162,19 +162,19 @@ impl Cluster {
                     } else {
                         ""
                     };
-                    trial.reason = Some(format!(
-                        "checkpoint at step {step} is damaged{explanation}: {detail}"
-                    ));
+                    let reason =
+                        format!("checkpoint at step {step} is damaged{explanation}: {detail}");
+                    trial.reason = Some(reason.into());
                     trial.lost += 1;
                     match cannot_continue {
                         true => TrialState::Failed,
                         false => state_after_failure(trial, trial.lost > retry.lost),
                     }
                 } else if failure.fault().retry == Retry::Never {
-                    trial.reason = Some(end.to_string());
+                    trial.reason = Some(end.to_string().into());
                     TrialState::Failed
                 } else {
-                    trial.reason = Some(end.to_string());
+                    trial.reason = Some(end.to_string().into());
                     let no_retry_left = if failure.fault().blame == Blame::Infra {
                         trial.lost += 1;
                         trial.lost > retry.lost
@@ -187,24 +187,27 @@ impl Cluster {
             }
             AttemptEnd::Lost(cause @ LostCause::JobEnded) => {
                 let gives_up = trial.losses_without_progress(*cause) >= JOB_ENDS_MAX;
-                trial.reason = Some(match gives_up {
-                    true => format!(
+                let reason = if gives_up {
+                    format!(
                         "{JOB_ENDS_MAX} jobs in a row were killed before it got any further, perhaps for lack of memory: see the cluster's records"
-                    ),
-                    false => end.to_string(),
-                });
+                    )
+                } else {
+                    end.to_string()
+                };
+                trial.reason = Some(reason.into());
                 state_after_failure(trial, gives_up)
             }
             AttemptEnd::Lost(_) => {
                 trial.lost += 1;
-                trial.reason = Some(end.to_string());
+                trial.reason = Some(end.to_string().into());
                 let kills = trial.kills_without_progress();
                 // A single SIGKILL may have any cause. Several in a row point to a lack of memory.
                 let lacks_memory = kills >= retry.attempts.max(2);
                 if lacks_memory {
-                    trial.reason = Some(format!(
+                    let reason = format!(
                         "killed {kills} times (SIGKILL) without getting any further, probably for lack of memory: {LESS_MEMORY}"
-                    ));
+                    );
+                    trial.reason = Some(reason.into());
                 }
                 let no_retry_left = lacks_memory || trial.lost > retry.lost;
                 state_after_failure(trial, no_retry_left)

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 
 use bonfire_search::{Ending, Event};
 
-use super::{Cluster, Outcome, REOPENED, Sweep, SweepState, Trial, TrialMetrics, TrialState};
+use super::{Cluster, Outcome, Sweep, SweepState, Trial, TrialMetrics, TrialState};
 use crate::command::{Command, Repeat};
 use crate::confirm::{Comparison, Runs, compare};
 use crate::effect::{Effect, Refusal};
 use crate::id::SweepId;
+use crate::reason::Reason;
 
 impl Sweep {
     /// What a trial repeats, if it is a repeat.
@@ -52,7 +53,7 @@ impl Sweep {
 
     /// The command for the next round, for a sweep that would otherwise be complete now.
     pub fn next_repeats(&self) -> Option<Command> {
-        let is_reopened = self.exhausted.as_deref() == Some(REOPENED);
+        let is_reopened = self.exhausted == Some(Reason::Reopened);
         let confirm = self.spec.confirm().filter(|_| !is_reopened)?;
         let candidates = match self.is_confirming() {
             true => self.steering.candidates.clone(),
@@ -166,7 +167,7 @@ impl Cluster {
             .ok_or(Refusal::NoSuchTrial)?;
         if limit.is_some() {
             sweep.state = SweepState::Running;
-            sweep.exhausted = limit;
+            sweep.exhausted = limit.map(Reason::from);
         }
         sweep.reason = Some("trains its best trials again with other seeds".to_owned());
         sweep.steering.candidates = candidates;

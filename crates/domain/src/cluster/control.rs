@@ -2,17 +2,13 @@
 
 use bonfire_search::{Assignment, Ending, Event};
 
-use super::early::NOT_ITS_TURN;
 use super::sweep::{Sweep, SweepState};
 use super::trial::{StopRequest, TrialState};
 use super::{Cluster, Outcome};
 use crate::command::{SweepAction, SweepEnding, TrialAction};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs};
-
-/// Why the sampler creates no more trials in a sweep that a user has reopened for single trials. Stored states are searched for this text,
-/// so it must not change.
-pub const REOPENED: &str = "the trials for which it was reopened have ended";
+use crate::reason::Reason;
 
 impl Cluster {
     pub(super) fn control_sweep(
@@ -212,12 +208,12 @@ impl Cluster {
         match (action, trial.state) {
             (TrialAction::TrainTo { epochs }, _) => self.train_to(id, epochs, at),
             (TrialAction::Stop, TrialState::Running) if !external => {
-                trial.reason = Some("stopped by a user".to_owned());
+                trial.reason = Some("stopped by a user".into());
                 let stop = sweep.stop_attempt(id.number, StopRequest::CancelSaved);
                 Ok(stop.into_iter().collect())
             }
             (TrialAction::Stop, TrialState::Pending | TrialState::Paused | TrialState::Running) => {
-                trial.reason = Some("stopped by a user".to_owned());
+                trial.reason = Some("stopped by a user".into());
                 Ok(self.transition(id, TrialState::Cancelled, at))
             }
             // The sampler has already learnt the mean of this trial, which would change.
@@ -318,7 +314,7 @@ impl Cluster {
             let trial = TrialId { sweep: id, number };
             let sweep = self.sweep_mut(id)?;
             if sweep.promoted_early.contains(&number) {
-                sweep.live_mut(number)?.reason = Some(NOT_ITS_TURN.to_owned());
+                sweep.live_mut(number)?.reason = Some(Reason::NotItsTurn);
             }
             effects.extend(self.transition(trial, TrialState::Pruned, at));
         }
@@ -356,7 +352,7 @@ impl Sweep {
         self.ran_ms = self.running_ms(at);
         self.state = SweepState::Running;
         self.reason = Some(why.to_owned());
-        self.exhausted = Some(REOPENED.to_owned());
+        self.exhausted = Some(Reason::Reopened);
         self.running_since = Some(at);
         self.ended = None;
     }

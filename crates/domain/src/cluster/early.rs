@@ -12,9 +12,7 @@ use super::trial::{StopRequest, TrialState};
 use super::{Cluster, Outcome};
 use crate::effect::{Effect, Refusal};
 use crate::id::{SweepId, TrialId, WallMs};
-
-/// The reason of such a trial if it ends with its sweep. Stored states are searched for this text, so it must not change.
-pub(super) const NOT_ITS_TURN: &str = "went on while slots were idle, and its turn did not come";
+use crate::reason::Reason;
 
 impl Cluster {
     pub(super) fn promote_early(&mut self, id: TrialId) -> Outcome {
@@ -58,12 +56,12 @@ impl Cluster {
     fn recall_trial(&mut self, id: TrialId, is_over: bool, at: WallMs) -> Outcome {
         let sweep = self.sweep_mut(id.sweep)?;
         let trial = sweep.live_mut(id.number)?;
-        let reason = NOT_ITS_TURN.to_owned();
         match trial.state {
             TrialState::Running => {
                 let stop_request = match is_over {
                     true => {
-                        trial.reason = Some(reason.clone());
+                        trial.reason = Some(Reason::NotItsTurn);
+                        let reason = Reason::NotItsTurn.to_string();
                         StopRequest::Prune { reason }
                     }
                     false => StopRequest::Yield,

@@ -9,10 +9,8 @@ use super::{Cluster, Outcome, StopRequest, Sweep, SweepState, Trial, TrialState}
 use crate::effect::{Effect, Refusal};
 use crate::id::{Digest, LogIndex, SweepId, WallMs};
 use crate::placement::is_server;
+use crate::reason::Reason;
 use crate::spec::{Edit, Spec};
-
-/// The reason of a trial that an edit has cancelled. Stored states are searched for this text, so it must not change.
-const WITHDRAWN: &str = "the search was changed before this trial started";
 
 /// An edit that is ready for [`Command::EditSweep`](crate::command::Command::EditSweep).
 #[derive(Clone, Debug, PartialEq)]
@@ -111,7 +109,7 @@ impl Cluster {
         let mut effects = Vec::new();
         for number in withdrawn {
             let sweep = self.sweep_mut(id)?;
-            sweep.live_mut(number)?.reason = Some(WITHDRAWN.to_owned());
+            sweep.live_mut(number)?.reason = Some(Reason::Withdrawn);
             let trial = sweep.id_of(number);
             match sweep.stop_attempt(number, StopRequest::Cancel) {
                 Some(stop) => effects.push(stop),
@@ -229,8 +227,7 @@ impl Sweep {
 
     /// Whether the sampler knows a trial. It knows neither repeats, nor trials that an edit has cancelled.
     pub fn is_searched(&self, trial: &Trial) -> bool {
-        let is_withdrawn =
-            trial.reason.as_deref() == Some(WITHDRAWN) && trial.observations.is_empty();
+        let is_withdrawn = trial.reason == Some(Reason::Withdrawn) && trial.observations.is_empty();
         !is_withdrawn && self.repeat(trial.number).is_none()
     }
 }

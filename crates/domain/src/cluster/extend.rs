@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bonfire_search::{Ending, Event, Scheduler};
 
-use super::early::NOT_ITS_TURN;
 use super::sweep::{Sweep, SweepState};
 use super::trial::{Trial, TrialState};
 use super::{Cluster, Outcome};
 use crate::effect::{Effect, Refusal};
 use crate::id::{LogIndex, SweepId, TrialId, WallMs};
+use crate::reason::Reason;
 use crate::spec::{Limits, Spec};
 use crate::suggest::trial_events;
 
@@ -131,8 +131,7 @@ impl Trial {
     /// Whether it ended only because its sweep did. Trials that were ended by a scheduler, a user or a failure have a reason.
     fn ended_with_sweep(&self) -> bool {
         let stopped = matches!(self.state, TrialState::Pruned | TrialState::Cancelled);
-        let reason = self.reason.as_deref();
-        stopped && reason.is_none_or(|reason| reason == NOT_ITS_TURN)
+        stopped && matches!(self.reason, None | Some(Reason::NotItsTurn))
     }
 }
 
@@ -193,8 +192,7 @@ impl Sweep {
             _ => trial.ended_with_sweep(),
         };
         let is_early = |trial: &Trial| {
-            trial.reason.as_deref() == Some(NOT_ITS_TURN)
-                || self.promoted_early.contains(&trial.number)
+            trial.reason == Some(Reason::NotItsTurn) || self.promoted_early.contains(&trial.number)
         };
         let early: BTreeSet<u32> = trials
             .iter()

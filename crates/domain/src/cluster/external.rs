@@ -56,7 +56,7 @@ impl Cluster {
         if trial.state == TrialState::Running {
             let end = AttemptEnd::Lost(LostCause::NoResultInTime);
             trial.lost += 1;
-            trial.reason = Some(end.to_string());
+            trial.reason = Some(end.to_string().into());
             trial.record_end(at, end);
             let no_retry_left = trial.lost > lost_max;
             sweep.forget_client(id.number);
@@ -185,7 +185,7 @@ impl Cluster {
                 let trial = sweep.live_mut(id.number)?;
                 let end = failed(Failure::ReportedByClient, reason);
                 trial.faults += 1;
-                trial.reason = Some(end.to_string());
+                trial.reason = Some(end.to_string().into());
                 trial.record_end(at, end);
                 let mut effects = self.transition(id, TrialState::Failed, at);
                 effects.push(answer(false, false, true));
@@ -252,13 +252,13 @@ impl Cluster {
             },
             Verdict::Stop { reason } => {
                 let trial = sweep.live_mut(id.number)?;
-                trial.reason = Some(reason.to_string());
+                trial.reason = Some(reason.to_string().into());
                 Some(TrialState::Pruned)
             }
             Verdict::Finish { reason } => {
                 let trial = sweep.live_mut(id.number)?;
                 trial.record_end(at, AttemptEnd::Reached);
-                trial.reason = Some(reason.to_string());
+                trial.reason = Some(reason.to_string().into());
                 Some(TrialState::Completed)
             }
         };

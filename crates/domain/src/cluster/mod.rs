@@ -42,7 +42,6 @@ use serde::{Deserialize, Serialize};
 pub use acts::{Act, act_of};
 pub use artifacts::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_artifact_name};
 pub use blobs::Blobs;
-pub use control::REOPENED;
 pub use edit::{PlannedEdit, plan_edit};
 pub use external::INTERMEDIATE_VALUES_MAX;
 pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};

@@ -168,7 +168,7 @@ impl Cluster {
             let (from, step) = parent;
             let reason =
                 format!("replaced by trial {number}, a fork of trial {from} at step {step}");
-            sweep.live_mut(id.number)?.reason = Some(reason);
+            sweep.live_mut(id.number)?.reason = Some(reason.into());
         }
         self.library.blobs.add_references(&blobs);
         let mut effects = match state {

@@ -134,7 +134,7 @@ impl Cluster {
             && let Ok(trial) = sweep.live_mut(id.number)
             && matches!(trial.stop_request, None | Some(StopRequest::Yield))
         {
-            trial.reason = Some(reason.clone());
+            trial.reason = Some(reason.as_str().into());
             let stop_request = match has_converged {
                 true => StopRequest::Converge { reason },
                 false => StopRequest::Prune { reason },

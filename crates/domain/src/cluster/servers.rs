@@ -43,7 +43,7 @@ impl Cluster {
     pub(super) fn stop_server(&mut self, id: TrialId, at: WallMs) -> Outcome {
         let mut effects = self.control_trial(id, TrialAction::Stop, at)?;
         let sweep = self.sweep_mut(id.sweep)?;
-        sweep.live_mut(id.number)?.reason = Some(UNWANTED.to_owned());
+        sweep.live_mut(id.number)?.reason = Some(UNWANTED.into());
         if sweep.state == SweepState::Running && sweep.open_trials().all(Trial::is_ending) {
             let (request, reason) = (StopRequest::CancelSaved, UNWANTED.to_owned());
             effects.extend(self.stop_sweep(id.sweep, request, false, reason, at));

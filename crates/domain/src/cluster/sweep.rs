@@ -16,6 +16,7 @@ use super::{Cluster, Outcome};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, Digest, LogIndex, SweepId, TrialId, WallMs};
 use crate::origin::Origin;
+use crate::reason::Reason;
 use crate::spec::Spec;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +79,7 @@ pub struct Sweep {
     /// `limit.trials`.
     pub sampled: u32,
     /// Why the sampler creates no more trials.
-    pub exhausted: Option<String>,
+    pub exhausted: Option<Reason>,
     /// The best value of the first objective, and the number of its trial. [`Sweep::best_trial`] also considers further objectives.
     pub best: Option<(f64, u32)>,
     pub(crate) scheduler: Scheduler,
@@ -468,8 +469,8 @@ impl Cluster {
             });
         }
         sweep.sampled += count;
-        if exhausted.is_some() {
-            sweep.exhausted = exhausted;
+        if let Some(reason) = exhausted {
+            sweep.exhausted = Some(reason.into());
         }
         sweep.report_last_trial();
         Ok(effects)

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkpoint::Checkpoint;
 use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{Attempt, LogIndex, SlotId, WallMs};
+use crate::reason::Reason;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -184,7 +185,7 @@ pub struct Trial {
     /// False if it continued in another numerics class.
     pub exact: bool,
     /// Why it is in its state, if that needs an explanation.
-    pub reason: Option<String>,
+    pub reason: Option<Reason>,
     /// By how many milliseconds the clock was shifted during the latest attempt. Stored at the end of snapshots.
     #[serde(skip)]
     pub(crate) shifted_ms: i64,
@@ -225,7 +226,7 @@ impl Trial {
         let target = self.target_epoch;
         let was_waiting = self.state == TrialState::Pruned && self.epochs() >= target;
         let not_promoted = || format!("was not promoted beyond epoch {target}");
-        let reason = self.reason.clone();
+        let reason = self.reason.as_deref().map(str::to_owned);
         reason.or_else(|| was_waiting.then(not_promoted))
     }
 

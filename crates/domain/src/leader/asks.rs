@@ -184,7 +184,8 @@ impl Leader {
             actions.extend(self.request_trials(sweep, rest.len() as u32));
         } else if !has_commands && !is_promoting && !self.will_change(sweep) {
             let unreported = sweep.count(TrialState::Running);
-            let reason = sweep.exhausted.clone().unwrap_or_else(|| {
+            let exhausted = sweep.exhausted.as_deref().map(str::to_owned);
+            let reason = exhausted.unwrap_or_else(|| {
                 format!(
                     "all {} trials have been given out, {unreported} of them have no result yet",
                     sweep.next

@@ -1,9 +1,10 @@
 //! Decides when a sweep ends, and checks its time limit.
 
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{Cluster, REOPENED, Sweep, SweepState, TrialState};
+use crate::cluster::{Cluster, Sweep, SweepState, TrialState};
 use crate::command::{Command, SweepAction, SweepEnding};
 use crate::id::WallMs;
+use crate::reason::Reason;
 
 /// Decides whether a sweep can end now. Returns its final state and the reason.
 pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
@@ -45,10 +46,11 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
             true => "no trial meets search.require".to_owned(),
             false => "no trial has a value".to_owned(),
         },
-        Some(_) => sweep.exhausted.clone().unwrap_or_else(|| match sweep.next {
-            1 => "its one trial ended".to_owned(),
-            trials => format!("all {trials} trials ended"),
-        }),
+        Some(_) => match (&sweep.exhausted, sweep.next) {
+            (Some(reason), _) => reason.to_string(),
+            (None, 1) => "its one trial ended".to_owned(),
+            (None, trials) => format!("all {trials} trials ended"),
+        },
     };
     Some((ending, reason))
 }
@@ -56,7 +58,7 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
 /// When `search.limit.time` of a running sweep is over. Trials for which a user has reopened a sweep may take any time, and so may repeats.
 pub(super) fn time_limit_end(sweep: &Sweep) -> Option<WallMs> {
     let limit = sweep.spec.search.as_ref()?.limit.time?;
-    let is_reopened = sweep.exhausted.as_deref() == Some(REOPENED);
+    let is_reopened = sweep.exhausted == Some(Reason::Reopened);
     if sweep.state != SweepState::Running || is_reopened || sweep.is_confirming() {
         return None;
     }

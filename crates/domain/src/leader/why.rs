@@ -228,7 +228,7 @@ impl Leader {
                 reasons.extend(sweep.why_preempted(&trial));
                 if let Some(start) = self.not_before.get(&id).filter(|t| **t > time.now) {
                     let ms = start.since(time.now);
-                    let last = trial.reason.clone().unwrap_or_default();
+                    let last = trial.reason.as_deref().unwrap_or_default().to_owned();
                     reasons.push(format!("starts again in {ms} ms ({last})"));
                 }
                 let reason = self.why_no_slot(cluster, sweep, &self.load(cluster));

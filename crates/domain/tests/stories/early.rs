@@ -129,7 +129,7 @@ fn early_trial_without_a_promotion_is_pruned_with_a_reason() {
     assert!(is_ordered, "{}", story.text);
     story.end(1, 1, AttemptEnd::Stopped);
     let trial = trial(&story, 1);
-    let reason = trial.reason.unwrap_or_default();
+    let reason = trial.reason.as_deref().unwrap_or_default();
     assert_eq!(trial.state.name(), "pruned");
     assert!(reason.contains("its turn did not come"), "{reason}");
     assert!(story.cluster.sweep(SweepId(0)).unwrap().state.is_terminal());

@@ -1,6 +1,6 @@
 //! Selects the label, the task and the feature columns.
 
-use super::Table;
+use super::{DraftError, Table};
 use crate::dataset::Column;
 use crate::meaning::Accepted;
 use crate::spec::{ColumnKind, Task, nearest};
@@ -16,9 +16,6 @@ const NUMERIC_CLASSES_MAX: u64 = 20;
 const CATEGORIES_MAX: u64 = 256;
 /// Phrases without blanks, as in Chinese, have at least this many characters.
 const PHRASE_CHARS_MIN: usize = 5;
-
-/// The beginning of the error for a table that has a label, but nothing to predict it from.
-pub const NO_FEATURES: &str = "no column is left to learn from";
 
 /// The input of the model.
 pub(super) enum Input<'a> {
@@ -38,7 +35,7 @@ pub(super) struct Choice<'a> {
 }
 
 /// - `label`: the column to predict, if the user has chosen it.
-pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choice<'a>, String> {
+pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choice<'a>, DraftError> {
     let columns = table.columns;
     if let ([text], None) = (columns, label)
         && text.kind == ColumnKind::Text
@@ -52,7 +49,7 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
             dropped: Vec::new(),
         });
     }
-    let (label, why_label) = choose_label(table, label)?;
+    let (label, why_label) = choose_label(table, label).map_err(DraftError::Unsuitable)?;
     let (task, why_task) = choose_task(label, table.rows);
     let others = columns.iter().filter(|column| column.name != label.name);
     let others: Vec<&Column> = others.collect();
@@ -95,10 +92,8 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
                 .map(|(c, why)| (c.name.as_str(), why.clone())),
         );
         let reasons: String = reasons.iter().map(|why| format!("\n  {why}")).collect();
-        return Err(format!(
-            "{NO_FEATURES} beside the label {:?}{reasons}",
-            label.name
-        ));
+        let label = label.name.clone();
+        return Err(DraftError::NoFeatures { label, reasons });
     }
     Ok(Choice {
         label: Some(label),

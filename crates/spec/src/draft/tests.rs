@@ -59,7 +59,7 @@ fn draft_of_rows(columns: &[Column], label: Option<&str>, rows: Rows) -> Result<
         rows,
         rows_expected: ROWS,
     };
-    draft(&table, label)
+    draft(&table, label).map_err(|error| error.to_string())
 }
 
 /// Checks the selected label and task.

@@ -56,7 +56,7 @@ impl FileKind {
             FileKind::Sweep.name(),
             FileKind::Deployment.name(),
         ]);
-        let root = tree::parse_with(SYNTAX, text)?;
+        let root = tree::parse_with(SYNTAX, text, "")?;
         let mut sink = Sink::default();
         if let Some(node) = root.find("kind") {
             let name = NAMES.read(node, "kind", &mut sink).unwrap_or_default();
@@ -121,7 +121,7 @@ pub fn check_file<T: DeserializeOwned>(
     text: &[u8],
     rules: impl FnOnce(&T) -> Vec<BrokenRule>,
 ) -> Result<T, Vec<Problem>> {
-    let root = tree::parse_with(SYNTAX, text)?;
+    let root = tree::parse_with(SYNTAX, text, "")?;
     let mut sink = Sink::default();
     let mut json = read_group(kind.table(), &root, "", &mut sink).unwrap_or_default();
     // A deployment stores its resources as they are written.

@@ -39,6 +39,9 @@ pub struct Limits {
 }
 
 impl SearchLimit {
+    /// The end of each [`SearchLimit::failed_reason`]. Stored sweeps are recognised by it, so it must not change.
+    pub const FAILED: &str = "trials failed (limit.failed_trials)";
+
     /// Number of failed trials that ends the sweep; `None` is `auto`.
     pub fn failed(&self) -> Option<u32> {
         (!self.majority).then_some(self.failed_trials)
@@ -57,10 +60,10 @@ impl SearchLimit {
         let limit = self.failed_trials;
         match self.majority {
             _ if failed < limit => None,
-            false => Some(format!("{limit} trials failed (limit.failed_trials)")),
-            true if failed.saturating_mul(2) > tried => Some(format!(
-                "{failed} of {tried} trials failed (limit.failed_trials)"
-            )),
+            false => Some(format!("{limit} {}", Self::FAILED)),
+            true if failed.saturating_mul(2) > tried => {
+                Some(format!("{failed} of {tried} {}", Self::FAILED))
+            }
             true => None,
         }
     }

@@ -15,17 +15,13 @@ pub(super) fn apply(root: &mut Node, overrides: &[(String, String)], sink: &mut 
             sink.push(Pos::default(), path.clone(), "--set: no value after the =");
             continue;
         }
-        let mut node = match tree::parse(value.as_bytes()) {
+        let hint =
+            "; a text with special characters needs quotes, as in --set 'data.decimal=\",\"'";
+        let mut node = match tree::parse_with(tree::Syntax::Strict, value.as_bytes(), hint) {
             Ok(node) => node,
             Err(problems) => {
                 for problem in problems {
-                    let hint = match problem.message.starts_with("not YAML") {
-                        true => {
-                            "; a text with special characters needs quotes, as in --set 'data.decimal=\",\"'"
-                        }
-                        false => "",
-                    };
-                    let message = format!("--set: {}{hint}", problem.message);
+                    let message = format!("--set: {}", problem.message);
                     sink.push(Pos::default(), path.clone(), message);
                 }
                 continue;

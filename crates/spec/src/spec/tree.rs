@@ -177,12 +177,14 @@ impl Scalar {
 /// # Errors
 /// Syntax errors with their positions, and all duplicate keys.
 pub(super) fn parse(text: &[u8]) -> Result<Node, Vec<Problem>> {
-    parse_with(Syntax::Strict, text)
+    parse_with(Syntax::Strict, text, "")
 }
 
+/// - `hint`: added to the message if the text is not YAML.
+///
 /// # Errors
 /// As [`parse`].
-pub(super) fn parse_with(syntax: Syntax, text: &[u8]) -> Result<Node, Vec<Problem>> {
+pub(super) fn parse_with(syntax: Syntax, text: &[u8], hint: &str) -> Result<Node, Vec<Problem>> {
     let start = Pos { line: 1, column: 1 };
     let fail = |at, message: String| Err(vec![Problem::new(at, "", message)]);
     if text.len() > TEXT_BYTES_MAX {
@@ -223,7 +225,11 @@ pub(super) fn parse_with(syntax: Syntax, text: &[u8]) -> Result<Node, Vec<Proble
             Err(error) => {
                 let mark = error.marker();
                 let at = position(mark.line(), mark.col());
-                Err(Problem::new(at, "", format!("not YAML: {}", error.info())))
+                Err(Problem::new(
+                    at,
+                    "",
+                    format!("not YAML: {}{hint}", error.info()),
+                ))
             }
         };
         if let Err(problem) = done {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
+use bonfire_domain::fault::{AttemptEnd, EARLIER_LINES, Failure, LostCause};
 use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
@@ -119,7 +119,7 @@ pub(super) fn decide_end(
     let failed = |failure, reason: String| {
         // The last line comes first, because a traceback ends with the error.
         let detail = match lines.trim_end().rsplit_once('\n') {
-            Some((before, last)) => format!("{reason}: {last}\n(before that: {before})"),
+            Some((before, last)) => format!("{reason}: {last}\n{EARLIER_LINES}{before})"),
             None if lines.trim().is_empty() => reason,
             None => format!("{reason}: {}", lines.trim_end()),
         };

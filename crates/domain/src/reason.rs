@@ -1,0 +1,118 @@
+//! Reasons on which later decisions depend.
+//!
+//! The log, snapshots and documents have them as sentences, without a code. So these sentences never change, and only this file
+//! recognises them.
+
+use std::fmt;
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::spec::SearchLimit;
+use crate::view::SweepDocument;
+
+/// The beginning of the description of an edit in the history of a sweep.
+const EDIT: &str = "changed ";
+
+/// Why a trial is in its state, or why a sweep gets no more trials. It is stored and shown as its sentence.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "String")]
+pub enum Reason {
+    /// An edit has cancelled the trial before it started.
+    Withdrawn,
+    /// The trial has trained ahead of its promotion, and ended with its sweep.
+    NotItsTurn,
+    /// A user has reopened the sweep for single trials, so the sampler creates no more.
+    Reopened,
+    /// A reason that is only shown. Create it with `into`, which recognises the others.
+    Other(String),
+}
+
+impl Deref for Reason {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        match self {
+            Reason::Withdrawn => "the search was changed before this trial started",
+            Reason::NotItsTurn => "went on while slots were idle, and its turn did not come",
+            Reason::Reopened => "the trials for which it was reopened have ended",
+            Reason::Other(text) => text,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self)
+    }
+}
+
+impl From<String> for Reason {
+    fn from(text: String) -> Reason {
+        let mut known = [Reason::Withdrawn, Reason::NotItsTurn, Reason::Reopened].into_iter();
+        let found = known.find(|reason| **reason == *text);
+        found.unwrap_or(Reason::Other(text))
+    }
+}
+
+impl From<&str> for Reason {
+    fn from(text: &str) -> Reason {
+        text.to_owned().into()
+    }
+}
+
+impl Serialize for Reason {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self)
+    }
+}
+
+/// The description of an edit in the history of a sweep.
+pub fn describe_edit(changes: &[String]) -> String {
+    format!("{EDIT}{}", changes.join("; "))
+}
+
+impl SweepDocument {
+    /// Whether the sweep was edited, so that its file no longer describes it.
+    pub fn was_edited(&self) -> bool {
+        self.history.iter().any(|act| act.what.starts_with(EDIT))
+    }
+
+    /// Whether the sweep was stopped at `search.limit.failed_trials`.
+    pub fn has_too_many_failures(&self) -> bool {
+        let reason = self.reason.as_deref();
+        reason.is_some_and(|reason| reason.contains(SearchLimit::FAILED))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn reasons_are_stored_as_the_sentences_of_released_versions() {
+        for (reason, sentence) in [
+            (
+                Reason::Withdrawn,
+                "the search was changed before this trial started",
+            ),
+            (
+                Reason::NotItsTurn,
+                "went on while slots were idle, and its turn did not come",
+            ),
+            (
+                Reason::Reopened,
+                "the trials for which it was reopened have ended",
+            ),
+            (
+                Reason::Other("stopped by a user".to_owned()),
+                "stopped by a user",
+            ),
+        ] {
+            let stored = postcard::to_stdvec(sentence).unwrap();
+            assert_eq!(postcard::to_stdvec(&reason).unwrap(), stored);
+            assert_eq!(postcard::from_bytes::<Reason>(&stored).unwrap(), reason);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Single settings of the spec in the document of a trial. They can also be read if the whole spec cannot, as that of a later version.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::TrialDocument;
+use crate::network::Network;
+
+/// What commands need to know about the spec of a trial.
+#[derive(Debug, Default, PartialEq)]
+pub struct SpecOutline<'a> {
+    pub name: Option<&'a str>,
+    /// Whether it runs a user's program.
+    pub is_program: bool,
+    pub label: Option<&'a str>,
+    pub positive: Option<&'a str>,
+    /// Whether no rows are kept for validation.
+    pub trains_on_all_rows: bool,
+    /// The pretrained network, if there is one.
+    pub network: Option<Network>,
+}
+
+impl TrialDocument {
+    pub fn outline(&self) -> SpecOutline<'_> {
+        outline(&self.spec)
+    }
+}
+
+fn outline(spec: &Value) -> SpecOutline<'_> {
+    SpecOutline {
+        name: spec["name"].as_str(),
+        is_program: spec.get("command").is_some(),
+        label: spec["data"]["label"].as_str(),
+        positive: spec["data"]["positive"].as_str(),
+        trains_on_all_rows: spec["data"]["split"]["by"] == "none",
+        network: Network::deserialize(&spec["model"]["network"]).ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::spec::check;
+
+    #[test]
+    fn the_outline_has_the_settings_of_the_spec() {
+        let text = "{ kind: sweep, version: 1, name: a, task: classification, model: { kind: mlp }, \
+                    data: { dataset: rows, label: sick, positive: often } }";
+        let mut spec = check(text.as_bytes(), &[]).unwrap();
+        let mut expected = SpecOutline {
+            name: Some("a"),
+            label: Some("sick"),
+            positive: Some("often"),
+            ..SpecOutline::default()
+        };
+        assert_eq!(outline(&spec.resolved()), expected);
+        spec.remove_split();
+        expected.trains_on_all_rows = true;
+        assert_eq!(outline(&spec.resolved()), expected);
+
+        let program = check(b"{ kind: sweep, version: 1, name: a, command: [a] }", &[]).unwrap();
+        assert!(outline(&program.resolved()).is_program);
+    }
+}
