@@ -13,10 +13,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::TOO_MANY_CONNECTIONS;
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::Token;
-use bonfire_proto::client::{self, ClientError, Fleet};
+use bonfire_proto::client::{self, Cause, ClientError, Fleet};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
@@ -363,7 +362,7 @@ async fn connect_to_running(data: &Path) -> Result<Option<Fleet>, Failure> {
 
 /// The text of such an error contains the remedy.
 fn has_too_many_connections(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unreachable { reason, .. } if reason.contains(TOO_MANY_CONNECTIONS))
+    error.cause() == Some(Cause::TooManyConnections)
 }
 
 /// The token that a flag or else the environment gives, if there is one.

@@ -5,10 +5,10 @@ mod retrain;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::deployment::Status;
+use bonfire_coordinator::bodies::{Deployment, DeploymentDocument, Retrain};
 use bonfire_domain::spec::{DeploymentSpec, OnDrift};
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::args::{DeploymentCommand, Global};
 use crate::connect::local::Owner;
@@ -69,30 +69,31 @@ fn check_running(link: &Link, what: &str) -> Result<(), Failure> {
 }
 
 /// Tells the fleet what is wanted. Returns the document of the deployment.
-async fn store(api: &Api, new: &DeploymentSpec, retrain: Value) -> Result<Value, Failure> {
+async fn store(
+    api: &Api,
+    new: &DeploymentSpec,
+    retrain: Option<Retrain>,
+) -> Result<DeploymentDocument, Failure> {
     // A model that cannot be served is refused before anything changes.
     model::registered(api, &new.model).await?.check_servable()?;
-    let (path, model) = (api_path(&new.name), new.model.split('@').next());
-    let mut body = json!({ "name": new.name, "model": model, "spec": new, "retrain": retrain });
+    let path = api_path(&new.name);
+    let model = new.model.split('@').next().unwrap_or_default();
+    let mut body = Deployment::new(new.name.clone(), model.to_owned(), new.clone().into());
+    body.retrain = retrain.map(|retrain| json!(retrain));
     // These are not settings, and stay when the settings change.
-    if let Ok(current) = api.get(&path).await {
-        for field in ["alerts", "retraining"] {
-            body[field] = current[field].clone();
-        }
+    if let Ok(current) = api.get::<DeploymentDocument>(&path).await {
+        body.last_alerts_ms = current.deployment.last_alerts_ms;
+        body.retraining = current.deployment.retraining;
     }
     if let Some(interval) = new.on_drift().map(OnDrift::interval_ms) {
-        body["every"] = json!(interval);
+        body.alert_interval_ms = interval;
     }
-    api.json(Method::PUT, &path, body).await
+    api.call_with(Method::PUT, &path, &body).await
 }
 
-fn status(document: &Value) -> Status {
-    serde_json::from_value(document["status"].clone()).unwrap_or_default()
-}
-
-fn describe(document: &Value) -> String {
-    let status = status(document);
-    let replicas = document["spec"]["replicas"].as_u64().unwrap_or(0);
+fn describe(document: &DeploymentDocument) -> String {
+    let status = &document.status;
+    let replicas = u64::from(document.deployment.spec.replicas);
     let ready = replicas.min(status.ready as u64);
     let text = match (status.old + status.ready) as u64 - ready {
         0 => format!("{ready} of {replicas} servers answer"),
@@ -100,20 +101,26 @@ fn describe(document: &Value) -> String {
             format!("{ready} of {replicas} wanted servers answer, and {others} more will end")
         }
     };
-    match status.problem {
+    match &status.problem {
         Some(problem) => format!("{text}; the next one is not ready: {problem}"),
         None => text,
     }
 }
 
 /// Shows the progress until the servers are as wanted. The leader does the work, and goes on if this command ends.
-async fn watch(link: &Link, new: &DeploymentSpec, mut document: Value) -> Result<Value, Failure> {
-    let (name, spec, first) = (&new.name, document["spec"].clone(), status(&document));
+async fn watch(
+    link: &Link,
+    new: &DeploymentSpec,
+    mut document: DeploymentDocument,
+) -> Result<DeploymentDocument, Failure> {
+    let name = &new.name;
+    let spec = document.deployment.spec.clone();
+    let first = document.status.clone();
     let (api, mut shown) = (link.api(), String::new());
     let (mut most, mut changed) = ((0, 0), Instant::now());
     loop {
-        let status = status(&document);
-        if document["spec"] != spec {
+        let status = &document.status;
+        if document.deployment.spec != spec {
             return Err(Failure::failed(format!("another apply has changed {name}")));
         }
         if status.done || link.local().is_some() {
@@ -128,7 +135,7 @@ async fn watch(link: &Link, new: &DeploymentSpec, mut document: Value) -> Result
         {
             let failure = Failure::failed(text).context(name);
             let hint = "the fleet keeps trying until you apply a corrected or earlier file, or delete the deployment";
-            return Err(match status.next {
+            return Err(match &status.next {
                 Some(trial) => {
                     failure.hint_command(format!("{hint}; see bonfire trial logs {trial}"))
                 }
@@ -143,7 +150,7 @@ async fn watch(link: &Link, new: &DeploymentSpec, mut document: Value) -> Result
         match api.get(&api_path(name)).await {
             // The next leader goes on.
             Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Failed) => {
-                document["status"]["problem"] = json!(failure.text);
+                document.status.problem = Some(failure.text);
             }
             found => document = found?,
         }
@@ -160,28 +167,18 @@ pub async fn run(global: &Global, command: &DeploymentCommand) -> Outcome {
     }
 }
 
-fn string(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
-}
-
 async fn list(api: &Api) -> Outcome {
-    let document = api.get("/v1/deployments").await?;
-    let rows = document.as_array().map_or(&[][..], Vec::as_slice);
-    let servers = |deployment: &Value| {
-        let ready = deployment["replicas"].as_array().map_or(0, Vec::len);
-        format!("{ready} of {}", deployment["spec"]["replicas"])
+    let rows: Vec<DeploymentDocument> = api.get("/v1/deployments").await?;
+    let servers = |row: &DeploymentDocument| {
+        format!("{} of {}", row.replicas.len(), row.deployment.spec.replicas)
     };
-    print_result(&document, || match rows.is_empty() {
+    print_result(&rows, || match rows.is_empty() {
         true => "no deployments yet; create one with: bonfire apply FILE".to_owned(),
         false => table::of(
-            rows,
+            &rows,
             &[
-                ("deployment", Left, &|deployment| {
-                    string(&deployment["name"])
-                }),
-                ("model", Left, &|deployment| {
-                    string(&deployment["spec"]["model"])
-                }),
+                ("deployment", Left, &|row| row.deployment.name.clone()),
+                ("model", Left, &|row| row.deployment.spec.model.clone()),
                 ("servers", Left, &servers),
             ],
         ),
@@ -189,21 +186,18 @@ async fn list(api: &Api) -> Outcome {
 }
 
 async fn show(api: &Api, name: &str) -> Outcome {
-    let deployment = api.get(&api_path(name)).await?;
-    print_result(&deployment, || {
+    let document: DeploymentDocument = api.get(&api_path(name)).await?;
+    print_result(&document, || {
         let servers = table::of(
-            deployment["replicas"].as_array().into_iter().flatten(),
+            &document.replicas,
             &[
-                ("server", Left, &|server| string(&server["trial"])),
-                ("address", Left, &|server| string(&server["address"])),
-                ("version", Right, &|server| string(&server["version"])),
+                ("server", Left, &|server| server.trial.clone()),
+                ("address", Left, &|server| server.address.clone()),
+                ("version", Right, &|server| server.version.clone()),
             ],
         );
-        format!(
-            "{name} serves {}: {}\n{servers}",
-            string(&deployment["spec"]["model"]),
-            describe(&deployment)
-        )
+        let model = &document.deployment.spec.model;
+        format!("{name} serves {model}: {}\n{servers}", describe(&document))
     })
 }
 

@@ -8,6 +8,7 @@ mod server;
 
 use std::path::Path;
 
+use bonfire_coordinator::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bytes::Bytes;
 use http::Method;
 use http_body_util::combinators::BoxBody;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use self::folder::Folder;
 use self::server::Server;
 use crate::args::{Global, ImportMlflow};
-use crate::connect::web::{self, Api};
+use crate::connect::web::{self, Api, mlflow_path};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::progress::Transfer;
@@ -222,15 +223,15 @@ async fn find_or_create_experiment(api: &Api, name: &str) -> Result<String, Fail
         "experiments/get-by-name?experiment_name={}",
         web::escape(name)
     );
-    let found = match api.mlflow(Method::GET, &path, Value::Null).await {
+    match api.get::<ExperimentResponse>(&mlflow_path(&path)).await {
         Err(failure) if failure.exit == Exit::NotFound => {
             let new = json!({ "name": name });
-            let created = api.mlflow(Method::POST, "experiments/create", new);
-            created.await?["experiment_id"].take()
+            let created: CreatedExperiment =
+                api.post(&mlflow_path("experiments/create"), &new).await?;
+            Ok(created.experiment_id)
         }
-        found => found?["experiment"]["experiment_id"].take(),
-    };
-    Ok(found.as_str().unwrap_or_default().to_owned())
+        found => Ok(found?.experiment.experiment_id),
+    }
 }
 
 async fn import_run(
@@ -248,10 +249,11 @@ async fn import_run(
         "user_id": info["user_id"],
         "start_time": info["start_time"],
     });
-    let created = api.mlflow(Method::POST, "runs/create", new).await?["run"].take();
+    let created: RunResponse = api.post(&mlflow_path("runs/create"), &new).await?;
     let log = async |what: &str, items: &[Value]| {
         let body = json!({ "run_id": run_id(run), what: items });
-        api.mlflow(Method::POST, "runs/log-batch", body).await
+        api.change(Method::POST, &mlflow_path("runs/log-batch"), &body)
+            .await
     };
     for what in ["params", "tags"] {
         for items in data[what]
@@ -279,7 +281,7 @@ async fn import_run(
         log("metrics", &points).await?;
         counts.points += points.len() as u64;
     }
-    let folder = created["info"]["artifact_uri"].as_str().unwrap_or_default();
+    let folder = &created.run.info.artifact_uri;
     let folder = folder.trim_start_matches("mlflow-artifacts:/");
     let files = counts.accept(source.files(run).await)?;
     for file in files.unwrap_or_default() {
@@ -294,6 +296,6 @@ async fn import_run(
     }
     let end =
         json!({ "run_id": run_id(run), "status": info["status"], "end_time": info["end_time"] });
-    let ended = api.mlflow(Method::POST, "runs/update", end);
-    ended.await.map(drop)
+    api.change(Method::POST, &mlflow_path("runs/update"), &end)
+        .await
 }

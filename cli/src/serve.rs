@@ -27,6 +27,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router, middleware};
+use bonfire_coordinator::bodies::Announcement;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use serde::Deserialize;
@@ -127,8 +128,13 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     };
     let deployment = args.deployment.clone().zip(host).map(|(name, host)| {
         let address = listen::host_and_port(&host, address.port());
-        let description = json!({ "address": address, "token": token, "trial": current_trial() });
-        (name, description)
+        let announcement = Announcement {
+            address,
+            token: token.as_deref().unwrap_or_default().to_owned(),
+            trial: current_trial(),
+            ..Announcement::default()
+        };
+        (name, announcement)
     });
     let shared_api = fleet.as_ref().map(|(api, _)| watch::channel(api.clone()));
     let (shared_api, current_api) = shared_api.unzip();
@@ -179,12 +185,14 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
 
 /// The trial in which this process runs; empty if there is none.
 fn current_trial() -> String {
-    let plan = std::env::var("BONFIRE_PARAMS").ok();
-    let plan = plan.and_then(|path| std::fs::read(path).ok());
-    let plan: Value = plan
-        .and_then(|text| serde_json::from_slice(&text).ok())
-        .unwrap_or_default();
-    plan["trial"].as_str().unwrap_or_default().to_owned()
+    #[derive(serde::Deserialize)]
+    struct Plan {
+        trial: String,
+    }
+
+    let text = std::env::var_os("BONFIRE_PARAMS").and_then(|path| std::fs::read(path).ok());
+    let plan = text.and_then(|text| serde_json::from_slice::<Plan>(&text).ok());
+    plan.map(|plan| plan.trial).unwrap_or_default()
 }
 
 /// The fleet of a registered model, and the link for connecting to it again. A trial has no link, since its worker keeps the connection.

@@ -338,6 +338,7 @@ impl HttpClient {
         ClientError::Unreachable {
             address: self.address.clone(),
             reason,
+            cause: None,
         }
     }
 }

@@ -42,6 +42,8 @@ pub struct Bucket {
 pub struct BucketError {
     pub problem: String,
     pub hint: String,
+    /// Whether the hint is only to try again later.
+    pub needs_only_retry: bool,
 }
 
 impl BucketError {
@@ -49,6 +51,14 @@ impl BucketError {
         BucketError {
             problem: problem.into(),
             hint: hint.into(),
+            needs_only_retry: false,
+        }
+    }
+
+    fn retry_later(problem: impl Into<String>) -> BucketError {
+        BucketError {
+            needs_only_retry: true,
+            ..BucketError::new(problem, "try again later")
         }
     }
 
@@ -110,8 +120,10 @@ pub fn explain(error: &object_store::Error) -> BucketError {
     let first: &(dyn std::error::Error + 'static) = error;
     let mut causes = std::iter::successors(Some(first), |&cause| cause.source());
     if let Some(problem) = causes.find_map(|cause| cause.downcast_ref::<Problem>()) {
-        let hint = problem.hint.as_deref().unwrap_or("try again later");
-        return BucketError::new(&problem.text, hint);
+        return match &problem.hint {
+            Some(hint) => BucketError::new(&problem.text, hint),
+            None => BucketError::retry_later(&problem.text),
+        };
     }
     explain_answer(&error.to_string())
 }
@@ -128,6 +140,7 @@ fn explain_answer(error: &str) -> BucketError {
     };
     let detail = element("Message").or_else(|| element("Code"));
     let detail = detail.map(|text| format!(": {text}")).unwrap_or_default();
+    let problem = format!("the store answered {status}{detail}");
     let hint = match (status.get(..3), element("Region")) {
         (_, Some(region)) => format!("set AWS_REGION={region}"),
         (Some("400" | "401" | "403"), _) => {
@@ -135,9 +148,9 @@ fn explain_answer(error: &str) -> BucketError {
                 .to_owned()
         }
         (Some("404"), _) => "check the name of the bucket and the path".to_owned(),
-        _ => "try again later".to_owned(),
+        _ => return BucketError::retry_later(problem),
     };
-    BucketError::new(format!("the store answered {status}{detail}"), hint)
+    BucketError::new(problem, hint)
 }
 
 /// Whether a setting is true, in one of the ways that the library accepts.

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
+use bonfire_coordinator::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::Token;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::web::{Client, Problem, WebError};
 use bytes::{Bytes, BytesMut};
-use http::{Method, Request, header};
+use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::time::timeout;
 
-use crate::output::errors::{Exit, Failure};
+use crate::output::errors::{Conflict, Exit, Failure};
 
 /// Maximum time between two parts of a response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -128,54 +130,101 @@ impl Api {
         if status.is_success() {
             return Ok(body);
         }
-        let message = error_message(&body);
-        let message = message.unwrap_or_else(|| format!("the coordinator answered {status}"));
-        let exit = match status.as_u16() {
-            404 => Exit::NotFound,
-            400..=499 => Exit::Invalid,
-            _ => Exit::Failed,
-        };
-        Err(Failure::new(exit, message))
+        Err(refusal(status, &body))
     }
 
-    /// Like [`Api::send`], with JSON. Null sends no body.
+    /// Sends a request without a body, and parses the response.
     ///
     /// # Errors
-    /// As [`Api::send`].
-    pub async fn json(&self, method: Method, path: &str, body: Value) -> Result<Value, Failure> {
-        let body = match body {
-            Value::Null => String::new(),
-            body => body.to_string(),
-        };
-        let response = self.send(method, path, body).await?;
-        serde_json::from_slice(&response)
-            .map_err(|e| Failure::failed(format!("the response cannot be read: {e}")))
+    /// As [`Api::send`], or the response has another form.
+    pub async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+    ) -> Result<T, Failure> {
+        parse(&self.send(method, path, "").await?)
     }
 
-    /// # Errors
-    /// As [`Api::send`].
-    pub async fn get(&self, path: &str) -> Result<Value, Failure> {
-        self.json(Method::GET, path, Value::Null).await
-    }
-
-    /// Like [`Api::json`], for MLflow's API.
+    /// Like [`Api::call`], with a body.
     ///
     /// # Errors
-    /// As [`Api::send`].
-    pub async fn mlflow(&self, method: Method, path: &str, body: Value) -> Result<Value, Failure> {
-        let path = format!("/api/2.0/mlflow/{path}");
-        self.json(method, &path, body).await
+    /// As [`Api::call`].
+    pub async fn call_with<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
+        let body = serde_json::to_vec(body).map_err(|e| Failure::failed(e.to_string()))?;
+        parse(&self.send(method, path, body).await?)
+    }
+
+    /// # Errors
+    /// As [`Api::call`].
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.call(Method::GET, path).await
+    }
+
+    /// # Errors
+    /// As [`Api::call`].
+    pub async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, Failure> {
+        self.call_with(Method::POST, path, body).await
+    }
+
+    /// Like [`Api::call_with`], if the response does not matter.
+    ///
+    /// # Errors
+    /// As [`Api::call`].
+    pub async fn change(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<(), Failure> {
+        let _: IgnoredAny = self.call_with(method, path, body).await?;
+        Ok(())
     }
 }
 
-/// The message in the body of an error: JSON or plain text.
-fn error_message(body: &[u8]) -> Option<String> {
-    if let Ok(error) = serde_json::from_slice::<Value>(body) {
-        return error["message"].as_str().map(str::to_owned);
+/// The path of a call of MLflow's API, such as `runs/create`.
+pub fn mlflow_path(call: &str) -> String {
+    format!("/api/2.0/mlflow/{call}")
+}
+
+fn parse<T: DeserializeOwned>(response: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(response)
+        .map_err(|e| Failure::failed(format!("the response cannot be read: {e}")))
+}
+
+/// Converts a response with an error. Its body is JSON or plain text.
+fn refusal(status: StatusCode, body: &[u8]) -> Failure {
+    let error = serde_json::from_slice(body).unwrap_or_else(|_| {
+        let text = std::str::from_utf8(body).ok().map(str::trim);
+        let text = text.filter(|text| !text.starts_with('<')); // not HTML
+        ErrorBody {
+            message: text.unwrap_or_default().to_owned(),
+            ..ErrorBody::default()
+        }
+    });
+    let exit = match status.as_u16() {
+        404 => Exit::NotFound,
+        400..=499 => Exit::Invalid,
+        _ => Exit::Failed,
+    };
+    let mut failure = Failure::new(exit, error.message);
+    if failure.text.is_empty() {
+        failure.text = format!("the coordinator answered {status}");
     }
-    let text = std::str::from_utf8(body).ok()?.trim();
-    let is_message = !text.is_empty() && !text.starts_with('<'); // not HTML
-    is_message.then(|| text.to_owned())
+    if error.error_code == Some(ErrorCode::ResourceAlreadyExists) {
+        failure.conflict = Some(Conflict::Exists);
+    } else if !error.used_by.is_empty() {
+        failure.conflict = Some(Conflict::InUse);
+    }
+    failure
 }
 
 /// Escapes a text for a query or a path: everything except letters, digits and `-_.@`.
@@ -193,9 +242,32 @@ mod tests {
 
     #[test]
     fn errors_are_json_or_text() {
-        let message = |body: &str| error_message(body.as_bytes()).unwrap_or_default();
+        let message = |body: &str| refusal(StatusCode::NOT_FOUND, body.as_bytes()).text;
         assert_eq!(message(r#"{"message": "no such run"}"#), "no such run");
         assert_eq!(message("the role is read\n"), "the role is read");
-        assert_eq!(message("{}") + &message("<html>") + &message(""), "");
+        for body in ["{}", "<html>", ""] {
+            assert_eq!(message(body), "the coordinator answered 404 Not Found");
+        }
+    }
+
+    #[test]
+    fn conflicts_do_not_depend_on_the_message() {
+        for (body, expected) in [
+            (
+                r#"{"error_code": "RESOURCE_ALREADY_EXISTS"}"#,
+                Some(Conflict::Exists),
+            ),
+            (
+                r#"{"used_by": [{"kind": "sweep", "name": "a"}]}"#,
+                Some(Conflict::InUse),
+            ),
+            (
+                r#"{"error_code": "NEW", "message": "a is used by b"}"#,
+                None,
+            ),
+        ] {
+            let failure = refusal(StatusCode::BAD_REQUEST, body.as_bytes());
+            assert_eq!(failure.conflict, expected, "{body}");
+        }
     }
 }

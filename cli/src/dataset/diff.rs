@@ -3,11 +3,12 @@
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::spec::ColumnKind;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::manifest_of;
 use crate::args::{DiffDatasets, Global};
 use crate::connect::{IfMissing, Link};
+use crate::output::drift::Change;
 use crate::output::errors::Outcome;
 use crate::output::{drift, print_result, save_report};
 
@@ -32,14 +33,13 @@ pub fn show(
     html: Option<&std::path::Path>,
 ) -> Outcome {
     let columns = compare(before, after);
-    let references: Vec<&Value> = columns.iter().collect();
     let heading = format!(
         "{from} ({} rows) and {to} ({} rows)",
         before.rows, after.rows
     );
     if let Some(file) = html {
         let legend = format!("Grey: {from}. Blue: {to}.");
-        save_report(file, &drift::page(&heading, &legend, &references))?;
+        save_report(file, &drift::page(&heading, &legend, &columns))?;
     }
     let document = json!({
         "before": { "name": from, "version": before.version.hex(), "rows": before.rows },
@@ -47,11 +47,11 @@ pub fn show(
         "columns": columns,
     });
     print_result(&document, || {
-        format!("{heading}\n{}", drift::columns(&references))
+        format!("{heading}\n{}", drift::columns(&columns))
     })
 }
 
-fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Value> {
+fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Change> {
     let find = |dataset: &DatasetManifest, name: &str| {
         dataset
             .columns
@@ -60,37 +60,43 @@ fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Value> {
             .cloned()
     };
     let missing = |column: &Column, rows: u64| column.nulls as f64 / rows.max(1) as f64;
+    let noted = |column: &Column, note: &str| Change {
+        name: column.name.clone(),
+        note: Some(note.to_owned()),
+        ..Change::default()
+    };
     let mut found = Vec::new();
     for old in &before.columns {
         let Some(new) = find(after, &old.name) else {
-            found.push(json!({ "name": old.name, "note": "only in the first" }));
+            found.push(noted(old, "only in the first"));
             continue;
         };
-        let mut column = json!({
-            "name": old.name,
-            "missing_before": missing(old, before.rows),
-            "missing": missing(&new, after.rows),
-        });
+        let mut column = Change {
+            name: old.name.clone(),
+            missing_before: Some(missing(old, before.rows)),
+            missing: Some(missing(&new, after.rows)),
+            ..Change::default()
+        };
         if old.kind != new.kind {
-            column["note"] = format!("{}, was {}", new.kind.name(), old.kind.name()).into();
+            column.note = Some(format!("{}, was {}", new.kind.name(), old.kind.name()));
         }
         let baseline = BaselineColumn::of(old, before.rows);
         if let Some(baseline) = &baseline
             && let Some(drift) = baseline.drift_of(&new, after.rows)
         {
             let shares = baseline.shares_of(&new, after.rows).unwrap_or_default();
-            column["psi"] = drift.psi.into();
-            column["distance"] = drift.distance.into();
+            column.psi = Some(drift.psi);
+            column.distance = Some(drift.distance);
             // If not all categories are stored, the last bin also has known ones.
             if old.kind == ColumnKind::Categorical && has_all_values(old) {
-                column["unknown"] = shares.last().copied().into();
+                column.unknown = shares.last().copied();
             }
-            column["shares_before"] = json!(baseline.shares);
-            column["shares"] = json!(shares);
+            column.shares_before = Some(baseline.shares.clone());
+            column.shares = Some(shares);
         }
         if old.kind == ColumnKind::Categorical && new.kind == old.kind {
-            column["new"] = json!(only_in(&new, old));
-            column["gone"] = json!(only_in(old, &new));
+            column.new = Some(only_in(&new, old));
+            column.gone = Some(only_in(old, &new));
         }
         found.push(column);
     }
@@ -98,7 +104,7 @@ fn compare(before: &DatasetManifest, after: &DatasetManifest) -> Vec<Value> {
         .columns
         .iter()
         .filter(|column| find(before, &column.name).is_none());
-    found.extend(added.map(|column| json!({ "name": column.name, "note": "only in the second" })));
+    found.extend(added.map(|column| noted(column, "only in the second")));
     found
 }
 
@@ -108,12 +114,12 @@ fn has_all_values(column: &Column) -> bool {
 }
 
 /// Frequent values of `column` that do not occur in `other`. Empty if not all values of `other` are known.
-fn only_in<'a>(column: &'a Column, other: &Column) -> Vec<&'a str> {
+fn only_in(column: &Column, other: &Column) -> Vec<String> {
     if !has_all_values(other) {
         return Vec::new();
     }
     let is_in_other = |value: &str| other.top.iter().any(|(name, _)| name == value);
-    let values = column.top.iter().map(|(value, _)| value.as_str());
+    let values = column.top.iter().map(|(value, _)| value.clone());
     values.filter(|value| !is_in_other(value)).collect()
 }
 
@@ -134,7 +140,7 @@ mod tests {
         let imported = bonfire_data::import(&path, &options, folder.path(), &mut |_| true);
         let (dataset, ..) = imported.unwrap();
         let columns = compare(&dataset, &dataset);
-        assert!(columns[0]["psi"].as_f64().unwrap() < 1e-9, "{columns:?}");
-        assert!(columns[0]["unknown"].is_null(), "{columns:?}");
+        assert!(columns[0].psi.unwrap() < 1e-9, "{columns:?}");
+        assert!(columns[0].unknown.is_none(), "{columns:?}");
     }
 }

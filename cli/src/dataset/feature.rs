@@ -7,8 +7,8 @@ mod newest;
 
 use std::collections::BTreeMap;
 
+use bonfire_coordinator::bodies::FeatureQuery;
 use bonfire_domain::spec::BrokenRule;
-use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -21,6 +21,7 @@ use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left};
 use crate::output::{print_result, text};
 
+pub use bonfire_coordinator::bodies::is_view;
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;
@@ -120,11 +121,6 @@ pub struct StoredView {
     pub format: Option<u16>,
 }
 
-/// Whether the stored source of a dataset is a feature view.
-pub fn is_view(source: &Value) -> bool {
-    source["view"].is_object()
-}
-
 /// Creates or changes a view, and computes it.
 pub async fn apply(global: &Global, view: &View) -> Outcome {
     let link = Link::open(global, IfMissing::Create).await?;
@@ -185,8 +181,7 @@ fn named(all: &BTreeMap<String, StoredView>, name: &str) -> Result<StoredView, F
 }
 
 async fn all(api: &Api) -> Result<BTreeMap<String, StoredView>, Failure> {
-    let found = api.send(Method::GET, "/v1/features", "").await?;
-    let found: BTreeMap<String, Value> = documents::read(&found)?;
+    let found: BTreeMap<String, Value> = api.get("/v1/features").await?;
     let stored = found
         .iter()
         .map(|(name, stored)| Ok((name.clone(), read(name, stored)?)));
@@ -225,13 +220,17 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
         FeatureCommand::Delete { name } => remove::view(&link, name).await,
         FeatureCommand::Get { name, entity } => {
             let stored = find(&link, name).await?;
-            let request = json!({ "views": [name], "entities": [entity] });
-            let found = newest::lookup(&link.api(), request).await?;
+            let query = FeatureQuery {
+                views: vec![name.clone()],
+                entities: vec![json!(entity)],
+            };
+            let found = newest::lookup(&link.api(), &query).await?;
             let is_known = |found: &&serde_json::Map<String, Value>| {
                 let entity = found.get(&stored.view.entity);
                 entity.is_some_and(|entity| !entity.is_null())
             };
-            let found = found[0][name].as_object().filter(is_known);
+            let found = found.first().and_then(|row| row.get(name)?.as_object());
+            let found = found.filter(is_known);
             let found = found.ok_or_else(|| {
                 let age = stored.view.ttl.as_ref();
                 let age = age.map_or_else(String::new, |ttl| format!(" of the last {ttl}"));

@@ -1,14 +1,14 @@
 //! `dataset delete` and `feature delete`.
 
+use bonfire_coordinator::bodies::DeletedDataset;
 use bonfire_domain::view::DatasetDocument;
 use http::Method;
-use serde_json::Value;
 
 use super::name::derived_name;
 use crate::args::Global;
 use crate::connect::web::escape;
 use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Conflict, Exit, Failure, Outcome};
 use crate::output::{note, print_result, text};
 
 /// Suffixes of the datasets that bonfire derives from another one.
@@ -34,21 +34,21 @@ pub async fn view(link: &Link, name: &str) -> Outcome {
 }
 
 /// - `noun`: `dataset` or `feature`.
-async fn delete(link: &Link, noun: &str, selector: &str) -> Result<Value, Failure> {
+async fn delete(link: &Link, noun: &str, selector: &str) -> Result<DeletedDataset, Failure> {
     let (api, path) = (link.api(), format!("/v1/{noun}s/{}", escape(selector)));
-    let deleted = api.json(Method::DELETE, &path, Value::Null).await;
+    let deleted = api.call(Method::DELETE, &path).await;
     deleted.map_err(|failure| match failure.exit {
         Exit::NotFound => {
             failure.hint_command(format!("write the complete name: see bonfire {noun} list"))
         }
-        _ if failure.text.contains(" is used by ") => Failure::failed(failure.text)
+        _ if failure.conflict == Some(Conflict::InUse) => Failure::failed(failure.text)
             .hint("delete these first, or delete only versions that they do not use"),
         _ => failure,
     })
 }
 
-fn print_deleted(selector: &str, deleted: &Value) -> Outcome {
-    let versions = deleted["versions"].as_array().map_or(0, Vec::len);
+fn print_deleted(selector: &str, deleted: &DeletedDataset) -> Outcome {
+    let versions = deleted.versions.len();
     print_result(deleted, || match selector.contains('@') {
         true => format!("{selector} is deleted"),
         false => {

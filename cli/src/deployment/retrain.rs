@@ -3,15 +3,17 @@
 use std::path::Path;
 
 use bonfire_coordinator::Retrainer;
+use bonfire_coordinator::bodies::{DeploymentDocument, Retrain};
 use bonfire_domain::spec::{DeploymentSpec, Spec};
 use bonfire_domain::validate::complete;
 use bonfire_domain::view::SweepRow;
 use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{api_path, check_running};
 use crate::args::{Deploy, SpecArgs};
 use crate::connect::signals::Signals;
+use crate::connect::web::Api;
 use crate::connect::{Link, documents};
 use crate::dataset::feature;
 use crate::model;
@@ -21,7 +23,16 @@ use crate::sweep::origin;
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::submit::{self, Submission};
 
-/// The spec for retraining after an alert, with its datasets in the fleet; null if there is none. The datasets do not contain the features
+/// `deployment retrain -o json`.
+#[derive(Serialize)]
+struct Retrained {
+    model: String,
+    /// The new version, and the sweep that has trained it.
+    version: i64,
+    sweep: String,
+}
+
+/// The spec for retraining after an alert, with its datasets in the fleet, if there is one. The datasets do not contain the features
 /// of `data.join`, because each retraining joins the views again.
 ///
 /// # Errors
@@ -30,14 +41,17 @@ pub async fn prepare(
     link: &Link,
     path: &Path,
     deployment: &DeploymentSpec,
-) -> Result<Value, Failure> {
+) -> Result<Option<Retrain>, Failure> {
     let Some((file, dataset)) = sweep_file(path, deployment)? else {
-        return Ok(Value::Null);
+        return Ok(None);
     };
     let mut signals = Signals::watch()?;
     let submission = submit::prepare(link, &file, &mut signals).await?;
-    let spec = submission.spec.canonical();
-    Ok(json!({ "spec": spec, "dataset": dataset, "valid": submission.valid }))
+    Ok(Some(Retrain {
+        spec: Some(submission.spec.canonical()),
+        dataset: Some(dataset),
+        valid: submission.valid,
+    }))
 }
 
 /// The spec that the deployment at `path` runs after an alert, if any, and the name of its dataset.
@@ -74,35 +88,25 @@ pub fn retrainer() -> Retrainer {
 pub async fn run(link: &Link, name: &str) -> Outcome {
     let document = retrain(link, name).await?;
     print_result(&document, || {
-        let model = document["model"].as_str().unwrap_or_default();
-        format!(
-            "version {} of {model} takes over step by step",
-            document["version"]
-        )
+        let Retrained { model, version, .. } = &document;
+        format!("version {version} of {model} takes over step by step")
     })
 }
 
-/// Returns the `model`, its new `version`, and the `sweep` that has trained it.
-async fn retrain(link: &Link, name: &str) -> Result<Value, Failure> {
-    let (api, api_path) = (link.api(), api_path(name));
-    let mut document = api.get(&api_path).await?;
+async fn retrain(link: &Link, name: &str) -> Result<Retrained, Failure> {
+    let api = link.api();
+    let document: DeploymentDocument = api.get(&api_path(name)).await?;
     check_running(link, "train the model")?;
-    let retraining = document["retraining"].as_str();
-    let sweep = match retraining.filter(|sweep| !sweep.is_empty()) {
-        Some(sweep) => sweep.to_owned(),
-        None => {
-            let (model, alias) = served_model(&document);
-            if !alias.is_empty() {
-                model::check_no_rollout(&api, model).await?;
-            }
-            let sweep = submit_again(link, name, &document["retrain"]).await?;
-            // Joining feature views may take long. Meanwhile, the document may have changed, for example because of an alert.
-            document = api.get(&api_path).await?;
-            document["retraining"] = json!(sweep);
-            api.json(Method::PUT, &api_path, document).await?;
-            sweep
+    let mut sweep = document.deployment.retraining.clone();
+    if sweep.is_empty() {
+        let (model, alias) = served_model(&document);
+        if !alias.is_empty() {
+            model::check_no_rollout(&api, model).await?;
         }
-    };
+        let retrain = Retrain::read(document.deployment.retrain.as_ref());
+        sweep = submit_again(link, name, &retrain).await?;
+        set_retraining(&api, name, &sweep).await?;
+    }
     note(&format!("{sweep} trains on the newest data"));
     let state = match wait_for_end(link, &sweep).await {
         // Otherwise this deployment could never be trained again.
@@ -110,9 +114,7 @@ async fn retrain(link: &Link, name: &str) -> Result<Value, Failure> {
         result => result?,
     };
     // The next alert may start another sweep, whatever the result of this one is.
-    document = api.get(&api_path).await?;
-    document["retraining"] = json!("");
-    let document = api.json(Method::PUT, &api_path, document).await?;
+    let document = set_retraining(&api, name, "").await?;
     if state != "completed" {
         let text = format!("{sweep} is {state}: nothing is rolled out");
         return Err(Failure::failed(text));
@@ -136,12 +138,25 @@ async fn retrain(link: &Link, name: &str) -> Result<Value, Failure> {
             ))
         })?;
     }
-    Ok(json!({ "model": model, "version": version, "sweep": sweep }))
+    Ok(Retrained {
+        model: model.to_owned(),
+        version,
+        sweep,
+    })
+}
+
+/// Records the sweep of the current retraining. The deployment is read again first, because an alert may have changed it meanwhile.
+async fn set_retraining(api: &Api, name: &str, sweep: &str) -> Result<DeploymentDocument, Failure> {
+    let path = api_path(name);
+    let mut document: DeploymentDocument = api.get(&path).await?;
+    sweep.clone_into(&mut document.deployment.retraining);
+    // The whole document, because earlier coordinators also store its `sweep`.
+    api.call_with(Method::PUT, &path, &document).await
 }
 
 /// The name of the model that a deployment serves, and the part after `@`, which may be empty.
-fn served_model(deployment: &Value) -> (&str, &str) {
-    let model = deployment["spec"]["model"].as_str().unwrap_or_default();
+fn served_model(document: &DeploymentDocument) -> (&str, &str) {
+    let model = &document.deployment.spec.model;
     model.split_once('@').unwrap_or((model, ""))
 }
 
@@ -160,9 +175,8 @@ async fn wait_for_end(link: &Link, sweep: &str) -> Result<String, Failure> {
 }
 
 /// Submits the spec of a deployment with the newest version of its dataset. Returns the name of the sweep.
-async fn submit_again(link: &Link, name: &str, retrain: &Value) -> Result<String, Failure> {
-    let (spec, dataset) = (retrain["spec"].as_str(), retrain["dataset"].as_str());
-    let (Some(spec), Some(dataset)) = (spec, dataset) else {
+async fn submit_again(link: &Link, name: &str, retrain: &Retrain) -> Result<String, Failure> {
+    let (Some(spec), Some(dataset)) = (retrain.spec.as_deref(), retrain.dataset.as_deref()) else {
         let failure = Failure::invalid(format!("{name} has no spec for retraining"));
         let hint = "add monitor: { on_drift: { run: SPEC } } to its file, and apply it";
         return Err(failure.hint(hint));
@@ -173,7 +187,7 @@ async fn submit_again(link: &Link, name: &str, retrain: &Value) -> Result<String
     if let Some(data) = &mut spec.data {
         let mut dataset = dataset.to_owned();
         if !data.join.is_empty() {
-            data.valid = retrain["valid"].as_str().map(str::to_owned);
+            data.valid.clone_from(&retrain.valid);
             let mut signals = Signals::watch()?;
             (dataset, manifest) =
                 feature::join(link, &dataset, &manifest, data, &mut signals).await?;

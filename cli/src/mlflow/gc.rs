@@ -1,7 +1,7 @@
 //! `gc`: permanently removes deleted runs, logged models and experiments.
 
+use bonfire_coordinator::bodies::Removed;
 use http::Method;
-use serde_json::Value;
 
 use crate::args::{Gc, Global};
 use crate::connect::{IfMissing, Link};
@@ -14,36 +14,36 @@ pub async fn run(global: &Global, args: &Gc) -> Outcome {
     let dry_run = args.dry_run;
     let backups = if args.backups { "&backups=true" } else { "" }; // earlier coordinators refuse it
     let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}{backups}");
-    let found: Value = link.api().json(Method::POST, &path, Value::Null).await?;
+    let found: Removed = link.api().call(Method::POST, &path).await?;
     print_result(&found, || summary(&found, dry_run))
 }
 
-fn summary(found: &Value, dry_run: bool) -> String {
-    let count = |field: &str| found[field].as_array().map_or(0, Vec::len) as u64;
+fn summary(found: &Removed, dry_run: bool) -> String {
+    let garbage = &found.garbage;
     let mut summary = format!(
         "{} {}, {} and {}, with {} of files",
         if dry_run { "would remove" } else { "removed" },
-        text::count(count("runs"), "run"),
-        text::count(count("models"), "logged model"),
-        text::count(count("experiments"), "experiment"),
-        text::bytes(found["bytes"].as_u64().unwrap_or(0)),
+        text::count(garbage.runs.len() as u64, "run"),
+        text::count(garbage.models.len() as u64, "logged model"),
+        text::count(garbage.experiments.len() as u64, "experiment"),
+        text::bytes(garbage.bytes),
     );
-    if count("kept") > 0 {
-        let kept = count("kept");
+    if !garbage.kept.is_empty() {
+        let kept = garbage.kept.len();
         summary += &format!("\nkept {kept} that a registered model or a sweep still needs");
     }
-    let number = |field: &str| found["backups"][field].as_u64().unwrap_or(0);
-    if number("freed_bytes") > 0 {
+    let space = found.backups.unwrap_or_default();
+    if space.freed_bytes > 0 {
         let verb = if dry_run { "would free" } else { "freed" };
         summary += &format!(
             "\n{verb} {} that only backups needed",
-            text::bytes(number("freed_bytes"))
+            text::bytes(space.freed_bytes)
         );
     }
-    if number("bytes") > 0 {
+    if space.bytes > 0 {
         let (bytes, backups) = (
-            text::bytes(number("bytes")),
-            text::count(number("count"), "backup"),
+            text::bytes(space.bytes),
+            text::count(space.count as u64, "backup"),
         );
         summary +=
             &format!("\n{bytes} stay in the store for {backups}; bonfire gc --backups frees them");

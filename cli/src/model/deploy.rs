@@ -1,7 +1,10 @@
 //! `deploy` and `rollout`: the gradual rollout of a model version.
 
-use http::Method;
-use serde_json::{Value, json};
+use std::time::Duration;
+
+use bonfire_coordinator::bodies::{
+    Check, CheckKind, FailedRequest, Rollout, RolloutChange, RolloutDocument, RolloutState,
+};
 
 use super::{find_version, registered, registry};
 use crate::args::{Deploy, Global, RolloutCommand};
@@ -13,13 +16,28 @@ use crate::output::{note, print_result, text};
 /// What the coordinator reports if it cannot estimate how many requests are needed.
 const UNKNOWN: u64 = u32::MAX as u64;
 
-/// Gets or changes a rollout.
+fn path(model: &str) -> String {
+    format!("/v1/rollouts/{}", escape(model))
+}
+
+/// The newest rollout of a model.
 ///
 /// # Errors
-/// There is none, or the change is refused.
-pub async fn call(api: &Api, method: Method, model: &str, body: Value) -> Result<Value, Failure> {
-    let path = format!("/v1/rollouts/{}", escape(model));
-    api.json(method, &path, body).await
+/// There is none.
+pub async fn find(api: &Api, model: &str) -> Result<RolloutDocument, Failure> {
+    api.get(&path(model)).await
+}
+
+/// Starts or changes the rollout of a model.
+///
+/// # Errors
+/// The change is refused.
+pub async fn change(
+    api: &Api,
+    model: &str,
+    change: &RolloutChange,
+) -> Result<RolloutDocument, Failure> {
+    api.post(&path(model), change).await
 }
 
 pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
@@ -48,14 +66,14 @@ pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
 /// # Errors
 /// There is a rollout.
 pub async fn check_no_rollout(api: &Api, model: &str) -> Result<(), Failure> {
-    let rollout = match call(api, Method::GET, model, Value::Null).await {
+    let rollout = match find(api, model).await {
         Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
-        found => found?,
+        found => found?.rollout,
     };
-    if !matches!(rollout["state"].as_str(), Some("running" | "paused")) {
+    if !rollout.is_open() {
         return Ok(());
     }
-    let version = &rollout["version"];
+    let version = rollout.version;
     let text = format!("version {version} of {model} is being rolled out");
     Err(Failure::invalid(text).hint(format!(
         "wait until the rollout has ended, or end it with: bonfire rollout abort {model}"
@@ -71,7 +89,7 @@ pub async fn start_rollout(
     model: &str,
     version: i64,
     args: &Deploy,
-) -> Result<Value, Failure> {
+) -> Result<RolloutDocument, Failure> {
     // A version that cannot be served is refused before it gets requests.
     let trained = registered(api, &format!("{model}@{version}")).await?;
     trained.check_servable()?;
@@ -83,67 +101,65 @@ pub async fn start_rollout(
         )),
         _ => failure,
     })?;
-    let mut start = json!({ "start": {
-        "alias": alias,
-        "version": version,
-        "steps": args.canary,
-        "shadow": args.shadow,
-        "differ": f64::from(args.differ) / 100.0,
-    }});
-    if let Some(time) = args.step_time {
-        start["start"]["step_time"] = json!(i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
-    }
-    call(api, Method::POST, model, start).await
+    let milliseconds = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+    let start = RolloutChange::Start {
+        alias: alias.clone(),
+        version,
+        steps: args.canary.clone(),
+        shadow: args.shadow,
+        differ: f64::from(args.differ) / 100.0,
+        step_time: args.step_time.map(milliseconds),
+    };
+    change(api, model, &start).await
 }
 
 pub async fn control_rollout(global: &Global, command: &RolloutCommand) -> Outcome {
-    let change = |action: &str| (Method::POST, json!({ "act": action }));
-    let (model, (method, body)) = match command {
-        RolloutCommand::Status { model } => (model, (Method::GET, Value::Null)),
-        RolloutCommand::Pause { model } => (model, change("pause")),
-        RolloutCommand::Resume { model } => (model, change("resume")),
-        RolloutCommand::Promote { model } => (model, change("promote")),
-        RolloutCommand::Abort { model } => (model, change("abort")),
+    let (model, action) = match command {
+        RolloutCommand::Status { model } => (model, None),
+        RolloutCommand::Pause { model } => (model, Some("pause")),
+        RolloutCommand::Resume { model } => (model, Some("resume")),
+        RolloutCommand::Promote { model } => (model, Some("promote")),
+        RolloutCommand::Abort { model } => (model, Some("abort")),
     };
     let link = Link::open(global, IfMissing::Fail).await?;
-    let rollout = call(&link.api(), method, model, body).await?;
+    let rollout = match action {
+        None => find(&link.api(), model).await?,
+        Some(action) => change(&link.api(), model, &RolloutChange::Act(action.to_owned())).await?,
+    };
     print_result(&rollout, || describe(&rollout))
 }
 
 /// How many requests clients must send until enough are compared.
 ///
 /// - `share`: the percentage of requests that are compared.
-fn requests_needed(compared: u64, share: Option<u64>) -> String {
+fn requests_needed(compared: u64, share: u8) -> String {
     match compared {
         UNKNOWN.. => "many".to_owned(),
-        _ => format!(
-            "about {}",
-            (compared * 100).div_ceil(share.unwrap_or(100).max(1))
-        ),
+        _ => format!("about {}", (compared * 100).div_ceil(share.max(1).into())),
     }
 }
 
 /// Says whether one of the `checks` of a rollout is proven.
-fn describe_check(check: &Value) -> String {
-    let limit = check["limit"].as_f64().unwrap_or(0.0) * 100.0;
-    let what = match check["name"].as_str() {
-        Some("errors") => "requests fail only with the new version",
-        Some("time") => "requests take more than twice as long",
-        _ => "predictions differ",
+fn describe_check(check: &Check) -> String {
+    let limit = check.limit * 100.0;
+    let what = match check.kind {
+        CheckKind::Errors => "requests fail only with the new version",
+        CheckKind::Time => "requests take more than twice as long",
+        CheckKind::Predictions => "predictions differ",
     };
-    let not = if check["proven"] == true { "" } else { "not " };
+    let not = if check.proven { "" } else { "not " };
     format!("{not}proven: less than {limit:.0} % of the {what}")
 }
 
 /// Says when the current step ends by its time. `None` if it does not.
-fn describe_step_time(rollout: &Value) -> Option<String> {
-    rollout["step_time"].as_i64()?;
-    let text = if rollout["extended"] == true {
+fn describe_step_time(document: &RolloutDocument) -> Option<String> {
+    document.rollout.step_time_ms?;
+    let text = if document.extended {
         "the time of this step is over, but it goes on: so far, too many requests fail or too many predictions differ".to_owned()
-    } else if rollout["step_ends"].is_i64() {
-        let end = registry::time(&rollout["step_ends"]);
+    } else if let Some(end) = document.rollout.step_ends_ms {
+        let end = registry::time(end);
         format!("without a decision, this step ends at {end}, if a server runs then")
-    } else if rollout["report_due"] == true {
+    } else if document.report_due {
         "the time of this step starts when a server runs the new version".to_owned()
     } else {
         return None;
@@ -151,69 +167,67 @@ fn describe_step_time(rollout: &Value) -> Option<String> {
     Some(text)
 }
 
-fn describe(rollout: &Value) -> String {
-    let field = |name: &str| rollout[name].as_str().unwrap_or_default();
-    let (model, alias, state) = (field("model"), field("alias"), field("state"));
-    let share = match state {
-        "running" if rollout["shadow"] == true => format!(
-            ", compared on {} % of the requests; clients get the predictions of version {}",
-            rollout["share"], rollout["before"]
+fn describe(document: &RolloutDocument) -> String {
+    let RolloutDocument { rollout, share, .. } = document;
+    let Rollout {
+        model,
+        alias,
+        version,
+        old_version,
+        state,
+        all,
+        ..
+    } = rollout;
+    let is_running = *state == RolloutState::Running;
+    let requests = match state {
+        RolloutState::Running if rollout.shadow => format!(
+            ", compared on {share} % of the requests; clients get the predictions of version {old_version}"
         ),
-        "running" => format!(", {} % of the requests", rollout["share"]),
+        RolloutState::Running => format!(", {share} % of the requests"),
         _ => String::new(),
     };
     let mut lines = vec![format!(
-        "{model}: version {} instead of {} as {alias}: {state}{share}",
-        rollout["version"], rollout["before"]
+        "{model}: version {version} instead of {old_version} as {alias}: {}{requests}",
+        state.name()
     )];
-    let count = |name: &str| rollout["all"][name].as_u64().unwrap_or(0);
-    if count("requests") > 0 {
-        let compared = text::count(count("requests"), "request");
+    if all.requests > 0 {
+        let compared = text::count(all.requests, "request");
         lines.push(format!(
-            "{compared} compared: failed {} (old version {}), slower {} ({}), different predictions {}",
-            count("new_failed"),
-            count("old_failed"),
-            count("new_slower"),
-            count("old_slower"),
-            count("differed")
-        ));
+    "{compared} compared: failed {} (old version {}), slower {} ({}), different predictions {}",
+    all.new_failed, all.old_failed, all.new_slower, all.old_slower, all.differed
+));
     }
     // The reason of a rollback already has the example.
-    let example = &rollout["all"]["example"];
-    if let (Some(error), Some(row)) = (example["error"].as_str(), example["row"].as_str())
-        && state != "rolled back"
+    if let Some(FailedRequest { error, row }) = &all.example
+        && *state != RolloutState::RolledBack
     {
         lines.push(format!(
             "last error of the new version: {error}. Example row: {row}"
         ));
     }
-    if state == "promoted" || (state == "running" && count("requests") > 0) {
-        let checks = rollout["checks"].as_array().into_iter().flatten();
-        lines.extend(checks.map(describe_check));
+    if *state == RolloutState::Promoted || (is_running && all.requests > 0) {
+        lines.extend(document.checks.iter().map(describe_check));
     }
-    if state == "running" {
-        lines.push(match rollout["missing"].as_u64().unwrap_or(0) {
-            0 if count("requests") == 0 => "nothing to compare yet: no requests".to_owned(),
+    if is_running {
+        lines.push(match rollout.requests_needed {
+            0 if all.requests == 0 => "nothing to compare yet: no requests".to_owned(),
             0 => format!(
                 "the new version is no worse; switch to it with: bonfire rollout promote {model}"
             ),
             compared => {
-                let requests = requests_needed(compared, rollout["share"].as_u64());
+                let requests = requests_needed(compared, *share);
                 format!("{requests} more requests are needed to decide")
             }
         });
-        lines.extend(describe_step_time(rollout));
+        lines.extend(describe_step_time(document));
     }
-    for event in rollout["events"].as_array().into_iter().flatten() {
-        let time = registry::time(&event["time"]);
-        let by = match event["by"].as_str() {
-            None | Some("") => String::new(),
-            Some(by) => format!(" ({by})"),
+    for event in &rollout.events {
+        let time = registry::time(event.time);
+        let by = match event.by.as_str() {
+            "" => String::new(),
+            by => format!(" ({by})"),
         };
-        lines.push(format!(
-            "{time}  {}{by}",
-            event["what"].as_str().unwrap_or_default()
-        ));
+        lines.push(format!("{time}  {}{by}", event.what));
     }
     // Errors and examples contain what clients have sent.
     let lines: Vec<String> = lines.iter().map(|line| text::visible(line)).collect();
@@ -226,7 +240,7 @@ mod tests {
 
     #[test]
     fn only_a_share_of_the_requests_is_compared() {
-        assert_eq!(requests_needed(50, Some(10)), "about 500");
-        assert_eq!(requests_needed(u32::MAX.into(), Some(10)), "many");
+        assert_eq!(requests_needed(50, 10), "about 500");
+        assert_eq!(requests_needed(u32::MAX.into(), 10), "many");
     }
 }

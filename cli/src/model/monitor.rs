@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
+use bonfire_coordinator::bodies::MonitorReport;
 use bonfire_domain::classes::with_class;
-use serde_json::Value;
 
 use crate::args::{Global, MonitorModel};
 use crate::connect::documents::now;
@@ -33,12 +33,11 @@ pub async fn show(global: &Global, args: &MonitorModel) -> Outcome {
     })
 }
 
-async fn find(api: &Api, name: &str, version: &str, since: u64) -> Result<Value, Failure> {
+async fn find(api: &Api, name: &str, version: &str, since: u64) -> Result<MonitorReport, Failure> {
     let mut path = format!("/v1/monitoring/{}?since={since}", escape(name));
     if !version.is_empty() {
-        let document = super::find_version(api, name, version).await?;
-        let document = document.unwrap_or_default();
-        let number = document["version"].as_str().unwrap_or(version);
+        let found = super::find_version(api, name, version).await?;
+        let number = found.as_ref().map_or(version, |found| &found.version);
         let _ = write!(path, "&version={number}");
     }
     api.get(&path).await.map_err(|failure| match failure.exit {
@@ -47,32 +46,35 @@ async fn find(api: &Api, name: &str, version: &str, since: u64) -> Result<Value,
     })
 }
 
-fn heading(document: &Value) -> String {
-    let field = |key: &str| document[key].as_str().unwrap_or_default();
-    let rows = document["answers"]["rows"]
-        .as_u64()
-        .or_else(|| document["columns"][0]["rows"].as_u64());
-    let mut out = format!(
-        "{} version {}: {}",
-        field("model"),
-        document["version"],
-        text::count(rows.unwrap_or(0), "row")
-    );
-    for name in ["accuracy", "precision", "recall", "f1", "mae", "rmse"] {
-        if let Some(value) = document[name].as_f64() {
-            let name = with_class(name, document["positive"].as_str());
+fn heading(report: &MonitorReport) -> String {
+    let first = report.predictions.as_ref().or(report.columns.first());
+    let rows = text::count(first.map_or(0, |column| column.rows), "row");
+    let mut out = format!("{} version {}: {rows}", report.model, report.version);
+    for (name, value) in [
+        ("accuracy", report.accuracy),
+        ("precision", report.precision),
+        ("recall", report.recall),
+        ("f1", report.f1),
+        ("mae", report.mae),
+        ("rmse", report.rmse),
+    ] {
+        if let Some(value) = value {
+            let name = with_class(name, report.positive.as_deref());
             let _ = write!(out, ", {name} {}", text::number(value));
         }
     }
-    if let Some(labelled) = document["labelled"].as_u64().filter(|rows| *rows > 0) {
-        let _ = write!(out, " ({} with labels)", text::count(labelled, "row"));
+    if report.labelled > 0 {
+        let _ = write!(
+            out,
+            " ({} with labels)",
+            text::count(report.labelled, "row")
+        );
     }
     out
 }
 
 /// The predictions and the columns.
-fn columns(document: &Value) -> Vec<&Value> {
-    let columns = document["columns"].as_array().into_iter().flatten();
-    let answers = Some(&document["answers"]).filter(|answers| !answers.is_null());
-    answers.into_iter().chain(columns).collect()
+fn columns(report: &MonitorReport) -> Vec<drift::Change> {
+    let columns = report.predictions.iter().chain(&report.columns);
+    columns.map(drift::Change::from).collect()
 }

@@ -1,32 +1,54 @@
 //! Registered models: `model register`, `list`, `show`, `alias`, `history` and `delete`.
 
+use bonfire_coordinator::bodies::mlflow::{
+    AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
+};
+use bonfire_coordinator::bodies::{AliasChange, RegisteredModel, Version};
 use bonfire_domain::view::{run_id, time_text};
 use bonfire_domain::{Digest, WallMs};
 use bytes::Bytes;
 use http::Method;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::trained::{
     DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS, newest_version,
 };
 use crate::args::{Global, Register, Threshold};
-use crate::connect::web::escape;
+use crate::connect::web::{escape, mlflow_path};
 use crate::connect::{IfMissing, Link};
 use crate::mlflow::artifact_path;
-use crate::output::errors::{Failure, Outcome};
+use crate::output::errors::{Conflict, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{self, print_result};
+
+/// `model register -o json`.
+#[derive(Serialize)]
+struct AddedVersion {
+    #[serde(flatten)]
+    version: Version,
+    trial: String,
+}
+
+/// `model show -o json`.
+#[derive(Serialize)]
+struct ModelDocument {
+    #[serde(flatten)]
+    model: RegisteredModel,
+    versions: Vec<Version>,
+}
 
 pub async fn register(global: &Global, args: &Register) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let name = &args.name;
-    let version = add_version(&link, &args.trial, name, args.threshold, None).await?;
-    let number = text(&version["version"]);
+    let added = add_version(&link, &args.trial, name, args.threshold, None).await?;
+    let number = &added.version.version;
     if let Some(alias) = &args.alias {
-        set_alias(&link, name, &number, alias, None).await?;
+        set_alias(&link, name, number, alias, None).await?;
     }
-    print_result(&version, || {
-        format!("{} is version {number} of {name}", text(&version["trial"]))
+    print_result(&added, || {
+        format!("{} is version {number} of {name}", added.trial)
     })
 }
 
@@ -39,13 +61,10 @@ pub async fn register_version(link: &Link, trial: &str, name: &str) -> Result<i6
     let threshold = newest.as_ref().and_then(TrainedModel::chosen_threshold);
     let class = newest.as_ref().and_then(TrainedModel::threshold_class);
     let added = add_version(link, trial, name, threshold, class).await?;
-    let version = added["version"].as_str();
-    let version = version.and_then(|version| version.parse().ok());
+    let version = added.version.version.parse().ok();
     version.ok_or_else(|| Failure::failed("the new version has no number"))
 }
 
-/// Returns the new version in MLflow's format, and its `trial`.
-///
 /// - `class`: the class that the threshold must be for.
 async fn add_version(
     link: &Link,
@@ -53,7 +72,7 @@ async fn add_version(
     name: &str,
     threshold: Option<Threshold>,
     class: Option<&str>,
-) -> Result<Value, Failure> {
+) -> Result<AddedVersion, Failure> {
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
     if let Some((old, new)) = class.zip(trained.threshold_class())
@@ -70,10 +89,10 @@ async fn add_version(
     // Only models that can be served are registered.
     trained.check_servable()?;
     let (api, model) = (link.api(), json!({ "name": name }));
-    let created = api.mlflow(Method::POST, "registered-models/create", model);
+    let create = mlflow_path("registered-models/create");
     // The model may already exist.
-    if let Err(failure) = created.await
-        && !failure.text.starts_with("there is a registered model")
+    if let Err(failure) = api.change(Method::POST, &create, &model).await
+        && failure.conflict != Some(Conflict::Exists)
     {
         return Err(failure);
     }
@@ -101,84 +120,77 @@ async fn add_version(
         "run_id": run_id(trial),
         "tags": [{ "key": "bonfire.trial", "value": trial }, { "key": "bonfire.value", "value": value }, { "key": "bonfire.metric", "value": trained.objective_title() }],
     });
-    let created = api.mlflow(Method::POST, "model-versions/create", body);
-    let mut created = created.await?["model_version"].take();
-    created["trial"] = json!(trial);
-    Ok(created)
+    let created: VersionResponse = api
+        .post(&mlflow_path("model-versions/create"), &body)
+        .await?;
+    Ok(AddedVersion {
+        version: created.model_version,
+        trial: trial.to_owned(),
+    })
 }
 
 /// Gets models or versions from MLflow's API.
-async fn get(link: &Link, path: &str) -> Result<Value, Failure> {
-    link.api().mlflow(Method::GET, path, Value::Null).await
+async fn get<T: DeserializeOwned>(link: &Link, call: &str) -> Result<T, Failure> {
+    link.api().get(&mlflow_path(call)).await
 }
 
 pub async fn list(global: &Global) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let found = get(&link, "registered-models/search?max_results=50000").await?;
-    let models = found["registered_models"].as_array();
-    let models = models.map_or(&[][..], Vec::as_slice);
-    print_result(&models, || match models.is_empty() {
+    let found: ModelsPage = get(&link, "registered-models/search?max_results=50000").await?;
+    let models = &found.registered_models;
+    let newest = |model: &RegisteredModel| {
+        newest_version(model).map_or_else(String::new, |newest| newest.version.clone())
+    };
+    print_result(models, || match models.is_empty() {
         true => "no models yet; register one with: bonfire model register TRIAL NAME".to_owned(),
         false => table::of(
             models,
             &[
-                ("model", Left, &|model| text(&model["name"])),
-                ("newest", Right, &|model| {
-                    text(&newest_version(model)["version"])
-                }),
+                ("model", Left, &|model| model.name.clone()),
+                ("newest", Right, &newest),
                 ("aliases", Left, &aliases),
-                ("changed", Left, &|model| {
-                    time(&model["last_updated_timestamp"])
-                }),
+                ("changed", Left, &|model| time(model.last_updated_timestamp)),
             ],
         ),
     })
 }
 
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_owned()
+/// - `ms`: milliseconds since 1970.
+pub fn time(ms: i64) -> String {
+    table::short_time(&time_text(WallMs(ms.try_into().unwrap_or(0))))
 }
 
-/// - `value`: milliseconds since 1970.
-pub fn time(value: &Value) -> String {
-    table::short_time(&time_text(WallMs(value.as_u64().unwrap_or(0))))
-}
-
-fn aliases(model: &Value) -> String {
-    let aliases = model["aliases"].as_array().into_iter().flatten();
-    let alias = |alias: &Value| format!("{}={}", text(&alias["alias"]), text(&alias["version"]));
-    aliases.map(alias).collect::<Vec<_>>().join(" ")
+fn aliases(model: &RegisteredModel) -> String {
+    let aliases = model.aliases.iter();
+    let aliases = aliases.map(|alias| format!("{}={}", alias.alias, alias.version));
+    aliases.collect::<Vec<_>>().join(" ")
 }
 
 pub async fn show(global: &Global, name: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let path = format!("registered-models/get?name={}", escape(name));
-    let mut model = get(&link, &path).await?["registered_model"].take();
+    let model = get::<ModelResponse>(&link, &path).await?.registered_model;
     let filter = escape(&format!("name = \"{name}\""));
     let path = format!("model-versions/search?max_results=10000&filter={filter}");
-    model["versions"] = get(&link, &path).await?["model_versions"].take();
-    let tag = |version: &Value, key: &str| {
-        let mut tags = version["tags"].as_array().into_iter().flatten();
-        let tag = tags.find(|tag| tag["key"] == key);
-        tag.map(|tag| text(&tag["value"])).unwrap_or_default()
+    let versions = get::<VersionsPage>(&link, &path).await?.model_versions;
+    let document = ModelDocument { model, versions };
+    let tag = |version: &Version, key: &str| {
+        let tag = version.tags.iter().find(|tag| tag.key == key);
+        tag.map(|tag| tag.value.clone()).unwrap_or_default()
     };
-    let names = |version: &Value| {
-        let names = version["aliases"].as_array().into_iter().flatten();
-        names.map(text).collect::<Vec<_>>().join(" ")
-    };
-    print_result(&model, || {
+    print_result(&document, || {
         let versions = table::of(
-            model["versions"].as_array().into_iter().flatten(),
+            &document.versions,
             &[
-                ("version", Right, &|version| text(&version["version"])),
-                ("aliases", Left, &names),
+                ("version", Right, &|version| version.version.clone()),
+                ("aliases", Left, &|version| version.aliases.join(" ")),
                 ("trial", Left, &|version| tag(version, "bonfire.trial")),
                 ("metric", Left, &|version| tag(version, "bonfire.metric")),
                 ("value", Right, &|version| {
                     output::text::optional(tag(version, "bonfire.value").parse().ok())
                 }),
                 ("registered", Left, &|version| {
-                    time(&version["creation_timestamp"])
+                    time(version.creation_timestamp)
                 }),
             ],
         );
@@ -207,9 +219,8 @@ async fn set_alias(
 ) -> Result<(), Failure> {
     let body =
         json!({ "name": name, "alias": alias, "version": version, "expected_version": expected });
-    let api = link.api();
-    let set = api.mlflow(Method::POST, "registered-models/alias", body);
-    set.await.map(drop)
+    let path = mlflow_path("registered-models/alias");
+    link.api().change(Method::POST, &path, &body).await
 }
 
 pub async fn alias(global: &Global, model: &str, alias: &str, expected: Option<i64>) -> Outcome {
@@ -225,19 +236,19 @@ pub async fn alias(global: &Global, model: &str, alias: &str, expected: Option<i
 pub async fn history(global: &Global, name: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let path = format!("registered-models/history?name={}", escape(name));
-    let changes = get(&link, &path).await?["changes"].take();
-    let version = |change: &Value| match change["version"].as_i64() {
+    let changes = get::<AliasHistory>(&link, &path).await?.changes;
+    let version = |change: &AliasChange| match change.version {
         Some(version) => version.to_string(),
         None => "none".to_owned(),
     };
     print_result(&changes, || {
         table::of(
-            changes.as_array().into_iter().flatten(),
+            &changes,
             &[
-                ("since", Left, &|change| time(&change["time"])),
-                ("alias", Left, &|change| text(&change["alias"])),
+                ("since", Left, &|change| time(change.time)),
+                ("alias", Left, &|change| change.alias.clone()),
                 ("version", Right, &version),
-                ("by", Left, &|change| text(&change["user"])),
+                ("by", Left, &|change| change.user.clone()),
             ],
         )
     })
@@ -253,7 +264,9 @@ pub async fn delete(global: &Global, model: &str) -> Outcome {
         Err(invalid) if model.contains('@') => return Err(invalid),
         Err(_) => ("registered-models/delete", json!({ "name": model })),
     };
-    link.api().mlflow(Method::DELETE, path, body).await?;
+    link.api()
+        .change(Method::DELETE, &mlflow_path(path), &body)
+        .await?;
     let document = json!({ "model": model, "deleted": true });
     print_result(&document, || format!("{model} is deleted"))
 }

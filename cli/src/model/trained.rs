@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use bonfire_coordinator::bodies::mlflow::{ModelResponse, VersionResponse};
+use bonfire_coordinator::bodies::{RegisteredModel, Version};
 use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Encoding, OutputShape};
@@ -17,7 +19,7 @@ use tempfile::TempDir;
 use super::origin::{fold_note, value_note};
 use super::{checkpoint_data, weights};
 use crate::args::Global;
-use crate::connect::web::{self, Api};
+use crate::connect::web::{self, Api, mlflow_path};
 use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::feature;
 use crate::dataset::prepared::{Parts, PreparedRows};
@@ -367,25 +369,34 @@ pub async fn registered(api: &Api, name: &str) -> Result<TrainedModel, Failure> 
     })
 }
 
-/// The newest version of a registered model; null if it has none. MLflow's documents contain the newest one of each stage.
-pub fn newest_version(model: &Value) -> &Value {
-    let number = |version: &&Value| -> Option<u64> { version["version"].as_str()?.parse().ok() };
-    let versions = model["latest_versions"].as_array().into_iter().flatten();
-    versions.max_by_key(number).unwrap_or(&Value::Null)
+/// The newest version of a registered model, if it has one. MLflow's documents contain the newest one of each stage.
+pub fn newest_version(model: &RegisteredModel) -> Option<&Version> {
+    let number = |version: &&Version| version.version.parse::<u64>().ok();
+    model.latest_versions.iter().max_by_key(number)
 }
 
-/// Finds a version of a registered model. `None`: there is no such model.
-///
-/// - `version`: its number or an alias. Empty: the newest one.
-pub async fn find_version(api: &Api, model: &str, version: &str) -> Result<Option<Value>, Failure> {
-    let escaped = web::escape(model);
-    let get = async |path: String| api.mlflow(Method::GET, &path, Value::Null).await;
-    if version.is_empty() {
-        return match get(format!("registered-models/get?name={escaped}")).await {
-            Err(failure) if failure.exit == Exit::NotFound => Ok(None),
-            found => Ok(Some(newest_version(&found?["registered_model"]).clone())),
-        };
+/// `None`: there is no such model.
+async fn find_model(api: &Api, model: &str) -> Result<Option<RegisteredModel>, Failure> {
+    let path = format!("registered-models/get?name={}", web::escape(model));
+    match api.get::<ModelResponse>(&mlflow_path(&path)).await {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        found => Ok(Some(found?.registered_model)),
     }
+}
+
+/// Finds a version of a registered model.
+///
+/// - `version`: its number or an alias. Empty: the newest one, or `None` if there is none.
+pub async fn find_version(
+    api: &Api,
+    model: &str,
+    version: &str,
+) -> Result<Option<Version>, Failure> {
+    if version.is_empty() {
+        let found = find_model(api, model).await?;
+        return Ok(found.as_ref().and_then(newest_version).cloned());
+    }
+    let escaped = web::escape(model);
     let path = match version.parse::<u64>() {
         Ok(number) => format!("model-versions/get?name={escaped}&version={number}"),
         Err(_) => format!(
@@ -393,35 +404,35 @@ pub async fn find_version(api: &Api, model: &str, version: &str) -> Result<Optio
             web::escape(version)
         ),
     };
-    let mut found = get(path).await.map_err(|mut failure| {
+    let found = api.get::<VersionResponse>(&mlflow_path(&path)).await;
+    let found = found.map_err(|mut failure| {
         // MLflow's API reports a missing alias as an invalid parameter.
         if failure.exit == Exit::Invalid {
             failure.exit = Exit::NotFound;
         }
         failure
     })?;
-    Ok(Some(found["model_version"].take()))
+    Ok(Some(found.model_version))
 }
 
 /// Like [`registered`]; `None` if there is no such model.
 pub async fn find_registered(api: &Api, name: &str) -> Result<Option<TrainedModel>, Failure> {
     let (model, version) = name.split_once('@').unwrap_or((name, ""));
-    // The newest version also shows whether the model exists.
-    let Some(mut document) = find_version(api, model, "").await? else {
+    let Some(found) = find_model(api, model).await? else {
         return Ok(None);
     };
-    if !version.is_empty() {
-        document = find_version(api, model, version).await?.unwrap_or_default();
-    }
-    read_version(api, model, &document).await.map(Some)
+    let version = match version {
+        "" => newest_version(&found).cloned(),
+        version => find_version(api, model, version).await?,
+    };
+    let version =
+        version.ok_or_else(|| Failure::not_found(format!("{model} has no version yet")))?;
+    read_version(api, model, &version).await.map(Some)
 }
 
 /// Reads the files of a version.
-async fn read_version(api: &Api, model: &str, document: &Value) -> Result<TrainedModel, Failure> {
-    let Some(source) = document["source"].as_str() else {
-        return Err(Failure::not_found(format!("{model} has no version yet")));
-    };
-    let folder = source.trim_start_matches("mlflow-artifacts:/");
+async fn read_version(api: &Api, model: &str, version: &Version) -> Result<TrainedModel, Failure> {
+    let folder = version.source.trim_start_matches("mlflow-artifacts:/");
     let read = async |file: &str| {
         let path = mlflow::artifact_path(&format!("{folder}/{file}"));
         let read = api.send(Method::GET, &path, "").await;
@@ -447,7 +458,7 @@ async fn read_version(api: &Api, model: &str, document: &Value) -> Result<Traine
     }
     Ok(TrainedModel {
         name: model.to_owned(),
-        version: document["version"].as_str().map(str::to_owned),
+        version: Some(version.version.clone()),
         weights,
         files: files.filter(|files| !files.is_empty()),
         description,
@@ -470,9 +481,18 @@ mod tests {
 
     #[test]
     fn the_newest_version_may_have_any_stage() {
-        let version = |number: &str| json!({ "version": number });
-        let model = json!({ "latest_versions": [version("3"), version("10"), version("9")] });
-        assert_eq!(newest_version(&model)["version"], "10");
-        assert!(newest_version(&json!({ "latest_versions": [] })).is_null());
+        let newest = |numbers: &[&str]| {
+            let version = |number: &&str| Version {
+                version: (*number).to_owned(),
+                ..Version::default()
+            };
+            let model = RegisteredModel {
+                latest_versions: numbers.iter().map(version).collect(),
+                ..RegisteredModel::default()
+            };
+            newest_version(&model).map(|found| found.version.clone())
+        };
+        assert_eq!(newest(&["3", "10", "9"]).as_deref(), Some("10"));
+        assert_eq!(newest(&[]), None);
     }
 }

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use bonfire_coordinator::bodies::ColumnDrift;
+use serde::Serialize;
 
 use super::{table, text};
 
@@ -10,45 +11,89 @@ const HEADER: [&str; 6] = ["column", "psi", "distance", "missing", "unknown", ""
 /// An unknown value is shown if at least this share of the values is unknown.
 const EXAMPLE_SHARE_MIN: f64 = 0.1;
 
+/// How a column has changed. An entry of `columns` in `dataset diff -o json`.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Change {
+    pub name: String,
+    /// Shares of the rows without a value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_before: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing: Option<f64>,
+    /// Shown instead of the verdict.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub psi: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub distance: Option<f64>,
+    /// Share of the values that did not occur before, and one of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unknown: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub example: Option<String>,
+    /// Share of the values in each bin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shares_before: Option<Vec<f64>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shares: Option<Vec<f64>>,
+    /// Categories that occur only now, and only before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gone: Option<Vec<String>>,
+    /// Whether a served model has got any values of it.
+    #[serde(skip)]
+    pub has_values: bool,
+}
+
+impl From<&ColumnDrift> for Change {
+    fn from(column: &ColumnDrift) -> Change {
+        Change {
+            name: column.name.clone(),
+            missing_before: Some(column.missing_before),
+            missing: Some(column.missing),
+            psi: column.drift.map(|drift| drift.psi),
+            distance: column.drift.map(|drift| drift.distance),
+            unknown: Some(column.unknown),
+            example: column.example.clone(),
+            shares_before: Some(column.shares_before.clone()),
+            shares: Some(column.shares.clone()),
+            has_values: column.rows > 0 && column.missing < 1.0,
+            ..Change::default()
+        }
+    }
+}
+
 /// A table of the columns. Those that have changed most come first.
-pub fn columns(found: &[&Value]) -> String {
+pub fn columns(found: &[Change]) -> String {
     table::table(&HEADER, &[1, 2, 3, 4], sorted(found).into_iter().map(cells))
 }
 
-fn sorted<'a>(found: &[&'a Value]) -> Vec<&'a Value> {
-    let mut all = found.to_vec();
-    let psi = |column: &&Value| column["psi"].as_f64().unwrap_or(-1.0);
+fn sorted(found: &[Change]) -> Vec<&Change> {
+    let mut all: Vec<&Change> = found.iter().collect();
+    let psi = |column: &Change| column.psi.unwrap_or(-1.0);
     all.sort_by(|a, b| psi(b).total_cmp(&psi(a)));
     all
 }
 
-/// Whether a column of a served model has any values.
-fn has_values(column: &Value) -> bool {
-    let rows = column["rows"].as_u64().unwrap_or(0);
-    rows > 0
-        && column["missing"]
-            .as_f64()
-            .is_some_and(|missing| missing < 1.0)
-}
-
 /// The usual interpretation of the population stability index (PSI), and which categories are new or gone.
-fn verdict(column: &Value) -> String {
-    let verdict = match column["psi"].as_f64() {
-        None if has_values(column) => "too few rows",
+fn verdict(column: &Change) -> String {
+    let verdict = match column.psi {
+        None if column.has_values => "too few rows",
         None => "no values",
         Some(psi) if psi < 0.1 => "stable",
         Some(psi) if psi < 0.2 => "slightly changed",
         Some(_) => "changed",
     };
-    let mut out = column["note"].as_str().unwrap_or(verdict).to_owned();
-    if let Some(example) = column["example"].as_str()
-        && column["unknown"].as_f64() >= Some(EXAMPLE_SHARE_MIN)
+    let mut out = column.note.as_deref().unwrap_or(verdict).to_owned();
+    if let Some(example) = &column.example
+        && column.unknown >= Some(EXAMPLE_SHARE_MIN)
     {
         let _ = write!(out, ", such as {example:?}");
     }
-    for (key, what) in [("new", "new"), ("gone", "gone")] {
-        let names = column[key].as_array().into_iter().flatten();
-        let names: Vec<&str> = names.filter_map(Value::as_str).collect();
+    for (what, names) in [("new", &column.new), ("gone", &column.gone)] {
+        let names = names.as_deref().unwrap_or_default();
         if !names.is_empty() {
             let _ = write!(out, ", {what}: {}", text::cut(&names.join(" "), 40));
         }
@@ -56,40 +101,32 @@ fn verdict(column: &Value) -> String {
     out
 }
 
-fn cells(column: &Value) -> Vec<String> {
-    let number = |key: &str| text::optional(column[key].as_f64());
-    let percent = |key: &str| format!("{:.1} %", column[key].as_f64().unwrap_or(0.0) * 100.0);
-    let missing = match column["missing_before"].as_f64() {
-        Some(before) if before > 0.0 => {
-            format!("{} (was {})", percent("missing"), percent("missing_before"))
-        }
-        _ => percent("missing"),
-    };
+fn cells(column: &Change) -> Vec<String> {
+    let percent = |share: f64| format!("{:.1} %", share * 100.0);
+    let mut missing = percent(column.missing.unwrap_or(0.0));
+    if let Some(before) = column.missing_before.filter(|before| *before > 0.0) {
+        let _ = write!(missing, " (was {})", percent(before));
+    }
     vec![
-        column["name"].as_str().unwrap_or_default().to_owned(),
-        number("psi"),
-        number("distance"),
+        column.name.clone(),
+        text::optional(column.psi),
+        text::optional(column.distance),
         missing,
-        column["unknown"]
-            .as_f64()
-            .map_or_else(String::new, |_| percent("unknown")),
+        column.unknown.map(percent).unwrap_or_default(),
         verdict(column),
     ]
 }
 
 /// Two bars for each bin: its share before and now.
-fn bars(column: &Value) -> String {
-    let shares = |key: &str| -> Vec<f64> {
-        let shares = column[key].as_array().into_iter().flatten();
-        shares.filter_map(Value::as_f64).collect()
-    };
-    let (before, now) = (shares("shares_before"), shares("shares"));
-    let largest = before.iter().chain(&now).copied().fold(0.01, f64::max);
+fn bars(column: &Change) -> String {
+    let before = column.shares_before.as_deref().unwrap_or_default();
+    let now = column.shares.as_deref().unwrap_or_default();
+    let largest = before.iter().chain(now).copied().fold(0.01, f64::max);
     let mut out = format!(
         "<svg width=\"{}\" height=\"42\" role=\"img\" aria-label=\"before grey, now blue\">",
         before.len() * 16
     );
-    for (at, (before, now)) in before.iter().zip(&now).enumerate() {
+    for (at, (before, now)) in before.iter().zip(now).enumerate() {
         for (x, share, colour) in [(0, before, "#bbb"), (7, now, "#1f77b4")] {
             let height = share / largest * 40.0;
             let _ = write!(
@@ -113,7 +150,7 @@ pub fn escape(text: &str) -> String {
 /// A self-contained web page.
 ///
 /// - `legend`: the meaning of the two colours.
-pub fn page(title: &str, legend: &str, found: &[&Value]) -> String {
+pub fn page(title: &str, legend: &str, found: &[Change]) -> String {
     let (title, legend) = (escape(title), escape(legend));
     let mut out = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><title>{title}</title>\n\

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use bonfire_data::DataError;
 use bonfire_proto::TokenError;
-use bonfire_proto::client::{ClientError, NO_LEADER};
+use bonfire_proto::client::{Cause, ClientError};
 
 /// Hint if several coordinators have no leader.
 pub const START_MORE: &str = "start the other coordinators: more than half of them must run";
@@ -36,6 +36,17 @@ pub struct Failure {
     pub hint_needs_flags: bool,
     /// Lines before the error, such as the problems of a spec with their positions.
     pub details: String,
+    /// Set if the coordinator has refused a request for one of these reasons.
+    pub conflict: Option<Conflict>,
+}
+
+/// Refusals that commands treat differently from others with the same exit code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// What was to be created exists already.
+    Exists,
+    /// What was to be deleted is still used.
+    InUse,
 }
 
 impl Failure {
@@ -46,6 +57,7 @@ impl Failure {
             hint: None,
             hint_needs_flags: false,
             details: String::new(),
+            conflict: None,
         }
     }
 
@@ -130,7 +142,7 @@ impl From<ClientError> for Failure {
         };
         let failure = Failure::new(exit, error.to_string());
         match &error {
-            ClientError::Unreachable { reason, .. } if reason.contains(NO_LEADER) => {
+            ClientError::Unreachable { cause: Some(Cause::NoLeader), .. } => {
                 failure.hint(START_MORE)
             }
             ClientError::Unreachable { .. } => failure.hint("is a coordinator running there? start one with bonfire up, or name another with --coordinator"),
@@ -193,9 +205,10 @@ mod tests {
     fn without_a_leader_the_other_coordinators_must_be_started() {
         let error = ClientError::Unreachable {
             address: "a:1".to_owned(),
-            reason: NO_LEADER.to_owned(),
+            reason: "no leader".to_owned(),
+            cause: Some(Cause::NoLeader),
         };
-        let expected = format!("error: cannot reach a:1: {NO_LEADER}\n  next: {START_MORE}");
+        let expected = format!("error: cannot reach a:1: no leader\n  next: {START_MORE}");
         check(&error.into(), &expected);
     }
 

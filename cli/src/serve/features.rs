@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_coordinator::bodies::FeatureQuery;
 use bonfire_domain::spec::DataSpec;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::sync::{OnceCell, watch};
 
 use super::Problem;
@@ -72,25 +73,30 @@ impl JoinedViews {
         let read = || feature::definitions(api, &self.data.join);
         let views = self.views.get_or_try_init(read).await?;
         let entity = |view: &View| feature::entity_column(&self.data, &view.entity).to_owned();
-        let mut by_entity: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        let mut by_entity: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for view in views {
-            by_entity.entry(entity(view)).or_default().push(&view.name);
+            by_entity
+                .entry(entity(view))
+                .or_default()
+                .push(view.name.clone());
         }
         // For each entity column, the rows that have it, each with its features by view.
-        let mut found: BTreeMap<String, Vec<(usize, Value)>> = BTreeMap::new();
+        let mut found: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for (column, views) in by_entity {
             let named = incomplete.iter();
-            let named = named.filter_map(|row| Some((*row, rows[*row].get(&column)?)));
-            let (named, entities): (Vec<usize>, Vec<&Value>) = named.unzip();
+            let named = named.filter_map(|row| Some((*row, rows[*row].get(&column)?.clone())));
+            let (named, entities): (Vec<usize>, Vec<Value>) = named.unzip();
             if !named.is_empty() {
-                let request = json!({ "views": views, "entities": entities });
-                let features = feature::lookup(api, request).await?;
+                let query = FeatureQuery { views, entities };
+                let features = feature::lookup(api, &query).await?;
                 found.insert(column, named.into_iter().zip(features).collect());
             }
         }
         for view in views {
             for (row, features) in found.get(&entity(view)).into_iter().flatten() {
-                self.add(view, &features[&view.name], columns, &mut rows[*row]);
+                if let Some(features) = features.get(&view.name) {
+                    self.add(view, features, columns, &mut rows[*row]);
+                }
             }
         }
         Ok(())

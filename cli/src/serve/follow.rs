@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use bonfire_coordinator::bodies::{Announcement, RolloutChange, RolloutDocument};
 use http::Method;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -46,14 +46,14 @@ pub struct Follower {
     /// `--threshold`, which also applies to later versions.
     pub threshold: Option<crate::args::Threshold>,
     /// The deployment of this server, and how the server describes itself.
-    pub deployment: Option<(String, Value)>,
+    pub deployment: Option<(String, Announcement)>,
     /// The newest version that could not be served, and why.
     pub rejected: Option<(String, String)>,
     pub last_report: Instant,
 }
 
-fn start_time(rollout: &Value) -> Option<i64> {
-    rollout["events"][0]["time"].as_i64()
+fn start_time(document: &RolloutDocument) -> Option<i64> {
+    Some(document.rollout.events.first()?.time)
 }
 
 impl Follower {
@@ -137,24 +137,25 @@ impl Follower {
         }
         let versions = self.versions();
         let rollout = self.rollout(versions.candidate.as_deref()).await?;
-        let found = find_version(&self.api, &self.model, &self.alias)
-            .await?
-            .unwrap_or_default();
-        let version = found["version"].as_str().unwrap_or_default();
+        let found = find_version(&self.api, &self.model, &self.alias).await?;
+        let version = found.as_ref().map_or("", |found| &found.version);
         let is_new = version != versions.current.model.version && !version.is_empty();
         if is_new && let Some(served) = self.start(&versions, version).await? {
             tracing::info!(model = self.model, version, "another version is served");
             self.set(Versions::only(served));
             return Ok(());
         }
-        let share = u8::try_from(rollout["share"].as_u64().unwrap_or(0)).unwrap_or(0);
-        if share == 0 || rollout["alias"] != self.alias {
+        let is_active =
+            |found: &RolloutDocument| found.share > 0 && found.rollout.alias == self.alias;
+        let Some(document) = rollout.filter(is_active) else {
             if versions.candidate.is_some() {
                 self.set(Versions::only(versions.current));
             }
             return Ok(());
-        }
-        let (version, started) = (rollout["version"].to_string(), start_time(&rollout));
+        };
+        let started = start_time(&document);
+        let RolloutDocument { rollout, share, .. } = document;
+        let version = rollout.version.to_string();
         if let Some(candidate) = &versions.candidate
             && candidate.started == started
         {
@@ -166,14 +167,17 @@ impl Follower {
                 share,
                 "a new version gets a share of the requests"
             );
-            let candidate = Candidate::new(served, started, share, rollout["shadow"] == true);
+            let candidate = Candidate::new(served, started, share, rollout.shadow);
             self.set(Versions {
                 current: versions.current,
                 candidate: Some(Arc::new(candidate)),
             });
         } else if let Some((_, error)) = &self.rejected {
-            let report = json!({ "fail": { "version": rollout["version"], "error": error } });
-            deploy::call(&self.api, Method::POST, &self.model, report).await?;
+            let report = RolloutChange::Fail {
+                version: rollout.version,
+                error: error.clone(),
+            };
+            deploy::change(&self.api, &self.model, &report).await?;
             // This has ended the rollout. Another one tries again.
             self.rejected = None;
         }
@@ -182,15 +186,16 @@ impl Follower {
 
     /// Tells the coordinator that this server is running or ends.
     async fn announce(&self, leaves: bool) -> Result<(), Failure> {
-        let Some((deployment, description)) = &self.deployment else {
+        let Some((deployment, announcement)) = &self.deployment else {
             return Ok(());
         };
-        let mut description = description.clone();
-        description["version"] = json!(self.versions().current.model.version);
-        description["leaves"] = json!(leaves);
+        let announcement = Announcement {
+            version: self.versions().current.model.version.clone(),
+            leaves,
+            ..announcement.clone()
+        };
         let path = format!("/v1/deployments/{}/replicas", escape(deployment));
-        let sent = self.api.send(Method::POST, &path, description.to_string());
-        sent.await.map(drop)
+        self.api.change(Method::POST, &path, &announcement).await
     }
 
     /// Waits for `work`, which may take long. Meanwhile, the coordinator must not regard this server as dead.
@@ -213,8 +218,7 @@ impl Follower {
             };
             report.version = model.version.parse().unwrap_or(0);
             let path = format!("/v1/monitoring/{}", escape(&self.model));
-            let body = json!(report).to_string();
-            let sent = self.api.send(Method::POST, &path, body);
+            let sent = self.api.change(Method::POST, &path, &report);
             // Nobody needs the counts of a deleted version, and they must not prevent the change to another one.
             if let Err(failure) = sent.await
                 && failure.exit != Exit::NotFound
@@ -228,31 +232,37 @@ impl Follower {
         Ok(())
     }
 
-    /// Reports the comparison with the new version, and returns the state of the rollout; null if there is none.
-    async fn rollout(&self, candidate: Option<&Candidate>) -> Result<Value, Failure> {
+    /// Reports the comparison with the new version, and returns the state of the rollout, if there is one.
+    async fn rollout(
+        &self,
+        candidate: Option<&Candidate>,
+    ) -> Result<Option<RolloutDocument>, Failure> {
         if self.alias.is_empty() || self.alias.parse::<u64>().is_ok() {
-            return Ok(Value::Null);
+            return Ok(None);
         }
-        let found = deploy::call(&self.api, Method::GET, &self.model, Value::Null).await;
+        let found = deploy::find(&self.api, &self.model).await;
         let found = match found {
-            Err(failure) if failure.exit == Exit::NotFound => return Ok(Value::Null),
+            Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
             found => found?,
         };
         // The counts of an earlier rollout say nothing about this one.
         let Some(candidate) = candidate.filter(|c| c.started == start_time(&found)) else {
-            return Ok(found);
+            return Ok(Some(found));
         };
         let comparison = candidate.take();
-        if comparison.requests == 0 && found["report_due"] != true {
-            return Ok(found);
+        if comparison.requests == 0 && !found.report_due {
+            return Ok(Some(found));
         }
         let version: i64 = candidate.served.model.version.parse().unwrap_or(0);
-        let report = json!({ "count": { "version": version, "counts": comparison } });
-        let reported = deploy::call(&self.api, Method::POST, &self.model, report).await;
+        let report = RolloutChange::Count {
+            version,
+            counts: comparison.clone(),
+        };
+        let reported = deploy::change(&self.api, &self.model, &report).await;
         if reported.is_err() {
             candidate.put_back(&comparison);
         }
-        reported
+        reported.map(Some)
     }
 
     /// Starts a version; `None` if it cannot be served, which is logged once.

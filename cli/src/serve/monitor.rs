@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bonfire_coordinator::{Quality, Report};
+use bonfire_coordinator::bodies::{Quality, Report};
 use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::drift::{BaselineColumn, BinCounts, Bins, PREDICTIONS};

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bonfire_coordinator::Quality;
+use bonfire_coordinator::bodies::Quality;
 use bonfire_domain::classes::ClassCounts;
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::meaning::beginning;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::{Counts, FailedRequest};
+use bonfire_coordinator::bodies::{Counts, FailedRequest};
 use bonfire_domain::dataset::OutputShape;
 use serde_json::{Map, Value};
 

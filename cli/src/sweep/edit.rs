@@ -1,7 +1,7 @@
 //! `sweep edit`: changes settings of a sweep while it runs.
 
-use http::Method;
-use serde_json::{Map, Value, json};
+use bonfire_coordinator::bodies::{EditBody, Edited};
+use serde_json::json;
 
 use crate::args::{EditSweep, Global};
 use crate::connect::{IfMissing, Link, documents};
@@ -18,13 +18,12 @@ pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
         .overrides
         .iter()
         .map(|(path, value)| (path.clone(), json!(value)));
-    let body = json!({ "set": set.collect::<Map<String, Value>>() });
+    let body = EditBody { set: set.collect() };
     let path = format!("{}/edit", documents::sweep_path(&name));
-    let answer = link.api().json(Method::POST, &path, body).await;
-    let answer = answer.map_err(|failure| failure.context(&name))?;
-    let changes = answer["changes"].as_array().into_iter().flatten();
-    let line = |change| format!("{name}: changed {}", text::visible(change));
-    let lines: Vec<String> = changes.filter_map(Value::as_str).map(line).collect();
+    let answer = link.api().post(&path, &body).await;
+    let answer: Edited = answer.map_err(|failure| failure.context(&name))?;
+    let line = |change: &String| format!("{name}: changed {}", text::visible(change));
+    let lines: Vec<String> = answer.changes.iter().map(line).collect();
     print_result(&answer, || match lines.is_empty() {
         true => format!("{name} already has these settings"),
         false => lines.join("\n"),

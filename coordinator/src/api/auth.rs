@@ -15,12 +15,12 @@ use bonfire_proto::forwarded_for;
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header};
 use hyper::body::Frame;
-use serde_json::json;
 use tonic::Status;
 
 use crate::access::caller::{CALLER, Caller, current};
 use crate::access::permissions::{self, Group, Party};
 use crate::access::tokens::{Holder, Role, Tokens};
+use crate::api::bodies::{ErrorBody, ErrorCode};
 use crate::api::grants;
 use crate::app::{App, AppError};
 
@@ -214,11 +214,14 @@ impl AuthError {
                 let bearer = [(header::WWW_AUTHENTICATE, "Bearer")];
                 return (StatusCode::UNAUTHORIZED, bearer, text).into_response();
             }
-            AuthError::Forbidden(_) => (StatusCode::FORBIDDEN, "PERMISSION_DENIED"),
-            AuthError::Unknown(_) => (StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND"),
-            AuthError::App(_) => (StatusCode::SERVICE_UNAVAILABLE, "TEMPORARILY_UNAVAILABLE"),
+            AuthError::Forbidden(_) => (StatusCode::FORBIDDEN, ErrorCode::PermissionDenied),
+            AuthError::Unknown(_) => (StatusCode::NOT_FOUND, ErrorCode::EndpointNotFound),
+            AuthError::App(_) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::TemporarilyUnavailable,
+            ),
         };
-        let json = json!({ "error_code": code, "message": self.to_string() });
+        let json = ErrorBody::mlflow(code, self.to_string());
         match is_mlflow {
             true => (status, axum::Json(json)).into_response(),
             false => (status, text).into_response(),
@@ -229,8 +232,7 @@ impl AuthError {
     fn inference_response(&self) -> Response {
         let (mut parts, _) = self.response(false).into_parts();
         parts.headers.remove(header::CONTENT_TYPE);
-        let text = self.to_string();
-        (parts, axum::Json(json!({ "error": text, "message": text }))).into_response()
+        (parts, axum::Json(ErrorBody::new(self.to_string()))).into_response()
     }
 
     fn grpc_response(&self) -> Response {

@@ -8,6 +8,7 @@ use bonfire_domain::cluster::{
 use bonfire_domain::command::{Admission, Command, SweepAction};
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::effect::{Effect, Refusal};
+use bonfire_domain::reason::describe_edit;
 use bonfire_domain::select::{self, SelectError};
 use bonfire_domain::spec::Limits;
 use bonfire_domain::{Cluster, Digest, TrialId};
@@ -174,7 +175,7 @@ pub(crate) async fn edit_sweep(
         if edit.changes.is_empty() {
             return Ok((name, edit.changes));
         }
-        let what = format!("changed {}", edit.changes.join("; "));
+        let what = describe_edit(&edit.changes);
         let command = Command::EditSweep {
             sweep: id,
             before: edit.before,

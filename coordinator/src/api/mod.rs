@@ -2,6 +2,7 @@
 
 pub(crate) mod asks;
 pub(crate) mod auth;
+pub mod bodies;
 pub(crate) mod commands;
 pub(crate) mod context;
 pub(crate) mod documents;

@@ -98,7 +98,7 @@ pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
         alert_interval_ms: _,
         retraining: _,
     } = deployment;
-    let spec = retrain.as_ref().and_then(|r| r["spec"].as_str());
-    let spec = spec.and_then(|spec| Spec::from_canonical(spec).ok());
+    let spec = bonfire_records::Retrain::read(retrain.as_ref()).spec;
+    let spec = spec.and_then(|spec| Spec::from_canonical(&spec).ok());
     spec.map(|spec| spec.blobs()).unwrap_or_default()
 }

@@ -5,30 +5,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::deployment::{Announced, SILENCE_MS_MAX};
-use serde::{Deserialize, Serialize};
 
-/// A server as it describes itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A running server.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Replica {
     /// `HOST:PORT`.
     pub(crate) address: String,
     /// The token that the server expects in requests.
-    #[serde(default, skip_serializing)]
     pub(crate) token: String,
     pub(crate) version: String,
     /// The trial as which the server runs.
-    #[serde(default)]
     pub(crate) trial: String,
     /// The server is about to end, and must get no more requests.
-    #[serde(default)]
     pub(crate) leaves: bool,
     /// The attempt of that trial at the time of the report. The next one is not ready until it reports, too.
-    #[serde(skip)]
     pub(crate) attempt: Option<AttemptId>,
     /// It has reported before. A server that dies right after its start must not replace one that works.
-    #[serde(skip)]
-    is_steady: bool,
+    pub(crate) is_steady: bool,
 }
 
 /// Servers by deployment and address, with the time of the last report in milliseconds.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bonfire_proto::client::{Cause, TOO_MANY_CONNECTIONS};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -13,8 +14,6 @@ use crate::observe::health::{Health, Notice};
 use crate::observe::metrics::Metrics;
 use crate::server::accept::answer_once;
 
-/// The reason that a refused client gets begins with this.
-pub const TOO_MANY_CONNECTIONS: &str = "the coordinator has too many connections";
 /// Maximum number of connections beyond the limit that are answered at the same time. Further ones are closed at once.
 const REFUSALS_MAX: usize = 32;
 /// A quarter of the open files is kept for the log, blobs and other coordinators, but not more than this.
@@ -113,7 +112,13 @@ impl Acceptor {
         let reason = Arc::clone(&self.reason);
         tokio::spawn(async move {
             let _permit = permit;
-            let respond = move |request: &_| Some(crate::api::http::unavailable(request, &reason));
+            let respond = move |request: &_| {
+                Some(crate::api::http::unavailable(
+                    request,
+                    Cause::TooManyConnections,
+                    &reason,
+                ))
+            };
             answer_once(stream, &limits, encryption, respond).await;
         });
     }

@@ -2,14 +2,14 @@
 
 use bonfire_domain::WallMs;
 use bonfire_proto::Token;
-use bonfire_proto::client::{self, ClientError, Fleet};
+use bonfire_proto::client::{self, Cause, ClientError, Fleet, TOO_MANY_CONNECTIONS};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::access::tokens::{create_token, system_time};
 use crate::config::error::StartError;
-use crate::{Role, TOO_MANY_CONNECTIONS, discover, revoke_token, rotate_token};
+use crate::{Role, discover, revoke_token, rotate_token};
 
 #[tokio::test]
 async fn only_health_checks_need_no_token() {
@@ -189,6 +189,7 @@ async fn the_number_of_connections_is_limited() {
     let error = refused.hello().await.unwrap_err();
     let (status, page) = coordinator.http("GET", "/", None, b"").await;
     assert!(error.is_temporary() && status == 503, "{error:?} {page}");
+    assert_eq!(error.cause(), Some(Cause::TooManyConnections));
     for text in [error.to_string(), page] {
         let expected = format!("{TOO_MANY_CONNECTIONS} (4): raise limits.connections_max");
         assert!(text.contains(&expected), "{text}");

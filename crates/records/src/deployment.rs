@@ -26,7 +26,7 @@ pub struct Deployment {
     /// Minimum time between two alerts of the same kind in milliseconds.
     #[serde(default = "day", rename = "every")]
     pub alert_interval_ms: i64,
-    /// How to train again after an alert: a `spec`, and the `dataset` whose newest version it uses.
+    /// A [`Retrain`], as the client has sent it.
     #[serde(default)]
     pub retrain: Option<Value>,
     /// The sweep of the current retraining. Empty if there is none.
@@ -34,7 +34,39 @@ pub struct Deployment {
     pub retraining: String,
 }
 
+/// How to train again after an alert.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retrain {
+    /// The canonical text of the spec.
+    pub spec: Option<String>,
+    /// The dataset whose newest version it uses.
+    pub dataset: Option<String>,
+    /// The validation rows as `NAME@VERSION`, without the features of `data.join`.
+    pub valid: Option<String>,
+}
+
+impl Retrain {
+    /// Reads [`Deployment::retrain`]. Without one, all fields are `None`.
+    pub fn read(retrain: Option<&Value>) -> Retrain {
+        let read = retrain.and_then(|retrain| Retrain::deserialize(retrain).ok());
+        read.unwrap_or_default()
+    }
+}
+
 impl Deployment {
+    /// A deployment that has had no alerts.
+    pub fn new(name: String, model: String, spec: StoredDeploymentSpec) -> Deployment {
+        Deployment {
+            name,
+            model,
+            spec,
+            last_alerts_ms: BTreeMap::new(),
+            alert_interval_ms: day(),
+            retrain: None,
+            retraining: String::new(),
+        }
+    }
+
     /// Whether the last alert of this kind was long enough ago.
     pub fn may_alert(&self, kind: &str, time: i64) -> bool {
         let last = self.last_alerts_ms.get(kind);

@@ -12,7 +12,8 @@ use crate::write::WriteResult;
 /// Some rows of a feature view.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FeaturesWrite {
-    #[serde(default)]
+    /// Empty in a request, whose path has it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub view: String,
     /// Identifies the view's definition and the version of its dataset.
     pub version: String,

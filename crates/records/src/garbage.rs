@@ -1,7 +1,7 @@
 //! Finds and removes deleted runs, logged models and experiments. Until then, runs and experiments can be restored.
 
 use rusqlite::Connection;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::RunsError;
@@ -10,7 +10,7 @@ use crate::read::{files_in, run_info};
 use crate::{logged, trials};
 
 /// What can be removed, by id.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Garbage {
     pub runs: Vec<String>,
     pub models: Vec<String>,

@@ -24,7 +24,7 @@ mod trials;
 mod write;
 
 pub use check::{PARAMETER_MAX, TAG_MAX};
-pub use deployment::{Deployment, ServingWrite, deployment, deployments};
+pub use deployment::{Deployment, Retrain, ServingWrite, deployment, deployments};
 pub use error::{Code, Refusal, RunsError};
 pub use features::{FeaturesWrite, NewestRow, features};
 pub use garbage::{Garbage, garbage};
@@ -39,12 +39,14 @@ pub use read::{
 pub use registry::{
     AliasChange, ModelWrite, RegisteredModel, Version, alias_history, model, resolve_source,
 };
-pub use rollout::{Counts, FailedRequest, Rollout, RolloutWrite, rollout};
+pub use rollout::{
+    Check, CheckKind, Counts, FailedRequest, Rollout, RolloutState, RolloutWrite, rollout,
+};
 pub use schema::{open, open_reader};
 pub use search::lists::{ExperimentRow, Keys, RunList, RunRow, experiment_rows, keys, run_list};
 pub use search::{
     DatasetFilter, LifecycleStage, Search, experiments, logged_models, models, runs, versions,
 };
-pub use source::{DataWrite, failed_checks, feature_views, source, sources};
+pub use source::{DataWrite, failed_checks, feature_views, is_view, source, sources};
 pub use trials::{TrialRun, trial_of};
 pub use write::{NewRun, Write, WriteResult};

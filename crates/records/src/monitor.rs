@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::{RunsError, invalid, not_found};
 use crate::read;
 use crate::registry::Version;
-use crate::rollout::rollout;
+use crate::rollout::{RolloutState, rollout};
 use crate::write::WriteResult;
 
 /// Counts are added up and stored for intervals of this length.
@@ -81,7 +81,7 @@ impl Interval {
 }
 
 /// How the values of a column, or the predictions, differ from the training data.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ColumnDrift {
     pub name: String,
     pub rows: u64,
@@ -102,7 +102,7 @@ pub struct ColumnDrift {
 }
 
 /// The output of `model monitor NAME -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MonitorReport {
     pub model: String,
     pub version: i64,
@@ -171,7 +171,7 @@ pub fn monitor_report(
             // Several versions may have reports in the newest interval: one that only got labels, the new one of a rollout, and those to
             // which an alias pointed before.
             let rollout = rollout(connection, model).ok();
-            let candidate = rollout.filter(|found| found.state != "promoted");
+            let candidate = rollout.filter(|found| found.state != RolloutState::Promoted);
             let sql = "SELECT version FROM spans \
                        WHERE model = ?1 AND time = (SELECT max(time) FROM spans WHERE model = ?1) \
                        ORDER BY coalesce(json_extract(json, '$.seen[0].rows'), 1) > 0 DESC, version IS NOT ?2 DESC, \

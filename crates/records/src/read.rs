@@ -85,7 +85,7 @@ impl Serialize for Metric {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Experiment {
     pub experiment_id: String,
     pub name: String,
@@ -96,7 +96,7 @@ pub struct Experiment {
     pub tags: Vec<Pair>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunInfo {
     pub run_id: String,
     pub run_uuid: String,
@@ -112,7 +112,7 @@ pub struct RunInfo {
     pub artifact_uri: String,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunData {
     /// The latest value of each metric.
     pub metrics: Vec<Metric>,
@@ -120,7 +120,7 @@ pub struct RunData {
     pub tags: Vec<Pair>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
     pub info: RunInfo,
     pub data: RunData,

@@ -12,13 +12,13 @@ use crate::read::{Pair, pairs, query_one};
 use crate::rollout;
 use crate::write::{WriteResult, put_tags};
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Alias {
     pub alias: String,
     pub version: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RegisteredModel {
     pub name: String,
     pub description: String,
@@ -29,7 +29,7 @@ pub struct RegisteredModel {
     pub latest_versions: Vec<Version>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Version {
     pub name: String,
     pub version: String,
@@ -153,7 +153,7 @@ pub fn model(connection: &Connection, name: impl ToSql) -> Result<RegisteredMode
 }
 
 /// An entry in the history of an alias.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AliasChange {
     pub alias: String,
     /// `None`: it was removed.
@@ -488,7 +488,7 @@ pub(crate) fn apply(connection: &Connection, write: ModelWrite) -> Result<WriteR
                 && found.version == version
                 && found.is_open()
             {
-                found.set_state("aborted");
+                found.set_state(rollout::RolloutState::Aborted);
                 let what = format!("version {version} was deleted");
                 found.note(time, what, String::new());
                 rollout::put(connection, &found)?;

@@ -8,8 +8,8 @@ mod compare;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use self::compare::{Check, Verdict, checks, cut, judge, looks_worse};
-pub use self::compare::{Counts, FailedRequest};
+pub use self::compare::{Check, CheckKind, Counts, FailedRequest};
+use self::compare::{Verdict, checks, cut, judge, looks_worse};
 use crate::error::{RunsError, invalid, not_found};
 use crate::read;
 use crate::registry::{self, ModelWrite, Version};
@@ -25,6 +25,29 @@ pub struct Event {
     pub what: String,
     /// Name of the user's token, or empty.
     pub by: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RolloutState {
+    Running,
+    Paused,
+    Promoted,
+    #[serde(rename = "rolled back")]
+    RolledBack,
+    Aborted,
+}
+
+impl RolloutState {
+    pub fn name(self) -> &'static str {
+        match self {
+            RolloutState::Running => "running",
+            RolloutState::Paused => "paused",
+            RolloutState::Promoted => "promoted",
+            RolloutState::RolledBack => "rolled back",
+            RolloutState::Aborted => "aborted",
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -45,8 +68,7 @@ pub struct Rollout {
     /// Maximum share of different predictions.
     #[serde(rename = "differ")]
     pub differ_max: f64,
-    /// `running`, `paused`, `promoted`, `rolled back` or `aborted`.
-    pub state: String,
+    pub state: RolloutState,
     /// Results since the start.
     pub all: Counts,
     /// Results since the share of requests was last increased.
@@ -67,15 +89,15 @@ pub struct Rollout {
 impl Rollout {
     /// Percentage of the requests that the new version gets.
     pub fn share(&self) -> u8 {
-        match self.state.as_str() {
-            "running" => self.steps.get(self.step).copied().unwrap_or(100),
+        match self.state {
+            RolloutState::Running => self.steps.get(self.step).copied().unwrap_or(100),
             _ => 0,
         }
     }
 
     /// Whether it has not ended yet.
     pub fn is_open(&self) -> bool {
-        matches!(self.state.as_str(), "running" | "paused")
+        matches!(self.state, RolloutState::Running | RolloutState::Paused)
     }
 
     /// What all requests so far prove, and what they do not.
@@ -100,7 +122,7 @@ impl Rollout {
 
     /// When the step ends if its time starts now. `None` if time does not end it.
     fn step_end_from(&self, time: i64) -> Option<i64> {
-        let ends = self.state == "running" && !self.waits_for_user();
+        let ends = self.state == RolloutState::Running && !self.waits_for_user();
         let step_time = self.step_time_ms.filter(|_| ends)?;
         Some(time.saturating_add(step_time))
     }
@@ -115,8 +137,8 @@ impl Rollout {
     }
 
     /// Changes the state. After a pause, the time of the step starts again.
-    pub(crate) fn set_state(&mut self, state: &str) {
-        state.clone_into(&mut self.state);
+    pub(crate) fn set_state(&mut self, state: RolloutState) {
+        self.state = state;
         self.step_ends_ms = None;
     }
 
@@ -140,7 +162,7 @@ impl Rollout {
     fn describe_timed_step(&self) -> String {
         let checks = checks(&self.since_increase, self.differ_max);
         let open = checks.iter().filter(|check| !check.proven);
-        let open: Vec<&str> = open.map(|check| check.name).collect();
+        let open: Vec<&str> = open.map(|check| check.kind.name()).collect();
         format!(
             "the time of the step is over (requests compared: {}; not proven: {})",
             self.since_increase.requests,
@@ -224,7 +246,7 @@ fn promote(
 ) -> Result<(), RunsError> {
     let current = Version::by_alias(connection, &rollout.model, &rollout.alias).ok();
     if current.is_none_or(|current| current.version != rollout.old_version.to_string()) {
-        rollout.set_state("aborted");
+        rollout.set_state(RolloutState::Aborted);
         let what = format!(
             "{} no longer points to version {}, so it was not changed",
             rollout.alias, rollout.old_version
@@ -241,7 +263,7 @@ fn promote(
         user: user.to_owned(),
     };
     registry::apply(connection, alias)?;
-    rollout.set_state("promoted");
+    rollout.set_state(RolloutState::Promoted);
     let what = format!(
         "{} now points to version {}",
         rollout.alias, rollout.version
@@ -262,7 +284,7 @@ fn count(
     rollout.step_ends_ms = rollout.step_ends_ms.or(rollout.step_end_from(time));
     match judge(&rollout.all, &rollout.since_increase, rollout.differ_max) {
         Verdict::Worse(reason) => {
-            rollout.set_state("rolled back");
+            rollout.set_state(RolloutState::RolledBack);
             rollout.note(time, reason, String::new());
         }
         Verdict::Unclear(more) if !rollout.is_time_over(time) || rollout.is_extended(time) => {
@@ -337,7 +359,7 @@ pub(crate) fn apply(
                 step: 0,
                 shadow,
                 differ_max: differ,
-                state: "running".to_owned(),
+                state: RolloutState::Running,
                 all: Counts::default(),
                 since_increase: Counts::default(),
                 requests_needed: 0,
@@ -362,7 +384,7 @@ pub(crate) fn apply(
             time,
         } => {
             let mut found = rollout(connection, &model)?;
-            if found.version != version || found.state != "running" {
+            if found.version != version || found.state != RolloutState::Running {
                 return Ok(WriteResult::Nothing); // the server did not know yet that the rollout has ended or is paused
             }
             count(connection, &mut found, &counts, time)?;
@@ -378,7 +400,7 @@ pub(crate) fn apply(
             if found.version != version || !found.is_open() {
                 return Ok(WriteResult::Nothing);
             }
-            found.set_state("rolled back");
+            found.set_state(RolloutState::RolledBack);
             let reason = format!("a server cannot start the new version: {}", cut(&error));
             found.note(time, reason, String::new());
             found
@@ -390,19 +412,21 @@ pub(crate) fn apply(
             user,
         } => {
             let mut found = rollout(connection, &model)?;
-            let state = found.state.clone();
-            match (action.as_str(), state.as_str()) {
-                ("pause", "running") => found.set_state("paused"),
-                ("resume", "paused") => found.set_state("running"),
-                ("abort", "running" | "paused") => found.set_state("aborted"),
-                ("promote", "running" | "paused") => {
+            match (action.as_str(), found.state) {
+                ("pause", RolloutState::Running) => found.set_state(RolloutState::Paused),
+                ("resume", RolloutState::Paused) => found.set_state(RolloutState::Running),
+                ("abort", RolloutState::Running | RolloutState::Paused) => {
+                    found.set_state(RolloutState::Aborted)
+                }
+                ("promote", RolloutState::Running | RolloutState::Paused) => {
                     promote(connection, &mut found, time, &user)?;
                     put(connection, &found)?;
                     return Ok(WriteResult::Nothing);
                 }
                 ("pause" | "resume" | "abort" | "promote", state) => {
                     return Err(invalid(format!(
-                        "the rollout of {model} is {state}: {action} is not possible"
+                        "the rollout of {model} is {}: {action} is not possible",
+                        state.name()
                     )));
                 }
                 _ => {
@@ -411,7 +435,7 @@ pub(crate) fn apply(
                     )));
                 }
             }
-            found.note(time, found.state.clone(), user);
+            found.note(time, found.state.name().to_owned(), user);
             found
         }
     };

@@ -25,6 +25,11 @@ pub fn source(connection: &Connection, dataset: &str) -> Result<Value, RunsError
     })
 }
 
+/// Whether the source of a dataset is a feature view.
+pub fn is_view(source: &Value) -> bool {
+    source["view"].is_object()
+}
+
 /// All feature views, with their names as keys.
 ///
 /// # Errors

@@ -477,7 +477,7 @@ fn a_rollout_does_not_overwrite_an_alias_that_was_moved_meanwhile() {
             time: 6,
             user: String::new(),
         });
-        assert_eq!(rollout(&log.db, "numbers").unwrap().state, state);
+        assert_eq!(rollout(&log.db, "numbers").unwrap().state.name(), state);
         let found = Version::by_alias(&log.db, "numbers", "live").unwrap();
         assert_eq!(found.version, expected);
     }

@@ -122,7 +122,7 @@ fn timed_steps_end_without_proof_and_say_so() {
     let what = &found.events[1].what;
     assert!(what.contains("100; not proven: errors)"), "{what}");
     let found = report(&db, 7_500, json!({}));
-    assert_eq!(found.state, "promoted");
+    assert_eq!(found.state.name(), "promoted");
     assert!(!found.is_report_due(9_000));
     assert_eq!(
         found.checks().map(|check| check.proven),
@@ -141,10 +141,10 @@ fn time_does_not_promote_a_version_that_looks_worse() {
         start_rollout(&db, &[100], false, Some(1_000)).unwrap();
         report(&db, 10, json!({ "requests": 3, problem: 1 }));
         let found = report(&db, 9_000, json!({}));
-        assert_eq!(found.state, "running");
+        assert_eq!(found.state.name(), "running");
         assert!(found.is_extended(9_000) && !found.is_report_due(9_000));
         let found = report(&db, 9_001, json!({ "requests": 60 }));
-        assert_eq!(found.state, "promoted");
+        assert_eq!(found.state.name(), "promoted");
     }
 }
 
@@ -158,7 +158,7 @@ fn time_ends_neither_a_pause_nor_a_shadow() {
     assert_eq!(report(&db, 5_000, json!({})).step, 0);
     assert_eq!(report(&db, 6_000, json!({})).step, 1);
     let found = report(&db, 99_000, json!({}));
-    assert!(found.state == "running" && !found.is_report_due(999_000));
+    assert!(found.state.name() == "running" && !found.is_report_due(999_000));
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn the_reason_of_a_rollback_has_the_error_and_a_short_example() {
         json!({ "requests": 1, "new_failed": 1, "example": example }),
     );
     let found = report(&db, 4, json!({ "requests": 20, "new_failed": 20 }));
-    assert_eq!(found.state, "rolled back");
+    assert_eq!(found.state.name(), "rolled back");
     let what = &found.events[1].what;
     assert!(what.contains("no column y. Example row: éé"), "{what}");
     assert!(what.chars().count() < 1_000, "{what}");
@@ -191,9 +191,12 @@ fn a_rollout_that_was_stored_without_a_step_time_goes_on() {
     let sql = "INSERT INTO rollouts VALUES ('digits', ?1)";
     db.execute(sql, [stored.to_string()]).unwrap();
     let found = report(&db, i64::MAX, json!({}));
-    assert!(found.state == "running" && !found.is_report_due(i64::MAX));
+    assert!(found.state.name() == "running" && !found.is_report_due(i64::MAX));
     let found = report(&db, 9, json!({ "requests": 2_000 }));
-    assert_eq!((&*found.state, found.all.requests), ("promoted", 2_007));
+    assert_eq!(
+        (found.state.name(), found.all.requests),
+        ("promoted", 2_007)
+    );
 }
 
 #[test]
@@ -208,7 +211,7 @@ fn a_rollout_ends_when_its_version_is_deleted() {
         };
         change(&db, delete).unwrap();
         let found = rollout(&db, "digits").unwrap();
-        assert_eq!(found.state, expected);
+        assert_eq!(found.state.name(), expected);
         assert_eq!(found.is_open(), expected == "running");
     }
 }

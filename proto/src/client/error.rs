@@ -6,17 +6,20 @@ use std::path::Path;
 
 use tonic::{Code, Status};
 
+use super::Cause;
 use crate::WireError;
-
-/// The reason of [`ClientError::Unreachable`] if a coordinator responds, but none of them leads.
-pub const NO_LEADER: &str = "the coordinators have no leader";
 
 /// Why a call has failed. The texts never contain the token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// No connection, a lost one, or a timeout. May succeed later.
     #[error("cannot reach {address}: {reason}")]
-    Unreachable { address: String, reason: String },
+    Unreachable {
+        address: String,
+        reason: String,
+        /// `None` if no coordinator has said why.
+        cause: Option<Cause>,
+    },
     /// The object does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -69,6 +72,14 @@ impl ClientError {
         )
     }
 
+    /// Why a coordinator that runs has not served the call.
+    pub fn cause(&self) -> Option<Cause> {
+        match self {
+            ClientError::Unreachable { cause, .. } => *cause,
+            _ => None,
+        }
+    }
+
     /// Converts an error of a file on this machine.
     pub fn local(path: &Path, error: &io::Error) -> ClientError {
         let reason = format!("{}: {error}", path.display());
@@ -99,6 +110,7 @@ impl ClientError {
             _ if is_connection_lost => ClientError::Unreachable {
                 address: address.to_owned(),
                 reason: connection_error(status),
+                cause: Cause::of(status),
             },
             Code::NotFound => ClientError::NotFound(reason),
             Code::InvalidArgument

@@ -8,8 +8,8 @@ use bonfire_domain::order::{WorkerInfo, WorkerStatus};
 use tonic::{Request, Response, Status};
 
 use super::{
-    AuthorizedChannel, CALL_TIMEOUT, ClientError, NO_LEADER, Receiver, ReportReceiver,
-    ReportSender, SessionReceiver, SessionSender,
+    AuthorizedChannel, CALL_TIMEOUT, Cause, ClientError, Receiver, ReportReceiver, ReportSender,
+    SessionReceiver, SessionSender,
 };
 use crate::blobs::HttpClient;
 use crate::pb::control_client::ControlClient;
@@ -298,6 +298,7 @@ impl Fleet {
             Err(_) => Err(ClientError::Unreachable {
                 address: self.address.clone(),
                 reason: format!("no response within {} s", CALL_TIMEOUT.as_secs()),
+                cause: None,
             }),
         }
     }
@@ -314,7 +315,7 @@ impl Fleet {
                 Err(error @ ClientError::Unreachable { .. })
                     if attempts < ATTEMPTS_MIN || start.elapsed() < self.retry_time =>
                 {
-                    without_leader = error.to_string().contains(NO_LEADER).then_some(error);
+                    without_leader = (error.cause() == Some(Cause::NoLeader)).then_some(error);
                     tokio::time::sleep(RETRY_PAUSE).await;
                     attempts += 1;
                 }

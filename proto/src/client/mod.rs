@@ -3,14 +3,16 @@
 //! Connections are opened by the first call, so only a successful call shows that a coordinator is running. Orders, heartbeats and simple
 //! calls share one connection. Reports and blobs use others, so that large transfers do not delay orders.
 
+mod cause;
 mod error;
 mod fleet;
 mod receiver;
 mod report;
 mod session;
 
+pub use cause::{Cause, NO_LEADER, TOO_MANY_CONNECTIONS};
+pub use error::ClientError;
 pub(crate) use error::root_cause;
-pub use error::{ClientError, NO_LEADER};
 pub use fleet::{Fleet, Hello, Watch};
 pub use receiver::Receiver;
 pub use report::{ReportReceiver, ReportSender};
@@ -45,7 +47,10 @@ const CONNECTION_WINDOW: u32 = 4 << 20;
 /// [`ClientError::Unreachable`] if there is none, or the error with which the first coordinator responds.
 pub async fn connect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
     let mut connected = reconnect(addresses, token).await;
-    if let Err(ClientError::Unreachable { address, reason }) = &mut connected {
+    if let Err(ClientError::Unreachable {
+        address, reason, ..
+    }) = &mut connected
+    {
         if reason.contains("Connection refused") && !is_loopback(address) {
             reason.push_str("; if the coordinator runs, it may accept only its own machine: start it with --listen 0.0.0.0");
         }
@@ -72,11 +77,17 @@ fn is_loopback(address: &str) -> bool {
 pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
     // The first address, and the reasons for all of them.
     let mut unreachable: Option<(String, String)> = None;
+    let mut greatest_cause = None;
     for address in addresses {
         let fleet = Fleet::at(address, token)?;
         match fleet.hello().await {
             Ok(_) => return Ok(fleet),
-            Err(ClientError::Unreachable { address, reason }) => {
+            Err(ClientError::Unreachable {
+                address,
+                reason,
+                cause,
+            }) => {
+                greatest_cause = greatest_cause.max(cause);
                 unreachable = Some(match unreachable {
                     None => (address, reason),
                     Some((first, reasons)) => (first, format!("{reasons}; {address}: {reason}")),
@@ -87,7 +98,11 @@ pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, Cli
     }
     let none = || (String::new(), "no address was given".to_owned());
     let (address, reason) = unreachable.unwrap_or_else(none);
-    Err(ClientError::Unreachable { address, reason })
+    Err(ClientError::Unreachable {
+        address,
+        reason,
+        cause: greatest_cause,
+    })
 }
 
 pub(crate) type AuthorizedChannel = InterceptedService<Channel, AddToken>;

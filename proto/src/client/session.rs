@@ -85,5 +85,6 @@ pub(super) fn stream_ended(address: &str) -> ClientError {
     ClientError::Unreachable {
         address: address.to_owned(),
         reason: "the stream has ended".to_owned(),
+        cause: None,
     }
 }

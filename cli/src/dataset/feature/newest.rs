@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use bonfire_coordinator::bodies::{FeatureQuery, FeatureRows, FeaturesWrite, NewestRow};
 use bonfire_data::Cell;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
@@ -17,7 +18,7 @@ use crate::connect::web::{self, Api};
 use crate::connect::{Link, documents};
 use crate::dataset::files;
 use crate::output::errors::Failure;
-use crate::output::{note, text};
+use crate::output::{json, note, text};
 
 /// A request is sent once its rows have this size. The coordinator accepts 16 MiB.
 const REQUEST_BYTES: usize = 4 << 20;
@@ -38,9 +39,14 @@ pub async fn publish(
     // Rows of the same dataset version may count at other times if the definition has changed.
     let definition = Digest::of(json!(view).to_string().as_bytes());
     let version = format!("{}-{}", dataset.version.hex(), definition.short());
-    let put = async |rows: &[Value], is_end: bool| {
-        let body = json!({ "version": version, "rows": rows, "is_end": is_end });
-        api.send(Method::PUT, &path, body.to_string()).await
+    let put = async |rows: Vec<NewestRow>, is_end: bool| {
+        let body = FeaturesWrite {
+            view: String::new(),
+            version: version.clone(),
+            rows,
+            is_end,
+        };
+        api.change(Method::PUT, &path, &body).await
     };
     let now = documents::now().0 as f64 / 1e3;
     let (mut rows, mut bytes, mut later) = (Vec::new(), 0, 0);
@@ -49,11 +55,16 @@ pub async fn publish(
             later += u64::from(row.since() > now);
             let since = row.since();
             let expires = ttl.map(|ttl| row.time + ttl);
-            let row = json!({ "entity": entity, "since": since, "expires": expires, "features": row.features });
-            bytes += row.to_string().len();
+            let row = NewestRow {
+                entity: entity.clone(),
+                since,
+                expires,
+                features: row.features,
+            };
+            bytes += json::line(&row).len();
             rows.push(row);
             if bytes >= REQUEST_BYTES {
-                put(&rows, false).await?;
+                put(rows, false).await?;
                 (rows, bytes) = (Vec::new(), 0);
             }
         }
@@ -64,7 +75,7 @@ pub async fn publish(
             "{name}: {rows} with a time in the future (UTC) will be served only from that time on"
         ));
     }
-    put(&rows, true).await.map(drop)
+    put(rows, true).await
 }
 
 /// A row of a view. Times are seconds since 1970.
@@ -181,16 +192,11 @@ fn to_json(cell: &Cell) -> Option<Value> {
 
 /// Looks up features. Returns an object for each entity, with its features by view.
 ///
-/// - `request`: has the lists `views` and `entities`.
-///
 /// # Errors
 /// The coordinator refuses the request or does not answer.
-pub async fn lookup(api: &Api, request: Value) -> Result<Vec<Value>, Failure> {
-    let mut response = api.json(Method::POST, "/v1/features", request).await?;
-    Ok(match response["rows"].take() {
-        Value::Array(rows) => rows,
-        _ => Vec::new(),
-    })
+pub async fn lookup(api: &Api, query: &FeatureQuery) -> Result<Vec<Map<String, Value>>, Failure> {
+    let found: FeatureRows = api.post("/v1/features", query).await?;
+    Ok(found.rows)
 }
 
 #[cfg(test)]

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::api::asks;
+use crate::api::bodies::{EditBody, Edited};
 use crate::api::commands::{self, CommandError};
 use crate::api::context::Context;
 use crate::app::AppError;
@@ -28,13 +29,6 @@ pub(super) const BODY_BYTES_MAX: usize = 64 << 10;
 struct AskBody {
     /// A random number of the client. Repeating the request with the same number returns the same trial.
     request: Option<u64>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct EditBody {
-    /// New values by path. Texts are read as YAML, like the values of `--set`.
-    set: Map<String, Value>,
 }
 
 /// The action that a path stands for.
@@ -114,14 +108,14 @@ async fn tell(
     asks::tell(context, tell.map_err(invalid_request)?).await
 }
 
-async fn edit(context: &Context, sweep: String, body: &[u8]) -> Result<Value, CommandError> {
+async fn edit(context: &Context, sweep: String, body: &[u8]) -> Result<Edited, CommandError> {
     let as_text = |(path, value)| match value {
         Value::String(text) => (path, text),
         value => (path, value.to_string()),
     };
     let overrides = read::<EditBody>(body)?.set.into_iter().map(as_text);
-    let (name, changes) = commands::edit_sweep(context, sweep, overrides.collect()).await?;
-    Ok(json!({ "sweep": name, "changes": changes }))
+    let (sweep, changes) = commands::edit_sweep(context, sweep, overrides.collect()).await?;
+    Ok(Edited { sweep, changes })
 }
 
 fn invalid_request(error: impl std::fmt::Display) -> CommandError {

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::asks::status_code;
 use super::{HttpError, document, error_response};
+use crate::api::bodies::{DeletedDataset, ErrorBody};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::app::AppError;
@@ -62,7 +63,11 @@ impl IntoResponse for DeleteError {
             DeleteError::Store(error) => error.into(),
             DeleteError::Runs(error) => return HttpError(error).into_response(),
             DeleteError::InUse { users, .. } => {
-                let body = json!({ "error": text, "message": text, "used_by": users });
+                let used_by = users.iter().map(|user| json!(user)).collect();
+                let body = ErrorBody {
+                    used_by,
+                    ..ErrorBody::new(text)
+                };
                 return (StatusCode::CONFLICT, Json(body)).into_response();
             }
         };
@@ -73,7 +78,7 @@ impl IntoResponse for DeleteError {
 async fn delete_view(
     State(context): State<Context>,
     Path(name): Path<String>,
-) -> Result<Json<Value>, DeleteError> {
+) -> Result<Json<DeletedDataset>, DeleteError> {
     let views = context.runs.read(runs::feature_views).await?;
     if views.get(&name).is_none() {
         let (kind, text) = ("feature view", name);
@@ -86,7 +91,7 @@ async fn delete_view(
 async fn delete_dataset(
     State(context): State<Context>,
     Path(selector): Path<String>,
-) -> Result<Json<Value>, DeleteError> {
+) -> Result<Json<DeletedDataset>, DeleteError> {
     let (name, prefix) = match selector.split_once('@') {
         Some((name, prefix)) => (name, Some(prefix)),
         None => (selector.as_str(), None),
@@ -116,7 +121,7 @@ async fn delete_dataset(
     let deployments = context.runs.read(runs::deployments).await?;
     let mut users = deletion.users(&cluster, &sources, &deployments);
     let source = sources.get(name);
-    if deletion.is_whole && source.is_some_and(|source| source["view"].is_object()) {
+    if deletion.is_whole && source.is_some_and(runs::is_view) {
         users.extend(models_joining(&context, name.to_owned()).await?);
     }
     if !users.is_empty() {
@@ -131,10 +136,11 @@ async fn delete_dataset(
         let write = Write::Data(DataWrite::Delete(name.to_owned()));
         context.runs.write(write).await?;
     }
-    let versions: Vec<String> = versions.iter().map(Digest::hex).collect();
-    Ok(Json(
-        json!({ "name": name, "versions": versions, "deleted": true }),
-    ))
+    Ok(Json(DeletedDataset {
+        name: name.to_owned(),
+        versions: versions.iter().map(Digest::hex).collect(),
+        deleted: true,
+    }))
 }
 
 /// The versions of registered models that look up features in a view.

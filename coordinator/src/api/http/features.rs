@@ -5,10 +5,10 @@ use axum::routing::{get, put};
 use axum::{Json, Router};
 use bonfire_records::{self as runs, Code, DataWrite, FeaturesWrite, Refusal, RunsError, Write};
 use bytes::Bytes;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::HttpError;
+use crate::api::bodies::{FeatureQuery, FeatureRows};
 use crate::api::context::Context;
 
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -26,16 +26,8 @@ async fn list(State(context): State<Context>) -> Result<Json<Value>, HttpError> 
     Ok(Json(context.runs.read(runs::feature_views).await?))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct FeatureQuery {
-    views: Vec<String>,
-    /// The keys of the entities: texts or numbers.
-    entities: Vec<Value>,
-}
-
 /// The body is read as JSON, whatever the content type of the request is.
-async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<Value>, HttpError> {
+async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<FeatureRows>, HttpError> {
     let query: FeatureQuery = serde_json::from_slice(&body).map_err(|e| {
         invalid(format!(
             "the body must have \"views\" and \"entities\": {e}"
@@ -50,7 +42,7 @@ async fn find(State(context): State<Context>, body: Bytes) -> Result<Json<Value>
     let found = context
         .runs
         .read(move |db| runs::features(db, &query.views, &query.entities, now));
-    Ok(Json(json!({ "rows": found.await? })))
+    Ok(Json(FeatureRows { rows: found.await? }))
 }
 
 fn invalid(message: String) -> HttpError {

@@ -20,15 +20,15 @@ use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use bonfire_proto::client::NO_LEADER;
+use bonfire_proto::client::{Cause, NO_LEADER};
 use bonfire_records::{Code, RunsError};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, Uri, header};
-use serde_json::json;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
 use crate::api::auth::is_grpc;
+use crate::api::bodies::ErrorBody;
 use crate::api::context::Context;
 use crate::api::documents::{DocumentError, Pieces};
 use crate::app::AppError;
@@ -70,13 +70,14 @@ pub(crate) async fn not_found(headers: HeaderMap) -> Response {
 /// The response of a coordinator that knows no leader. `None` if it should close the connection, so that the client tries another one.
 pub(crate) fn without_leader(request: &Request) -> Option<Response> {
     let is_check = matches!(request.uri().path(), "/healthz" | "/readyz");
-    (is_check || is_grpc(request.headers())).then(|| unavailable(request, NO_LEADER))
+    (is_check || is_grpc(request.headers()))
+        .then(|| unavailable(request, Cause::NoLeader, NO_LEADER))
 }
 
 /// The response of a coordinator that runs, but cannot serve a request at present.
-pub(crate) fn unavailable(request: &Request, reason: &str) -> Response {
+pub(crate) fn unavailable(request: &Request, cause: Cause, reason: &str) -> Response {
     if is_grpc(request.headers()) {
-        return Status::unavailable(reason).into_http();
+        return cause.status(reason).into_http();
     }
     match request.uri().path() {
         "/healthz" => "ok\n".into_response(),
@@ -84,10 +85,9 @@ pub(crate) fn unavailable(request: &Request, reason: &str) -> Response {
     }
 }
 
-/// An error as JSON. Clients of some routes read `error`, and those of others `message`, so both have the text.
+/// An error as JSON.
 fn error_response(code: StatusCode, text: impl ToString) -> Response {
-    let text = text.to_string();
-    (code, Json(json!({ "error": text, "message": text }))).into_response()
+    (code, Json(ErrorBody::new(text.to_string()))).into_response()
 }
 
 /// An error of the database of runs, as an HTTP response.

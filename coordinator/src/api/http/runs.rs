@@ -7,17 +7,17 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use bonfire_records::{
-    self as runs, ExperimentRow, Garbage, Keys, LifecycleStage, LoggedFile, RunList, Search, Write,
+    self as runs, ExperimentRow, Keys, LifecycleStage, LoggedFile, RunList, Search, Write,
 };
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{HttpError, document_error, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
+use crate::api::bodies::Removed;
 use crate::api::context::Context;
 use crate::api::documents::run_curves::{self, Wanted};
-use crate::blobs::store::kept::BackupSpace;
 
 /// Number of runs in a page, unless the request names another.
 const PAGE_RUNS: usize = 100;
@@ -138,14 +138,6 @@ struct GarbageQuery {
     older_than_seconds: u64,
     dry_run: bool,
     backups: bool,
-}
-
-#[derive(Serialize)]
-struct Removed {
-    #[serde(flatten)]
-    garbage: Garbage,
-    /// `None` without a store, or if it cannot be reached.
-    backups: Option<BackupSpace>,
 }
 
 async fn remove_garbage(

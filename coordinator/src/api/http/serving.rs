@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 use super::{HttpError, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
+use crate::api::bodies::{Announcement, DeploymentDocument, ServerDocument};
 use crate::api::context::Context;
 use crate::api::hidden_addresses;
 use crate::blobs::references;
@@ -66,7 +67,7 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 /// The JSON document of a deployment, with its running servers.
-async fn document(context: &Context, mut deployment: Deployment) -> Value {
+async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDocument {
     let (name, now) = (deployment.name.clone(), context.clock.now().now.0);
     let review = match Wanted::read(&name, &deployment.spec) {
         Ok(wanted) => deployments::review(&context.app, &context.replicas, name, Some(wanted))
@@ -83,14 +84,22 @@ async fn document(context: &Context, mut deployment: Deployment) -> Value {
     if require(Group::Administer, "reading addresses").is_err() {
         hidden_addresses::hide(&mut deployment);
     }
-    let mut document = json!(deployment);
-    document["sweep"] = json!(review.sweep);
-    document["status"] = json!(review.status);
-    document["replicas"] = json!(context.replicas.running(&deployment.name, now));
-    document
+    let server = |replica: Replica| ServerDocument {
+        address: replica.address,
+        version: replica.version,
+        trial: replica.trial,
+        leaves: replica.leaves,
+    };
+    let replicas = context.replicas.running(&deployment.name, now);
+    DeploymentDocument {
+        deployment,
+        sweep: review.sweep,
+        status: review.status,
+        replicas: replicas.into_iter().map(server).collect(),
+    }
 }
 
-async fn list(State(context): State<Context>) -> Result<Json<Vec<Value>>, HttpError> {
+async fn list(State(context): State<Context>) -> Result<Json<Vec<DeploymentDocument>>, HttpError> {
     let mut documents = Vec::new();
     for one in context.runs.read(runs::deployments).await? {
         documents.push(document(&context, one).await);
@@ -108,7 +117,7 @@ async fn find(context: &Context, name: String) -> Result<Deployment, RunsError> 
 async fn show(
     State(context): State<Context>,
     Path(name): Path<String>,
-) -> Result<Json<Value>, HttpError> {
+) -> Result<Json<DeploymentDocument>, HttpError> {
     let deployment = find(&context, name).await?;
     Ok(Json(document(&context, deployment).await))
 }
@@ -117,7 +126,7 @@ async fn put(
     State(context): State<Context>,
     Path(name): Path<String>,
     Json(mut new): Json<Deployment>,
-) -> Result<Json<Value>, HttpError> {
+) -> Result<Json<DeploymentDocument>, HttpError> {
     new.name.clone_from(&name);
     if let Err(error) = hidden_addresses::restore(&context, &mut new).await {
         let (code, message) = (Code::Invalid, error.to_string());
@@ -169,15 +178,23 @@ async fn delete(
 async fn register(
     State(context): State<Context>,
     Path(name): Path<String>,
-    Json(mut replica): Json<Replica>,
+    Json(server): Json<Announcement>,
 ) -> Json<Value> {
-    let label = replica.trial.clone();
+    let label = server.trial.clone();
     let attempt = context.app.read_local(move |view| {
         let trial = select::trial(view.cluster, &label).ok()?;
         let attempt = view.cluster.trial(trial)?.attempt;
         Some(AttemptId { trial, attempt })
     });
-    replica.attempt = attempt.await.ok().flatten();
+    let replica = Replica {
+        address: server.address,
+        token: server.token,
+        version: server.version,
+        trial: server.trial,
+        leaves: server.leaves,
+        attempt: attempt.await.ok().flatten(),
+        is_steady: false,
+    };
     let now = context.clock.now().now.0;
     context.replicas.update(&name, replica, now);
     Json(json!({}))

@@ -292,9 +292,10 @@ impl Client {
             Ok(Err(error)) => {
                 let (kind, explained) = (kind_of(&error.to_string()), bucket::explain(&error));
                 // Clients do that by themselves.
-                match explained.hint == "try again later" {
-                    true => (kind, explained.problem),
-                    false => (kind, explained.to_string()),
+                if explained.needs_only_retry {
+                    (kind, explained.problem)
+                } else {
+                    (kind, explained.to_string())
                 }
             }
             Err(_) => {
@@ -307,6 +308,7 @@ impl Client {
     }
 }
 
+/// - `error`: the text of the library, which has the status and the code of a response nowhere else.
 fn kind_of(error: &str) -> FaultKind {
     // Deleting many objects reports errors with the status 200.
     let is_denied = REFUSALS.iter().any(|r| error.contains(r)) || error.contains("AccessDenied");

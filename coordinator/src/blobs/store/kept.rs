@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::Digest;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::client::Client;
 use super::objects::Copies;
@@ -41,14 +41,14 @@ pub(super) struct Kept {
 }
 
 /// What `gc` says about backups.
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct BackupSpace {
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct BackupSpace {
     /// Number of backups whose blobs stay.
-    count: usize,
+    pub count: usize,
     /// Size of the blobs that only these need.
-    bytes: u64,
+    pub bytes: u64,
     /// Size of the blobs that only the backups need that are given up.
-    freed_bytes: u64,
+    pub freed_bytes: u64,
 }
 
 /// A name for a new list.

@@ -112,10 +112,10 @@ fn is_below(hits: u64, all: u64, rate: f64, alpha: f64) -> bool {
 }
 
 /// One of the things that a rollout tries to prove about the new version.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Check {
-    /// `errors`, `time` or `predictions`.
-    pub name: &'static str,
+    #[serde(rename = "name")]
+    pub kind: CheckKind,
     /// Number of compared requests that count against the new version.
     pub count: u64,
     /// Maximum share of such requests.
@@ -124,15 +124,34 @@ pub struct Check {
     pub proven: bool,
 }
 
+/// What a [`Check`] compares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckKind {
+    Errors,
+    Time,
+    Predictions,
+}
+
+impl CheckKind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            CheckKind::Errors => "errors",
+            CheckKind::Time => "time",
+            CheckKind::Predictions => "predictions",
+        }
+    }
+}
+
 /// What `counts` prove, and what they do not.
 pub(super) fn checks(counts: &Counts, differ_max: f64) -> [Check; 3] {
     [
-        ("errors", counts.new_failed, FAILED_SHARE_MAX),
-        ("time", counts.new_slower, SLOWER_SHARE_MAX),
-        ("predictions", counts.differed, differ_max),
+        (CheckKind::Errors, counts.new_failed, FAILED_SHARE_MAX),
+        (CheckKind::Time, counts.new_slower, SLOWER_SHARE_MAX),
+        (CheckKind::Predictions, counts.differed, differ_max),
     ]
-    .map(|(name, count, limit)| Check {
-        name,
+    .map(|(kind, count, limit)| Check {
+        kind,
         count,
         limit,
         proven: is_below(count, counts.requests, limit, ALPHA / TESTS),

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bonfire_domain::dataset::parse_version;
 use bonfire_domain::{Cluster, Digest};
-use bonfire_records::Deployment;
+use bonfire_records::{Deployment, Retrain, is_view};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -58,7 +58,7 @@ impl Deletion<'_> {
             let versions = cluster.library().datasets().get(name);
             let newest = versions.and_then(|versions| versions.last().copied());
             if self.is_used_by_source(name, source, newest) {
-                users.push(match source["view"].is_object() {
+                users.push(match is_view(source) {
                     true => User::FeatureView(name.clone()),
                     false => User::Dataset(name.clone()),
                 });
@@ -93,11 +93,12 @@ impl Deletion<'_> {
     }
 
     fn is_used_by_retraining(&self, retrain: &Value) -> bool {
-        let spec = retrain["spec"].as_str().unwrap_or_default();
+        let retrain = Retrain::read(Some(retrain));
+        let spec = retrain.spec.as_deref().unwrap_or_default();
         let spec: Value = serde_json::from_str(spec).unwrap_or_default();
-        let valid = retrain["valid"].as_str();
+        let valid = retrain.valid.as_deref();
         let valid = valid.filter(|valid| valid.split('@').next() == Some(self.name));
-        let uses_newest = retrain["dataset"] == self.name || joins(&spec, self.name);
+        let uses_newest = retrain.dataset.as_deref() == Some(self.name) || joins(&spec, self.name);
         (self.is_whole && uses_newest) || self.includes(valid.and_then(parse_version))
     }
 

@@ -22,6 +22,7 @@ use super::{Failure, stored_files};
 use crate::access::caller::calling_run;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
+use crate::api::bodies::ErrorCode;
 use crate::api::context::Context;
 use crate::api::http::blobs::{READ_BYTES, Upload, too_large, write_body};
 use crate::replication::replicator::BlobStore;
@@ -53,7 +54,7 @@ fn check_path(path: &str) -> Result<(), Failure> {
 fn unavailable(error: impl std::fmt::Display) -> Failure {
     Failure {
         status: StatusCode::SERVICE_UNAVAILABLE,
-        code: "TEMPORARILY_UNAVAILABLE",
+        code: ErrorCode::TemporarilyUnavailable,
         message: format!("the file cannot be stored or read: {error}"),
     }
 }

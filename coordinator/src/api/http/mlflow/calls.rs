@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 use super::Failure;
 use super::arguments::{Arguments, shorten};
+use crate::api::bodies::ErrorCode;
+use crate::api::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use crate::api::context::Context;
 use crate::api::documents;
 use crate::tracking::runs::Runs;
@@ -24,6 +26,10 @@ pub(super) struct Call<'a> {
 /// The JSON response. `None` if there is no such call.
 pub(super) type CallResult = Result<Option<Value>, Failure>;
 
+pub(super) fn respond(response: impl Serialize) -> CallResult {
+    Ok(Some(json!(response)))
+}
+
 /// A page of search results.
 pub(super) fn page<T: Serialize>(name: &str, page: Page<T>) -> Value {
     json!({ name: page.entries, "next_page_token": page.next })
@@ -34,7 +40,7 @@ pub(super) fn new_id() -> Result<String, Failure> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Failure {
         status: http::StatusCode::SERVICE_UNAVAILABLE,
-        code: "TEMPORARILY_UNAVAILABLE",
+        code: ErrorCode::TemporarilyUnavailable,
         message: format!("cannot get random bytes from the operating system: {error}"),
     })?;
     Ok(bonfire_domain::hex(&bytes))
@@ -79,12 +85,16 @@ impl Call<'_> {
                 let read = self
                     .runs
                     .read(move |db| runs::experiment_by_name(db, &name));
-                Ok(Some(json!({ "experiment": read.await? })))
+                respond(ExperimentResponse {
+                    experiment: read.await?,
+                })
             }
             ("GET", "get") => {
                 let id = self.experiment_id()?;
                 let read = self.runs.read(move |db| runs::experiment(db, id));
-                Ok(Some(json!({ "experiment": read.await? })))
+                respond(ExperimentResponse {
+                    experiment: read.await?,
+                })
             }
             ("POST", "create") => {
                 let write = Write::CreateExperiment {
@@ -96,7 +106,9 @@ impl Call<'_> {
                 let WriteResult::Number(id) = self.runs.write(write).await? else {
                     return Ok(Some(json!({})));
                 };
-                Ok(Some(json!({ "experiment_id": id.to_string() })))
+                respond(CreatedExperiment {
+                    experiment_id: id.to_string(),
+                })
             }
             ("GET" | "POST", "search") => {
                 let search = self.search("view_type")?;
@@ -142,7 +154,7 @@ impl Call<'_> {
             ("GET", "get") => {
                 let id = arguments.run()?;
                 let read = self.runs.read(move |db| runs::run(db, &id));
-                Ok(Some(json!({ "run": read.await? })))
+                respond(RunResponse { run: read.await? })
             }
             ("POST", "update") => {
                 let id = arguments.run()?;
@@ -313,7 +325,7 @@ impl Call<'_> {
                 let run_id = id.clone();
                 let existing = self.runs.read(move |db| runs::run(db, &run_id)).await;
                 if let Ok(existing) = existing {
-                    return Ok(Some(json!({ "run": existing })));
+                    return respond(RunResponse { run: existing });
                 }
                 id
             }
@@ -337,7 +349,7 @@ impl Call<'_> {
         };
         self.runs.write(Write::CreateRun(run)).await?;
         let read = self.runs.read(move |db| runs::run(db, &id));
-        Ok(Some(json!({ "run": read.await? })))
+        respond(RunResponse { run: read.await? })
     }
 }
 

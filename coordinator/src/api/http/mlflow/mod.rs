@@ -19,6 +19,7 @@ use bonfire_records::{Code, RunsError, Write};
 use http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
 
+use crate::api::bodies::{ErrorBody, ErrorCode};
 use crate::api::context::Context;
 use arguments::{Arguments, MetricsBatch};
 use calls::Call;
@@ -39,7 +40,7 @@ pub(super) fn routes() -> Router<Context> {
 #[derive(Debug)]
 pub(super) struct Failure {
     status: StatusCode,
-    code: &'static str,
+    code: ErrorCode,
     message: String,
 }
 
@@ -47,7 +48,7 @@ impl Failure {
     fn invalid(message: impl Into<String>) -> Failure {
         Failure {
             status: StatusCode::BAD_REQUEST,
-            code: "INVALID_PARAMETER_VALUE",
+            code: ErrorCode::InvalidParameterValue,
             message: message.into(),
         }
     }
@@ -57,12 +58,15 @@ impl From<RunsError> for Failure {
     fn from(error: RunsError) -> Failure {
         let (status, code) = match &error {
             RunsError::Refused(refusal) => match refusal.code {
-                Code::NotFound => (StatusCode::NOT_FOUND, "RESOURCE_DOES_NOT_EXIST"),
-                Code::Exists => (StatusCode::BAD_REQUEST, "RESOURCE_ALREADY_EXISTS"),
-                Code::Invalid => (StatusCode::BAD_REQUEST, "INVALID_PARAMETER_VALUE"),
+                Code::NotFound => (StatusCode::NOT_FOUND, ErrorCode::ResourceDoesNotExist),
+                Code::Exists => (StatusCode::BAD_REQUEST, ErrorCode::ResourceAlreadyExists),
+                Code::Invalid => (StatusCode::BAD_REQUEST, ErrorCode::InvalidParameterValue),
             },
             // Clients repeat the request. The usual reason is a full disk.
-            RunsError::Database(_) => (StatusCode::SERVICE_UNAVAILABLE, "TEMPORARILY_UNAVAILABLE"),
+            RunsError::Database(_) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::TemporarilyUnavailable,
+            ),
         };
         let message = error.to_string();
         Failure {
@@ -75,7 +79,7 @@ impl From<RunsError> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let body = json!({ "error_code": self.code, "message": self.message });
+        let body = ErrorBody::mlflow(self.code, self.message);
         (self.status, axum::Json(body)).into_response()
     }
 }
@@ -146,7 +150,7 @@ async fn answer(
     };
     response.map(axum::Json).ok_or_else(|| Failure {
         status: StatusCode::NOT_FOUND,
-        code: "ENDPOINT_NOT_FOUND",
+        code: ErrorCode::EndpointNotFound,
         message: format!("bonfire does not support MLflow's call {method} {name}"),
     })
 }

@@ -6,9 +6,12 @@ use bonfire_records::{
 use serde_json::{Value, json};
 
 use super::Failure;
-use super::calls::{Call, CallResult, new_id, page};
+use super::calls::{Call, CallResult, new_id, page, respond};
 use crate::access::caller::caller;
 use crate::access::paths::decode;
+use crate::api::bodies::mlflow::{
+    AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
+};
 
 /// The dataset that an argument of a search for logged models names.
 fn dataset(item: &Value) -> Option<DatasetFilter> {
@@ -43,12 +46,16 @@ impl Call<'_> {
 
     async fn model(&self, name: String) -> CallResult {
         let read = self.runs.read(move |db| runs::model(db, &name));
-        Ok(Some(json!({ "registered_model": read.await? })))
+        respond(ModelResponse {
+            registered_model: read.await?,
+        })
     }
 
     async fn version(&self, name: String, version: i64) -> CallResult {
         let read = self.runs.read(move |db| Version::open(db, &name, version));
-        Ok(Some(json!({ "model_version": read.await? })))
+        respond(VersionResponse {
+            model_version: read.await?,
+        })
     }
 
     async fn logged_model(&self, id: String) -> CallResult {
@@ -134,7 +141,11 @@ impl Call<'_> {
             ("GET" | "POST", "search") => {
                 let search = self.search("view_type")?;
                 let read = self.runs.read(move |db| runs::models(db, &search));
-                Ok(Some(page("registered_models", read.await?)))
+                let found = read.await?;
+                respond(ModelsPage {
+                    registered_models: found.entries,
+                    next_page_token: found.next,
+                })
             }
             ("POST", "rename") => {
                 let new = arguments.required_text("new_name")?;
@@ -163,7 +174,9 @@ impl Call<'_> {
                 let read = self
                     .runs
                     .read(move |db| Version::by_alias(db, &name, &alias));
-                Ok(Some(json!({ "model_version": read.await? })))
+                respond(VersionResponse {
+                    model_version: read.await?,
+                })
             }
             ("POST" | "DELETE", "alias") => {
                 let write = ModelWrite::Alias {
@@ -182,7 +195,9 @@ impl Call<'_> {
             ("GET", "history") => {
                 let name = name()?;
                 let read = self.runs.read(move |db| runs::alias_history(db, &name));
-                Ok(Some(json!({ "changes": read.await? })))
+                respond(AliasHistory {
+                    changes: read.await?,
+                })
             }
             ("GET" | "POST", "get-latest-versions") => {
                 let (name, stages) = (name()?, arguments.texts("stages"));
@@ -246,7 +261,11 @@ impl Call<'_> {
             ("GET" | "POST", "search") => {
                 let search = self.search("view_type")?;
                 let read = self.runs.read(move |db| runs::versions(db, &search));
-                Ok(Some(page("model_versions", read.await?)))
+                let found = read.await?;
+                respond(VersionsPage {
+                    model_versions: found.entries,
+                    next_page_token: found.next,
+                })
             }
             ("GET", "get-download-uri") => {
                 let (name, version) = named()?;

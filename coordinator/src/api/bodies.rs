@@ -1,0 +1,285 @@
+//! The JSON bodies of the HTTP requests and responses that the command line uses. The documents of sweeps, trials and datasets are in
+//! `bonfire_domain::view`.
+//!
+//! Field names do not change once they are released. A new field of a response needs a default, because earlier coordinators do not send it.
+
+use bonfire_domain::deployment::Status;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+pub use crate::blobs::store::kept::BackupSpace;
+pub use bonfire_records::{
+    AliasChange, Check, CheckKind, ColumnDrift, Counts, Deployment, Experiment, FailedRequest,
+    FeaturesWrite, Garbage, MonitorReport, NewestRow, Quality, RegisteredModel, Report, Retrain,
+    Rollout, RolloutState, Run, Version, is_view,
+};
+
+/// An error. Some are sent as plain text instead.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ErrorBody {
+    /// The message again, for clients of served models. MLflow's API does not have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Only in MLflow's API.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_code: Option<ErrorCode>,
+    pub message: String,
+    /// What prevents a deletion, each with its `kind` and `name`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub used_by: Vec<Value>,
+}
+
+impl ErrorBody {
+    pub(crate) fn new(message: String) -> ErrorBody {
+        ErrorBody {
+            error: Some(message.clone()),
+            message,
+            ..ErrorBody::default()
+        }
+    }
+
+    pub(crate) fn mlflow(code: ErrorCode, message: String) -> ErrorBody {
+        ErrorBody {
+            error_code: Some(code),
+            message,
+            ..ErrorBody::default()
+        }
+    }
+}
+
+/// MLflow's error codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum ErrorCode {
+    EndpointNotFound,
+    InvalidParameterValue,
+    PermissionDenied,
+    ResourceAlreadyExists,
+    ResourceDoesNotExist,
+    TemporarilyUnavailable,
+    /// A code of a later version.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The request of `POST /v1/sweeps/NAME/edit`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EditBody {
+    /// New values by path. Texts are read as YAML, like the values of `--set`.
+    pub set: Map<String, Value>,
+}
+
+/// The response to an [`EditBody`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Edited {
+    pub sweep: String,
+    /// A description of each change.
+    pub changes: Vec<String>,
+}
+
+/// The response of `DELETE /v1/datasets/NAME` and `DELETE /v1/features/NAME`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DeletedDataset {
+    pub name: String,
+    pub versions: Vec<String>,
+    pub deleted: bool,
+}
+
+/// The request of `POST /v1/features`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FeatureQuery {
+    pub views: Vec<String>,
+    /// The keys of the entities: texts or numbers.
+    pub entities: Vec<Value>,
+}
+
+/// The response to a [`FeatureQuery`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FeatureRows {
+    /// For each entity, its features by view.
+    pub rows: Vec<Map<String, Value>>,
+}
+
+/// The response of `POST /v1/gc`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Removed {
+    #[serde(flatten)]
+    pub garbage: Garbage,
+    /// `None` without a store, or if it cannot be reached.
+    pub backups: Option<BackupSpace>,
+}
+
+/// The request of `POST /v1/rollouts/MODEL`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "snake_case")]
+pub enum RolloutChange {
+    Start {
+        alias: String,
+        version: i64,
+        steps: Vec<u8>,
+        #[serde(default)]
+        shadow: bool,
+        differ: f64,
+        /// In milliseconds. Earlier coordinators refuse the key.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        step_time: Option<i64>,
+    },
+    /// The counts that a server reports.
+    Count { version: i64, counts: Counts },
+    /// A server cannot start the new version.
+    Fail { version: i64, error: String },
+    /// An action of a user: `pause`, `resume`, `promote` or `abort`.
+    Act(String),
+}
+
+/// The response of `/v1/rollouts/MODEL`. The methods of [`Rollout`] explain the fields.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RolloutDocument {
+    #[serde(flatten)]
+    pub rollout: Rollout,
+    pub share: u8,
+    #[serde(default)]
+    pub checks: Vec<Check>,
+    #[serde(default)]
+    pub extended: bool,
+    #[serde(default)]
+    pub report_due: bool,
+}
+
+/// The response of `/v1/deployments/NAME`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DeploymentDocument {
+    #[serde(flatten)]
+    pub deployment: Deployment,
+    /// The newest sweep with wanted servers; empty if there is none.
+    #[serde(default)]
+    pub sweep: String,
+    #[serde(default)]
+    pub status: Status,
+    pub replicas: Vec<ServerDocument>,
+}
+
+/// A running server of a deployment: its last [`Announcement`], without the token.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ServerDocument {
+    pub address: String,
+    pub version: String,
+    pub trial: String,
+    pub leaves: bool,
+}
+
+/// The request of `POST /v1/deployments/NAME/replicas`: a server as it describes itself.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Announcement {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// The token that the server expects in requests.
+    #[serde(default)]
+    pub token: String,
+    /// The trial as which the server runs.
+    #[serde(default)]
+    pub trial: String,
+    /// The version of the model.
+    pub version: String,
+    /// The server is about to end, and must get no more requests.
+    #[serde(default)]
+    pub leaves: bool,
+}
+
+/// Responses of MLflow's API. Its requests have no types, because MLflow's clients send the same arguments in several forms.
+pub mod mlflow {
+    use serde::{Deserialize, Serialize};
+
+    use super::{AliasChange, Experiment, RegisteredModel, Run, Version};
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct ExperimentResponse {
+        pub experiment: Experiment,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct CreatedExperiment {
+        pub experiment_id: String,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct RunResponse {
+        pub run: Run,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct ModelResponse {
+        pub registered_model: RegisteredModel,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct ModelsPage {
+        pub registered_models: Vec<RegisteredModel>,
+        pub next_page_token: Option<String>,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct VersionResponse {
+        pub model_version: Version,
+    }
+
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct VersionsPage {
+        pub model_versions: Vec<Version>,
+        pub next_page_token: Option<String>,
+    }
+
+    /// The response of `registered-models/history`, which MLflow itself does not have.
+    #[derive(Debug, Serialize, Deserialize)]
+    pub struct AliasHistory {
+        pub changes: Vec<AliasChange>,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde::de::DeserializeOwned;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Reads a response of an earlier release, and checks that writing it again keeps each of its values.
+    #[track_caller]
+    fn check<T: Serialize + DeserializeOwned>(released: &Value) {
+        let read: T = serde_json::from_str(&released.to_string()).unwrap();
+        let written = json!(read);
+        for (key, value) in released.as_object().unwrap() {
+            assert_eq!(&written[key], value, "{key}");
+        }
+    }
+
+    #[test]
+    fn responses_of_earlier_coordinators_are_read() {
+        let counts = json!({ "requests": 9, "new_failed": 9, "old_failed": 0, "new_slower": 0, "old_slower": 0, "differed": 0 });
+        check::<RolloutDocument>(&json!({
+            "model": "m", "alias": "a", "version": 2, "before": 1, "steps": [5, 100], "step": 0, "shadow": false, "differ": 0.1,
+            "state": "rolled back", "all": counts, "now": counts, "missing": 0, "events": [{ "time": 1, "what": "", "by": "" }], "share": 0,
+        }));
+        check::<DeploymentDocument>(&json!({
+            "name": "d", "model": "m", "spec": { "kind": "deployment", "version": 1, "name": "d", "model": "m@a", "replicas": 1 },
+            "sweep": "serve-d-k2f", "alerts": {}, "every": 1_000, "retrain": null, "retraining": "",
+            "replicas": [{ "address": "a:1", "version": "1", "trial": "serve-d-k2f/0", "leaves": false }],
+        }));
+        check::<MonitorReport>(&json!({
+            "model": "m", "version": 1, "since": 0, "columns": [], "answers": null, "labelled": 0, "accuracy": null, "mae": null, "rmse": null,
+        }));
+        let mut column = json!({
+            "name": "x", "rows": 1, "missing_before": 0.0, "missing": 0.0, "unknown": 0.0, "bins": { "ends": [1.0] },
+            "shares_before": [0.5, 0.5], "shares": [1.0, 0.0],
+        });
+        check::<ColumnDrift>(&column);
+        column["psi"] = json!(0.3);
+        column["distance"] = json!(0.5);
+        check::<ColumnDrift>(&column);
+    }
+}

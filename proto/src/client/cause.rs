@@ -1,0 +1,85 @@
+//! Why a coordinator that runs does not serve a call.
+//!
+//! The status `unavailable` has a code for this in its metadata. Coordinators before version 0.2.0 send none, and their clients read none:
+//! both go by the beginning of the message. So [`NO_LEADER`] and [`TOO_MANY_CONNECTIONS`] stay as they are while these are supported.
+
+use tonic::Status;
+use tonic::metadata::MetadataValue;
+
+/// The key of the code in the metadata.
+const KEY: &str = "bonfire-cause";
+
+/// The message of [`Cause::NoLeader`].
+pub const NO_LEADER: &str = "the coordinators have no leader";
+/// The beginning of the message of [`Cause::TooManyConnections`].
+pub const TOO_MANY_CONNECTIONS: &str = "the coordinator has too many connections";
+
+/// If several coordinators give different causes, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// A coordinator responds, but none of them leads.
+    NoLeader,
+    /// The message says how to raise the limit.
+    TooManyConnections,
+}
+
+impl Cause {
+    /// The status with which a coordinator refuses a call.
+    pub fn status(self, message: &str) -> Status {
+        let mut status = Status::unavailable(message);
+        let code = MetadataValue::from_static(self.code());
+        status.metadata_mut().insert(KEY, code);
+        status
+    }
+
+    pub(super) fn of(status: &Status) -> Option<Cause> {
+        let code = status.metadata().get(KEY);
+        let is_meant = |cause: &Cause| match code {
+            Some(code) => code == cause.code(),
+            None => status.message().starts_with(cause.earlier_message()),
+        };
+        [Cause::NoLeader, Cause::TooManyConnections]
+            .into_iter()
+            .find(is_meant)
+    }
+
+    fn code(self) -> &'static str {
+        match self {
+            Cause::NoLeader => "no-leader",
+            Cause::TooManyConnections => "too-many-connections",
+        }
+    }
+
+    fn earlier_message(self) -> &'static str {
+        match self {
+            Cause::NoLeader => NO_LEADER,
+            Cause::TooManyConnections => TOO_MANY_CONNECTIONS,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_code_decides_whatever_the_message_says() {
+        for cause in [Cause::NoLeader, Cause::TooManyConnections] {
+            let response = cause.status(NO_LEADER).into_http::<()>();
+            let received = Status::from_header_map(response.headers());
+            assert_eq!(received.as_ref().and_then(Cause::of), Some(cause));
+        }
+    }
+
+    #[test]
+    fn earlier_coordinators_send_only_a_message() {
+        let cause = |message: &str| Cause::of(&Status::unavailable(message));
+        assert_eq!(
+            cause("the coordinators have no leader"),
+            Some(Cause::NoLeader)
+        );
+        let message = "the coordinator has too many connections (4): raise limits.connections_max";
+        assert_eq!(cause(message), Some(Cause::TooManyConnections));
+        assert_eq!(cause("the coordinator is stopping"), None);
+    }
+}
