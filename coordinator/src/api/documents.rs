@@ -23,6 +23,7 @@ mod curves;
 mod pieces;
 pub(crate) mod run_curves;
 mod system;
+mod thinning;
 mod trial;
 mod why;
 

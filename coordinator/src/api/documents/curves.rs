@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::pieces::{Chain, chain, find, is_external};
+use super::thinning::{NotFinite, thin_out};
 use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
 use crate::tracking::tracker::{Points, Series};
@@ -104,7 +105,10 @@ async fn read(
                 number,
                 ..Curve::default()
             };
-            for point in reduce_points(&found, points_max) {
+            let kept = thin_out(&found, points_max, NotFinite::AsPeaks, |p| {
+                (p.step, p.value)
+            });
+            for point in kept {
                 curve.steps.push(point.step);
                 curve.epochs.push(point.epoch);
                 let since = point.time.0.saturating_sub(first);
@@ -116,23 +120,6 @@ async fn read(
         Ok(result)
     })
     .await
-}
-
-/// Reduces a curve to about `max` points. Keeps the lowest and the highest point of each section, so that no peak is lost.
-fn reduce_points(points: &[Point], max: usize) -> Vec<&Point> {
-    if points.len() <= max {
-        return points.iter().collect();
-    }
-    let mut reduced = Vec::with_capacity(max + 2);
-    for part in points.chunks(points.len().div_ceil((max / 2).max(1))) {
-        let order = |a: &&Point, b: &&Point| a.value.total_cmp(&b.value);
-        let ends = [part.iter().min_by(order), part.iter().max_by(order)];
-        reduced.extend(ends.into_iter().flatten());
-    }
-    reduced.extend([points.first(), points.last()].into_iter().flatten());
-    reduced.sort_by_key(|point| point.step);
-    reduced.dedup_by_key(|point| point.step);
-    reduced
 }
 
 /// Adds the curves of external trials, whose clients report the values.
@@ -248,7 +235,6 @@ fn is_joined(data: &DataSpec, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use bonfire_domain::WallMs;
     use bonfire_domain::spec::check;
 
     use super::*;
@@ -266,23 +252,5 @@ mod tests {
         ] {
             assert_eq!(is_joined(&data, name), expected, "{name}");
         }
-    }
-
-    #[test]
-    fn reduced_curves_keep_their_ends_and_peaks() {
-        let point = |step| Point {
-            key: "a".into(),
-            step,
-            epoch: 0.0,
-            value: if step == 777 { 9.0 } else { 0.5 },
-            time: WallMs(0),
-        };
-        let points: Vec<Point> = (0..10_000).map(point).collect();
-        let reduced = reduce_points(&points, 100);
-        assert!(reduced.len() <= 102, "{}", reduced.len());
-        let steps: Vec<u64> = reduced.iter().map(|point| point.step).collect();
-        assert!(steps.contains(&777) && steps.is_sorted());
-        assert_eq!((steps.first(), steps.last()), (Some(&0), Some(&9_999)));
-        assert_eq!(reduce_points(&points[..100], 100).len(), 100);
     }
 }

@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::pieces::{chain, find, is_external};
+use super::thinning::{NotFinite, thin_out};
 use super::{DocumentError, failed, on_blocking_thread, sweep_of_trial};
 use crate::api::context::Context;
 use crate::tracking::tracker::Points;
@@ -78,7 +79,9 @@ impl Curve {
         let steps = samples.chunk_by(|one, next| one.step == next.step);
         let samples: Vec<Sample> = steps.filter_map(<[Sample]>::last).copied().collect();
         let count = samples.len();
-        let kept = thin_out(samples, points_max);
+        let kept = thin_out(&samples, points_max, NotFinite::KeepFirst, |s| {
+            (s.step, s.value)
+        });
         let times: Option<Vec<i64>> = kept.iter().map(|sample| sample.time).collect();
         Curve {
             steps: kept.iter().map(|sample| sample.step).collect(),
@@ -97,25 +100,6 @@ fn number(value: f64) -> Value {
         f64::NEG_INFINITY => json!("-Infinity"),
         value => json!(value),
     }
-}
-
-/// Keeps the ends of a curve, and of each section the lowest value, the highest value, and the first one that is not finite.
-fn thin_out(samples: Vec<Sample>, points_max: usize) -> Vec<Sample> {
-    if samples.len() <= points_max {
-        return samples;
-    }
-    let mut kept: Vec<Sample> = Vec::new();
-    for section in samples.chunks(samples.len().div_ceil(points_max / 2)) {
-        let finite = || section.iter().filter(|sample| sample.value.is_finite());
-        let order = |a: &&Sample, b: &&Sample| a.value.total_cmp(&b.value);
-        kept.extend(finite().min_by(order));
-        kept.extend(finite().max_by(order));
-        kept.extend(section.iter().find(|sample| !sample.value.is_finite()));
-    }
-    kept.extend(samples.first().into_iter().chain(samples.last()));
-    kept.sort_by_key(|sample| sample.step);
-    kept.dedup_by_key(|sample| sample.step);
-    kept
 }
 
 /// The curves of a run that MLflow's client has logged.
