@@ -3,6 +3,7 @@
 //! `TryFrom` validates received messages; a [`WireError`] names the invalid field. Generated types are never stored on disk.
 
 pub mod address;
+pub mod backoff;
 pub mod blobs;
 pub mod bucket;
 pub mod client;

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_proto::backoff::Backoff;
 use bonfire_proto::client::ClientError;
 use bonfire_proto::wire::UNUSED_QUERY_BLOBS_MAX;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::backoff::Backoff;
 use crate::cache::Cache;
 use crate::link::{Upstream, current_coordinator};
 use crate::remedy;

@@ -5,7 +5,6 @@
 
 mod address;
 mod agent;
-mod backoff;
 mod cache;
 mod cgroup;
 mod clock;

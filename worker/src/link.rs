@@ -9,6 +9,7 @@ use bonfire_domain::AttemptId;
 use bonfire_domain::metric::ReportBatch;
 use bonfire_domain::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
 use bonfire_domain::stacks::StacksReply;
+use bonfire_proto::backoff::Backoff;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::{
     self, ClientError, Fleet, ReportReceiver, ReportSender, SessionReceiver, SessionSender,
@@ -17,7 +18,6 @@ use bonfire_proto::{FromWorker, ToWorker, Token};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::backoff::Backoff;
 use crate::clock;
 use crate::remedy;
 use crate::reports::Reports;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::{ColumnKind, Reading};
 use bonfire_domain::view::DatasetDocument;
+use bonfire_proto::backoff::{Backoff, Pauses};
 use http::Method;
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +25,9 @@ use crate::dataset::{command, feature, import};
 use crate::output::errors::{Exit, Failure};
 use crate::output::note;
 
-/// First and longest pause before connecting to a database again.
-const PAUSE: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// How often a database is tried again, and the pauses before that.
+const RETRIES_MAX: u32 = 5;
+const PAUSES: Pauses = Pauses::new(Duration::from_millis(500), Duration::from_secs(8));
 /// Number of versions whose state is stored.
 const STATES_MAX: usize = 16;
 
@@ -383,25 +384,24 @@ async fn fetch_with_retries(
     folder: &Path,
     wanted: &FetchOptions,
 ) -> Result<Fetched, Failure> {
-    let mut pause = PAUSE;
+    let mut backoff = Backoff::new(PAUSES, documents::random_id()?);
+    let mut retries = 0;
     loop {
         match remote.fetch(folder, wanted).await {
             Err(failure)
                 if failure.exit == Exit::Unreachable
                     && failure.hint.is_none()
                     && (remote.is_database() || remote.is_stream())
-                    && pause <= PAUSE_MAX =>
+                    && retries < RETRIES_MAX =>
             {
-                // Random, so that many clients do not return at the same time.
-                let spread = documents::random_id()? % 1_000;
-                let wait = pause + pause.mul_f64(spread as f64 / 1e3);
+                let wait = backoff.pause();
                 note(&format!(
                     "{}; trying again in {:.1} s",
                     failure.text,
                     wait.as_secs_f64()
                 ));
                 tokio::time::sleep(wait).await;
-                pause *= 2;
+                retries += 1;
             }
             found => return found,
         }

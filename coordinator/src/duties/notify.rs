@@ -7,6 +7,7 @@ use std::time::Duration;
 use bonfire_domain::cluster::{Revision, SweepState};
 use bonfire_domain::spec::Notify;
 use bonfire_domain::{SweepId, view};
+use bonfire_proto::backoff::Pauses;
 use bonfire_proto::web::{self, Client};
 use bytes::Bytes;
 use http::{Uri, header};
@@ -20,9 +21,11 @@ use crate::app::{App, AppError, View};
 
 /// Timeout for the response to a notification.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of attempts to deliver a notification. The pause between them doubles each time.
+/// Number of attempts to deliver a notification, and the pauses between them.
 const ATTEMPTS: u32 = 6;
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const PAUSES: Pauses = Pauses::new(Duration::from_secs(1), Duration::from_secs(16));
+/// Time before the sweeps are read again if the main loop is busy.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum time for delivering the last notifications before the coordinator ends.
 const LAST_MAX: Duration = Duration::from_secs(5);
 const SIGNATURE_HEADER: &str = "x-bonfire-signature";
@@ -87,7 +90,7 @@ pub(crate) async fn follow(app: App, stop: CancellationToken) {
                 }
             }
             Err(AppError::Busy) => {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(BUSY_PAUSE).await;
                 continue;
             }
             Err(_) => return,
@@ -203,7 +206,7 @@ pub(crate) async fn send(http: Client, notify: Notify, body: Value) {
     let mut problem = String::new();
     for attempt in 0..ATTEMPTS {
         if attempt > 0 {
-            tokio::time::sleep(RETRY_PAUSE * 2u32.pow(attempt - 1)).await;
+            tokio::time::sleep(PAUSES.nth(attempt - 1)).await;
         }
         let mut request = http
             .post(&notify.url)

@@ -3,13 +3,12 @@
 use std::time::{Duration, Instant};
 
 use super::HttpClient;
+use crate::backoff::Pauses;
 use crate::client::ClientError;
 
 /// Maximum number of attempts for a transfer, unless it waits for a store or a leader. Small uploads get one more.
 const ATTEMPTS_MAX: u32 = 5;
-/// Pause before the second attempt. It doubles with each further attempt.
-const PAUSE: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const PAUSES: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
 /// How long a transfer waits for a store that is away or throttles.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
 /// Waiting for a store is logged after this time.
@@ -60,7 +59,7 @@ impl Retries {
             }
             self.failures
         };
-        tokio::time::sleep(PAUSE_MAX.min(PAUSE * (1 << (failures - 1).min(10)))).await;
+        tokio::time::sleep(PAUSES.nth(failures - 1)).await;
         Ok(())
     }
 

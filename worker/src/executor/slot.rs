@@ -14,6 +14,7 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Digest, Slot};
+use bonfire_proto::backoff::Pauses;
 use tokio::sync::{mpsc, oneshot};
 
 use self::watch::RunningProgram;
@@ -28,8 +29,7 @@ use crate::clock;
 /// Time between two checks of memory and time limits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause before a process is started again. It doubles each time a process cannot be started, up to the maximum.
-const RESTART_PAUSE: Duration = Duration::from_millis(100);
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+const RESTART_PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum time for a killed process to release its GPU.
 const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
 
@@ -131,7 +131,7 @@ pub async fn run_slot(
     let mut state = SlotState::new(slot, config);
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut pause = RESTART_PAUSE;
+    let mut failed_starts: u32 = 0;
     let mut start_at = tokio::time::Instant::now();
     loop {
         if !state.unsent_events.is_empty() {
@@ -164,16 +164,16 @@ pub async fn run_slot(
                 match started {
                     Ok(process) => {
                         state.set_process(process);
-                        pause = RESTART_PAUSE;
+                        failed_starts = 0;
                     }
                     Err(error) => {
                         tracing::error!(slot = slot.0, %error, "cannot start an executor");
                         state.fail_start(&error);
-                        pause = (pause * 2).min(RESTART_PAUSE_MAX);
+                        failed_starts = failed_starts.saturating_add(1);
                     }
                 }
                 // Avoids a tight loop if processes end at once.
-                start_at = tokio::time::Instant::now() + pause;
+                start_at = tokio::time::Instant::now() + RESTART_PAUSES.nth(failed_starts);
                 None
             }
             _ = check.tick(), if has_process => { state.check_limits(is_agent_busy).await; None }

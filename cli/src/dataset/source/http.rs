@@ -9,6 +9,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use bonfire_proto::backoff::Pauses;
 use bonfire_proto::web::{Client, Problem, Response, proxy_login_hint, reason, variable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use url::Url;
@@ -26,8 +27,9 @@ use crate::output::progress::Transfer;
 const ATTEMPTS_MAX: u32 = 6;
 /// The same before the server has answered at all, when the address is probably wrong.
 const FIRST_ATTEMPTS_MAX: u32 = 3;
-/// Is doubled after each failed attempt.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSES: Pauses = Pauses::new(Duration::from_secs(1), Duration::from_secs(16));
+/// If a server asks for a shorter pause, this one is made.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// If a server asks for a longer pause, the download fails.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 const REDIRECTS_MAX: u32 = 10;
@@ -183,7 +185,7 @@ impl Server {
             } else {
                 FIRST_ATTEMPTS_MAX
             };
-            let pause = asked.map_or(PAUSE * 2u32.pow(attempts), |asked| asked.max(PAUSE));
+            let pause = asked.map_or(PAUSES.nth(attempts - 1), |asked| asked.max(PAUSE_MIN));
             if pause > PAUSE_MAX {
                 let minutes = pause.as_secs().div_ceil(60);
                 return Err(failure.hint(format!("try again in {minutes} minutes")));

@@ -7,6 +7,7 @@ use async_nats::ConnectOptions;
 use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
 use async_nats::jetstream::stream::{RetentionPolicy, Stream};
 use async_nats::jetstream::{self, Context};
+use bonfire_proto::backoff::Pauses;
 use bonfire_proto::web::{Trust, certificate_problem, variable};
 use tokio_stream::StreamExt;
 
@@ -33,8 +34,7 @@ const BATCH_MAX: usize = 1_000;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts in a row without any message.
 const ATTEMPTS_MAX: u32 = 5;
-/// Is doubled after each failed attempt.
-const PAUSE: Duration = Duration::from_millis(200);
+const PAUSES: Pauses = Pauses::new(Duration::from_millis(400), Duration::from_millis(3_200));
 
 pub async fn fetch(
     remote: &Remote,
@@ -99,7 +99,7 @@ async fn read(
                         remote.display_name()
                     )));
                 }
-                tokio::time::sleep(PAUSE * 2u32.pow(attempts)).await;
+                tokio::time::sleep(PAUSES.nth(attempts - 1)).await;
             }
         }
     }

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
+use bonfire_proto::backoff::Pauses;
 use bonfire_proto::blobs::signed::{CONTENT_MD5, SignedClient, checksum};
 use bonfire_proto::bucket::{self, Bucket};
 use bonfire_proto::web::Url;
@@ -31,7 +32,7 @@ const DELETE_MAX: usize = 1_000;
 /// Name of the object with which the rights are tested.
 pub(super) const PROBE: &str = "probe";
 const PROBE_ATTEMPTS: u32 = 6;
-const PROBE_PAUSE: Duration = Duration::from_millis(200);
+const PROBE_PAUSES: Pauses = Pauses::new(Duration::from_millis(200), Duration::from_secs(1));
 /// Parts of the errors that waiting does not solve.
 const REFUSALS: [&str; 5] = [
     "400 Bad Request",
@@ -84,7 +85,9 @@ impl Client {
         let read = self.sign_get(PROBE).await?;
         let mut result = Ok(());
         for attempt in 0..PROBE_ATTEMPTS {
-            tokio::time::sleep(PROBE_PAUSE * attempt).await;
+            if attempt > 0 {
+                tokio::time::sleep(PROBE_PAUSES.nth(attempt - 1)).await;
+            }
             result = signed.put(&write, content.clone(), &checksum, 0).await;
             if result.is_ok() {
                 result = signed.get(&read, None).await.map(drop);

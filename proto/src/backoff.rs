@@ -1,42 +1,60 @@
-//! Increasing pauses with random variation, so that workers do not reconnect all at the same time.
+//! Growing pauses between retries.
 
 use std::time::Duration;
 
-/// A sequence of pauses. Each is about twice as long as the previous one, up to a maximum.
-#[derive(Clone, Debug)]
-pub struct Backoff {
+/// A sequence of pauses. Each is twice as long as the previous one, up to a maximum.
+#[derive(Clone, Copy, Debug)]
+pub struct Pauses {
     first: Duration,
     max: Duration,
-    next: Duration,
+}
+
+impl Pauses {
+    pub const fn new(first: Duration, max: Duration) -> Pauses {
+        Pauses { first, max }
+    }
+
+    /// The pause with this number, counted from 0.
+    pub fn nth(self, number: u32) -> Duration {
+        let factor = 2_u32.saturating_pow(number);
+        self.first.saturating_mul(factor).min(self.max)
+    }
+}
+
+/// Goes through [`Pauses`] with random variation, so that many clients do not return at the same time.
+#[derive(Clone, Debug)]
+pub struct Backoff {
+    pauses: Pauses,
+    next: u32,
     random_state: u64,
 }
 
 impl Backoff {
-    /// Pauses between half of `first` and `max`, with random variation from `seed`.
-    pub fn new(first: Duration, max: Duration, seed: u64) -> Backoff {
+    /// The random variation comes from `seed`.
+    pub fn new(pauses: Pauses, seed: u64) -> Backoff {
         Backoff {
-            first,
-            max,
-            next: first,
+            pauses,
+            next: 0,
             random_state: seed,
         }
     }
 
     /// For connections and transfers: 50 ms to 2 s.
     pub fn for_network(seed: u64) -> Backoff {
-        Backoff::new(Duration::from_millis(50), Duration::from_secs(2), seed)
+        let pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(2));
+        Backoff::new(pauses, seed)
     }
 
-    /// The next pause. Half of it is random.
+    /// The next pause, shortened by a random part of up to half.
     pub fn pause(&mut self) -> Duration {
-        let half = self.next / 2;
-        self.next = (self.next * 2).min(self.max);
+        let half = self.pauses.nth(self.next) / 2;
+        self.next = self.next.saturating_add(1);
         half + half.mul_f64(self.random())
     }
 
     /// Starts again with the first pause after a success.
     pub fn reset(&mut self) {
-        self.next = self.first;
+        self.next = 0;
     }
 
     /// A random number in [0, 1). SplitMix64, Steele, Lea and Flood 2014, <https://doi.org/10.1145/2660193.2660195>.
@@ -54,10 +72,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn any_number_of_failures_has_a_pause() {
+        let pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
+        let found = [0, 1, 6, 7, 32, u32::MAX].map(|number| pauses.nth(number).as_millis());
+        assert_eq!(found, [50, 100, 3_200, 5_000, 5_000, 5_000]);
+    }
+
+    #[test]
     fn pauses_double_up_to_the_maximum_and_depend_only_on_the_seed() {
         let (first, max) = (Duration::from_millis(100), Duration::from_secs(1));
         let pauses = |seed| {
-            let mut backoff = Backoff::new(first, max, seed);
+            let mut backoff = Backoff::new(Pauses::new(first, max), seed);
             (0..8).map(|_| backoff.pause()).collect::<Vec<_>>()
         };
         let bases = [100, 200, 400, 800, 1_000, 1_000, 1_000, 1_000].map(Duration::from_millis);
@@ -66,7 +91,7 @@ mod tests {
         }
         assert_eq!(pauses(7), pauses(7));
         assert_ne!(pauses(7), pauses(8));
-        let mut backoff = Backoff::new(first, max, 1);
+        let mut backoff = Backoff::new(Pauses::new(first, max), 1);
         assert!((0..5).any(|_| backoff.pause() > first));
         backoff.reset();
         assert!(backoff.pause() <= first);
