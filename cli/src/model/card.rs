@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use bonfire_domain::dataset::OutputShape;
+use bonfire_domain::dataset::Encoding;
 use serde_json::{Value, json};
 
 use super::TrainedModel;
@@ -50,6 +50,39 @@ fn value_text(value: &Value) -> String {
     }
 }
 
+/// The name of a column, the kind of its encoding, and its statistics.
+fn input_row(encoding: &Encoding) -> Vec<String> {
+    let (column, kind, statistics) = match encoding {
+        Encoding::Standardise {
+            column, mean, std, ..
+        } => {
+            let statistics = format!("mean {}, deviation {}", json!(mean), json!(std));
+            (column, "standardise", statistics)
+        }
+        Encoding::OneHot { column, values } => {
+            let names = values[..values.len().min(20)].join(", ");
+            (
+                column,
+                "one_hot",
+                format!("{} values: {names}", values.len()),
+            )
+        }
+        Encoding::Image { column, .. } => (column, "image", String::new()),
+        Encoding::Bytes { column } => (column, "bytes", String::new()),
+        Encoding::EncodedImage {
+            column,
+            preprocessing,
+        } => {
+            let statistics = format!("{0} by {0} pixels", preprocessing.size);
+            (column, "encoded_image", statistics)
+        }
+        Encoding::Tokens {
+            column, context, ..
+        } => (column, "tokens", format!("the first {context} tokens")),
+    };
+    vec![column.clone(), kind.to_owned(), statistics]
+}
+
 impl Card {
     fn of(trained: &TrainedModel) -> Card {
         let description = &trained.description;
@@ -57,18 +90,18 @@ impl Card {
             .version
             .as_ref()
             .map_or_else(String::new, |version| format!(", version {version}"));
-        let model = &description["spec"]["model"];
-        let is_pretrained = model["kind"] == "pretrained";
+        let model = &description.spec["model"];
+        let is_pretrained = description.model_kind() == Some("pretrained");
         let of_network = |value: &Value, otherwise: &str| match is_pretrained {
             true => value.as_str().unwrap_or(otherwise).into(),
             false => Value::Null,
         };
-        let output = serde_json::from_value::<OutputShape>(description["output"].clone()).ok();
-        let positive = output
+        let positive = description
+            .output
             .as_ref()
             .and_then(|output| output.classes().get(trained.positive(output)?.class));
         let facts = [
-            ("Task", &description["spec"]["task"]),
+            ("Task", &description.spec["task"]),
             ("Model", &model["kind"]),
             ("Network", &of_network(&model["name"], "")),
             (
@@ -80,43 +113,22 @@ impl Card {
                 &of_network(&model["network"]["license"], "not stated"),
             ),
             ("Trained part", &model["train"]),
-            ("Predicts", &description["spec"]["data"]["label"]),
+            ("Predicts", &description.spec["data"]["label"]),
             ("Positive class", &json!(positive)),
             ("Threshold", &json!(trained.threshold_note())),
             ("Cross-validation", &json!(fold_note(description))),
             ("Refit", &json!(refit_note(description))),
-            ("Trial", &description["trial"]),
-            ("Epochs", &description["epoch"]),
-            ("Dataset", &description["spec"]["data"]["dataset"]),
-            ("Version of the dataset", &description["dataset_version"]),
-            ("Build and processor", &description["numerics"]),
+            ("Trial", &json!(description.trial)),
+            ("Epochs", &json!(description.epoch)),
+            ("Dataset", &description.spec["data"]["dataset"]),
+            (
+                "Version of the dataset",
+                &json!(description.dataset_version),
+            ),
+            ("Build and processor", &json!(description.numerics)),
         ];
         let facts = facts.iter().filter(|(_, value)| !value.is_null());
-        let metrics = description["metrics"].as_object().into_iter().flatten();
-        let columns = description["preprocessing"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let column = |column: &Value| {
-            let statistics = match column["kind"].as_str() {
-                Some("standardise") => {
-                    format!("mean {}, deviation {}", column["mean"], column["std"])
-                }
-                Some("one_hot") => {
-                    let values = column["values"].as_array().map_or(&[][..], Vec::as_slice);
-                    let names: Vec<String> = values.iter().take(20).map(value_text).collect();
-                    format!("{} values: {}", values.len(), names.join(", "))
-                }
-                Some("encoded_image") => format!("{0} by {0} pixels", column["size"]),
-                Some("tokens") => format!("the first {} tokens", column["context"]),
-                _ => String::new(),
-            };
-            vec![
-                value_text(&column["column"]),
-                value_text(&column["kind"]),
-                statistics,
-            ]
-        };
+        let metrics = description.metrics.iter();
         let section = |title, header, rows| Section {
             title,
             header,
@@ -124,7 +136,7 @@ impl Card {
         };
         Card {
             title: format!("{}{version}", trained.name),
-            purpose: value_text(&description["spec"]["description"]),
+            purpose: value_text(&description.spec["description"]),
             sections: vec![
                 section(
                     "Facts",
@@ -146,10 +158,10 @@ impl Card {
                 section(
                     "Input",
                     &["column", "kind", "statistics of the training rows"],
-                    columns.map(column).collect(),
+                    description.preprocessing.iter().map(input_row).collect(),
                 ),
             ],
-            spec: serde_json::to_string_pretty(&description["spec"]).unwrap_or_default(),
+            spec: serde_json::to_string_pretty(&description.spec).unwrap_or_default(),
         }
     }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::classes::{ClassCounts, Positive, decision_metrics};
+use bonfire_domain::classes::{ClassCounts, Positive};
 use bonfire_domain::meaning::beginning;
+use bonfire_domain::scoring::{Counts, Metric};
 use bonfire_engine::Ranking;
 use serde::Serialize;
 
@@ -126,8 +127,12 @@ impl ClassCounter {
     pub fn finish(self) -> (BTreeMap<&'static str, f64>, ClassFigures) {
         let mut figures = self.figures;
         let rows: u64 = self.counts.iter().map(|counts| counts.rows).sum();
-        let mut metrics = BTreeMap::from([("loss", self.loss_sum / rows as f64)]);
-        metrics.extend(decision_metrics(&self.counts, self.positive));
+        let mut metrics = BTreeMap::from([(Metric::Loss.name(), self.loss_sum / rows as f64)]);
+        let counts = Counts::Classes {
+            classes: &self.counts,
+            positive: self.positive,
+        };
+        metrics.extend(counts.metrics());
         metrics.extend(self.ranking.metrics());
         for metric in metrics.keys() {
             if let Some(class) = self.positive.and_then(|positive| positive.class_of(metric)) {

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bonfire_data::{DataError, EncodedRows, ModelColumns};
 use bonfire_domain::classes::with_class;
+use bonfire_domain::scoring::Metric;
 use bonfire_engine::{Batch, BatchTarget, Predictor};
 use serde::Serialize;
 
@@ -208,7 +209,7 @@ fn measure(
             metrics.remove(name);
             figures.class_of.remove(name);
         }
-        if metrics["loss"].is_nan() {
+        if metrics[Metric::Loss.name()].is_nan() {
             let text = format!("{} predicts NaN for some rows", trained.name);
             return Err(Failure::failed(text).hint("look for very large values in the file"));
         }

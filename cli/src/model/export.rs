@@ -5,11 +5,12 @@ use std::path::{Path, PathBuf};
 
 use bonfire_data::ModelColumns;
 use bonfire_domain::checkpoint::CheckpointPart;
+use bonfire_domain::description::{ModelDescription, ModelFormat};
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_engine::export::{onnx, pytorch};
 use bonfire_store::AtomicFile;
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::origin::{fold_note, value_note};
 use super::trained::find_registered;
@@ -85,7 +86,7 @@ async fn export_registered(
                 .as_slice(),
         );
     }
-    trained.description["version"] = json!(version);
+    trained.description.version = Some(version);
     let weights = Weights::Whole(trained.weights);
     let description = write_model(link, args, trained.description, weights).await?;
     Ok((name, Some(description)))
@@ -125,12 +126,12 @@ async fn export_checkpoint(
 async fn write_model(
     link: &Link,
     args: &ExportWeights,
-    mut description: Value,
+    mut description: ModelDescription,
     weights: Weights<'_>,
 ) -> Result<PathBuf, Failure> {
     let description_path = description_path(&args.file)?;
     let replaced = replaced_note(&args.file, &description);
-    let format = match (args.format, description["spec"]["model"]["kind"].as_str()) {
+    let format = match (args.format, description.model_kind()) {
         (WeightsFormat::Pytorch, Some("trees")) => {
             return Err(Failure::invalid("PyTorch has no trees").hint("use --format onnx"));
         }
@@ -150,13 +151,13 @@ async fn write_model(
             let weights = pytorch::convert(&weights.read(link).await?)
                 .map_err(|e| Failure::failed(format!("the weights are damaged: {e}")))?;
             write(&weights)?;
-            description["format"] = json!("pytorch");
+            description.format = Some(ModelFormat::Pytorch);
         }
         (WeightsFormat::Onnx, weights) => {
             let weights = weights.read(link).await?;
             let weights = onnx::convert(&weights, &description, ModelColumns::null_texts);
             write(&weights.map_err(Failure::failed)?)?;
-            description["format"] = json!("onnx");
+            description.format = Some(ModelFormat::Onnx);
         }
     }
     let mut text = serde_json::to_string_pretty(&description).unwrap_or_default();
@@ -203,21 +204,19 @@ fn description_path(file: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// The content of a file, if it is the description from an earlier export.
-fn earlier_description(path: &Path) -> Option<Value> {
-    let found: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
-    (found.get("checkpoint").is_some() && found.get("spec_digest").is_some()).then_some(found)
+fn earlier_description(path: &Path) -> Option<ModelDescription> {
+    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
 /// A note if the export takes the description away from the weights of another model, as `model.onnx` does from `model.safetensors`.
-fn replaced_note(file: &Path, description: &Value) -> Option<String> {
+fn replaced_note(file: &Path, description: &ModelDescription) -> Option<String> {
     let (path, weights) = (
         file.with_extension("json"),
         file.with_extension("safetensors"),
     );
     let earlier = earlier_description(&path).filter(|_| weights != file && weights.exists())?;
-    let is_other = ["checkpoint", "threshold"]
-        .iter()
-        .any(|key| earlier[key] != description[key]);
+    let is_other =
+        earlier.checkpoint != description.checkpoint || earlier.threshold != description.threshold;
     is_other.then(|| {
         format!(
             "{} no longer describes {}, which is another model; export that file again before you use it",

@@ -1,7 +1,7 @@
 //! Notes for a model that is not quite the one whose value is shown for its trial.
 
+use bonfire_domain::description::ModelDescription;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
-use serde_json::Value;
 
 use crate::output::text;
 use crate::sweep::refit::REFIT_OF;
@@ -29,21 +29,21 @@ pub fn value_note(checkpoint: &CheckpointDocument, trial: &TrialDocument) -> Opt
 }
 
 /// A note if a described model is one of several folds.
-pub fn fold_note(description: &Value) -> Option<String> {
-    let folds = description["spec"]["data"]["split"]["folds"].as_u64()?;
+pub fn fold_note(description: &ModelDescription) -> Option<String> {
+    let folds = description.folds()?;
     Some(format!(
         "this is the model of the first of {folds} folds, and the trial's metrics are the means over all {folds}. For one model of all rows, run: bonfire trial refit {}",
-        text::exact(&description["trial"])
+        description.trial
     ))
 }
 
 /// The trial that a described model repeats on all rows.
-pub fn refit_of(description: &Value) -> Option<&str> {
-    description["spec"]["tracking"]["tags"][REFIT_OF].as_str()
+pub fn refit_of(description: &ModelDescription) -> Option<&str> {
+    description.tag(REFIT_OF)
 }
 
 /// A note if a described model is a refit.
-pub fn refit_note(description: &Value) -> Option<String> {
+pub fn refit_note(description: &ModelDescription) -> Option<String> {
     let trial = refit_of(description)?;
     Some(format!(
         "{trial} was trained again on all rows. No rows were left to measure this model, so see that trial for results"

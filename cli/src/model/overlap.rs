@@ -3,7 +3,6 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
-use bonfire_domain::Digest;
 use bonfire_domain::dataset::Preparation;
 use bonfire_domain::spec::SplitBy;
 use bonfire_engine::{Batch, BatchInput, BatchTarget};
@@ -35,7 +34,7 @@ impl Overlap {
                 None => None,
             },
             is_same_file: source
-                .is_some_and(|source| trained.description["source_digest"] == source.hex()),
+                .is_some_and(|source| trained.description.source_digest.flatten() == Some(source)),
         }
     }
 
@@ -62,7 +61,7 @@ impl Overlap {
 /// Tables are compared as the model reads them, because their values have many spellings. Images and texts are compared as they are stored,
 /// because the prepared rows may only have their features.
 async fn training_rows(link: &Link, trained: &TrainedModel) -> Option<(Copies, Equality)> {
-    let version = Digest::parse(trained.description["dataset_version"].as_str()?)?;
+    let version = trained.description.dataset_version?;
     let dataset = documents::manifest(&link.fleet, version).await.ok()?;
     let spec = trained.spec().ok()?;
     let equality = Equality::of(&spec, &dataset);

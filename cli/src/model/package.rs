@@ -126,10 +126,10 @@ impl Image {
         server.insert("bonfire".to_owned(), (program, 0o755));
         let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
         let mut description = trained.description.clone();
-        description["version"] = json!(version);
+        description.version = Some(version.clone());
         let model = [
             ("model/model.safetensors", trained.weights.to_vec()),
-            ("model/model.json", description.to_string().into_bytes()),
+            ("model/model.json", serde_json::to_vec(&description)?),
         ];
         let model = model.map(|(path, bytes)| (path.to_owned(), (bytes, 0o644)));
         let name = manifests::dns_label(&trained.name);

@@ -81,7 +81,7 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     notices(&notes);
     notices(trained.threshold_note().as_slice());
     let file = args.to.as_ref().map(|to| to.display().to_string());
-    let mut document = json!({ "model": trained.name, "version": trained.version, "file": file, "rows": count, "notes": notes, "threshold": trained.description["threshold"] });
+    let mut document = json!({ "model": trained.name, "version": trained.version, "file": file, "rows": count, "notes": notes, "threshold": trained.description.threshold });
     let Some(file) = file else {
         document["predictions"] = json!(printed);
         return print_result(&document, || describe(&printed));

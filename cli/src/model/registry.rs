@@ -96,7 +96,7 @@ async fn add_version(
     {
         return Err(failure);
     }
-    let description = trained.description.to_string();
+    let description = json!(trained.description).to_string();
     // The folder is named by a digest, so that the files of a model that is registered twice are stored once.
     let digest = Digest::of(&[description.as_bytes(), &trained.weights].concat());
     let folder = format!("{REGISTERED}/{}/{}", run_id(name), digest.short());
@@ -112,8 +112,8 @@ async fn add_version(
         let path = artifact_path(&format!("{folder}/{file}"));
         api.send(Method::PUT, &path, content).await?;
     }
-    let trial = trained.description["trial"].as_str().unwrap_or_default();
-    let value = trained.description["value"].to_string();
+    let trial = trained.description.trial.as_str();
+    let value = json!(trained.description.value).to_string();
     let body = json!({
         "name": name,
         "source": format!("mlflow-artifacts:/{folder}"),

@@ -2,7 +2,7 @@
 
 use bonfire_domain::classes::{Positive, default_positive, with_class};
 use bonfire_domain::dataset::OutputShape;
-use bonfire_engine::export;
+use bonfire_domain::description::{ClassThreshold, ThresholdScores};
 use serde_json::json;
 
 use super::TrainedModel;
@@ -24,7 +24,7 @@ impl ClassRule {
     /// The rule in the description of a model.
     pub fn of(trained: &TrainedModel, output: &OutputShape) -> ClassRule {
         ClassRule {
-            threshold: export::threshold(&trained.description, output),
+            threshold: trained.description.threshold_for(output),
         }
     }
 
@@ -52,8 +52,7 @@ impl TrainedModel {
 
     /// A metric with the class that it is about, such as `valid.f1 of "fraud"`.
     pub fn metric_title(&self, metric: &str) -> String {
-        let output = serde_json::from_value::<OutputShape>(self.description["output"].clone()).ok();
-        let class = output.as_ref().and_then(|output| {
+        let class = self.description.output.as_ref().and_then(|output| {
             let class = self.positive(output)?.class_of(metric)?;
             Some(output.classes()[class].as_str())
         });
@@ -62,7 +61,7 @@ impl TrainedModel {
 
     /// The same for the objective of its trial. Empty for a program without one.
     pub fn objective_title(&self) -> String {
-        match self.description["spec"]["search"]["objective"]["metric"].as_str() {
+        match self.description.objective_metric() {
             Some(metric) => self.metric_title(metric),
             None => self
                 .spec()
@@ -102,9 +101,8 @@ impl TrainedModel {
             );
             return Err(Failure::invalid(text));
         };
-        let mut stored = json!({ "class": names[positive] });
-        match threshold {
-            Threshold::Probability(probability) => stored["probability"] = json!(probability),
+        let (probability, validation) = match threshold {
+            Threshold::Probability(probability) => (probability, None),
             Threshold::BestF1 => {
                 let scores = self.validation_scores(link, positive).await?;
                 let best = best_f1(scores).ok_or_else(|| {
@@ -114,51 +112,49 @@ impl TrainedModel {
                     );
                     Failure::invalid(text).hint(GIVE_NUMBER)
                 })?;
-                stored["probability"] = json!(best.threshold);
-                stored["validation"] =
-                    json!({ "f1": best.f1, "precision": best.precision, "recall": best.recall });
+                let scores = ThresholdScores {
+                    f1: best.f1,
+                    precision: best.precision,
+                    recall: best.recall,
+                };
+                (best.threshold, Some(scores))
             }
-        }
-        self.description["threshold"] = stored;
+        };
+        self.description.threshold = Some(ClassThreshold {
+            class: names[positive].clone(),
+            probability,
+            validation,
+        });
         Ok(())
     }
 
     /// How the threshold in the description was asked for.
     pub fn chosen_threshold(&self) -> Option<Threshold> {
-        let stored = &self.description["threshold"];
-        match stored.get("validation") {
-            Some(_) => Some(Threshold::BestF1),
-            None => stored["probability"].as_f64().map(Threshold::Probability),
-        }
+        let stored = self.description.threshold.as_ref()?;
+        Some(match stored.validation {
+            Some(_) => Threshold::BestF1,
+            None => Threshold::Probability(stored.probability),
+        })
     }
 
     /// The class of the threshold in the description.
     pub fn threshold_class(&self) -> Option<&str> {
-        self.description["threshold"]["class"].as_str()
+        Some(&self.description.threshold.as_ref()?.class)
     }
 
     /// A sentence about the threshold, if there is one.
     pub fn threshold_note(&self) -> Option<String> {
-        let stored = &self.description["threshold"];
-        let (class, from) = (self.threshold_class()?, stored["probability"].as_f64()?);
-        let metric = |name: &str| {
-            Some(format!(
-                "{name} {:.3}",
-                stored["validation"][name].as_f64()?
-            ))
-        };
-        let metrics: Option<Vec<String>> = ["f1", "precision", "recall"]
-            .into_iter()
-            .map(metric)
-            .collect();
+        let stored = self.description.threshold.as_ref()?;
         let whose =
             refit_of(&self.description).map(|trial| format!(" of the original trial {trial}"));
         let whose = whose.unwrap_or_default();
-        let metrics = metrics
-            .map(|metrics| format!("; on the validation rows{whose}: {}", metrics.join(", ")));
+        let metrics = stored.validation.map(|ThresholdScores { f1, precision, recall }| {
+            format!("; on the validation rows{whose}: f1 {f1:.3}, precision {precision:.3}, recall {recall:.3}")
+        });
         Some(format!(
-            "{class:?} is predicted if its probability is at least {}{}",
-            text::exact(&json!(from)),
+            "{:?} is predicted if its probability is at least {}{}",
+            stored.class,
+            text::exact(&json!(stored.probability)),
             metrics.unwrap_or_default()
         ))
     }

@@ -7,13 +7,14 @@ use bonfire_coordinator::bodies::{RegisteredModel, Version};
 use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Encoding, OutputShape};
+use bonfire_domain::description::{ModelDescription, ModelFormat};
 use bonfire_domain::spec::{DataSpec, Reading, Spec};
 use bonfire_domain::view::TrialDocument;
+use bonfire_engine::Predictor;
 use bonfire_engine::pretrained::tokenizer_of;
-use bonfire_engine::{Predictor, export};
 use bytes::Bytes;
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::origin::{fold_note, value_note};
@@ -51,7 +52,7 @@ pub struct TrainedModel {
     /// The source files of that program as a compressed archive.
     pub files: Option<Bytes>,
     /// The description that `checkpoint export` writes next to the weights.
-    pub description: Value,
+    pub description: ModelDescription,
 }
 
 impl TrainedModel {
@@ -88,8 +89,11 @@ impl TrainedModel {
         parts: Parts,
         bytes_max: u64,
     ) -> Result<Option<PreparedRows>, Failure> {
-        let version = self.description["dataset_version"].as_str();
-        PreparedRows::fetch(link, &self.spec()?, version, parts, bytes_max).await
+        let version = self
+            .description
+            .dataset_version
+            .map(|version| version.hex());
+        PreparedRows::fetch(link, &self.spec()?, version.as_deref(), parts, bytes_max).await
     }
 
     /// Reads an exported model. `name` is its folder or one of its two files; if it is neither, returns `None`. Another folder may have the
@@ -106,10 +110,10 @@ impl TrainedModel {
                 .map_err(|e| Failure::not_found(format!("cannot read {}: {e}", path.display())))
         };
         let description = read(weights.with_extension("json"))?;
-        let description: Value = serde_json::from_slice(&description).map_err(|e| {
+        let description: ModelDescription = serde_json::from_slice(&description).map_err(|e| {
             Failure::failed(format!("the description of {name} cannot be read: {e}"))
         })?;
-        if description["format"] == "pytorch" {
+        if description.format == Some(ModelFormat::Pytorch) {
             let failure = Failure::invalid(format!("{name} was exported for PyTorch"));
             return Err(failure.hint("export it without --format pytorch"));
         }
@@ -120,7 +124,7 @@ impl TrainedModel {
                 .to_string_lossy()
                 .into_owned(),
             // Packages contain the version.
-            version: description["version"].as_str().map(str::to_owned),
+            version: description.version.clone(),
             description,
             weights: read(weights)?.into(),
             files: None,
@@ -174,7 +178,7 @@ impl TrainedModel {
     /// # Errors
     /// The spec has none.
     pub fn serve_command(&self) -> Result<Vec<String>, Failure> {
-        let command = self.description["spec"]["serve"]["command"].as_array();
+        let command = self.description.spec["serve"]["command"].as_array();
         match command.filter(|command| !command.is_empty()) {
             Some(command) => Ok(command.iter().map(exact).collect()),
             None => Err(Failure::invalid(format!(
@@ -187,18 +191,13 @@ impl TrainedModel {
 
     /// Whether a user's program has saved it.
     pub fn is_program(&self) -> bool {
-        self.description["format"] == "program"
-    }
-
-    fn field<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<T, Failure> {
-        let invalid = |e| Failure::failed(format!("{name} of {} cannot be read: {e}", self.name));
-        serde_json::from_value(self.description[name].clone()).map_err(invalid)
+        self.description.format == Some(ModelFormat::Program)
     }
 
     /// # Errors
     /// Another version has written the description.
     pub fn spec(&self) -> Result<Spec, Failure> {
-        documents::trial_spec(&self.description["spec"], &self.name)
+        documents::trial_spec(&self.description.spec, &self.name)
     }
 
     /// The input columns and the output.
@@ -214,22 +213,23 @@ impl TrainedModel {
             return Err(Failure::invalid(text)
                 .hint("bonfire serve starts it, if its spec has serve: { command: [...] }"));
         }
-        if self.description["input"].is_null() {
+        let description = &self.description;
+        let (Some(input), Some(output)) = (&description.input, &description.output) else {
             let text = format!("{} has no description of its input", self.name);
             return Err(Failure::failed(text));
-        }
+        };
         let mut columns = ModelColumns::new(
-            self.field("preprocessing")?,
-            self.field("input")?,
-            self.field("output")?,
+            description.preprocessing.clone(),
+            input.clone(),
+            output.clone(),
             self.data()?.as_ref(),
         );
         if let [Encoding::Tokens { context, .. }] = columns.encodings[..] {
             let json = tokenizer_of(&self.weights).unwrap_or_default();
             columns.tokenizer = Some(Tokenizer::new(json.as_bytes(), context)?);
         }
-        columns.default_decimal = self.description["decimal"].as_str().map(str::to_owned);
-        columns.accept(export::accepted(&self.description));
+        columns.default_decimal = description.decimal.clone().flatten();
+        columns.accept(description.accepted());
         Ok(columns)
     }
 
@@ -237,7 +237,7 @@ impl TrainedModel {
     fn data(&self) -> Result<Option<DataSpec>, Failure> {
         let mut data = self.spec()?.data;
         if let Some(data) = &mut data
-            && self.description["day_first"] == true
+            && self.description.day_first == Some(true)
         {
             data.reading.day_first.get_or_insert(true);
         }
@@ -330,7 +330,7 @@ async fn fetch(link: &Link, checkpoint: &str, best: bool) -> Result<TrainedModel
     notices(fold_note(&description).as_slice());
     let (part, files) = match checkpoint_data::files_part(&manifest) {
         Some(part) => {
-            description["format"] = json!("program");
+            description.format = Some(ModelFormat::Program);
             (part, program_files(link, &trial).await?)
         }
         None => (weights::weights_part(&manifest, &document)?, None),
@@ -444,9 +444,9 @@ async fn read_version(api: &Api, model: &str, version: &Version) -> Result<Train
         })
     };
     let text = read(DESCRIPTION).await?;
-    let description: Value = serde_json::from_slice(&text)
+    let description: ModelDescription = serde_json::from_slice(&text)
         .map_err(|e| Failure::failed(format!("the description of {model} cannot be read: {e}")))?;
-    let (weights, files) = match description["format"] == "program" {
+    let (weights, files) = match description.format == Some(ModelFormat::Program) {
         true => (read(SAVED).await?, Some(read(FILES).await?)),
         false => (read(WEIGHTS).await?, None),
     };
@@ -467,6 +467,8 @@ async fn read_version(api: &Api, model: &str, version: &Version) -> Result<Train
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -475,7 +477,8 @@ mod tests {
         let name = folder.path().to_str().unwrap();
         assert!(TrainedModel::from_files(name).unwrap().is_none());
         std::fs::write(folder.path().join(WEIGHTS), "").unwrap();
-        std::fs::write(folder.path().join(DESCRIPTION), "{}").unwrap();
+        let description = include_str!("../../../tests/released/model/model.json");
+        std::fs::write(folder.path().join(DESCRIPTION), description).unwrap();
         assert!(TrainedModel::from_files(name).unwrap().is_some());
     }
 

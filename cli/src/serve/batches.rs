@@ -125,7 +125,7 @@ impl ServedModel {
         let data = trained.spec().ok().and_then(|spec| spec.data);
         let model = Arc::new(ModelMetadata {
             joined: data.as_ref().and_then(JoinedViews::of),
-            monitor: Monitor::new(&trained.description["statistics"], &columns),
+            monitor: Monitor::new(trained.description.statistics(), &columns),
             classes: match &columns.output {
                 OutputShape::Classes { names, .. } => Categories::new(names),
                 _ => Categories::default(),

@@ -61,9 +61,7 @@ pub struct Monitor {
 
 impl Monitor {
     /// - `statistics`: those of the training data. Models of earlier versions have none.
-    pub fn new(statistics: &Value, model: &ModelColumns) -> Monitor {
-        let statistics: Vec<BaselineColumn> =
-            serde_json::from_value(statistics.clone()).unwrap_or_default();
+    pub fn new(statistics: &[BaselineColumn], model: &ModelColumns) -> Monitor {
         let find = |name: &str| {
             statistics
                 .iter()
@@ -262,6 +260,7 @@ mod tests {
         let encodings = serde_json::from_value(encodings).unwrap();
         let mut columns = ModelColumns::new(encodings, InputShape::Features(4), output, None);
         columns.reading.null_values = Some(vec!["-999".to_owned()]);
+        let statistics: Vec<BaselineColumn> = serde_json::from_value(statistics).unwrap();
         let monitor = Monitor::new(&statistics, &columns);
         assert!(monitor.take().is_none());
         let rows = json!([{ "x": 5.0, "town": " b" }, { "x": -999, "town": "z" }]);
@@ -295,7 +294,7 @@ mod tests {
             counts: vec![1; 300],
         };
         let columns = ModelColumns::new(Vec::new(), InputShape::Features(0), output, None);
-        let monitor = Monitor::new(&json!([]), &columns);
+        let monitor = Monitor::new(&[], &columns);
         for class in [130, 299] {
             let mut probabilities = vec![0.0; 300];
             probabilities[class] = 1.0;

@@ -70,7 +70,7 @@ impl Program {
     pub fn start(trained: &TrainedModel) -> Result<Program, Failure> {
         let command = trained.serve_command()?;
         // The spec of a trial cannot be parsed as a whole, because its command contains names of parameters.
-        let spec = &trained.description["spec"];
+        let spec = &trained.description.spec;
         let mut folder = tempfile::Builder::new();
         let folder = folder
             .permissions(fs::Permissions::from_mode(0o700))

@@ -2,9 +2,10 @@
 
 use bonfire_domain::Digest;
 use bonfire_domain::batch::Target;
-use bonfire_domain::classes::{ClassCounts, Positive, decision_metrics, needs_positive};
+use bonfire_domain::classes::{ClassCounts, Positive};
 use bonfire_domain::dataset::{OutputShape, Preparation};
 use bonfire_domain::meaning::beginning;
+use bonfire_domain::scoring::{Counts, Errors, Formula, Metric};
 use bonfire_domain::spec::Task;
 use bonfire_domain::view::SweepDocument;
 
@@ -36,7 +37,7 @@ impl Baseline {
         positive: Option<Positive>,
         labels: impl Iterator<Item = Target>,
     ) -> Option<Baseline> {
-        let metric = metric.strip_prefix("valid.")?;
+        let metric = Metric::of_valid_key(metric)?;
         let (mut ids, mut values) = (Vec::new(), Vec::new());
         for block in labels {
             match block {
@@ -50,16 +51,17 @@ impl Baseline {
         }
         let baseline = match output {
             OutputShape::Classes { names, counts } => {
-                let class = positive.and_then(|positive| positive.class_of(metric));
+                let class = positive.and_then(|positive| positive.class_of(metric.name()));
                 // Of equally common classes, the first one.
                 let common = (0..counts.len()).rev().max_by_key(|class| counts[*class])?;
                 // A model that never predicts the positive class would have a precision, recall and F1 of 0.
-                let predicted = class.filter(|_| needs_positive(metric)).unwrap_or(common);
+                let predicted = class.filter(|_| metric.needs_positive()).unwrap_or(common);
                 let name = |class: usize| beginning(&names[class]);
                 Baseline {
-                    what: match metric {
-                        "loss" => "always predicting the shares of the classes".to_owned(),
-                        _ => format!("always predicting {:?}", name(predicted)),
+                    what: if metric == Metric::Loss {
+                        "always predicting the shares of the classes".to_owned()
+                    } else {
+                        format!("always predicting {:?}", name(predicted))
                     },
                     value: of_classes(metric, counts, predicted, positive, &ids)?,
                     about: class.map_or_else(String::new, |class| {
@@ -80,7 +82,7 @@ impl Baseline {
 
 /// - `training`: the number of training rows of each class.
 fn of_classes(
-    metric: &str,
+    metric: Metric,
     training: &[u64],
     predicted: usize,
     positive: Option<Positive>,
@@ -100,10 +102,9 @@ fn of_classes(
     // The share of the class that is ranked, or the mean over all that have rows.
     let ranked = positive.map_or(1.0 / present as f64, |positive| shares[positive.ranked]);
     let can_rank = present > 1 && ranked > 0.0;
-    Some(match metric {
-        "roc_auc" if can_rank => 0.5,
-        "average_precision" if can_rank => ranked,
-        "loss" => {
+    Some(match metric.formula() {
+        Formula::Ranking { baseline, .. } => can_rank.then(|| baseline(ranked))?,
+        Formula::Loss => {
             let rows = training.iter().sum::<u64>() as f64;
             let classes = shares
                 .iter()
@@ -113,26 +114,34 @@ fn of_classes(
                 .map(|(share, count)| -share * (*count as f64 / rows).ln())
                 .sum()
         }
-        _ => {
-            let mut metrics = decision_metrics(&classes, positive).into_iter();
-            metrics.find(|(name, _)| *name == metric)?.1
+        Formula::AllClasses(_) | Formula::PositiveClass(_) => {
+            let classes = &classes;
+            Counts::Classes { classes, positive }.value_of(metric)?
         }
+        Formula::Errors { .. } | Formula::LossPerByte(_) => return None,
     })
 }
 
 /// - `values`: standardised, so the prediction is 0.
-fn of_values(metric: &str, std: f64, values: &[f32]) -> Option<f64> {
-    let mean_of = |term: fn(f64) -> f64| {
-        values.iter().map(|x| term(f64::from(*x))).sum::<f64>() / values.len() as f64
+fn of_values(metric: Metric, std: f64, values: &[f32]) -> Option<f64> {
+    let sum_of = |term: fn(f64) -> f64| values.iter().map(|x| term(f64::from(*x))).sum::<f64>();
+    let squares = sum_of(|x| x * x);
+    let errors = Errors {
+        rows: values.len() as f64,
+        squared_errors: squares,
+        absolute_errors: sum_of(f64::abs),
+        targets: sum_of(|x| x),
+        squared_targets: squares,
+        std,
     };
-    let square = mean_of(|x| x * x);
-    Some(match metric {
-        "loss" => square,
-        "rmse" => square.sqrt() * std,
-        "mae" => mean_of(f64::abs) * std,
-        "r2" => 1.0 - square / (square - mean_of(|x| x).powi(2)),
-        _ => return None,
-    })
+    match metric.formula() {
+        Formula::Loss => Some(errors.mse()),
+        Formula::Errors { baseline, .. } => Some(baseline(&errors)),
+        Formula::AllClasses(_)
+        | Formula::PositiveClass(_)
+        | Formula::Ranking { .. }
+        | Formula::LossPerByte(_) => None,
+    }
 }
 
 /// Describes the baseline on the validation rows of the best trial, as the mean over its folds. `None` if there is none, or the fleet cannot tell.

@@ -8,6 +8,7 @@ use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
 use bonfire_domain::meaning::{Accepted, Categories};
+use bonfire_domain::scoring::Metric;
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
 use bonfire_domain::validate::{
     complete, feature_columns, name_positive, notices, several_labels, unused_notices,
@@ -208,7 +209,7 @@ pub async fn of_earlier_sweeps(link: &Link, spec: &Spec) -> Vec<String> {
     let metric = &spec.objective.metric;
     let positive = spec
         .positive()
-        .filter(|_| metric == "valid.average_precision");
+        .filter(|_| Metric::of_valid_key(metric) == Some(Metric::AveragePrecision));
     let mut notes = Vec::new();
     for name in spec.search.iter().flat_map(|search| &search.from) {
         if let Some(positive) = positive

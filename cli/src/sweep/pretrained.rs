@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use bonfire_data::Tokenizer;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::network::{Architecture, Network};
+use bonfire_domain::network::{Architecture, Network, NetworkInput};
 use bonfire_domain::spec::{ModelSpec, PretrainedSpec, Problem};
 use bonfire_engine::pretrained::check_weights;
 
@@ -122,20 +122,22 @@ async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<PathBuf>,
     };
     check_weights(&architecture, &weights).map_err(|e| damaged(&e, &path))?;
     let (mut paths, mut tokenizer) = (vec![path], None);
-    if let Architecture::Bert(bert) = &architecture {
+    if let NetworkInput::Text {
+        positions,
+        vocabulary,
+    } = architecture.input()
+    {
         let (path, json) = source.read(TOKENIZER).await?.ok_or_else(|| {
             lacks(TOKENIZER).hint(
                 "save the model and its tokenizer to a folder with transformers' save_pretrained",
             )
         })?;
-        let tokens = Tokenizer::new(&json, bert.positions)
+        let tokens = Tokenizer::new(&json, positions)
             .map_err(|e| damaged(&e, &path))?
             .vocabulary();
-        if tokens > bert.vocabulary as usize {
-            let problem = format!(
-                "{TOKENIZER} has {tokens} tokens, but the network only {}",
-                bert.vocabulary
-            );
+        if tokens > vocabulary as usize {
+            let problem =
+                format!("{TOKENIZER} has {tokens} tokens, but the network only {vocabulary}");
             return Err(damaged(&problem, &path));
         }
         tokenizer = Some(blob_of(&json));

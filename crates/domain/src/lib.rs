@@ -27,8 +27,8 @@ pub mod view;
 
 pub use bonfire_search as search;
 pub use bonfire_spec::{
-    batch, classes, dataset, draft, drift, glob, id, json, meaning, network, numerics, spec,
-    validate,
+    batch, classes, dataset, description, draft, drift, glob, id, json, meaning, network, numerics,
+    scoring, spec, validate,
 };
 pub use cluster::Cluster;
 pub use id::{

@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use bonfire_spec::dataset::Encoding;
+use bonfire_spec::scoring::Metric;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::error::TrainError;
@@ -119,8 +120,8 @@ impl RowSample {
         progress: &mut dyn FnMut(usize),
     ) -> Result<Importance, TrainError> {
         let metric = match self.target {
-            BatchTarget::Values(_) => "rmse",
-            _ => "loss",
+            BatchTarget::Values(_) => Metric::Rmse.name(),
+            _ => Metric::Loss.name(),
         };
         let mut measure = |values: Vec<f32>| -> Result<f64, TrainError> {
             let mut batch = Some(Batch {

@@ -1,6 +1,7 @@
 //! What is known about a model without its tensors: their layout, its loss function, and how its metrics are counted.
 
 use bonfire_spec::BatchTarget;
+use bonfire_spec::scoring::Metric;
 
 use crate::flat::Layout;
 use crate::loss_function::LossFunction;
@@ -79,7 +80,7 @@ impl ModelInfo {
         if let Some((rows, sums)) = custom.split_last().filter(|(rows, _)| **rows > 0.0) {
             // A custom metric replaces a built-in one of the same name.
             let is_custom = |name| self.custom_metrics.iter().any(|(own, _)| *own == name);
-            metrics.retain(|(name, _)| *name == "loss" || !is_custom(*name));
+            metrics.retain(|(name, _)| *name == Metric::Loss.name() || !is_custom(*name));
             let custom = self.custom_metrics.iter().zip(sums);
             metrics.extend(custom.map(|((name, _), sum)| (*name, sum / rows)));
         }
@@ -89,7 +90,7 @@ impl ModelInfo {
     /// See [`crate::Trainer::metrics_of`].
     pub(crate) fn metrics_of(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
         let mut metrics = self.metrics(tally);
-        metrics.retain(|(name, _)| *name != "loss");
+        metrics.retain(|(name, _)| *name != Metric::Loss.name());
         metrics
     }
 }

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bonfire_spec::dataset::{InputShape, OutputShape, PAD, VOCABULARY};
+use bonfire_spec::scoring::Metric;
 use bonfire_spec::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec, TrainedPart};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
@@ -219,7 +220,7 @@ impl Predictor {
         let metrics = self.trainer.info().custom_metrics.iter();
         metrics
             .map(|(name, _)| *name)
-            .filter(|name| *name != "loss")
+            .filter(|name| *name != Metric::Loss.name())
     }
 
     /// The targets of a batch: the index of each class, or the values in the same units as the result of [`Predictor::predict`].

@@ -1,13 +1,12 @@
-//! Ranking metrics: area under the ROC curve, and average precision.
+//! Collects the scores for the ranking metrics, such as the area under the ROC curve.
 //!
-//! Both are computed exactly from all rows, for the positive class against all others. Without one, each class in turn is positive, and
+//! They are computed exactly from all rows, for the positive class against all others. Without one, each class in turn is positive, and
 //! the result is the mean over the classes that have rows.
-//!
-//! Source: Fawcett 2006, <https://doi.org/10.1016/j.patrec.2005.10.010>; average precision as in scikit-learn, without interpolation.
 
 use std::ops::Range;
 
 use bonfire_spec::classes::Positive;
+use bonfire_spec::scoring::{Formula, Metric, RankedClass, ScoreLevel};
 
 use crate::trainer::MetricName;
 
@@ -24,18 +23,6 @@ pub struct Ranking {
     labels: Vec<usize>,
     /// Whether there were more than [`SCORES_MAX`] scores.
     is_full: bool,
-}
-
-/// A score that at least one positive row has.
-#[derive(Clone, Copy, Default)]
-struct Threshold {
-    score: f32,
-    /// Positive rows with this score.
-    positives: u64,
-    /// Negative rows with this score.
-    negatives: u64,
-    /// Negative rows with a score between this one and the next higher threshold.
-    negatives_above: u64,
 }
 
 impl Ranking {
@@ -103,45 +90,53 @@ impl Ranking {
                 }
             }
         }
-        let mut by_class: Vec<(f64, f64)> = Vec::new();
+        let formula = |metric: &Metric| {
+            let Formula::Ranking { value, .. } = metric.formula() else {
+                return None;
+            };
+            Some((metric.name(), value, 0.0))
+        };
+        let mut sums: Vec<_> = Metric::ALL.iter().filter_map(formula).collect();
+        let mut classes = 0_u32;
         for class in self.ranked.clone() {
             let positives = std::mem::take(&mut positives[class]);
             if (1..self.labels.len()).contains(&positives.len()) {
-                let thresholds = self.thresholds(class, positives);
-                let auc = roc_auc(&thresholds, self.labels.len());
-                by_class.push((auc, average_precision(&thresholds)));
+                let ranked = RankedClass {
+                    levels: self.levels(class, positives),
+                    rows: self.labels.len() as u64,
+                };
+                for (_, value, sum) in &mut sums {
+                    *sum += value(&ranked);
+                }
+                classes += 1;
             }
         }
-        if by_class.is_empty() {
+        if classes == 0 {
             return Vec::new();
         }
-        let mean = |value: fn(&(f64, f64)) -> f64| {
-            by_class.iter().map(value).sum::<f64>() / by_class.len() as f64
-        };
-        vec![
-            ("roc_auc", mean(|(auc, _)| *auc)),
-            ("average_precision", mean(|(_, precision)| *precision)),
-        ]
+        sums.into_iter()
+            .map(|(name, _, sum)| (name, sum / f64::from(classes)))
+            .collect()
     }
 
     fn score(&self, row: usize, class: usize) -> f32 {
         self.scores[row * self.ranked.len() + class - self.ranked.start]
     }
 
-    /// The thresholds of a class, with ascending scores. Only the scores of positive rows are sorted, so that the time for a class with few
+    /// The levels of a class, with ascending scores. Only the scores of positive rows are sorted, so that the time for a class with few
     /// rows is linear in the number of all rows.
     ///
     /// - `positives`: the scores of the rows with this class.
-    fn thresholds(&self, class: usize, mut positives: Vec<f32>) -> Vec<Threshold> {
+    fn levels(&self, class: usize, mut positives: Vec<f32>) -> Vec<ScoreLevel> {
         positives.sort_unstable_by(f32::total_cmp);
-        let mut thresholds: Vec<Threshold> = Vec::with_capacity(positives.len());
+        let mut levels: Vec<ScoreLevel> = Vec::with_capacity(positives.len());
         for score in positives {
-            match thresholds.last_mut() {
+            match levels.last_mut() {
                 Some(last) if last.score == score => last.positives += 1,
-                _ => thresholds.push(Threshold {
+                _ => levels.push(ScoreLevel {
                     score,
                     positives: 1,
-                    ..Threshold::default()
+                    ..ScoreLevel::default()
                 }),
             }
         }
@@ -150,42 +145,17 @@ impl Ranking {
                 continue;
             }
             let score = self.score(row, class);
-            let not_above = thresholds.partition_point(|threshold| threshold.score <= score);
-            // A negative row below all thresholds is ranked below every positive row, which is correct.
-            if let Some(threshold) = not_above.checked_sub(1).map(|i| &mut thresholds[i]) {
-                match threshold.score == score {
-                    true => threshold.negatives += 1,
-                    false => threshold.negatives_above += 1,
+            let not_above = levels.partition_point(|level| level.score <= score);
+            // A negative row below all levels is ranked below every positive row, which is correct.
+            if let Some(level) = not_above.checked_sub(1).map(|i| &mut levels[i]) {
+                match level.score == score {
+                    true => level.negatives += 1,
+                    false => level.negatives_above += 1,
                 }
             }
         }
-        thresholds
+        levels
     }
-}
-
-/// The share of all pairs of a positive and a negative row in which the positive one has the higher score. A tie counts half.
-fn roc_auc(thresholds: &[Threshold], rows: usize) -> f64 {
-    let positives: u64 = thresholds.iter().map(|threshold| threshold.positives).sum();
-    let negatives = rows as u64 - positives;
-    let (mut above, mut wrong_pairs) = (0, 0.0);
-    for threshold in thresholds.iter().rev() {
-        above += threshold.negatives_above;
-        wrong_pairs +=
-            threshold.positives as f64 * (above as f64 + threshold.negatives as f64 / 2.0);
-        above += threshold.negatives;
-    }
-    1.0 - wrong_pairs / (positives as f64 * negatives as f64)
-}
-
-/// The mean precision over all positive rows: the share of positive rows among all rows with at least the same score.
-fn average_precision(thresholds: &[Threshold]) -> f64 {
-    let (mut positives, mut negatives, mut sum) = (0, 0, 0.0);
-    for threshold in thresholds.iter().rev() {
-        positives += threshold.positives;
-        negatives += threshold.negatives_above + threshold.negatives;
-        sum += threshold.positives as f64 * positives as f64 / (positives + negatives) as f64;
-    }
-    sum / positives as f64
 }
 
 #[cfg(test)]

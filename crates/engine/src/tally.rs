@@ -1,7 +1,8 @@
 //! The counts from which metrics are computed. A tally is a flat f64 vector, so that it can be summed over batches and virtual shards.
 
 use bonfire_spec::BatchTarget;
-use bonfire_spec::classes::{ClassCounts, decision_metrics};
+use bonfire_spec::classes::ClassCounts;
+use bonfire_spec::scoring::{Counts, Errors, Metric};
 use burn::tensor::Tensor;
 
 use crate::error::TrainError;
@@ -99,6 +100,9 @@ impl LossFunction {
 
     /// The metrics of a tally, beginning with the loss without label smoothing and class weights. Empty if there are no observations.
     pub fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
+        let with_loss = |loss: f64, counts: Counts<'_>| {
+            [vec![(Metric::Loss.name(), loss)], counts.metrics()].concat()
+        };
         match (self, tally) {
             (LossFunction::Classes { positive, .. }, [loss, rows, counts @ ..]) if *rows > 0.0 => {
                 let class = |&[correct, predicted, rows]: &[f64; 3]| ClassCounts {
@@ -107,28 +111,35 @@ impl LossFunction {
                     rows: rows as u64,
                 };
                 let classes: Vec<ClassCounts> = counts.as_chunks().0.iter().map(class).collect();
-                let mut metrics = vec![("loss", loss / rows)];
-                metrics.extend(decision_metrics(&classes, *positive));
-                metrics
+                let counts = Counts::Classes {
+                    classes: &classes,
+                    positive: *positive,
+                };
+                with_loss(loss / rows, counts)
             }
-            (LossFunction::Value { std }, [square, absolute, rows, sum, squares])
-                if *rows > 0.0 =>
-            {
-                let mse = square / rows;
-                let variation = squares - sum * sum / rows;
-                // Rounding errors alone can be as large as this.
-                let smallest = 2.0 * f64::EPSILON * rows * squares;
-                let variation = if variation > smallest { variation } else { 0.0 };
-                vec![
-                    ("loss", mse),
-                    ("rmse", mse.sqrt() * std),
-                    ("mae", absolute / rows * std),
-                    ("r2", r2(*square, variation)),
-                ]
+            (
+                LossFunction::Value { std },
+                &[
+                    squared_errors,
+                    absolute_errors,
+                    rows,
+                    targets,
+                    squared_targets,
+                ],
+            ) if rows > 0.0 => {
+                let errors = Errors {
+                    rows,
+                    squared_errors,
+                    absolute_errors,
+                    targets,
+                    squared_targets,
+                    std: *std,
+                };
+                with_loss(errors.mse(), Counts::Errors(&errors))
             }
             (LossFunction::NextByte { .. }, [loss, positions]) if *positions > 0.0 => {
-                let mean = loss / positions;
-                vec![("loss", mean), ("perplexity", libm::exp(mean))]
+                let loss = loss / positions;
+                with_loss(loss, Counts::Bytes { loss })
             }
             _ => Vec::new(),
         }
@@ -179,18 +190,6 @@ fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32]) {
         for (sum, part) in tally.iter_mut().zip(parts) {
             *sum += part;
         }
-    }
-}
-
-/// The coefficient of determination. If the target does not vary, 1 for a perfect prediction and 0 otherwise.
-///
-/// - `square`: sum of squared errors.
-/// - `variation`: sum of squared differences between the target and its mean.
-fn r2(square: f64, variation: f64) -> f64 {
-    if variation > 0.0 {
-        1.0 - square / variation
-    } else {
-        f64::from(square == 0.0)
     }
 }
 

@@ -12,8 +12,7 @@ use crate::error::TrainError;
 use crate::model_info::ModelInfo;
 use crate::trees::Booster;
 
-/// The name of a metric without `train.` or `valid.`: `loss`, `accuracy`, `macro_f1`, `f1`, `roc_auc`, `rmse`, `mae`, `r2`,
-/// `perplexity`.
+/// The name of a metric without `train.` or `valid.`: that of a [`bonfire_spec::scoring::Metric`], or one that a custom model has chosen.
 pub type MetricName = &'static str;
 
 /// What is needed to build a trainer.

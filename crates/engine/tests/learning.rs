@@ -5,6 +5,7 @@ mod support;
 
 use bonfire_engine::{ShardGradient, Trainer, operations_per_second};
 use bonfire_spec::dataset::{InputShape, OutputShape};
+use bonfire_spec::scoring::Metric;
 use bonfire_spec::spec::{
     Activation, ClassWeights, EngineSpec, MODEL_PARAMETERS, ModelSpec, Norm, OptimizerKind, Task,
     metrics,
@@ -367,15 +368,15 @@ fn every_metric_of_a_task_is_reported() {
         let mut trainer = toy.build();
         let evaluated = toy.evaluate(&mut *trainer);
         let report = toy.train(&mut *trainer, 0..1, 2).remove(0);
-        for (name, _) in metrics(Some(task)) {
+        for (name, _) in &metrics(Some(task)) {
             let Some(name) = name.strip_prefix("valid.") else {
-                assert_eq!(*name, MODEL_PARAMETERS);
+                assert_eq!(name, MODEL_PARAMETERS);
                 assert!(trainer.parameters() > 0);
                 continue;
             };
             assert!(evaluated.contains_key(name), "{name} of {task:?}");
             // Ranking metrics need all rows and are not available for one batch.
-            if matches!(name, "roc_auc" | "average_precision") {
+            if Metric::named(name).is_some_and(Metric::is_ranking) {
                 continue;
             }
             let trained = report.metrics.iter().any(|(found, _)| *found == name);

@@ -4,12 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::dataset::OutputShape;
 use crate::meaning::{Categories, beginning, truth};
+use crate::scoring::Metric;
 use crate::spec::Spec;
-
-/// The metrics that only exist if there is a positive class.
-pub const CLASS_METRICS: [&str; 3] = ["precision", "recall", "f1"];
-/// The metrics that rank the rows. Without a positive class, they are the mean over all classes.
-const RANKING_METRICS: [&str; 2] = ["roc_auc", "average_precision"];
 
 /// The positive class of a model, as an index into its classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,10 +36,11 @@ impl Positive {
 
     /// The class that a metric such as `f1` or `valid.f1` is about; `None` if it is about all classes.
     pub fn class_of(self, metric: &str) -> Option<usize> {
-        match is_ranking(metric) {
-            true => Some(self.ranked),
-            false => needs_positive(metric).then_some(self.class),
+        let metric = Metric::of_key(metric)?;
+        if metric.is_ranking() {
+            return Some(self.ranked);
         }
+        metric.needs_positive().then_some(self.class)
     }
 }
 
@@ -65,23 +62,9 @@ pub fn default_positive(names: &[String], counts: &[u64]) -> Option<usize> {
     })
 }
 
-/// Whether a metric is one of [`CLASS_METRICS`], on any rows.
-pub fn needs_positive(metric: &str) -> bool {
-    CLASS_METRICS.contains(&without_rows(metric))
-}
-
-/// Whether a metric is about the positive class, if there is one.
+/// Whether a metric, on any rows, is about the positive class, if there is one.
 pub fn uses_positive(metric: &str) -> bool {
-    needs_positive(metric) || is_ranking(metric)
-}
-
-fn is_ranking(metric: &str) -> bool {
-    RANKING_METRICS.contains(&without_rows(metric))
-}
-
-/// `f1` for `valid.f1`.
-fn without_rows(metric: &str) -> &str {
-    metric.split_once('.').map_or(metric, |(_, name)| name)
+    Metric::of_key(metric).is_some_and(|metric| metric.needs_positive() || metric.is_ranking())
 }
 
 /// A metric as it is shown to people: `valid.f1 of "fraud"`, or only its name if it is not about this class.
@@ -129,25 +112,6 @@ impl ClassCounts {
     pub fn f1(self) -> f64 {
         2.0 * self.correct as f64 / self.predicted.saturating_add(self.rows).max(1) as f64
     }
-}
-
-/// The metrics that follow from the predicted classes: `accuracy`, `macro_f1`, and [`CLASS_METRICS`] if there is a positive class.
-///
-/// `macro_f1` is the mean over the classes that have rows or were predicted.
-pub fn decision_metrics(
-    classes: &[ClassCounts],
-    positive: Option<Positive>,
-) -> Vec<(&'static str, f64)> {
-    let mut all = ClassCounts::default();
-    classes.iter().for_each(|class| all.add(*class));
-    let present = || classes.iter().filter(|c| c.predicted > 0 || c.rows > 0);
-    let macro_f1 = present().map(|c| c.f1()).sum::<f64>() / present().count().max(1) as f64;
-    let mut metrics = vec![("accuracy", all.recall()), ("macro_f1", macro_f1)];
-    if let Some(class) = positive.and_then(|positive| classes.get(positive.class)) {
-        let values = [class.precision(), class.recall(), class.f1()];
-        metrics.extend(CLASS_METRICS.into_iter().zip(values));
-    }
-    metrics
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
-use crate::network::{Architecture, ImagePreprocessing, Network};
+use crate::network::{ImagePreprocessing, Network, NetworkInput};
 use crate::spec::{ColumnKind, Missing, Spec, Split, SplitBy, Task, is_default};
 
 /// Rows in a block, the unit for addressing, shuffling and preparing.
@@ -255,12 +255,12 @@ impl Preparation {
     pub fn fixed_encoding(&self) -> Option<Encoding> {
         let network = self.network.as_ref();
         if let Some(image) = self.image.as_ref().filter(|image| image.is_encoded()) {
-            let preprocessing = match network.map(|network| &network.architecture) {
-                Some(Architecture::Resnet(resnet)) => ImagePreprocessing {
-                    size: image.size.unwrap_or(resnet.preprocessing.size),
-                    ..resnet.preprocessing
+            let preprocessing = match network.map(|network| network.architecture.input()) {
+                Some(NetworkInput::Images(published)) => ImagePreprocessing {
+                    size: image.size.unwrap_or(published.size),
+                    ..*published
                 },
-                _ => ImagePreprocessing::plain(image.size?),
+                Some(NetworkInput::Text { .. }) | None => ImagePreprocessing::plain(image.size?),
             };
             return Some(Encoding::EncodedImage {
                 column: image.column.clone(),

@@ -7,6 +7,7 @@ pub mod batch;
 pub mod classes;
 pub mod dataset;
 pub mod dates;
+pub mod description;
 pub mod draft;
 pub mod drift;
 mod excerpt;
@@ -16,6 +17,7 @@ pub mod json;
 pub mod meaning;
 pub mod network;
 pub mod numerics;
+pub mod scoring;
 pub mod spec;
 pub mod validate;
 

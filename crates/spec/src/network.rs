@@ -38,6 +38,20 @@ pub enum Architecture {
     Bert(Bert),
 }
 
+/// What a network reads.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum NetworkInput<'a> {
+    /// Encoded images.
+    Images(&'a ImagePreprocessing),
+    /// Texts, as the tokens that its `tokenizer.json` gives.
+    Text {
+        /// Maximum number of tokens in a text.
+        positions: u32,
+        /// Number of different tokens.
+        vocabulary: u32,
+    },
+}
+
 /// A ResNet as timm defines it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Resnet {
@@ -127,6 +141,16 @@ impl Architecture {
         match architecture.has_valid_sizes() {
             true => Ok(architecture),
             false => Err("config.json has sizes that no network can have".to_owned()),
+        }
+    }
+
+    pub fn input(&self) -> NetworkInput<'_> {
+        match self {
+            Architecture::Resnet(resnet) => NetworkInput::Images(&resnet.preprocessing),
+            Architecture::Bert(bert) => NetworkInput::Text {
+                positions: bert.positions,
+                vocabulary: bert.vocabulary,
+            },
         }
     }
 

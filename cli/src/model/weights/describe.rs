@@ -7,6 +7,7 @@ use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::dataset::{
     DatasetManifest, Encoding, InputShape, Preparation, PreparedManifest,
 };
+use bonfire_domain::description::ModelDescription;
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::meaning::Accepted;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
@@ -19,42 +20,47 @@ use crate::output::errors::Failure;
 /// Maximum number of columns with statistics.
 const COLUMNS_MAX: usize = 1_024;
 
-/// Describes the weights for their users. The description contains no times, so that equal checkpoints have equal descriptions.
+/// Describes the weights for their users.
 pub async fn describe(
     link: &Link,
     document: &CheckpointDocument,
     manifest: &CheckpointManifest,
     trial: &TrialDocument,
-) -> Result<Value, Failure> {
+) -> Result<ModelDescription, Failure> {
     let prepared = prepared(link, trial).await?;
     let dataset = dataset(link, trial).await;
     // JSON cannot store numbers that are not finite.
     let metrics: Map<String, Value> = checkpoint_data::metrics(manifest)
         .map(|(key, value)| (key.clone(), json!(value)))
         .collect();
-    Ok(json!({
-        "checkpoint": document.checkpoint,
-        "trial": document.trial,
-        "step": manifest.step,
-        "epoch": manifest.epoch,
-        "value": document.value,
-        "metrics": metrics,
-        "parameters": trial.row.parameters,
-        "spec_digest": manifest.spec,
-        "spec": trial.spec,
-        "dataset_version": trial.dataset,
-        "source_digest": dataset.as_ref().map(|dataset| dataset.source_digest.hex()),
-        "prepared": manifest.prepared,
-        "input": prepared.as_ref().map(input),
-        "output": prepared.as_ref().map(|p| &p.output),
-        "statistics": dataset.as_ref().map_or_else(Vec::new, statistics),
-        "accepts": dataset.as_ref().zip(prepared.as_ref()).map(|(dataset, prepared)| accepts(dataset, prepared)),
-        "day_first": dataset.as_ref().is_some_and(|dataset| dataset.day_first),
-        "decimal": dataset.and_then(|dataset| dataset.decimal),
-        "preprocessing": prepared.as_ref().map_or(&[][..], |p| &p.encodings),
-        "numerics": manifest.numerics,
-        "exact": manifest.exact,
-    }))
+    let both = dataset.as_ref().zip(prepared.as_ref());
+    Ok(ModelDescription {
+        checkpoint: document.checkpoint.clone(),
+        trial: document.trial.clone(),
+        step: manifest.step,
+        epoch: manifest.epoch,
+        value: document.value,
+        metrics,
+        parameters: trial.row.parameters.clone(),
+        spec_digest: manifest.spec,
+        spec: trial.spec.clone(),
+        dataset_version: trial.dataset.as_deref().and_then(Digest::parse),
+        source_digest: Some(dataset.as_ref().map(|dataset| dataset.source_digest)),
+        prepared: manifest.prepared,
+        input: prepared.as_ref().map(input),
+        output: prepared.as_ref().map(|prepared| prepared.output.clone()),
+        statistics: Some(dataset.as_ref().map_or_else(Vec::new, statistics)),
+        accepts: Some(both.map(|(dataset, prepared)| accepts(dataset, prepared))),
+        day_first: Some(dataset.as_ref().is_some_and(|dataset| dataset.day_first)),
+        decimal: Some(dataset.and_then(|dataset| dataset.decimal)),
+        preprocessing: prepared.map_or_else(Vec::new, |prepared| prepared.encodings),
+        numerics: manifest.numerics.clone(),
+        exact: manifest.exact,
+        threshold: None,
+        version: None,
+        format: None,
+        unknown: Map::new(),
+    })
 }
 
 /// The input of the whole model. If only a head was trained, the prepared rows have its features instead.

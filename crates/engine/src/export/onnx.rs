@@ -6,12 +6,11 @@ mod trees;
 mod values;
 
 use bonfire_spec::dataset::{Encoding, InputShape, OutputShape, PAD, VOCABULARY};
+use bonfire_spec::description::ModelDescription;
 use bonfire_spec::meaning::Accepted;
 use bonfire_spec::spec::{self, Activation, ModelSpec, Reading};
 use prost::Message;
 use safetensors::SafeTensors;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use self::format::{Attribute, DOUBLE, FLOAT, INT64, Model, OperatorSet, STRING, ValueInfo};
 use self::graph::{Builder, ML, Name};
@@ -28,36 +27,37 @@ const MASKED: f32 = -1e4;
 /// The weights are damaged, the description is invalid, or it is a custom model.
 pub fn convert(
     weights: &[u8],
-    description: &Value,
+    description: &ModelDescription,
     null_texts: fn(&Reading) -> Vec<String>,
 ) -> Result<Vec<u8>, String> {
     let tensors =
         SafeTensors::deserialize(weights).map_err(|e| format!("the weights are damaged: {e}"))?;
-    let text = description["spec"].to_string();
+    let text = description.spec.to_string();
     let spec = spec::check(text.as_bytes(), &[]).map_err(|problems| {
         let problem = problems.first().map_or("", |problem| &problem.message);
         format!("the spec cannot be read: {problem}")
     })?;
-    let input: InputShape = part(description, "input")?;
-    let output: OutputShape = part(description, "output")?;
-    let encodings: Vec<Encoding> = part(description, "preprocessing")?;
+    let (Some(input), Some(output)) = (&description.input, &description.output) else {
+        return Err("the model has no description of its input".to_owned());
+    };
+    let encodings = &description.preprocessing;
     if encodings.iter().any(|encoding| encoding.input().is_some()) {
         return Err("pretrained models, and models that decode images, cannot be converted to ONNX; use --format pytorch".to_owned());
     }
     let mut builder = Builder::new(tensors);
     let reading = spec.data.as_ref().map(|data| &data.reading);
     let null_texts = reading.map(null_texts).unwrap_or_default();
-    let accepted = super::accepted(description);
-    let x = prepare(&mut builder, &encodings, &input, &accepted, &null_texts);
+    let accepted = description.accepted();
+    let x = prepare(&mut builder, encodings, input, &accepted, &null_texts);
     let predictions = match &spec.model {
-        ModelSpec::Trees(_) => trees::add(&mut builder, &x, weights, &input, &output)?,
+        ModelSpec::Trees(_) => trees::add(&mut builder, &x, weights, input, output)?,
         ModelSpec::Linear => mlp(&mut builder, x, Activation::Relu)?,
         ModelSpec::Mlp { activation, .. } => mlp(&mut builder, x, *activation)?,
         ModelSpec::Cnn {
             activation, kernel, ..
-        } => cnn(&mut builder, &x, (*activation, (*kernel).into()), &input)?,
+        } => cnn(&mut builder, &x, (*activation, (*kernel).into()), input)?,
         ModelSpec::Transformer { heads, .. } => {
-            transformer(&mut builder, &x, (*heads).into(), &output)?
+            transformer(&mut builder, &x, (*heads).into(), output)?
         }
         other => {
             return Err(format!(
@@ -66,8 +66,8 @@ pub fn convert(
             ));
         }
     };
-    let threshold = super::threshold(description, &output);
-    add_outputs(&mut builder, &predictions, &output, threshold);
+    let threshold = description.threshold_for(output);
+    add_outputs(&mut builder, &predictions, output, threshold);
     let operators = [("", 17), (ML, 2)].map(|(domain, version)| OperatorSet {
         domain: domain.to_owned(),
         version,
@@ -80,11 +80,6 @@ pub fn convert(
         operators: operators.to_vec(),
     };
     Ok(model.encode_to_vec())
-}
-
-fn part<T: DeserializeOwned>(description: &Value, name: &str) -> Result<T, String> {
-    serde_json::from_value(description[name].clone())
-        .map_err(|e| format!("the {name} of the model cannot be read: {e}"))
 }
 
 fn cast(builder: &mut Builder<'_>, x: &str, to: i32) -> Name {

@@ -4,6 +4,7 @@ use super::choose::Choice;
 use super::text::comment;
 use crate::classes::default_positive;
 use crate::dataset::Column;
+use crate::scoring::Metric;
 use crate::spec::Task;
 use crate::validate::{Rows, all_classes};
 
@@ -39,14 +40,14 @@ fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
     let rare = &names[rarest];
     let (metric, what) = match classes {
         2 if default_positive(&names, &counts) == Some(rarest) => (
-            "average_precision",
+            Metric::AveragePrecision,
             "measures how well these rows are found",
         ),
         2 => (
-            "roc_auc",
+            Metric::RocAuc,
             "measures how well these rows are told from the others",
         ),
-        _ => ("macro_f1", "gives all classes the same weight"),
+        _ => (Metric::MacroF1, "gives all classes the same weight"),
     };
     let of = match rows {
         Rows::All(_) => "the rows".to_owned(),
@@ -54,8 +55,9 @@ fn for_rare_class(label: &Column, rows: Rows) -> Option<String> {
     };
     Some(format!(
         "# The class {} is rare ({:.1} % of {of}), so a model that never predicts it can have a high accuracy.\n  \
-         objective: {{ metric: valid.{metric}, goal: maximize }} # {what}",
+         objective: {{ metric: {}, goal: maximize }} # {what}",
         comment(&format!("{rare:?}")),
-        100.0 * share
+        100.0 * share,
+        metric.valid_key()
     ))
 }

@@ -448,14 +448,16 @@ pub(super) fn unknown_metric(spec: &Spec, metric: &str) -> Option<String> {
         return None; // the trial fails if its model does not report it
     }
     let metrics = defaults::metrics(spec.task);
-    if metrics.iter().any(|(name, _)| *name == metric) {
+    if metrics.iter().any(|(name, _)| name == metric) {
         return None;
     }
-    let names: Vec<&str> = metrics.iter().map(|(name, _)| *name).collect();
+    let names: Vec<&str> = metrics.iter().map(|(name, _)| name.as_str()).collect();
     let owner = spec.task.map_or("the noop model", Task::name);
     // Compares names without `valid.`.
-    let last_part = |name: &'static str| name.rsplit('.').next().unwrap_or(name);
-    let word = metric.rsplit('.').next().unwrap_or(metric);
+    fn last_part(name: &str) -> &str {
+        name.rsplit('.').next().unwrap_or(name)
+    }
+    let word = last_part(metric);
     let nearest = suggest::nearest(word, names.iter().map(|name| last_part(name)));
     let nearest = nearest.and_then(|word| names.iter().find(|name| last_part(name) == word));
     let hint = nearest.map_or_else(String::new, |name| format!("; did you mean {name}?"));

@@ -11,6 +11,7 @@ use super::{
     ScheduleSpec, SchedulerKind, SearchLimit, SearchSpec, Shuffle, Space, Spec, Split, SplitBy,
     Task, TextColumn, TrackingSpec, TrainSpec, Trials,
 };
+use crate::scoring::Metric;
 
 /// Default of `search.scheduler.population`.
 pub(super) const POPULATION: u32 = 16;
@@ -20,40 +21,18 @@ pub const MODEL_PARAMETERS: &str = "model.parameters";
 
 /// The metrics of a task that can be objectives, with their direction. The first one is the default. A spec without a task has the noop
 /// model.
-pub fn metrics(task: Option<Task>) -> &'static [(&'static str, Goal)] {
-    match task {
-        Some(Task::Classification) => &[
-            ("valid.accuracy", Goal::Maximize),
-            ("valid.macro_f1", Goal::Maximize),
-            ("valid.roc_auc", Goal::Maximize),
-            ("valid.average_precision", Goal::Maximize),
-            ("valid.precision", Goal::Maximize),
-            ("valid.recall", Goal::Maximize),
-            ("valid.f1", Goal::Maximize),
-            ("valid.loss", Goal::Minimize),
-            (MODEL_PARAMETERS, Goal::Minimize),
-        ],
-        Some(Task::Regression) => &[
-            ("valid.rmse", Goal::Minimize),
-            ("valid.mae", Goal::Minimize),
-            ("valid.r2", Goal::Maximize),
-            ("valid.loss", Goal::Minimize),
-            (MODEL_PARAMETERS, Goal::Minimize),
-        ],
-        Some(Task::LanguageModel) => &[
-            ("valid.loss", Goal::Minimize),
-            ("valid.perplexity", Goal::Minimize),
-            (MODEL_PARAMETERS, Goal::Minimize),
-        ],
-        None => &[("valid.loss", Goal::Minimize)],
-    }
+pub fn metrics(task: Option<Task>) -> Vec<(String, Goal)> {
+    let of_task = Metric::ALL.iter().filter(|metric| metric.belongs_to(task));
+    let size = task.map(|_| (MODEL_PARAMETERS.to_owned(), Goal::Minimize));
+    let metrics = of_task.map(|metric| (metric.valid_key(), metric.goal()));
+    metrics.chain(size).collect()
 }
 
 /// The default objective of a task.
 pub(super) fn objective(task: Option<Task>) -> Objective {
-    let (metric, goal) = metrics(task)[0];
+    let (metric, goal) = metrics(task).swap_remove(0);
     Objective {
-        metric: metric.into(),
+        metric,
         goal,
         stop_at: None,
     }

@@ -19,15 +19,15 @@ pub(super) fn has_several(root: &Node) -> bool {
 pub(super) fn known_goal(spec: &Spec, metric: &str) -> Option<Goal> {
     let tasks = [Task::Classification, Task::Regression, Task::LanguageModel];
     if !spec.allows_any_names() {
-        let mut metrics = defaults::metrics(spec.task).iter();
+        let mut metrics = defaults::metrics(spec.task).into_iter();
         return metrics
-            .find(|(name, _)| *name == metric)
-            .map(|(_, goal)| *goal);
+            .find(|(name, _)| name == metric)
+            .map(|(_, goal)| goal);
     }
     let mut metrics = tasks.iter().flat_map(|task| defaults::metrics(Some(*task)));
     let found =
-        metrics.find(|(name, _)| *name == metric || name.strip_prefix("valid.") == Some(metric));
-    found.map(|(_, goal)| *goal)
+        metrics.find(|(name, _)| name == metric || name.strip_prefix("valid.") == Some(metric));
+    found.map(|(_, goal)| goal)
 }
 
 /// Warns about unusual goals. They are allowed, because somebody may look for the worst result.

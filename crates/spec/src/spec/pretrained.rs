@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clash::Clash;
 use super::{Augment, EngineSpec, ModelInput, ModelSpec, Spec, Task};
-use crate::network::{Architecture, Network};
+use crate::network::{Network, NetworkInput};
 
 /// The default of `optimizer.body_lr`, as a share of `optimizer.lr`.
 const BODY_LR_SHARE: f64 = 0.1;
@@ -51,9 +51,13 @@ impl PretrainedSpec {
     }
 
     pub(super) fn input(&self) -> ModelInput {
-        match self.network.as_ref().map(|network| &network.architecture) {
-            Some(Architecture::Resnet(_)) => ModelInput::Images,
-            Some(Architecture::Bert(_)) => ModelInput::Text,
+        match self
+            .network
+            .as_ref()
+            .map(|network| network.architecture.input())
+        {
+            Some(NetworkInput::Images(_)) => ModelInput::Images,
+            Some(NetworkInput::Text { .. }) => ModelInput::Text,
             None => ModelInput::ImagesOrText,
         }
     }

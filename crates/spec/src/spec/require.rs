@@ -108,10 +108,8 @@ fn unknown_metrics(requirement: &Requirement, spec: &Spec) -> Vec<String> {
     if spec.allows_any_names() || (spec.task.is_none() && spec.data.is_some()) {
         return Vec::new(); // the metrics of an invalid task are unknown
     }
-    let names: Vec<&str> = defaults::metrics(spec.task)
-        .iter()
-        .map(|(name, _)| *name)
-        .collect();
+    let known = defaults::metrics(spec.task);
+    let names: Vec<&str> = known.iter().map(|(name, _)| name.as_str()).collect();
     let owner = spec.task.map_or("the noop model", Task::name);
     // A custom model may have further metrics.
     let is_custom = |name: &str| spec.has_custom_metrics() && name.starts_with("valid.");

@@ -3,7 +3,7 @@
 use super::Rows;
 use super::columns::Checker;
 use crate::dataset::Column;
-use crate::network::Architecture;
+use crate::network::NetworkInput;
 use crate::spec::{
     Augment, ColumnKind, DataSpec, ImageColumn, Missing, ModelInput, ModelSpec, Task, TextColumn,
 };
@@ -164,12 +164,14 @@ impl Checker<'_> {
             self.push(PATH, format!("{:?} is {kind}, not text", column.name));
         }
         self.check_missing(PATH, data, &column);
-        if let Some(Architecture::Bert(bert)) = model.network().map(|network| &network.architecture)
-            && !(TOKENS_MIN..=bert.positions).contains(&text.context)
+        if let Some(NetworkInput::Text { positions, .. }) =
+            model.network().map(|network| network.architecture.input())
+            && !(TOKENS_MIN..=positions).contains(&text.context)
         {
-            let (context, max) = (text.context, bert.positions);
-            let message =
-                format!("is {context}, but the network reads from {TOKENS_MIN} to {max} tokens");
+            let context = text.context;
+            let message = format!(
+                "is {context}, but the network reads from {TOKENS_MIN} to {positions} tokens"
+            );
             self.push("data.text.context", message);
         }
         if let (Task::LanguageModel, Rows::All(rows), Some(bytes)) = (task, rows, column.bytes) {

@@ -2,9 +2,10 @@
 
 use super::columns::{Checker, Rows, label_column};
 use super::label::merged_classes;
-use crate::classes::{default_positive, needs_positive};
+use crate::classes::default_positive;
 use crate::dataset::{Column, order_classes};
 use crate::meaning::Categories;
+use crate::scoring::Metric;
 use crate::spec::{Spec, Task, nearest};
 
 pub(super) const PATH: &str = "data.positive";
@@ -56,6 +57,7 @@ pub(super) fn positive_problem(spec: &Spec, names: &[String]) -> Option<String> 
 fn missing_positive(spec: &Spec) -> Option<String> {
     let mut metrics = spec.secondary_metrics();
     metrics.insert(&spec.objective.metric);
+    let needs_positive = |key: &str| Metric::of_key(key).is_some_and(Metric::needs_positive);
     let metric = metrics.into_iter().find(|metric| needs_positive(metric))?;
     // A custom model may have its own metric with this name.
     (spec.positive().is_none() && !spec.has_custom_metrics()).then(|| {

@@ -1,5 +1,7 @@
 //! The best value of the objective, objectives that are training metrics, and evaluations without a value of the objective.
 
+use bonfire_domain::scoring::Metric;
+
 use super::{TRAIN_LOSS, Training};
 
 impl Training<'_> {
@@ -31,7 +33,7 @@ impl Training<'_> {
 
 /// Why an evaluation with these metrics has no value of the objective.
 pub(super) fn explain_missing(objective: &str, metrics: &[(String, f64)]) -> String {
-    if matches!(objective, "valid.roc_auc" | "valid.average_precision") {
+    if Metric::of_valid_key(objective).is_some_and(Metric::is_ranking) {
         return format!(
             "{objective} needs validation rows of at least two classes, among them the positive one, and at most 67,108,864 scores (rows times classes)"
         );
