@@ -22,7 +22,7 @@ mod plain_loop;
 use std::io::Write;
 use std::time::Instant;
 
-use bonfire_engine::{SavedPart, ShardGradient, Sink, Trainer, step::train_step};
+use bonfire_engine::{GradientTrainer, SavedPart, ShardGradient, Sink, step::train_step};
 use bonfire_spec::Batch;
 use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::spec::{Activation, ClassWeights, ModelSpec, Norm};
@@ -220,7 +220,7 @@ fn toy(name: &str) -> Toy {
 
 /// Trains with this engine.
 struct EngineLoop {
-    trainer: Box<dyn Trainer>,
+    trainer: Box<dyn GradientTrainer>,
     /// The shards of each batch.
     batches: Vec<Vec<Batch>>,
 }

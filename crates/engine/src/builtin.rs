@@ -17,38 +17,34 @@ use crate::local::LocalTrainer;
 use crate::loss_function::LossFunction;
 use crate::model::{CnnConfig, MlpConfig, TransformerConfig, TransformerRole};
 use crate::net::{Net, width};
-use crate::trainer::{Trainer, TrainerConfig};
+use crate::trainer::{AnyTrainer, GradientTrainer, TrainerConfig};
 use crate::trees::Booster;
 
 /// Builds the spec's model, with parameters drawn from `spec.train.seed`, and its optimiser.
 ///
 /// # Errors
 /// [`TrainError::Unsupported`] if the model does not fit the data, [`TrainError::Device`] if the device is missing.
-pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError> {
-    let device = device::open(&config.device)?;
-    let model = &config.spec.model;
-    let refuse = |problem| TrainError::Unsupported {
-        model: model.kind(),
-        problem,
+pub fn build(config: &TrainerConfig<'_>) -> Result<AnyTrainer, TrainError> {
+    let ModelSpec::Trees(trees) = &config.spec.model else {
+        return build_network(config).map(AnyTrainer::Gradients);
     };
-    if config.spec.train.engine == EngineSpec::Torch && !crate::HAS_TORCH {
-        return Err(refuse("this worker was built without LibTorch".to_owned()));
-    }
-    device::check_precision(&config.device, config.spec.train.precision).map_err(refuse)?;
-    let positive = Positive::of(config.spec, config.output);
-    let loss_function = LossFunction::new(&config.spec.loss, positive, config.input, config.output)
-        .map_err(refuse)?;
+    let (_, loss_function) = prepare(config)?;
+    let inputs = feature_count(config.input).map_err(refusal(config))?;
+    let booster = Booster::new(*trees, config.spec.train.seed, inputs, loss_function);
+    Ok(AnyTrainer::Rounds(Box::new(booster)))
+}
+
+/// Like [`build`], for a model that is trained with gradients.
+///
+/// # Errors
+/// Those of [`build`]; [`TrainError::Unsupported`] for trees.
+pub fn build_network(config: &TrainerConfig<'_>) -> Result<Box<dyn GradientTrainer>, TrainError> {
+    let (device, loss_function) = prepare(config)?;
+    let refuse = refusal(config);
     let outputs = loss_function.outputs();
-    check_layers(model, config.input, outputs).map_err(refuse)?;
-    Ok(match model {
-        ModelSpec::Trees(trees) => {
-            let inputs = feature_count(config.input).map_err(refuse)?;
-            Box::new(Booster::new(
-                *trees,
-                config.spec.train.seed,
-                inputs,
-                loss_function,
-            ))
+    Ok(match &config.spec.model {
+        ModelSpec::Trees(_) => {
+            return Err(refuse("it is no network".to_owned()));
         }
         ModelSpec::Linear => {
             let model = MlpConfig {
@@ -133,6 +129,27 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<Box<dyn Trainer>, TrainError>
     })
 }
 
+/// Opens the device, and checks what all models need.
+fn prepare(config: &TrainerConfig<'_>) -> Result<(Device, LossFunction), TrainError> {
+    let device = device::open(&config.device)?;
+    let refuse = refusal(config);
+    if config.spec.train.engine == EngineSpec::Torch && !device::HAS_TORCH {
+        return Err(refuse("this worker was built without LibTorch".to_owned()));
+    }
+    device::check_precision(&config.device, config.spec.train.precision).map_err(refuse)?;
+    let positive = Positive::of(config.spec, config.output);
+    let loss_function = LossFunction::new(&config.spec.loss, positive, config.input, config.output)
+        .map_err(refuse)?;
+    check_layers(&config.spec.model, config.input, loss_function.outputs()).map_err(refuse)?;
+    Ok((device, loss_function))
+}
+
+/// Turns a problem into the error of the spec's model.
+fn refusal(config: &TrainerConfig<'_>) -> impl Fn(String) -> TrainError + Copy + use<> {
+    let model = config.spec.model.kind();
+    move |problem| TrainError::Unsupported { model, problem }
+}
+
 /// Whether LibTorch computes the gradients. Only if the spec asks for it, because burn is faster (docs/performance.md).
 #[cfg(feature = "torch")]
 fn uses_torch(spec: &Spec) -> bool {
@@ -149,7 +166,7 @@ pub(crate) fn build_trainer<N: Net + 'static>(
     loss_function: LossFunction,
     device: Device,
     init: impl FnOnce(&Device) -> N,
-) -> Result<Box<dyn Trainer>, TrainError> {
+) -> Result<Box<dyn GradientTrainer>, TrainError> {
     #[cfg(feature = "gpu")]
     if matches!(config.device, DeviceSpec::Gpu(_) | DeviceSpec::Cuda(_)) {
         if config.spec.train.strategy.is_some() {

@@ -16,7 +16,7 @@ use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::Optimizer;
 use crate::trainer::{
-    MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
+    GradientTrainer, MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
 };
 
 /// The weight of a batch's statistics when they are added to the running ones.
@@ -30,7 +30,7 @@ pub(crate) struct BurnTrainer<N> {
     /// The values of the parameters, in the layout's order. The model's tensors read the same memory.
     weights: Vec<Block>,
     optimizer: Optimizer,
-    /// What was accumulated since the last [`Trainer::take_shard`].
+    /// What was accumulated since the last [`GradientTrainer::take_shard`].
     accumulated: ShardGradient,
 }
 
@@ -72,7 +72,7 @@ impl<N: Net> BurnTrainer<N> {
         self.optimizer.steps_taken
     }
 
-    /// What was accumulated since the last [`Trainer::take_shard`].
+    /// What was accumulated since the last [`GradientTrainer::take_shard`].
     #[cfg(feature = "torch")]
     pub fn accumulated(&mut self) -> &mut ShardGradient {
         &mut self.accumulated
@@ -148,11 +148,7 @@ impl<N: Net> BurnTrainer<N> {
     }
 }
 
-impl<N: Net> Trainer for BurnTrainer<N> {
-    fn info(&self) -> &ModelInfo {
-        &self.model_step.info
-    }
-
+impl<N: Net> GradientTrainer for BurnTrainer<N> {
     fn checksum(&self) -> u64 {
         let mut sum = 0u64;
         for block in &self.weights {
@@ -233,12 +229,18 @@ impl<N: Net> Trainer for BurnTrainer<N> {
         Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
     }
 
-    fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
-        self.model_step.predict(batch)
-    }
-
     fn outputs(&mut self, input: BatchInput, rows: usize) -> Result<Vec<f32>, TrainError> {
         read_floats(self.model_step.outputs(input, rows)?)
+    }
+}
+
+impl<N: Net> Trainer for BurnTrainer<N> {
+    fn info(&self) -> &ModelInfo {
+        &self.model_step.info
+    }
+
+    fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
+        self.model_step.predict(batch)
     }
 
     fn evaluate(

@@ -14,7 +14,7 @@ use crate::builtin::build_trainer;
 use crate::error::TrainError;
 use crate::loss_function::{LossFunction, Target};
 use crate::net::{Net, NetInput, OwnMetric, Pass};
-use crate::trainer::{Trainer, TrainerConfig};
+use crate::trainer::{GradientTrainer, TrainerConfig};
 
 /// A model of your own. Call [`register`] to make it available to specs with `model: { kind: custom, name: NAME }`.
 ///
@@ -88,7 +88,8 @@ impl<M: Model> Net for M {
     }
 }
 
-type Build = fn(&TrainerConfig<'_>, LossFunction, Device) -> Result<Box<dyn Trainer>, TrainError>;
+type Build =
+    fn(&TrainerConfig<'_>, LossFunction, Device) -> Result<Box<dyn GradientTrainer>, TrainError>;
 
 /// All registered models by name.
 fn registry() -> MutexGuard<'static, BTreeMap<String, Build>> {
@@ -115,7 +116,7 @@ pub(crate) fn build_named(
     config: &TrainerConfig<'_>,
     loss_function: LossFunction,
     device: Device,
-) -> Result<Box<dyn Trainer>, TrainError> {
+) -> Result<Box<dyn GradientTrainer>, TrainError> {
     let build = registry().get(name).copied();
     let build = build.ok_or_else(|| TrainError::Unsupported {
         model: "custom",
@@ -128,7 +129,7 @@ fn build<M: Model>(
     config: &TrainerConfig<'_>,
     loss_function: LossFunction,
     device: Device,
-) -> Result<Box<dyn Trainer>, TrainError> {
+) -> Result<Box<dyn GradientTrainer>, TrainError> {
     let refuse = |problem| TrainError::Unsupported {
         model: "custom",
         problem,

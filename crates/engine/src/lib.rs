@@ -57,7 +57,7 @@ pub const HAS_TORCH: bool = cfg!(feature = "torch");
 
 pub use bonfire_spec::dataset::InputShape;
 pub use bonfire_spec::{Batch, BatchInput, BatchTarget};
-pub use builtin::build;
+pub use builtin::{build, build_network};
 pub use burn;
 pub use custom::{About, Model, register, registered};
 pub use device::{CudaGpu, VulkanGpu, cuda_gpu, test_device, vulkan_gpus};
@@ -73,6 +73,6 @@ pub use ranking::Ranking;
 pub use schedule::learning_rate;
 pub use speed::operations_per_second;
 pub use trainer::{
-    MetricName, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer, TrainerConfig,
+    AnyTrainer, GradientTrainer, MetricName, RoundTrainer, Saved, SavedPart, ShardGradient, Sink,
+    Snapshot, StepReport, Trainer, TrainerConfig,
 };
-pub use trees::Booster;

@@ -21,7 +21,8 @@ use crate::int8;
 use crate::model_info::ModelInfo;
 use crate::net::Net;
 use crate::trainer::{
-    MetricName, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,
+    GradientTrainer, MetricName, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport,
+    Trainer,
 };
 
 /// A trainer for which a round is one step.
@@ -78,11 +79,7 @@ impl<N: Net> LocalTrainer<N> {
     }
 }
 
-impl<N: Net> Trainer for LocalTrainer<N> {
-    fn info(&self) -> &ModelInfo {
-        self.trainer.info()
-    }
-
+impl<N: Net> GradientTrainer for LocalTrainer<N> {
     fn checksum(&self) -> u64 {
         self.trainer.checksum()
     }
@@ -164,6 +161,12 @@ impl<N: Net> Trainer for LocalTrainer<N> {
         self.reset()?;
         let lr = self.trainer.learning_rate(self.first_step(step));
         Ok(reduced.report(self.info(), report, change_norm, lr))
+    }
+}
+
+impl<N: Net> Trainer for LocalTrainer<N> {
+    fn info(&self) -> &ModelInfo {
+        self.trainer.info()
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {

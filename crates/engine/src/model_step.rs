@@ -169,7 +169,7 @@ impl<N: Net> ModelStep<N> {
     /// Computes the gradients of a micro-batch. Adds its weight, loss and counts to `counts`.
     ///
     /// # Errors
-    /// See [`crate::Trainer::accumulate`].
+    /// See [`crate::GradientTrainer::accumulate`].
     pub fn backward(
         &self,
         step: u64,
@@ -341,7 +341,7 @@ impl<N: Net> ModelStep<N> {
         self.info.loss_function.read_predictions(output, target)
     }
 
-    /// See [`crate::Trainer::outputs`].
+    /// See [`crate::GradientTrainer::outputs`].
     ///
     /// # Errors
     /// See there.

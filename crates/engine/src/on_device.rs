@@ -21,7 +21,7 @@ use crate::module::{self, read_floats};
 use crate::net::Net;
 use crate::optimizer::{Rule, SharedState, state_names};
 use crate::trainer::{
-    MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
+    GradientTrainer, MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
 };
 use crate::{codec, ordered};
 use flat::Kind;
@@ -39,7 +39,7 @@ pub(crate) struct DeviceTrainer<N> {
     /// For each parameter, the factor for its learning rate, if these differ.
     lr_shares: Option<Tensor<1>>,
     steps_taken: u64,
-    /// What was accumulated since the last [`Trainer::take_shard`].
+    /// What was accumulated since the last [`GradientTrainer::take_shard`].
     accumulated: ShardGradient,
 }
 
@@ -108,11 +108,7 @@ impl<N: Net> DeviceTrainer<N> {
     }
 }
 
-impl<N: Net> Trainer for DeviceTrainer<N> {
-    fn info(&self) -> &ModelInfo {
-        &self.model_step.info
-    }
-
+impl<N: Net> GradientTrainer for DeviceTrainer<N> {
     fn checksum(&self) -> u64 {
         let weights = read_floats(self.weights.clone()).unwrap_or_default();
         module::hash(bytemuck::cast_slice(&weights))
@@ -200,6 +196,12 @@ impl<N: Net> Trainer for DeviceTrainer<N> {
         }
         self.set_weights(weights)?;
         Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
+    }
+}
+
+impl<N: Net> Trainer for DeviceTrainer<N> {
+    fn info(&self) -> &ModelInfo {
+        &self.model_step.info
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {

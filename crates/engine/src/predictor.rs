@@ -13,12 +13,12 @@ use crate::dense::{Dense, ROWS_MAX};
 use crate::error::TrainError;
 use crate::pretrained::{Frozen, head_of};
 use crate::tally::argmax;
-use crate::trainer::{MetricName, Trainer, TrainerConfig};
+use crate::trainer::{AnyTrainer, GradientTrainer, MetricName, TrainerConfig};
 
 /// A trained model, for predictions and evaluations on the CPU.
 pub struct Predictor {
     /// Of a pretrained model, only the head.
-    trainer: Box<dyn Trainer>,
+    trainer: AnyTrainer,
     /// The body of a pretrained model.
     body: Option<Frozen>,
     /// Whether the prepared rows of its training have the features of the body.
@@ -143,7 +143,8 @@ impl Predictor {
         prompts: &[i32],
         count: usize,
     ) -> Result<Vec<Vec<u8>>, TrainError> {
-        let Some(context) = self.context else {
+        let (Some(context), AnyTrainer::Gradients(trainer)) = (self.context, &mut self.trainer)
+        else {
             let problem = "only language models continue texts".to_owned();
             return Err(TrainError::Batch { rows: 0, problem });
         };
@@ -160,7 +161,7 @@ impl Predictor {
                 .collect();
             let starts: Vec<usize> = texts.iter().map(Vec::len).collect();
             for _ in 0..count {
-                self.append_byte(&mut texts, context)?;
+                append_byte(trainer.as_mut(), &mut texts, context)?;
             }
             let added = texts.into_iter().zip(starts);
             all.extend(added.map(|(text, start)| {
@@ -171,26 +172,6 @@ impl Predictor {
         Ok(all)
     }
 
-    /// Appends the most probable next byte to each text.
-    fn append_byte(&mut self, texts: &mut [Vec<i32>], context: usize) -> Result<(), TrainError> {
-        let input_length = |text: &Vec<i32>| text.len().min(context);
-        let mut tokens = Vec::with_capacity(texts.len() * context);
-        for text in &*texts {
-            tokens.extend(&text[text.len() - input_length(text)..]);
-            tokens.resize(tokens.len().next_multiple_of(context), PAD.into());
-        }
-        let outputs = self
-            .trainer
-            .outputs(BatchInput::Tokens(tokens), texts.len())?;
-        let positions: Vec<&[f32]> = outputs.chunks_exact(VOCABULARY as usize).collect();
-        for (row, text) in texts.iter_mut().enumerate() {
-            // The output at the last byte, without that for padding, which cannot be the next byte.
-            let logits = &positions[row * context + input_length(text) - 1][..PAD.into()];
-            text.push(i32::try_from(argmax(logits)).unwrap_or_default());
-        }
-        Ok(())
-    }
-
     /// A faster way to predict a few rows, which any thread can use. `None` if the model does not support it.
     pub fn fast(&self) -> Option<Arc<FastPredictor>> {
         self.fast.clone()
@@ -199,7 +180,7 @@ impl Predictor {
     /// The same metrics as in trials, over batches with targets.
     ///
     /// # Errors
-    /// See [`Trainer::evaluate`].
+    /// See [`crate::trainer::Trainer::evaluate`].
     pub fn evaluate(
         &mut self,
         next: &mut dyn FnMut(&mut Batch) -> bool,
@@ -231,6 +212,28 @@ impl Predictor {
             BatchTarget::Tokens(_) => Vec::new(),
         }
     }
+}
+
+/// Appends the most probable next byte to each text.
+fn append_byte(
+    trainer: &mut dyn GradientTrainer,
+    texts: &mut [Vec<i32>],
+    context: usize,
+) -> Result<(), TrainError> {
+    let input_length = |text: &Vec<i32>| text.len().min(context);
+    let mut tokens = Vec::with_capacity(texts.len() * context);
+    for text in &*texts {
+        tokens.extend(&text[text.len() - input_length(text)..]);
+        tokens.resize(tokens.len().next_multiple_of(context), PAD.into());
+    }
+    let outputs = trainer.outputs(BatchInput::Tokens(tokens), texts.len())?;
+    let positions: Vec<&[f32]> = outputs.chunks_exact(VOCABULARY as usize).collect();
+    for (row, text) in texts.iter_mut().enumerate() {
+        // The output at the last byte, without that for padding, which cannot be the next byte.
+        let logits = &positions[row * context + input_length(text) - 1][..PAD.into()];
+        text.push(i32::try_from(argmax(logits)).unwrap_or_default());
+    }
+    Ok(())
 }
 
 /// Replaces the input of a batch by its features.

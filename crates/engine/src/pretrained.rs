@@ -25,7 +25,7 @@ use crate::kernels::{dropout, linear};
 use crate::loss_function::LossFunction;
 use crate::module::{read_floats, replace_floats};
 use crate::net::{Net, NetInput, Pass, check_length, width};
-use crate::trainer::{Trainer, TrainerConfig};
+use crate::trainer::{GradientTrainer, TrainerConfig};
 
 /// The paths of the body's tensors begin with this.
 pub(crate) const BODY: &str = "body.";
@@ -106,7 +106,7 @@ pub(crate) fn build(
     config: &TrainerConfig<'_>,
     loss_function: LossFunction,
     device: Device,
-) -> Result<Box<dyn Trainer>, TrainError> {
+) -> Result<Box<dyn GradientTrainer>, TrainError> {
     let network = model
         .network
         .as_ref()

@@ -7,6 +7,7 @@ use bonfire_spec::spec::{ClassWeights, DeviceSpec, EngineSpec, LossSpec, ModelSp
 use bonfire_spec::validate::training_operations;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
+use crate::builtin::build_network;
 use crate::error::TrainError;
 use crate::step::train_step;
 use crate::trainer::TrainerConfig;
@@ -58,7 +59,7 @@ fn seconds_per_step(spec: &Spec, input: &InputShape, rows: usize) -> Result<f64,
         mean: 0.0,
         std: 1.0,
     };
-    let mut trainer = crate::build(&TrainerConfig {
+    let mut trainer = build_network(&TrainerConfig {
         spec,
         input,
         output: &output,

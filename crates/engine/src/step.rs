@@ -6,7 +6,7 @@ use bonfire_collective::Tree;
 use bonfire_spec::Batch;
 
 use crate::error::TrainError;
-use crate::trainer::{ShardGradient, StepReport, Trainer};
+use crate::trainer::{GradientTrainer, ShardGradient, StepReport};
 
 /// Computes step `step`: the gradient of each shard, their sum along the fixed tree over `virtual_shards`, and the update.
 ///
@@ -17,7 +17,7 @@ use crate::trainer::{ShardGradient, StepReport, Trainer};
 /// A [`TrainError`] of the trainer, [`TrainError::Reduce`] if a shard appears twice or is out of range, or [`TrainError::EmptyStep`] if
 /// there were no rows. The parameters are then unchanged.
 pub fn train_step(
-    trainer: &mut dyn Trainer,
+    trainer: &mut dyn GradientTrainer,
     step: u64,
     shards: impl Iterator<Item = (u32, Batch)>,
     virtual_shards: u32,
@@ -33,7 +33,7 @@ pub fn train_step(
 /// # Errors
 /// See [`train_step`]; there is no update.
 pub fn add_shards(
-    trainer: &mut dyn Trainer,
+    trainer: &mut dyn GradientTrainer,
     step: u64,
     shards: impl Iterator<Item = (u32, Batch)>,
     virtual_shards: u32,
@@ -43,7 +43,7 @@ pub fn add_shards(
 }
 
 fn build_tree(
-    trainer: &mut dyn Trainer,
+    trainer: &mut dyn GradientTrainer,
     step: u64,
     shards: impl Iterator<Item = (u32, Batch)>,
     virtual_shards: u32,
@@ -65,7 +65,7 @@ fn build_tree(
 /// # Errors
 /// See [`add_shards`]; also errors of `add`.
 pub fn each_shard(
-    trainer: &mut dyn Trainer,
+    trainer: &mut dyn GradientTrainer,
     step: u64,
     shards: impl Iterator<Item = (u32, Batch)>,
     report: bool,
@@ -94,7 +94,7 @@ pub fn each_shard(
 mod tests {
     use super::*;
     use crate::model_info::ModelInfo;
-    use crate::trainer::{MetricName, Saved, Snapshot};
+    use crate::trainer::{MetricName, Saved, Snapshot, Trainer};
 
     /// Records its calls. The gradient of a batch is its number of rows.
     #[derive(Default)]
@@ -103,9 +103,9 @@ mod tests {
         rows: usize,
     }
 
-    impl Trainer for RecordingTrainer {
-        fn info(&self) -> &ModelInfo {
-            unreachable!("a step does not call this")
+    impl GradientTrainer for RecordingTrainer {
+        fn checksum(&self) -> u64 {
+            0
         }
         fn accumulate(
             &mut self,
@@ -130,6 +130,15 @@ mod tests {
         ) -> Result<StepReport, TrainError> {
             self.calls.push(format!("apply {step} {:?}", reduced.sum));
             Ok(StepReport::default())
+        }
+    }
+
+    impl Trainer for RecordingTrainer {
+        fn info(&self) -> &ModelInfo {
+            unreachable!("a step does not call this")
+        }
+        fn predict(&mut self, _batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
+            Ok(Vec::new())
         }
         fn evaluate(
             &mut self,

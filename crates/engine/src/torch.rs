@@ -12,7 +12,7 @@ use crate::loss_function::LossFunction;
 use crate::model_info::ModelInfo;
 use crate::net::Net;
 use crate::trainer::{
-    MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
+    GradientTrainer, MetricName, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
 };
 
 pub(crate) struct TorchTrainer<N> {
@@ -44,11 +44,7 @@ impl<N: Net> TorchTrainer<N> {
     }
 }
 
-impl<N: Net> Trainer for TorchTrainer<N> {
-    fn info(&self) -> &ModelInfo {
-        self.inner.info()
-    }
-
+impl<N: Net> GradientTrainer for TorchTrainer<N> {
     fn checksum(&self) -> u64 {
         self.inner.checksum()
     }
@@ -111,6 +107,12 @@ impl<N: Net> Trainer for TorchTrainer<N> {
     ) -> Result<StepReport, TrainError> {
         self.is_stale = true;
         self.inner.apply(step, reduced, report)
+    }
+}
+
+impl<N: Net> Trainer for TorchTrainer<N> {
+    fn info(&self) -> &ModelInfo {
+        self.inner.info()
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {

@@ -1,16 +1,16 @@
-//! The interface between the executor and a trainer, which computes with burn or LibTorch.
+//! The interface between the executor and a trainer, which computes with burn or LibTorch, or grows trees.
 
 use std::io;
+use std::ops::{Deref, DerefMut};
 
 use bonfire_collective::{Part, ReduceError, Sums};
-use bonfire_spec::dataset::{InputShape, OutputShape};
+use bonfire_spec::dataset::{Encoding, InputShape, OutputShape};
 use bonfire_spec::spec::{DeviceSpec, Spec};
 use bonfire_spec::{Batch, BatchInput};
 
 use crate::device_sums::DeviceSums;
 use crate::error::TrainError;
 use crate::model_info::ModelInfo;
-use crate::trees::Booster;
 
 /// The name of a metric without `train.` or `valid.`: that of a [`bonfire_spec::scoring::Metric`], or one that a custom model has chosen.
 pub type MetricName = &'static str;
@@ -30,8 +30,33 @@ pub struct TrainerConfig<'a> {
     pub pretrained: &'a [u8],
 }
 
-/// Trains one model. A step consists of [`Trainer::accumulate`] and [`Trainer::take_shard`] for each virtual shard, their sum along the
-/// fixed tree, and [`Trainer::apply`]. [`crate::step::train_step`] does all of it.
+/// A trainer of any model. What all trainers can do is reached through `Deref`.
+pub enum AnyTrainer {
+    Gradients(Box<dyn GradientTrainer>),
+    Rounds(Box<dyn RoundTrainer>),
+}
+
+impl Deref for AnyTrainer {
+    type Target = dyn Trainer;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            AnyTrainer::Gradients(trainer) => &**trainer,
+            AnyTrainer::Rounds(trainer) => &**trainer,
+        }
+    }
+}
+
+impl DerefMut for AnyTrainer {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        match self {
+            AnyTrainer::Gradients(trainer) => &mut **trainer,
+            AnyTrainer::Rounds(trainer) => &mut **trainer,
+        }
+    }
+}
+
+/// A model in training, which can be evaluated, saved and loaded. [`GradientTrainer`] and [`RoundTrainer`] take the steps.
 pub trait Trainer: Send {
     /// The layout of the model's tensors, and its loss function.
     fn info(&self) -> &ModelInfo;
@@ -47,52 +72,6 @@ pub trait Trainer: Send {
         self.info().statistics
     }
 
-    /// Set for trees, which take their steps with [`Booster::round`] instead of gradients.
-    fn booster(&mut self) -> Option<&mut Booster> {
-        None
-    }
-
-    /// A checksum of the parameters.
-    fn checksum(&self) -> u64 {
-        0
-    }
-
-    /// Adds a micro-batch of one virtual shard: the gradient of the sum of its weighted losses, and the sum of weights.
-    ///
-    /// Random numbers (dropout) depend on (seed, `step`, `shard`).
-    ///
-    /// - `want_loss`: also computes the loss and the counts for metrics.
-    ///
-    /// # Errors
-    /// [`TrainError::Batch`] if shapes or labels do not fit. Nothing is added then.
-    fn accumulate(
-        &mut self,
-        step: u64,
-        shard: u32,
-        batch: Batch,
-        want_loss: bool,
-    ) -> Result<(), TrainError>;
-
-    /// Moves what was accumulated since the last call to `into`.
-    ///
-    /// # Errors
-    /// [`TrainError::Backend`] if the device cannot be read.
-    fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError>;
-
-    /// Divides the sum of a step by its weight, clips it by the global norm, and takes a step with the optimiser.
-    ///
-    /// - `reduced`: the sum over all virtual shards.
-    /// - `report`: whether loss and metrics are requested.
-    ///
-    /// # Errors
-    /// [`TrainError::NonFinite`], or [`TrainError::EmptyStep`] if the sum of weights is zero. The parameters are then unchanged.
-    fn apply(
-        &mut self,
-        step: u64,
-        reduced: &ShardGradient,
-        report: bool,
-    ) -> Result<StepReport, TrainError>;
-
     /// Number of values per row in the result of [`Trainer::predict`].
     fn predictions_per_row(&self) -> usize {
         self.info().loss_function.predictions_per_row()
@@ -103,18 +82,7 @@ pub trait Trainer: Send {
     ///
     /// # Errors
     /// See [`Trainer::evaluate`].
-    fn predict(&mut self, _batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
-        Ok(Vec::new())
-    }
-
-    /// The raw outputs of the model, shape `[targets, outputs]`.
-    ///
-    /// # Errors
-    /// The input has another shape, or the trainer does not support it.
-    fn outputs(&mut self, _input: BatchInput, _rows: usize) -> Result<Vec<f32>, TrainError> {
-        let text = "this trainer does not return raw outputs";
-        Err(TrainError::Backend(text.to_owned()))
-    }
+    fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError>;
 
     /// The metrics over the batches that `next` writes into its argument until it returns `false`, in a fixed order.
     ///
@@ -161,6 +129,80 @@ pub trait Trainer: Send {
     /// # Errors
     /// [`TrainError::Saved`] if a tensor is missing, unexpected, or has another shape.
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError>;
+}
+
+/// Trains a network. A step consists of [`GradientTrainer::accumulate`] and [`GradientTrainer::take_shard`] for each virtual shard, their
+/// sum along the fixed tree, and [`GradientTrainer::apply`]. [`super::step::train_step`] does all of it.
+pub trait GradientTrainer: Trainer {
+    /// A checksum of the parameters.
+    fn checksum(&self) -> u64;
+
+    /// Adds a micro-batch of one virtual shard: the gradient of the sum of its weighted losses, and the sum of weights.
+    ///
+    /// Random numbers (dropout) depend on (seed, `step`, `shard`).
+    ///
+    /// - `want_loss`: also computes the loss and the counts for metrics.
+    ///
+    /// # Errors
+    /// [`TrainError::Batch`] if shapes or labels do not fit. Nothing is added then.
+    fn accumulate(
+        &mut self,
+        step: u64,
+        shard: u32,
+        batch: Batch,
+        want_loss: bool,
+    ) -> Result<(), TrainError>;
+
+    /// Moves what was accumulated since the last call to `into`.
+    ///
+    /// # Errors
+    /// [`TrainError::Backend`] if the device cannot be read.
+    fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError>;
+
+    /// Divides the sum of a step by its weight, clips it by the global norm, and takes a step with the optimiser.
+    ///
+    /// - `reduced`: the sum over all virtual shards.
+    /// - `report`: whether loss and metrics are requested.
+    ///
+    /// # Errors
+    /// [`TrainError::NonFinite`], or [`TrainError::EmptyStep`] if the sum of weights is zero. The parameters are then unchanged.
+    fn apply(
+        &mut self,
+        step: u64,
+        reduced: &ShardGradient,
+        report: bool,
+    ) -> Result<StepReport, TrainError>;
+
+    /// The raw outputs of the model, shape `[targets, outputs]`.
+    ///
+    /// # Errors
+    /// The input has another shape, or the trainer does not support it.
+    fn outputs(&mut self, _input: BatchInput, _rows: usize) -> Result<Vec<f32>, TrainError> {
+        let text = "this trainer does not return raw outputs";
+        Err(TrainError::Backend(text.to_owned()))
+    }
+}
+
+/// Trains a model that reads all rows at once, on one worker. Each step is a round over all of them.
+pub trait RoundTrainer: Trainer {
+    /// Reads all training rows. Must be called before the first round, and after [`Trainer::load`].
+    ///
+    /// - `encodings`: how the columns were converted into the input.
+    /// - `batches`: must have the same rows in the same order in each attempt.
+    ///
+    /// # Errors
+    /// [`TrainError::Batch`] if shapes or labels do not fit.
+    fn read_rows(
+        &mut self,
+        encodings: &[Encoding],
+        batches: &mut dyn Iterator<Item = Batch>,
+    ) -> Result<(), TrainError>;
+
+    /// Trains a round. The report describes the model before it.
+    ///
+    /// # Errors
+    /// [`TrainError::EmptyStep`] without rows, [`TrainError::NonFinite`] if the model has diverged.
+    fn round(&mut self, step: u64) -> Result<StepReport, TrainError>;
 }
 
 /// The sums of a virtual shard, of a subtree or of a whole step.

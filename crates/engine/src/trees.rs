@@ -19,12 +19,12 @@ use crate::model_info::ModelInfo;
 use crate::module::hash;
 use crate::net::check_length;
 use crate::random::Random;
-use crate::trainer::{MetricName, Saved, SavedPart, ShardGradient, Snapshot, StepReport, Trainer};
+use crate::trainer::{MetricName, RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer};
 use forest::Forest;
 use rows::Rows;
 
 /// Trains trees, one round in each step.
-pub struct Booster {
+pub(crate) struct Booster {
     settings: TreesSpec,
     seed: u64,
     info: ModelInfo,
@@ -57,15 +57,10 @@ impl Booster {
             training: None,
         }
     }
+}
 
-    /// Reads all training rows. Must be called before the first round, and after [`Trainer::load`].
-    ///
-    /// - `encodings`: how the columns were converted into the input.
-    /// - `batches`: must have the same rows in the same order in each attempt.
-    ///
-    /// # Errors
-    /// [`TrainError::Batch`] if shapes or labels do not fit.
-    pub fn read_rows(
+impl RoundTrainer for Booster {
+    fn read_rows(
         &mut self,
         encodings: &[Encoding],
         batches: &mut dyn Iterator<Item = Batch>,
@@ -95,11 +90,7 @@ impl Booster {
         Ok(())
     }
 
-    /// Adds the trees of a round. The report describes the model before it.
-    ///
-    /// # Errors
-    /// [`TrainError::EmptyStep`] without rows, [`TrainError::NonFinite`] if the trees have diverged.
-    pub fn round(&mut self, step: u64) -> Result<StepReport, TrainError> {
+    fn round(&mut self, step: u64) -> Result<StepReport, TrainError> {
         let Some(Training { rows, scores, .. }) = &mut self.training else {
             return Err(TrainError::EmptyStep { step });
         };
@@ -295,13 +286,6 @@ fn softmax(logits: &mut [f32]) {
     logits.iter_mut().for_each(|x| *x /= sum);
 }
 
-fn no_gradients<T>() -> Result<T, TrainError> {
-    Err(TrainError::Unsupported {
-        model: "trees",
-        problem: "it is trained in rounds, not with gradients of parameters".to_owned(),
-    })
-}
-
 impl Trainer for Booster {
     fn info(&self) -> &ModelInfo {
         &self.info
@@ -310,22 +294,6 @@ impl Trainer for Booster {
     /// The thresholds and the leaves of the trees so far.
     fn parameters(&self) -> usize {
         self.forest.trees.iter().map(|tree| tree.nodes.len()).sum()
-    }
-
-    fn booster(&mut self) -> Option<&mut Booster> {
-        Some(self)
-    }
-
-    fn accumulate(&mut self, _: u64, _: u32, _: Batch, _: bool) -> Result<(), TrainError> {
-        no_gradients()
-    }
-
-    fn take_shard(&mut self, _: &mut ShardGradient) -> Result<(), TrainError> {
-        no_gradients()
-    }
-
-    fn apply(&mut self, _: u64, _: &ShardGradient, _: bool) -> Result<StepReport, TrainError> {
-        no_gradients()
     }
 
     fn predict(&mut self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {

@@ -5,7 +5,7 @@ mod support;
 
 use bonfire_collective::Tree;
 use bonfire_engine::step::train_step;
-use bonfire_engine::{Saved, SavedError, ShardGradient, StepReport, TrainError, Trainer};
+use bonfire_engine::{GradientTrainer, Saved, SavedError, ShardGradient, StepReport, TrainError};
 use bonfire_spec::spec::{ModelSpec, OptimizerKind};
 use safetensors::SafeTensors;
 use support::{Toy, every_model, lock_training, mlp, saved};
@@ -13,7 +13,7 @@ use support::{Toy, every_model, lock_training, mlp, saved};
 /// The result of twelve steps: weights and optimiser state, the reports, and the metrics of an evaluation.
 type Outcome = (Saved, Vec<StepReport>, Vec<(&'static str, u64)>);
 
-fn outcome(toy: &Toy, trainer: &mut dyn Trainer, reports: Vec<StepReport>) -> Outcome {
+fn outcome(toy: &Toy, trainer: &mut dyn GradientTrainer, reports: Vec<StepReport>) -> Outcome {
     let metrics = toy.evaluate(trainer);
     let bits = metrics
         .into_iter()

@@ -6,11 +6,11 @@ mod support;
 
 use bonfire_collective::Tree;
 use bonfire_engine::step::{add_shards, train_step};
-use bonfire_engine::{Trainer, values_read};
+use bonfire_engine::{GradientTrainer, values_read};
 use bonfire_spec::spec::{DeviceSpec, ModelSpec, OptimizerKind};
 use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
-fn on_gpu(toy: &Toy) -> Box<dyn Trainer> {
+fn on_gpu(toy: &Toy) -> Box<dyn GradientTrainer> {
     toy.build_on(DeviceSpec::Gpu(None))
 }
 

@@ -2,12 +2,12 @@
 
 mod support;
 
-use bonfire_engine::Trainer;
+use bonfire_engine::GradientTrainer;
 use bonfire_spec::spec::{OptimizerKind, Precision};
 use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
 /// Builds the trainer with another precision.
-fn build_with(precision: Precision, toy: &Toy) -> Box<dyn Trainer> {
+fn build_with(precision: Precision, toy: &Toy) -> Box<dyn GradientTrainer> {
     let mut toy = toy.clone();
     toy.spec.train.precision = precision;
     toy.build()

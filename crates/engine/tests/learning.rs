@@ -3,7 +3,7 @@
 
 mod support;
 
-use bonfire_engine::{ShardGradient, Trainer, operations_per_second};
+use bonfire_engine::{GradientTrainer, ShardGradient, operations_per_second};
 use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::scoring::Metric;
 use bonfire_spec::spec::{
@@ -16,7 +16,7 @@ use safetensors::tensor::TensorView;
 use support::{Toy, classes, every_model, lock_training, mlp, saved, toy};
 
 /// The gradient sum of a batch at step 3.
-fn gradient_sum(trainer: &mut dyn Trainer, batch: Batch) -> ShardGradient {
+fn gradient_sum(trainer: &mut dyn GradientTrainer, batch: Batch) -> ShardGradient {
     let mut part = ShardGradient::default();
     trainer.accumulate(3, 0, batch, true).unwrap();
     trainer.take_shard(&mut part).unwrap();

@@ -5,7 +5,7 @@ mod support;
 
 use bonfire_collective::Tree;
 use bonfire_engine::step::{each_shard, train_step};
-use bonfire_engine::{ShardGradient, StepReport, Trainer};
+use bonfire_engine::{GradientTrainer, ShardGradient, StepReport};
 use bonfire_spec::Batch;
 use bonfire_spec::spec::{Codec, LocalUpdates};
 use support::{Toy, every_model, lock_training, mlp, saved};
@@ -31,7 +31,7 @@ fn batches(toy: &Toy, round: u64, shard: u32) -> impl Iterator<Item = (u32, Batc
 }
 
 /// Trains one round.
-fn round(toy: &Toy, trainer: &mut dyn Trainer, round: u64) -> StepReport {
+fn round(toy: &Toy, trainer: &mut dyn GradientTrainer, round: u64) -> StepReport {
     let all = (0..SHARDS).flat_map(|shard| batches(toy, round, shard));
     train_step(trainer, round, all, SHARDS, true).unwrap()
 }

@@ -3,12 +3,12 @@
 
 mod support;
 
-use bonfire_engine::Trainer;
+use bonfire_engine::GradientTrainer;
 use bonfire_spec::spec::EngineSpec;
 use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
 /// Builds the trainer with another engine.
-fn build_with(engine: EngineSpec, toy: &Toy) -> Box<dyn Trainer> {
+fn build_with(engine: EngineSpec, toy: &Toy) -> Box<dyn GradientTrainer> {
     let mut toy = toy.clone();
     toy.spec.train.engine = engine;
     toy.build()

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use bonfire_engine::{
-    Batch, BatchInput, BatchTarget, InputShape, Predictor, RowSample, Saved, Trainer,
-    TrainerConfig, build, feature_ranges,
+    AnyTrainer, Batch, BatchInput, BatchTarget, InputShape, Predictor, RoundTrainer, RowSample,
+    Saved, TrainerConfig, build, feature_ranges,
 };
 use bonfire_spec::dataset::{Encoding, OutputShape};
 use bonfire_spec::spec::{DeviceSpec, Spec, check};
@@ -78,8 +78,8 @@ fn train(
     count: usize,
     from: Option<&Saved>,
     rounds: std::ops::Range<u64>,
-) -> Box<dyn Trainer> {
-    let mut trainer = build(&TrainerConfig {
+) -> Box<dyn RoundTrainer> {
+    let trainer = build(&TrainerConfig {
         spec,
         input: &INPUT,
         output: &output(classes),
@@ -89,17 +89,16 @@ fn train(
         pretrained: &[],
     })
     .unwrap();
+    let AnyTrainer::Rounds(mut trainer) = trainer else {
+        panic!("trees are trained in rounds");
+    };
     if let Some(saved) = from {
         trainer.load(saved).unwrap();
     }
     let mut batches = std::iter::once(rows(1, count, classes));
-    trainer
-        .booster()
-        .unwrap()
-        .read_rows(&encodings(), &mut batches)
-        .unwrap();
+    trainer.read_rows(&encodings(), &mut batches).unwrap();
     for round in rounds {
-        trainer.booster().unwrap().round(round).unwrap();
+        trainer.round(round).unwrap();
         // Later evaluations build on this one.
         trainer.evaluate(&mut once(rows(2, 500, classes))).unwrap();
     }

@@ -15,8 +15,8 @@ use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::{Codec, DeviceSpec, Spec};
 use bonfire_engine::step::{add_shards, each_shard, train_step};
 use bonfire_engine::{
-    MetricName, Saved, ShardGradient, Snapshot, StepReport, TrainError, Trainer, TrainerConfig,
-    build,
+    AnyTrainer, GradientTrainer, MetricName, Saved, ShardGradient, Snapshot, StepReport,
+    TrainError, TrainerConfig, build,
 };
 
 use super::batches;
@@ -40,7 +40,7 @@ pub(super) struct Models {
 
 struct Model {
     data: ModelData,
-    trainer: Box<dyn Trainer>,
+    trainer: AnyTrainer,
     /// The first step of this model in an epoch of the trial.
     first_step: u64,
     loader: Option<Loader>,
@@ -150,12 +150,12 @@ impl Models {
         self.own_shards = training_group.map_or(0..shards, |group| group.own_shards(shards));
         let shards = self.own_shards.clone();
         for model in &mut self.models {
-            if let Some(booster) = model.trainer.booster() {
+            if let AnyTrainer::Rounds(trainer) = &mut model.trainer {
                 let (data, mut downloaded) = (&model.data, Ok(()));
                 let batches = data.read(trial, EvalSplit::Train, 0..data.rows(EvalSplit::Train))?;
                 let mut batches =
                     batches.map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
-                let read = booster.read_rows(&data.manifest.encodings, &mut batches);
+                let read = trainer.read_rows(&data.manifest.encodings, &mut batches);
                 drop(batches);
                 downloaded?;
                 read.map_err(from_train_error)?;
@@ -210,13 +210,16 @@ impl Models {
     ) -> Result<StepReport, AttemptEnd> {
         let shards = self.virtual_shards;
         let (model, own_step) = self.model_of(step);
-        if let Some(booster) = model.trainer.booster() {
-            return booster.round(own_step).map_err(from_train_error);
-        }
+        let trainer = match &mut model.trainer {
+            AnyTrainer::Rounds(trainer) => {
+                return trainer.round(own_step).map_err(from_train_error);
+            }
+            AnyTrainer::Gradients(trainer) => trainer.as_mut(),
+        };
         let count = shards as usize * model.data.batches_in_step(own_step);
         let mut downloaded = Ok(());
         let batches = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
-        let step_report = train_step(model.trainer.as_mut(), own_step, batches, shards, report);
+        let step_report = train_step(trainer, own_step, batches, shards, report);
         downloaded?;
         step_report.map_err(from_train_error)
     }
@@ -239,7 +242,7 @@ impl Models {
         let count = own_shards * model.data.batches_in_step(own_step);
         let mut downloaded = Ok(());
         let batches = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
-        let trainer = model.trainer.as_mut();
+        let trainer = in_group(&mut model.trainer).map_err(from_train_error)?;
         let sum = if is_quantised {
             let mut gradients = Vec::new();
             let added = each_shard(trainer, own_step, batches, report, |shard, gradient| {
@@ -279,7 +282,7 @@ impl Models {
         report: bool,
     ) -> Result<StepReport, TrainError> {
         let (model, own_step) = self.model_of(step);
-        model.trainer.apply(own_step, sum, report)
+        in_group(&mut model.trainer)?.apply(own_step, sum, report)
     }
 
     /// Number of trainable parameters of the model of step `step`, and of all values in its gradient sums, including batch statistics.
@@ -444,5 +447,17 @@ impl Model {
             + (step % steps)
                 .saturating_sub(self.first_step)
                 .min(own_steps)
+    }
+}
+
+/// The trainer of a trial on several workers, which exchange gradients.
+fn in_group(trainer: &mut AnyTrainer) -> Result<&mut dyn GradientTrainer, TrainError> {
+    match trainer {
+        AnyTrainer::Gradients(trainer) => Ok(trainer.as_mut()),
+        // The check of the spec has refused this.
+        AnyTrainer::Rounds(_) => Err(TrainError::Unsupported {
+            model: "trees",
+            problem: "it is trained in rounds, not with gradients of parameters".to_owned(),
+        }),
     }
 }

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bonfire_engine::{Saved, StepReport, Trainer, TrainerConfig, build, step::train_step};
+use bonfire_engine::{
+    GradientTrainer, Saved, StepReport, TrainerConfig, build_network, step::train_step,
+};
 use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::spec::*;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
@@ -25,13 +27,13 @@ pub struct Toy {
 }
 
 impl Toy {
-    pub fn build(&self) -> Box<dyn Trainer> {
-        build(&self.config()).unwrap()
+    pub fn build(&self) -> Box<dyn GradientTrainer> {
+        build_network(&self.config()).unwrap()
     }
 
-    pub fn build_on(&self, device: DeviceSpec) -> Box<dyn Trainer> {
+    pub fn build_on(&self, device: DeviceSpec) -> Box<dyn GradientTrainer> {
         let config = self.config();
-        build(&TrainerConfig { device, ..config }).unwrap()
+        build_network(&TrainerConfig { device, ..config }).unwrap()
     }
 
     pub fn config(&self) -> TrainerConfig<'_> {
@@ -95,7 +97,7 @@ impl Toy {
     /// Trains these steps, with loss and metrics in each report.
     pub fn train(
         &self,
-        trainer: &mut dyn Trainer,
+        trainer: &mut dyn GradientTrainer,
         steps: std::ops::Range<u64>,
         shards: u32,
     ) -> Vec<StepReport> {
@@ -107,7 +109,7 @@ impl Toy {
         steps.map(step).collect()
     }
 
-    pub fn evaluate(&self, trainer: &mut dyn Trainer) -> BTreeMap<&'static str, f64> {
+    pub fn evaluate(&self, trainer: &mut dyn GradientTrainer) -> BTreeMap<&'static str, f64> {
         let mut batches = (1_000..1_004).map(|step| self.batch(step, 0, 1));
         let mut next = |batch: &mut Batch| batches.next().map(|b| *batch = b).is_some();
         trainer.evaluate(&mut next).unwrap().into_iter().collect()
@@ -214,7 +216,7 @@ pub fn spec(model: ModelSpec, task: Task) -> Spec {
     spec
 }
 
-pub fn saved(trainer: &mut dyn Trainer) -> Saved {
+pub fn saved(trainer: &mut dyn GradientTrainer) -> Saved {
     trainer.save().unwrap()
 }
 
@@ -233,7 +235,12 @@ pub fn without_dropout(mut toy: Toy) -> Toy {
 ///
 /// - `tolerance`: relative, for losses. That of the others is ten times as large.
 #[track_caller]
-pub fn check_similar(toy: &Toy, shards: u32, trainers: [&mut dyn Trainer; 2], tolerance: f64) {
+pub fn check_similar(
+    toy: &Toy,
+    shards: u32,
+    trainers: [&mut dyn GradientTrainer; 2],
+    tolerance: f64,
+) {
     let [first, second] = trainers;
     let expected = toy.train(first, 0..3, shards);
     let found = toy.train(second, 0..3, shards);

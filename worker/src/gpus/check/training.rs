@@ -9,7 +9,8 @@ use bonfire_domain::dataset::{InputShape, OutputShape};
 use bonfire_domain::spec::{self, DeviceSpec};
 use bonfire_engine::step::train_step;
 use bonfire_engine::{
-    Batch, BatchInput, BatchTarget, Saved, TrainError, Trainer, TrainerConfig, build,
+    Batch, BatchInput, BatchTarget, GradientTrainer, Saved, TrainError, TrainerConfig,
+    build_network,
 };
 use serde::{Deserialize, Serialize};
 
@@ -134,7 +135,7 @@ impl Training {
     }
 
     /// The clipping acts in every step, so that the norm of the gradient affects the weights.
-    fn build(&self) -> Result<Box<dyn Trainer>, TrainError> {
+    fn build(&self) -> Result<Box<dyn GradientTrainer>, TrainError> {
         let (data, sizes, input, _) = self.model.describe();
         let kind = self.model.name();
         let dropout = if matches!(self.part, Part::Compared) {
@@ -151,7 +152,7 @@ impl Training {
             names: (0..CLASSES).map(|class| class.to_string()).collect(),
             counts: vec![1; CLASSES],
         };
-        build(&TrainerConfig {
+        build_network(&TrainerConfig {
             spec: &spec,
             input: &input,
             output: &output,
@@ -165,7 +166,7 @@ impl Training {
     /// Reads the results of each `log_every`th step.
     fn train(
         &self,
-        trainer: &mut dyn Trainer,
+        trainer: &mut dyn GradientTrainer,
         steps: Range<u64>,
         log_every: u64,
     ) -> Result<Vec<[f64; 2]>, TrainError> {
@@ -179,7 +180,7 @@ impl Training {
     }
 
     /// Samples per second. The first round is not counted, because it compiles kernels.
-    fn measure(&self, trainer: &mut dyn Trainer) -> Result<f64, TrainError> {
+    fn measure(&self, trainer: &mut dyn GradientTrainer) -> Result<f64, TrainError> {
         self.train(trainer, 0..2, 2)?;
         let (began, mut samples) = (Instant::now(), 0);
         while began.elapsed() < MEASURING_TIME {
