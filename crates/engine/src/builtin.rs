@@ -2,22 +2,17 @@
 
 use bonfire_spec::classes::Positive;
 use bonfire_spec::dataset::{InputShape, OutputShape};
-#[cfg(feature = "gpu")]
-use bonfire_spec::spec::DeviceSpec;
 use bonfire_spec::spec::{Activation, EngineSpec, ModelSpec, Norm};
-#[cfg(feature = "torch")]
-use bonfire_spec::spec::{Precision, Spec};
 use bonfire_spec::validate::layer_problem;
 use burn::tensor::Device;
 
-use crate::burn_trainer::BurnTrainer;
 use crate::device;
 use crate::error::TrainError;
-use crate::local::LocalTrainer;
-use crate::loss_function::LossFunction;
-use crate::model::{CnnConfig, MlpConfig, TransformerConfig, TransformerRole};
-use crate::net::{Net, width};
-use crate::trainer::{AnyTrainer, GradientTrainer, TrainerConfig};
+use crate::metrics::loss_function::LossFunction;
+use crate::networks::model::{CnnConfig, MlpConfig, TransformerConfig, TransformerRole};
+use crate::numbers::shapes::width;
+use crate::train::choose::build_trainer;
+use crate::train::trainer::{AnyTrainer, GradientTrainer, TrainerConfig};
 use crate::trees::Booster;
 
 /// Builds the spec's model, with parameters drawn from `spec.train.seed`, and its optimiser.
@@ -148,45 +143,6 @@ fn prepare(config: &TrainerConfig<'_>) -> Result<(Device, LossFunction), TrainEr
 fn refusal(config: &TrainerConfig<'_>) -> impl Fn(String) -> TrainError + Copy + use<> {
     let model = config.spec.model.kind();
     move |problem| TrainError::Unsupported { model, problem }
-}
-
-/// Whether LibTorch computes the gradients. Only if the spec asks for it, because burn is faster (docs/performance.md).
-#[cfg(feature = "torch")]
-fn uses_torch(spec: &Spec) -> bool {
-    // `torch/net.rs` does not have custom models.
-    spec.train.engine == EngineSpec::Torch
-        && !matches!(spec.model, ModelSpec::Custom { .. })
-        && spec.train.precision == Precision::F32
-        && spec.train.strategy.is_none()
-}
-
-/// Builds the model with `init`, and the trainer that fits the device and the spec.
-pub(crate) fn build_trainer<N: Net + 'static>(
-    config: &TrainerConfig<'_>,
-    loss_function: LossFunction,
-    device: Device,
-    init: impl FnOnce(&Device) -> N,
-) -> Result<Box<dyn GradientTrainer>, TrainError> {
-    #[cfg(feature = "gpu")]
-    if matches!(config.device, DeviceSpec::Gpu(_) | DeviceSpec::Cuda(_)) {
-        if config.spec.train.strategy.is_some() {
-            return Err(TrainError::Unsupported {
-                model: config.spec.model.kind(),
-                problem: "local updates run on CPUs".to_owned(),
-            });
-        }
-        let trainer = crate::on_device::DeviceTrainer::new(config, loss_function, device, init)?;
-        return Ok(Box::new(trainer));
-    }
-    let trainer = BurnTrainer::new(config, loss_function, device, init)?;
-    #[cfg(feature = "torch")]
-    if uses_torch(config.spec) {
-        return Ok(Box::new(crate::torch::TorchTrainer::new(trainer, config)));
-    }
-    Ok(match config.spec.train.strategy {
-        Some(updates) => Box::new(LocalTrainer::new(trainer, updates, config.steps_per_epoch)?),
-        None => Box::new(trainer),
-    })
 }
 
 /// Number of features in a row.

@@ -10,11 +10,12 @@ use bonfire_spec::spec::ModelSpec;
 use burn::module::Module;
 use burn::tensor::{Device, Tensor};
 
-use crate::builtin::build_trainer;
 use crate::error::TrainError;
-use crate::loss_function::{LossFunction, Target};
-use crate::net::{Net, NetInput, OwnMetric, Pass};
-use crate::trainer::{GradientTrainer, TrainerConfig};
+use crate::metrics::OwnMetric;
+use crate::metrics::loss_function::{LossFunction, Target};
+use crate::networks::net::{Net, NetInput, Pass};
+use crate::train::choose::build_trainer;
+use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
 /// A model of your own. Call [`register`] to make it available to specs with `model: { kind: custom, name: NAME }`.
 ///
@@ -56,7 +57,7 @@ pub struct About<'a> {
 impl About<'_> {
     /// Number of values in an input row.
     pub fn inputs(&self) -> usize {
-        crate::net::width(self.input)
+        crate::numbers::shapes::width(self.input)
     }
 
     /// The value of `model.options.NAME`, or the default if it is not set.

@@ -2,7 +2,11 @@
 
 #[cfg(feature = "cuda")]
 mod cuda;
+pub(crate) mod half;
 mod memory;
+pub(crate) mod numerics;
+pub(crate) mod ordered;
+pub(crate) mod read;
 #[cfg(feature = "gpu")]
 mod vulkan;
 
@@ -13,9 +17,11 @@ use burn::tensor::{Device, StreamId, Tensor};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{DeviceError, TrainError};
-use crate::{half, module};
 
-pub(crate) use memory::lack_of_memory;
+/// Whether this build can train built-in models on GPUs.
+pub const HAS_GPU: bool = cfg!(feature = "gpu");
+/// Whether this build can train built-in models with LibTorch.
+pub const HAS_TORCH: bool = cfg!(feature = "torch");
 
 /// What NVIDIA's driver says about a GPU.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,7 +79,7 @@ pub fn vulkan_gpus() -> Vec<VulkanGpu> {
 pub fn test_device(spec: &DeviceSpec) -> Result<bool, TrainError> {
     let device = open(spec)?.inner();
     let zeros = Tensor::<2>::zeros([32, 32], &device);
-    module::read(zeros.clone().matmul(zeros).exp())?;
+    read::read(zeros.clone().matmul(zeros).exp())?;
     let bf16 = Precision::Bf16;
     Ok(check_precision(spec, bf16).is_ok() && half::format(bf16, &device).is_ok())
 }
@@ -116,7 +122,7 @@ pub(crate) fn check_precision(device: &DeviceSpec, precision: Precision) -> Resu
 }
 
 pub(crate) fn is_cpu(device: &Device) -> bool {
-    !crate::HAS_GPU || device.clone().inner() == Device::flex()
+    !HAS_GPU || device.clone().inner() == Device::flex()
 }
 
 /// Calls `copy`, which copies a batch to the device. A GPU gets the batch on a stream of its own, so that the copy does not wait until the

@@ -69,13 +69,3 @@ pub enum DeviceError {
     #[error("{sizes}")]
     OutOfMemory { sizes: String },
 }
-
-impl TrainError {
-    /// The error for a message or a panic of the tensor library, which reports a full GPU only as text.
-    pub fn from_backend(text: &str) -> TrainError {
-        match crate::device::lack_of_memory(text) {
-            Some(error) => error.into(),
-            None => TrainError::Backend(text.to_owned()),
-        }
-    }
-}

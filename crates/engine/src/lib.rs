@@ -9,70 +9,43 @@
 //!
 //! burn has one random generator per process, so a process must train only one trial at a time.
 
-mod blocks;
 mod builtin;
-mod burn_trainer;
-mod codec;
 mod custom;
-mod dense;
 mod device;
-mod device_sums;
 mod error;
-mod evaluate;
 pub mod export;
-mod flat;
-mod half;
-mod importance;
-mod int8;
 pub mod kernels;
-mod local;
-mod loss_function;
-mod model;
-mod model_info;
-mod model_step;
-mod module;
-mod net;
-mod numerics;
-#[cfg(feature = "gpu")]
-mod on_device;
-mod optimizer;
-mod ordered;
-mod predictor;
+mod metrics;
+mod networks;
+mod numbers;
+mod optimise;
+mod predict;
 pub mod pretrained;
-mod random;
-mod ranking;
-mod schedule;
 mod speed;
-pub mod step;
-mod tally;
-#[cfg(feature = "torch")]
-mod torch;
-mod trainer;
+mod train;
 mod trees;
-
-/// Whether this build can train built-in models on GPUs.
-pub const HAS_GPU: bool = cfg!(feature = "gpu");
-/// Whether this build can train built-in models with LibTorch.
-pub const HAS_TORCH: bool = cfg!(feature = "torch");
 
 pub use bonfire_spec::dataset::InputShape;
 pub use bonfire_spec::{Batch, BatchInput, BatchTarget};
 pub use builtin::{build, build_network};
 pub use burn;
 pub use custom::{About, Model, register, registered};
-pub use device::{CudaGpu, VulkanGpu, cuda_gpu, test_device, vulkan_gpus};
-pub use device_sums::DeviceSums;
+pub use device::numerics::{numerics_class, threads};
+pub use device::read::values_read;
+pub use device::{CudaGpu, HAS_GPU, HAS_TORCH, VulkanGpu, cuda_gpu, test_device, vulkan_gpus};
 pub use error::{DeviceError, SavedError, TrainError};
-pub use importance::{Importance, RowSample, feature_ranges};
-pub use loss_function::Target;
-pub use module::values_read;
-pub use net::{NetInput, OwnMetric};
-pub use numerics::{numerics_class, threads};
-pub use predictor::{FastPredictor, Predictor};
-pub use ranking::Ranking;
-pub use schedule::learning_rate;
+pub use metrics::loss_function::Target;
+pub use metrics::ranking::Ranking;
+pub use metrics::{MetricName, OwnMetric};
+pub use networks::net::NetInput;
+pub use numbers::shapes::feature_ranges;
+pub use optimise::schedule::learning_rate;
+pub use predict::importance::{Importance, RowSample};
+pub use predict::predictor::{FastPredictor, Predictor};
 pub use speed::operations_per_second;
-pub use trainer::{
-    AnyTrainer, GradientTrainer, MetricName, RoundTrainer, Saved, SavedPart, ShardGradient, Sink,
-    Snapshot, StepReport, Trainer, TrainerConfig,
+pub use train::device_sums::DeviceSums;
+pub use train::step;
+pub use train::trainer::{
+    AnyTrainer, GradientTrainer, RoundTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot,
+    StepReport, Trainer, TrainerConfig,
 };

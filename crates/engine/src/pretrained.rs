@@ -19,16 +19,15 @@ use self::published::PublishedFile;
 pub(crate) use self::published::head_of;
 pub use self::published::{export, tokenizer_of};
 use self::resnet::Resnet;
-use crate::builtin::build_trainer;
+use crate::device::read::read_floats;
 use crate::error::{SavedError, TrainError};
 use crate::kernels::{dropout, linear};
-use crate::loss_function::LossFunction;
-use crate::module::{read_floats, replace_floats};
-use crate::net::{Net, NetInput, Pass, check_length, width};
-use crate::trainer::{GradientTrainer, TrainerConfig};
-
-/// The paths of the body's tensors begin with this.
-pub(crate) const BODY: &str = "body.";
+use crate::metrics::loss_function::LossFunction;
+use crate::networks::module::replace_floats;
+use crate::networks::net::{BODY, Net, NetInput, Pass};
+use crate::numbers::shapes::{check_length, width};
+use crate::train::choose::build_trainer;
+use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
 /// A family of published networks. Its outputs are the features of each row.
 trait Body: Net + ModuleDisplay + Sync {

@@ -9,8 +9,8 @@ use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::builtin::build_network;
 use crate::error::TrainError;
-use crate::step::train_step;
-use crate::trainer::TrainerConfig;
+use crate::train::step::train_step;
+use crate::train::trainer::TrainerConfig;
 
 /// The fastest of these steps counts, because the first ones fill caches.
 const STEPS: u64 = 4;
@@ -39,7 +39,7 @@ pub fn operations_per_second(spec: &Spec) -> Result<f64, TrainError> {
     // The weights stay the same, because a high learning rate could make them infinite.
     spec.optimizer.lr = 0.0;
     // The workers may have LibTorch although this program does not.
-    if !crate::HAS_TORCH {
+    if !crate::device::HAS_TORCH {
         spec.train.engine = EngineSpec::Auto;
     }
     let pool = rayon::ThreadPoolBuilder::new().num_threads(1).build();

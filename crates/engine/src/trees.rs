@@ -14,12 +14,12 @@ use bonfire_spec::spec::TreesSpec;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
 use crate::error::TrainError;
-use crate::loss_function::LossFunction;
-use crate::model_info::ModelInfo;
-use crate::module::hash;
-use crate::net::check_length;
-use crate::random::Random;
-use crate::trainer::{MetricName, RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer};
+use crate::metrics::MetricName;
+use crate::metrics::loss_function::LossFunction;
+use crate::metrics::model_info::ModelInfo;
+use crate::numbers::random::{Random, hash};
+use crate::numbers::shapes::check_length;
+use crate::train::trainer::{RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer};
 use forest::Forest;
 use rows::Rows;
 
@@ -113,7 +113,7 @@ impl RoundTrainer for Booster {
         let mut squares = 0.0;
         for output in learned_outputs(loss_function) {
             let (first, second) = derivatives(loss_function, &predicted, output, &rows.target);
-            squares += crate::flat::sum_of_squares(&first);
+            squares += crate::numbers::flat::sum_of_squares(&first);
             let mut random = Random(seed(output as u64));
             let (features, _) = random.draw(rows.features(), self.settings.column_share);
             let sample = rows::Sample {

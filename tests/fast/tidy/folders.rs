@@ -14,6 +14,7 @@ use super::{assert_clean, assert_one};
 const ORDERS: &[(&str, &str)] = &[
     ("cli/src/", "args output connect dataset+fleet sweep trial+mlflow model serve deployment apply lib main"),
     ("coordinator/src/", "config observe+access replication app tracking blobs duties api server peers lib tests"),
+    ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
 ];
 
 /// What `crate::*` and `use crate as other` are called, which would hide later modules.

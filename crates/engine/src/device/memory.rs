@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use crate::error::DeviceError;
+use crate::error::{DeviceError, TrainError};
 
 /// Free and total bytes of this process's GPU when it was opened. Only CUDA reports them.
 static AT_START: OnceLock<(u64, u64)> = OnceLock::new();
@@ -12,8 +12,18 @@ pub(super) fn remember(free: u64, total: u64) {
     AT_START.get_or_init(|| (free, total));
 }
 
+impl TrainError {
+    /// The error for a message or a panic of the tensor library, which reports a full GPU only as text.
+    pub fn from_backend(text: &str) -> TrainError {
+        match lack_of_memory(text) {
+            Some(error) => error.into(),
+            None => TrainError::Backend(text.to_owned()),
+        }
+    }
+}
+
 /// The error for a message of the tensor library, if it says that the GPU is full.
-pub(crate) fn lack_of_memory(text: &str) -> Option<DeviceError> {
+fn lack_of_memory(text: &str) -> Option<DeviceError> {
     let sizes = describe(text, AT_START.get().copied())?;
     Some(DeviceError::OutOfMemory { sizes })
 }

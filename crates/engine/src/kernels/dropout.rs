@@ -49,7 +49,7 @@ impl DropoutMask {
             return None;
         }
         let random = Tensor::<1>::random([4], Distribution::Default, &Device::flex());
-        let key = crate::module::hash(random.into_data().as_bytes());
+        let key = crate::numbers::random::hash(random.into_data().as_bytes());
         Some(DropoutMask {
             key: [key as u32, (key >> 32) as u32],
             threshold: (layer.prob * 2_f64.powi(32)) as u32,

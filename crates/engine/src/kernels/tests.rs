@@ -19,7 +19,7 @@ fn device() -> Device {
 /// Numbers between -1 and 1 without a pattern. They do not come from burn's generator, which other tests may use at the same time.
 fn numbers<const D: usize>(shape: [usize; D], seed: usize) -> Tensor<D> {
     let number = |at: usize| {
-        let hash = crate::module::hash(&[at, seed].map(usize::to_le_bytes).concat());
+        let hash = crate::numbers::random::hash(&[at, seed].map(usize::to_le_bytes).concat());
         (hash >> 40) as f32 / 8_388_608.0 - 1.0
     };
     let values: Vec<f32> = (0..shape.iter().product()).map(number).collect();

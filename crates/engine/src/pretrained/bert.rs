@@ -15,7 +15,8 @@ use super::Body;
 use crate::device::is_cpu;
 use crate::error::TrainError;
 use crate::kernels::{Mask, dropout, gelu, layer_norm, linear, self_attention};
-use crate::net::{Net, NetInput, Pass, check_length, width};
+use crate::networks::net::{Net, NetInput, Pass};
+use crate::numbers::shapes::{check_length, width};
 
 /// On a GPU, texts are padded to a multiple of this length, because each new length may need other kernels.
 const GPU_LENGTH_STEP: usize = 32;

@@ -16,7 +16,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 use super::Body;
 use crate::error::TrainError;
 use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum};
-use crate::net::{Net, NetInput, Pass};
+use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
 /// Added to variances.

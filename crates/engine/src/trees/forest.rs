@@ -6,8 +6,8 @@ use std::sync::Arc;
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 
-use crate::codec::{Reader, WEIGHTS, floats};
 use crate::error::SavedError;
+use crate::train::codec::{Reader, WEIGHTS, floats};
 
 /// Rows that go through one tree before the next tree is read.
 const CHUNK_ROWS: usize = 64;

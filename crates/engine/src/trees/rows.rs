@@ -15,8 +15,8 @@ use forust_ml::splitter::MissingImputerSplitter;
 
 use super::forest::{Code, Node, Tree};
 use crate::error::TrainError;
-use crate::importance::feature_ranges;
-use crate::loss_function::LossFunction;
+use crate::metrics::loss_function::LossFunction;
+use crate::numbers::shapes::feature_ranges;
 
 /// A column with more categories becomes a [`Code`] for each output, unless that would give more features.
 const ONE_HOT_MAX: usize = 16;

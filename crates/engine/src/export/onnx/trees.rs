@@ -4,7 +4,7 @@ use bonfire_spec::dataset::{InputShape, OutputShape};
 
 use super::format::Attribute;
 use super::graph::{Builder, ML, Name};
-use crate::net::width;
+use crate::numbers::shapes::width;
 use crate::trees::forest::{Forest, Node};
 
 /// Adds the trees. Returns their logits or their standardised value.

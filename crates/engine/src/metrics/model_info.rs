@@ -1,0 +1,95 @@
+//! What is known about a model without its tensors: their layout, its loss function, and how its metrics are counted.
+
+use bonfire_spec::BatchTarget;
+use bonfire_spec::scoring::Metric;
+
+use crate::metrics::loss_function::LossFunction;
+use crate::metrics::ranking::Ranking;
+use crate::metrics::{MetricName, OwnMetric};
+use crate::numbers::flat::Layout;
+
+/// What the metrics and the flat vectors of a model need: its layout and its loss function.
+pub struct ModelInfo {
+    pub(crate) layout: Layout,
+    /// See `Trainer::statistics`.
+    pub(crate) statistics: usize,
+    pub(crate) loss_function: LossFunction,
+    pub(crate) custom_metrics: &'static [OwnMetric],
+}
+
+impl ModelInfo {
+    /// For a model that has no tensors.
+    pub(crate) fn without_tensors(loss_function: LossFunction) -> ModelInfo {
+        ModelInfo {
+            layout: Layout::default(),
+            statistics: 0,
+            loss_function,
+            custom_metrics: &[],
+        }
+    }
+
+    /// A tally without observations: that of the task, followed by the sums of the model's custom metrics and their number of rows.
+    pub(crate) fn empty_tally(&self) -> Vec<f64> {
+        let mut tally = self.loss_function.empty_tally();
+        if !self.custom_metrics.is_empty() {
+            tally.resize(tally.len() + self.custom_metrics.len() + 1, 0.0);
+        }
+        tally
+    }
+
+    /// Like [`LossFunction::count`], with the model's custom metrics.
+    pub(crate) fn count(
+        &self,
+        tally: &mut [f64],
+        ranking: Option<&mut Ranking>,
+        predictions: &[f32],
+        batch_target: &BatchTarget,
+    ) {
+        let (task, custom) = tally.split_at_mut(self.loss_function.empty_tally().len());
+        self.loss_function
+            .count(task, ranking, predictions, batch_target);
+        let Some((rows, sums)) = custom.split_last_mut() else {
+            return;
+        };
+        let mut add_row = |output: &[f32], target: f32| {
+            *rows += 1.0;
+            for (sum, (_, metric)) in sums.iter_mut().zip(self.custom_metrics) {
+                *sum += metric(output, target);
+            }
+        };
+        match batch_target {
+            BatchTarget::Values(values) => {
+                let pairs = predictions.chunks(1).zip(values);
+                pairs.for_each(|(output, target)| add_row(output, *target));
+            }
+            BatchTarget::Classes(labels) => {
+                // The log probabilities of the labels come first.
+                let outputs = predictions.get(labels.len()..).unwrap_or_default();
+                let pairs = outputs.chunks(self.loss_function.outputs()).zip(labels);
+                pairs.for_each(|(output, label)| add_row(output, *label as f32));
+            }
+            BatchTarget::Tokens(_) => {}
+        }
+    }
+
+    pub(crate) fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
+        let length = self.loss_function.empty_tally().len();
+        let (task, custom) = tally.split_at(length.min(tally.len()));
+        let mut metrics = self.loss_function.metrics(task);
+        if let Some((rows, sums)) = custom.split_last().filter(|(rows, _)| **rows > 0.0) {
+            // A custom metric replaces a built-in one of the same name.
+            let is_custom = |name| self.custom_metrics.iter().any(|(own, _)| *own == name);
+            metrics.retain(|(name, _)| *name == Metric::Loss.name() || !is_custom(*name));
+            let custom = self.custom_metrics.iter().zip(sums);
+            metrics.extend(custom.map(|((name, _), sum)| (*name, sum / rows)));
+        }
+        metrics
+    }
+
+    /// See `Trainer::metrics_of`.
+    pub(crate) fn metrics_of(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
+        let mut metrics = self.metrics(tally);
+        metrics.retain(|(name, _)| *name != Metric::Loss.name());
+        metrics
+    }
+}

@@ -1,0 +1,321 @@
+//! The counts from which metrics are computed. A tally is a flat f64 vector, so that it can be summed over batches and virtual shards.
+
+use bonfire_spec::BatchTarget;
+use bonfire_spec::classes::ClassCounts;
+use bonfire_spec::scoring::{Counts, Errors, Metric};
+use burn::tensor::Tensor;
+
+use crate::device::read::read_floats;
+use crate::error::TrainError;
+use crate::kernels::log_softmax;
+use crate::metrics::MetricName;
+use crate::metrics::loss_function::{LossFunction, Target};
+use crate::metrics::ranking::Ranking;
+
+/// Position of the first class in the tally of a classification. There are three counts per class.
+const CLASSES_START: usize = 2;
+
+impl LossFunction {
+    /// A tally without observations.
+    pub fn empty_tally(&self) -> Vec<f64> {
+        match self {
+            // Loss and number of rows, then true positives, predictions and labels of each class.
+            LossFunction::Classes { classes, .. } => vec![0.0; CLASSES_START + 3 * classes],
+            // Squared error, absolute error, number of rows, sum and sum of squares of the target, all standardised.
+            LossFunction::Value { .. } => vec![0.0; 5],
+            // Loss and number of positions.
+            LossFunction::NextByte { .. } => vec![0.0; 2],
+        }
+    }
+
+    /// An empty collection of the scores of a classification; `None` for other tasks.
+    pub fn ranking(&self) -> Option<Ranking> {
+        match self {
+            LossFunction::Classes {
+                classes, positive, ..
+            } => Some(Ranking::new(*classes, *positive)),
+            _ => None,
+        }
+    }
+
+    /// Number of values per row in the result of [`LossFunction::read_predictions`].
+    pub fn predictions_per_row(&self) -> usize {
+        match self {
+            LossFunction::Classes { classes, .. } => 1 + classes,
+            LossFunction::Value { .. } => 1,
+            LossFunction::NextByte { context } => *context,
+        }
+    }
+
+    /// Reads what the metrics need from the outputs of a batch: the log probability of each label, then the outputs. A language model has
+    /// only the log probabilities, and a regression only the outputs. The device must not use autodiff.
+    ///
+    /// # Errors
+    /// [`TrainError::Backend`] if the device cannot be read.
+    pub fn read_predictions(
+        &self,
+        output: Tensor<2>,
+        target: Target,
+    ) -> Result<Vec<f32>, TrainError> {
+        let mut predictions = match target {
+            Target::Ids(ids) => read_floats(log_softmax(output.clone()).gather(1, ids))?,
+            Target::Values(_) => Vec::new(),
+        };
+        if !matches!(self, LossFunction::NextByte { .. }) {
+            predictions.append(&mut read_floats(output)?);
+        }
+        Ok(predictions)
+    }
+
+    /// Adds the predictions for a batch to `tally`, and their scores to `ranking`.
+    pub fn count(
+        &self,
+        tally: &mut [f64],
+        ranking: Option<&mut Ranking>,
+        predictions: &[f32],
+        batch_target: &BatchTarget,
+    ) {
+        match (self, batch_target) {
+            (LossFunction::Classes { classes, .. }, BatchTarget::Classes(labels)) => {
+                let (log_p, logits) = predictions.split_at(labels.len().min(predictions.len()));
+                count_classes(tally, *classes, log_p, logits, labels);
+                if let Some(ranking) = ranking {
+                    ranking.add(logits, labels);
+                }
+            }
+            (LossFunction::Value { .. }, BatchTarget::Values(values)) => {
+                count_values(tally, predictions, values);
+            }
+            _ => {
+                if let [loss, count, ..] = tally {
+                    *loss -= predictions
+                        .iter()
+                        .map(|log_p| f64::from(*log_p))
+                        .sum::<f64>();
+                    *count += predictions.len() as f64;
+                }
+            }
+        }
+    }
+
+    /// The metrics of a tally, beginning with the loss without label smoothing and class weights. Empty if there are no observations.
+    pub fn metrics(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
+        let with_loss = |loss: f64, counts: Counts<'_>| {
+            [vec![(Metric::Loss.name(), loss)], counts.metrics()].concat()
+        };
+        match (self, tally) {
+            (LossFunction::Classes { positive, .. }, [loss, rows, counts @ ..]) if *rows > 0.0 => {
+                let class = |&[correct, predicted, rows]: &[f64; 3]| ClassCounts {
+                    correct: correct as u64,
+                    predicted: predicted as u64,
+                    rows: rows as u64,
+                };
+                let classes: Vec<ClassCounts> = counts.as_chunks().0.iter().map(class).collect();
+                let counts = Counts::Classes {
+                    classes: &classes,
+                    positive: *positive,
+                };
+                with_loss(loss / rows, counts)
+            }
+            (
+                LossFunction::Value { std },
+                &[
+                    squared_errors,
+                    absolute_errors,
+                    rows,
+                    targets,
+                    squared_targets,
+                ],
+            ) if rows > 0.0 => {
+                let errors = Errors {
+                    rows,
+                    squared_errors,
+                    absolute_errors,
+                    targets,
+                    squared_targets,
+                    std: *std,
+                };
+                with_loss(errors.mse(), Counts::Errors(&errors))
+            }
+            (LossFunction::NextByte { .. }, [loss, positions]) if *positions > 0.0 => {
+                let loss = loss / positions;
+                with_loss(loss, Counts::Bytes { loss })
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Adds the predictions of a classification to its tally.
+///
+/// - `log_p`: log probabilities of the labels, shape `[rows]`.
+/// - `logits`: shape `[rows, classes]`.
+fn count_classes(tally: &mut [f64], classes: usize, log_p: &[f32], logits: &[f32], labels: &[i32]) {
+    let (totals, counts) = tally.split_at_mut(CLASSES_START);
+    totals[0] -= log_p.iter().map(|log_p| f64::from(*log_p)).sum::<f64>();
+    totals[1] += labels.len() as f64;
+    for (logits, label) in logits.chunks_exact(classes.max(1)).zip(labels) {
+        let predicted = argmax(logits);
+        let label = usize::try_from(*label).unwrap_or(usize::MAX);
+        let correct = f64::from(predicted == label);
+        for (position, count) in [(3 * predicted, correct), (3 * predicted + 1, 1.0)] {
+            counts[position] += count;
+        }
+        if let Some(count) = label
+            .checked_mul(3)
+            .and_then(|start| counts.get_mut(start + 2))
+        {
+            *count += 1.0;
+        }
+    }
+}
+
+/// The index of the largest value, or of the first one if there is a tie.
+pub(crate) fn argmax(values: &[f32]) -> usize {
+    let mut best = 0;
+    for (index, value) in values.iter().enumerate() {
+        if *value > values[best] {
+            best = index;
+        }
+    }
+    best
+}
+
+/// Adds the predictions of a regression to its tally.
+fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32]) {
+    for (output, target) in outputs.iter().zip(targets) {
+        let (output, target) = (f64::from(*output), f64::from(*target));
+        let error = output - target;
+        let parts = [error * error, error.abs(), 1.0, target, target * target];
+        for (sum, part) in tally.iter_mut().zip(parts) {
+            *sum += part;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use bonfire_spec::classes::Positive;
+    use burn::tensor::{Device, TensorData};
+
+    use super::*;
+
+    fn row_count(loss_function: &LossFunction, batch_target: &BatchTarget) -> usize {
+        match loss_function {
+            LossFunction::NextByte { context } => {
+                crate::metrics::loss_function::target_count(batch_target) / context
+            }
+            _ => crate::metrics::loss_function::target_count(batch_target),
+        }
+    }
+
+    #[track_caller]
+    fn check(
+        loss_function: &LossFunction,
+        output: &[f32],
+        batch_target: &BatchTarget,
+        expected: &[(MetricName, f64)],
+    ) {
+        let device = Device::flex();
+        let width = loss_function.outputs();
+        let data = TensorData::new(output.to_vec(), [output.len() / width, width]);
+        let output = Tensor::from_data(data, &device);
+        let mut tally = loss_function.empty_tally();
+        let target = Target::on(&device, batch_target);
+        let predictions = loss_function.read_predictions(output, target).unwrap();
+        let rows = row_count(loss_function, batch_target);
+        assert_eq!(
+            predictions.len(),
+            rows * loss_function.predictions_per_row()
+        );
+        loss_function.count(&mut tally, None, &predictions, batch_target);
+        let metrics = loss_function.metrics(&tally);
+        assert_eq!(metrics.len(), expected.len(), "{metrics:?}");
+        for ((name, found), (expected_name, value)) in metrics.iter().zip(expected) {
+            assert_eq!(name, expected_name);
+            let is_close = (found - value).abs() < 1e-6 * value.abs().max(1.0);
+            assert!(is_close, "{name} {found}, not {value}");
+        }
+    }
+
+    #[test]
+    fn classification_metrics_match_manual_results() {
+        let loss_function = LossFunction::Classes {
+            classes: 4,
+            smoothing: 0.0,
+            weights: None,
+            positive: Some(Positive::at(1)),
+        };
+        // Predictions are 0, 0, 1, 2 (the last one is a tie of 2 and 3), labels 0, 1, 1, 1. Class 3 does not occur. F1 scores: class 0
+        // 2*1/(2+1), class 1 2*1/(1+3), class 2 0.
+        let output = [
+            9.0, 0.0, 0.0, 0.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0,
+        ];
+        let log_sum = (9f64.exp() + 3.0).ln();
+        let loss = (2.0 * (log_sum - 9.0) + log_sum + (2.0 * 9f64.exp() + 2.0).ln()) / 4.0;
+        check(
+            &loss_function,
+            &output,
+            &BatchTarget::Classes(vec![0, 1, 1, 1]),
+            &[
+                ("loss", loss),
+                ("accuracy", 0.5),
+                ("macro_f1", (2.0 / 3.0 + 0.5 + 0.0) / 3.0),
+                ("precision", 1.0),
+                ("recall", 1.0 / 3.0),
+                ("f1", 0.5),
+            ],
+        );
+    }
+
+    #[test]
+    fn regression_metrics_match_manual_results() {
+        let loss_function = LossFunction::Value { std: 10.0 };
+        // Errors are 1, -1, 0, 2. The target's mean is 1.5, and its squared differences from the mean add up to 5.
+        check(
+            &loss_function,
+            &[1.0, 0.0, 2.0, 5.0],
+            &BatchTarget::Values(vec![0.0, 1.0, 2.0, 3.0]),
+            &[
+                ("loss", 1.5),
+                ("rmse", 10.0 * 1.5f64.sqrt()),
+                ("mae", 10.0),
+                ("r2", 1.0 - 6.0 / 5.0),
+            ],
+        );
+        let constant = BatchTarget::Values(vec![2.0, 2.0]);
+        let metrics = |mae: f64, r2| {
+            [
+                ("loss", mae * mae),
+                ("rmse", 10.0 * mae),
+                ("mae", 10.0 * mae),
+                ("r2", r2),
+            ]
+        };
+        check(&loss_function, &[2.0, 2.0], &constant, &metrics(0.0, 1.0));
+        check(&loss_function, &[3.0, 1.0], &constant, &metrics(1.0, 0.0));
+        // The sum of the squares of this target has rounding errors.
+        let target = f32::from_bits(0x3f80_0003);
+        let constant = BatchTarget::Values(vec![target; 2_000]);
+        let output = [target + 1.0; 2_000];
+        check(&loss_function, &output, &constant, &metrics(1.0, 0.0));
+    }
+
+    #[test]
+    fn perplexity_matches_manual_result() {
+        let loss_function = LossFunction::NextByte { context: 2 };
+        check(
+            &loss_function,
+            &[0.0; 2 * 257],
+            &BatchTarget::Tokens(vec![1, 2]),
+            &[("loss", 257f64.ln()), ("perplexity", 257.0)],
+        );
+    }
+
+    #[test]
+    fn an_empty_tally_has_no_metrics() {
+        let loss_function = LossFunction::NextByte { context: 2 };
+        assert_eq!(loss_function.metrics(&loss_function.empty_tally()), vec![]);
+    }
+}

@@ -1,0 +1,69 @@
+//! A multilayer perceptron of any depth. Without hidden layers it is the linear model.
+
+use bonfire_spec::spec::{Activation, Norm as NormSpec};
+use burn::module::Module;
+use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
+use burn::tensor::{Device, Tensor};
+
+use super::ActivationLayer;
+use super::norm::Norm;
+use crate::kernels::{dropout, linear};
+use crate::networks::net::{Net, Pass};
+
+/// Sizes of an [`Mlp`].
+#[derive(Clone, Debug)]
+pub(crate) struct MlpConfig<'a> {
+    pub inputs: usize,
+    pub hidden: &'a [u32],
+    pub outputs: usize,
+    pub activation: Activation,
+    pub dropout: f64,
+    pub norm: NormSpec,
+}
+
+#[derive(Module, Debug)]
+pub(crate) struct Mlp {
+    layers: Vec<Layer>,
+    output: Linear,
+}
+
+/// Dense, normalisation, activation, dropout.
+#[derive(Module, Debug)]
+struct Layer {
+    dense: Linear,
+    norm: Norm,
+    #[module(skip)]
+    activation: ActivationLayer,
+    dropout: Dropout,
+}
+
+impl MlpConfig<'_> {
+    pub fn init(&self, device: &Device) -> Mlp {
+        let mut width = self.inputs;
+        let mut layers = Vec::with_capacity(self.hidden.len());
+        for hidden in self.hidden {
+            let hidden = *hidden as usize;
+            layers.push(Layer {
+                dense: LinearConfig::new(width, hidden).init(device),
+                norm: Norm::dense(self.norm, hidden, device),
+                activation: ActivationLayer(self.activation),
+                dropout: DropoutConfig::new(self.dropout).init(),
+            });
+            width = hidden;
+        }
+        let output = LinearConfig::new(width, self.outputs).init(device);
+        Mlp { layers, output }
+    }
+}
+
+impl Net for Mlp {
+    type Input = Tensor<2>;
+
+    fn forward(&self, mut x: Tensor<2>, pass: &mut Pass) -> Tensor<2> {
+        for layer in &self.layers {
+            let normed = layer.norm.forward(linear(&layer.dense, x), pass);
+            x = dropout(&layer.dropout, layer.activation.forward(normed));
+        }
+        linear(&self.output, x)
+    }
+}

@@ -1,0 +1,109 @@
+//! Normalisation layers whose running statistics are updated by the trainer.
+//!
+//! burn's batch normalisation updates its running statistics inside the forward pass. Here a pass returns the batch statistics, so that
+//! they can first be summed over virtual shards.
+
+use bonfire_spec::spec::Norm as NormSpec;
+use burn::module::{Initializer, Module, Param};
+use burn::nn::{GroupNorm, GroupNormConfig, LayerNorm, LayerNormConfig};
+use burn::tensor::module::batch_norm;
+use burn::tensor::{Device, FloatDType, Tensor};
+
+use crate::kernels;
+use crate::kernels::{batch_norm_train, group_norm};
+use crate::networks::net::Pass;
+
+/// Added to variances. burn's layers have the same default.
+const EPSILON: f64 = 1e-5;
+
+pub(crate) fn layer_norm<const D: usize>(layer: &LayerNorm, x: Tensor<D>) -> Tensor<D> {
+    let beta = layer.beta.as_ref().map(Param::val);
+    kernels::layer_norm(x, layer.gamma.val(), beta, EPSILON)
+}
+
+/// Normalises each channel over the batch (and over positions).
+///
+/// Source: Ioffe and Szegedy 2015, <https://arxiv.org/abs/1502.03167>. Variances are biased (divided by n), also in the running statistics.
+#[derive(Module, Debug)]
+pub(crate) struct BatchNorm {
+    gamma: Param<Tensor<1>>,
+    beta: Param<Tensor<1>>,
+    running_mean: Param<Tensor<1>>,
+    running_var: Param<Tensor<1>>,
+}
+
+impl BatchNorm {
+    pub fn new(channels: usize, device: &Device) -> BatchNorm {
+        BatchNorm {
+            gamma: Initializer::Ones.init([channels], device),
+            beta: Initializer::Zeros.init([channels], device),
+            running_mean: Initializer::Zeros
+                .init([channels], device)
+                .set_require_grad(false),
+            running_var: Initializer::Ones
+                .init([channels], device)
+                .set_require_grad(false),
+        }
+    }
+
+    /// - `x`: shape `[rows, channels, ...]`. The result has the same shape.
+    pub fn forward<const D: usize>(&self, x: Tensor<D>, pass: &mut Pass) -> Tensor<D> {
+        // Half precision is not accurate enough for variances.
+        let format: FloatDType = x.dtype().into();
+        let x = x.cast(FloatDType::F32);
+        let value = |param: &Param<Tensor<1>>| param.val().cast(FloatDType::F32);
+        let (gamma, beta) = (value(&self.gamma), value(&self.beta));
+        if !x.device().is_autodiff() {
+            let (mean, var) = (value(&self.running_mean), value(&self.running_var));
+            return batch_norm(x, gamma, beta, mean, var, EPSILON).cast(format);
+        }
+        let (y, statistics) = batch_norm_train(x, gamma, beta, EPSILON);
+        pass.statistics.extend(statistics);
+        y.cast(format)
+    }
+}
+
+/// The normalisation of a block: at most one of the fields is set.
+#[derive(Module, Debug)]
+pub(crate) struct Norm {
+    batch_norm: Option<BatchNorm>,
+    /// Normalises over the features of a row.
+    layer_norm: Option<LayerNorm>,
+    /// Normalises over the channels and pixels of a row, as layer normalisation for convolutions.
+    group_norm: Option<GroupNorm>,
+}
+
+impl Norm {
+    /// For inputs of shape `[rows, features]`.
+    pub fn dense(norm: NormSpec, features: usize, device: &Device) -> Norm {
+        Norm {
+            batch_norm: (norm == NormSpec::Batch).then(|| BatchNorm::new(features, device)),
+            layer_norm: (norm == NormSpec::Layer)
+                .then(|| LayerNormConfig::new(features).init(device)),
+            group_norm: None,
+        }
+    }
+
+    /// For inputs of shape `[rows, channels, height, width]`.
+    pub fn image(norm: NormSpec, channels: usize, device: &Device) -> Norm {
+        Norm {
+            batch_norm: (norm == NormSpec::Batch).then(|| BatchNorm::new(channels, device)),
+            layer_norm: None,
+            group_norm: (norm == NormSpec::Layer)
+                .then(|| GroupNormConfig::new(1, channels).init(device)),
+        }
+    }
+
+    pub fn forward<const D: usize>(&self, mut x: Tensor<D>, pass: &mut Pass) -> Tensor<D> {
+        if let Some(norm) = &self.batch_norm {
+            x = norm.forward(x, pass);
+        }
+        if let Some(norm) = &self.layer_norm {
+            x = layer_norm(norm, x);
+        }
+        if let Some(norm) = &self.group_norm {
+            x = group_norm(norm, x);
+        }
+        x
+    }
+}

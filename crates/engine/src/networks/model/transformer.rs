@@ -1,0 +1,140 @@
+//! A pre-norm transformer over bytes with learned positions: either a causal decoder, or an encoder with mean pooling.
+
+use bonfire_spec::dataset::{PAD, VOCABULARY};
+use burn::module::{Initializer, Module};
+use burn::nn::transformer::{
+    TransformerEncoder, TransformerEncoderConfig, TransformerEncoderInput,
+};
+use burn::nn::{
+    Dropout, DropoutConfig, Embedding, EmbeddingConfig, LayerNorm, LayerNormConfig, Linear,
+    LinearConfig,
+};
+use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
+
+use super::norm::layer_norm;
+use crate::kernels::{Mask, dropout, gelu, has_kernels, linear, self_attention};
+use crate::networks::net::{Net, Pass};
+
+/// Sizes of a [`Transformer`].
+#[derive(Clone, Debug)]
+pub(crate) struct TransformerConfig {
+    pub context: usize,
+    pub layers: usize,
+    /// Must divide `width`.
+    pub heads: usize,
+    pub width: usize,
+    pub dropout: f64,
+    pub role: TransformerRole,
+    pub outputs: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransformerRole {
+    /// One output per position, computed from the positions up to it: shape `[rows * context, outputs]`.
+    Decoder,
+    /// One output per row, from the mean over all positions except padding: shape `[rows, outputs]`.
+    Encoder,
+}
+
+/// Source: Vaswani et al. 2017, <https://arxiv.org/abs/1706.03762>, with the normalisation first (Xiong et al. 2020,
+/// <https://arxiv.org/abs/2002.04745>) and initial embeddings of standard deviation 0.02 as in GPT-2.
+#[derive(Module, Debug)]
+pub(crate) struct Transformer {
+    tokens: Embedding,
+    positions: Embedding,
+    dropout: Dropout,
+    encoder: TransformerEncoder,
+    norm: LayerNorm,
+    output: Linear,
+    is_causal: bool,
+}
+
+impl TransformerConfig {
+    pub fn init(&self, device: &Device) -> Transformer {
+        let small = || Initializer::Normal {
+            mean: 0.0,
+            std: 0.02,
+        };
+        let embedding = |entries| {
+            EmbeddingConfig::new(entries, self.width)
+                .with_initializer(small())
+                .init(device)
+        };
+        Transformer {
+            tokens: embedding(VOCABULARY as usize),
+            positions: embedding(self.context),
+            dropout: DropoutConfig::new(self.dropout).init(),
+            encoder: TransformerEncoderConfig::new(
+                self.width,
+                4 * self.width,
+                self.heads,
+                self.layers,
+            )
+            .with_dropout(self.dropout)
+            .with_norm_first(true)
+            .init(device),
+            norm: LayerNormConfig::new(self.width).init(device),
+            output: LinearConfig::new(self.width, self.outputs).init(device),
+            is_causal: self.role == TransformerRole::Decoder,
+        }
+    }
+}
+
+impl Transformer {
+    /// Applies the layers of the encoder.
+    ///
+    /// - `positions`: 0, 1, 2 and so on, shape `[1, context]`.
+    fn encode(&self, mut x: Tensor<3>, mask: Mask<'_>, positions: Tensor<2, Int>) -> Tensor<3> {
+        if !has_kernels(&x) {
+            let [_, context] = positions.dims();
+            let input = TransformerEncoderInput::new(x);
+            return self.encoder.forward(match mask {
+                Mask::None => input,
+                Mask::Causal => {
+                    let is_later = positions.clone().greater(positions.transpose());
+                    input.mask_attn(is_later.reshape([1, context, context]))
+                }
+                Mask::Padding(is_pad) => input.mask_pad(is_pad.clone()),
+            });
+        }
+        // As in burn's layer, `norm_2` comes first.
+        for layer in &self.encoder.layers {
+            let attended = self_attention(&layer.mha, layer_norm(&layer.norm_2, x.clone()), mask);
+            x = x + dropout(&layer.dropout, attended);
+            let dense = &layer.pwff;
+            let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
+            let narrow = linear(&dense.linear_outer, dropout(&dense.dropout, gelu(wide)));
+            x = x + dropout(&layer.dropout, narrow);
+        }
+        x
+    }
+}
+
+impl Net for Transformer {
+    type Input = Tensor<2, Int>;
+
+    fn forward(&self, tokens: Tensor<2, Int>, _pass: &mut Pass) -> Tensor<2> {
+        let device = tokens.device();
+        let [rows, context] = tokens.dims();
+        // On a GPU, `arange` and `tril_mask` would take several kernels each.
+        let positions = TensorData::new((0..context as i32).collect(), [1, context]);
+        let positions = Tensor::<2, Int>::from_data(positions, &device);
+        let x = self.tokens.forward(tokens.clone()) + self.positions.forward(positions.clone());
+        let x = dropout(&self.dropout, x);
+        if self.is_causal {
+            let x = layer_norm(&self.norm, self.encode(x, Mask::Causal, positions));
+            let [_, _, width] = x.dims();
+            return linear(&self.output, x.reshape([rows * context, width]));
+        }
+        let is_pad = tokens.equal_elem(i64::from(PAD));
+        let x = self.encode(x, Mask::Padding(&is_pad), positions);
+        let format: FloatDType = x.dtype().into();
+        let x = layer_norm(&self.norm, x).cast(FloatDType::F32);
+        let keep = is_pad.bool_not().float().reshape([rows, context, 1]);
+        let x = x * keep.clone();
+        let counts = keep.sum_dim(1).clamp_min(1.0);
+        let [_, _, width] = x.dims();
+        let mean = (x.sum_dim(1) / counts).reshape([rows, width]);
+        linear(&self.output, mean.cast(format))
+    }
+}

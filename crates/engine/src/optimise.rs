@@ -1,0 +1,4 @@
+//! Optimisers, and schedules of the learning rate.
+
+pub(crate) mod optimizer;
+pub(crate) mod schedule;

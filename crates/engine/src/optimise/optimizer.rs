@@ -1,0 +1,472 @@
+//! SGD, Adam and AdamW, which update slices of parameters in place. The operations and their order are those of burn, so the bits are the
+//! same.
+//!
+//! Sources: Loshchilov and Hutter 2019, <https://arxiv.org/abs/1711.05101>; Kingma and Ba 2015, <https://arxiv.org/abs/1412.6980>
+//! (reordered as in its section 2, as in burn); Sutskever et al. 2013 for momentum.
+
+use std::slice;
+
+use bonfire_spec::spec::{OptimizerKind, OptimizerSpec};
+use rayon::prelude::*;
+
+use crate::kernels::vectorized;
+use crate::numbers::blocks::{Block, SharedValues, ValuesMut, blocks};
+use crate::numbers::flat::{CHUNK, is_worth_threads};
+
+/// The state of the optimiser for all parameters of a model.
+#[derive(Debug)]
+pub(crate) struct Optimizer {
+    spec: OptimizerSpec,
+    /// Number of steps taken.
+    pub steps_taken: u64,
+    /// Velocity (sgd with momentum) or first moment (adam, adamw) of each parameter, in the layout's order. Empty if the optimiser has
+    /// none.
+    pub first: Vec<Vec<Block>>,
+    /// Second moment (adam, adamw) of each parameter. Empty if the optimiser has none.
+    pub second: Vec<Vec<Block>>,
+}
+
+/// The state of the optimiser at the time of a snapshot.
+pub(crate) struct SharedState {
+    pub steps_taken: u64,
+    /// The name of each state in a saved file, and its values for each parameter.
+    pub states: Vec<(&'static str, Vec<Vec<SharedValues>>)>,
+}
+
+/// The formula of a step and its constants, which are rounded to f32 in the same way as in burn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Rule {
+    Sgd {
+        lr: f32,
+        decay: f32,
+        /// Momentum, if there is any.
+        momentum: Option<f32>,
+        nesterov: bool,
+        /// In the first step the velocity is the gradient.
+        is_first: bool,
+    },
+    Adam {
+        lr: f32,
+        decay: f32,
+        betas: [f32; 2],
+        /// Square root of the second moment's bias correction, divided by that of the first.
+        factor: f32,
+        eps: f32,
+    },
+    Adamw {
+        lr: f32,
+        /// By which the parameters are multiplied: 1 - learning rate * weight decay.
+        decay_factor: f32,
+        betas: [f32; 2],
+        corrections: [f32; 2],
+        eps: f32,
+    },
+}
+
+impl Optimizer {
+    /// - `lengths`: the number of values of each parameter.
+    pub fn new(spec: &OptimizerSpec, lengths: impl Iterator<Item = usize> + Clone) -> Optimizer {
+        let zeros = |name: Option<&str>| {
+            let lengths = lengths.clone().filter(|_| name.is_some());
+            lengths.map(|length| blocks(&vec![0.0; length])).collect()
+        };
+        let [first, second] = state_names(spec).map(zeros);
+        Optimizer {
+            spec: *spec,
+            steps_taken: 0,
+            first,
+            second,
+        }
+    }
+
+    /// The names of `first` and `second` in a saved file, or `None` if the optimiser does not have them.
+    pub fn state_names(&self) -> [Option<&'static str>; 2] {
+        state_names(&self.spec)
+    }
+
+    /// Returns the current state without copying it.
+    pub fn share(&self) -> SharedState {
+        let share = |blocks: &Vec<Block>| blocks.iter().map(Block::share).collect();
+        let [first, second] = self.state_names();
+        let states = [(first, &self.first), (second, &self.second)];
+        let named = states.into_iter().filter_map(|(name, state)| {
+            let shared = state.iter().map(share).collect();
+            Some((name?, shared))
+        });
+        SharedState {
+            steps_taken: self.steps_taken,
+            states: named.collect(),
+        }
+    }
+
+    /// Starts a step: counts it and computes its constants.
+    pub fn begin(&mut self, lr: f64) -> Update<'_> {
+        self.steps_taken += 1;
+        Update {
+            rule: Rule::new(&self.spec, lr, self.steps_taken),
+            spec: self.spec,
+            step: self.steps_taken,
+            first: self.first.iter_mut(),
+            second: self.second.iter_mut(),
+        }
+    }
+}
+
+/// See [`Optimizer::state_names`].
+pub(crate) fn state_names(spec: &OptimizerSpec) -> [Option<&'static str>; 2] {
+    match spec.kind {
+        OptimizerKind::Sgd if spec.momentum == 0.0 => [None, None],
+        OptimizerKind::Sgd => [Some("velocity"), None],
+        OptimizerKind::Adam | OptimizerKind::Adamw => [Some("moment_1"), Some("moment_2")],
+    }
+}
+
+impl Rule {
+    /// The constants of step number `step`, which is 1 for the first step.
+    pub fn new(spec: &OptimizerSpec, lr: f64, step: u64) -> Rule {
+        let betas = spec.betas.map(|beta| beta as f32);
+        // burn also counts in i32. At the limit both corrections are 1 for any beta below 1.
+        let step = i32::try_from(step).unwrap_or(i32::MAX);
+        let corrections = betas.map(|beta| 1f32 - beta.powi(step));
+        let decay = spec.weight_decay as f32;
+        match spec.kind {
+            OptimizerKind::Sgd => Rule::Sgd {
+                lr: lr as f32,
+                decay,
+                momentum: (spec.momentum != 0.0).then_some(spec.momentum as f32),
+                nesterov: spec.nesterov,
+                is_first: step == 1,
+            },
+            OptimizerKind::Adam => Rule::Adam {
+                lr: lr as f32,
+                decay,
+                betas,
+                factor: corrections[1].sqrt() / corrections[0],
+                eps: spec.eps as f32 * corrections[1].sqrt(),
+            },
+            OptimizerKind::Adamw => Rule::Adamw {
+                lr: lr as f32,
+                decay_factor: (1.0 - lr * f64::from(decay)) as f32,
+                betas,
+                corrections,
+                eps: spec.eps as f32,
+            },
+        }
+    }
+}
+
+/// A step in progress. Each parameter is updated once, in the layout's order.
+pub(crate) struct Update<'a> {
+    rule: Rule,
+    spec: OptimizerSpec,
+    step: u64,
+    first: slice::IterMut<'a, Vec<Block>>,
+    second: slice::IterMut<'a, Vec<Block>>,
+}
+
+impl Update<'_> {
+    /// Sets the learning rate for the next parameters.
+    pub fn set_lr(&mut self, lr: f64) {
+        self.rule = Rule::new(&self.spec, lr, self.step);
+    }
+
+    /// Updates the next parameter.
+    ///
+    /// - `values`, `gradient`: those of the parameter, of equal length.
+    /// - `scale`: by which the gradient is multiplied.
+    pub fn apply(&mut self, values: ValuesMut<'_>, gradient: &[f32], scale: f32) {
+        debug_assert!(values.len() == gradient.len());
+        let rule = self.rule;
+        let is_parallel = is_worth_threads(values.len());
+        let values = values.chunks();
+        let first = state_blocks(self.first.next(), values.len());
+        let second = state_blocks(self.second.next(), values.len());
+        let chunks = values.into_iter().zip(gradient.chunks(CHUNK));
+        let chunks = chunks.zip(first.zip(second));
+        let chunks = chunks.map(|((values, gradient), (first, second))| UpdateChunk {
+            values,
+            gradient,
+            first,
+            second,
+        });
+        if is_parallel {
+            let chunks: Vec<_> = chunks.collect();
+            chunks
+                .into_par_iter()
+                .for_each(|chunk| chunk.update(rule, scale));
+        } else {
+            chunks.for_each(|chunk| chunk.update(rule, scale));
+        }
+    }
+}
+
+/// The part that a thread updates at a time: at most [`CHUNK`] values.
+struct UpdateChunk<'a> {
+    values: ValuesMut<'a>,
+    gradient: &'a [f32],
+    /// The blocks of the optimiser's states, if it has them.
+    first: Option<&'a mut Block>,
+    second: Option<&'a mut Block>,
+}
+
+impl UpdateChunk<'_> {
+    /// Reads and writes each value once, in place or to the other buffer. Copying the values first would double the cost.
+    fn update(self, rule: Rule, scale: f32) {
+        let UpdateChunk {
+            values,
+            gradient,
+            first,
+            second,
+        } = self;
+        let is_shared = [&first, &second]
+            .into_iter()
+            .flatten()
+            .any(|block| block.is_shared());
+        let states = [first, second];
+        if is_shared {
+            let states = states.map(|block| {
+                let (from, to) = block.map(Block::out_of_place).unwrap_or_default();
+                out_of_place(from, to)
+            });
+            rule.update(values, gradient, states, scale);
+        } else {
+            let states =
+                states.map(|block| in_place(block.map(Block::in_place).unwrap_or_default()));
+            rule.update(values, gradient, states, scale);
+        }
+    }
+}
+
+/// Each old value, with a reference to where the new one is written: the same memory.
+fn in_place(values: &mut [f32]) -> impl Iterator<Item = (f32, &mut f32)> {
+    values.iter_mut().map(|value| (*value, value))
+}
+
+/// Each old value, with a reference to where the new one is written: in `to`.
+fn out_of_place<'a>(
+    from: &'a [f32],
+    to: &'a mut [f32],
+) -> impl Iterator<Item = (f32, &'a mut f32)> {
+    from.iter().copied().zip(to)
+}
+
+/// The blocks of a parameter's state, or `count` times `None` if the optimiser does not have it.
+fn state_blocks(
+    blocks: Option<&mut Vec<Block>>,
+    count: usize,
+) -> impl Iterator<Item = Option<&mut Block>> {
+    let missing = if blocks.is_some() { 0 } else { count };
+    let existing = blocks.into_iter().flatten().map(Some);
+    existing.chain(std::iter::repeat_with(|| None).take(missing))
+}
+
+impl Rule {
+    fn update<'a, S>(self, values: ValuesMut<'_>, g: &[f32], [first, second]: [S; 2], scale: f32)
+    where
+        S: Iterator<Item = (f32, &'a mut f32)>,
+    {
+        vectorized(
+            #[inline(always)]
+            || match values {
+                ValuesMut::InPlace(values) => self.apply(in_place(values), g, first, second, scale),
+                ValuesMut::OutOfPlace { from, to } => {
+                    self.apply(out_of_place(from, to), g, first, second, scale)
+                }
+            },
+        );
+    }
+
+    /// Updates the parameters `p` with the gradient `g`. Each old value comes with a reference to where the new one is written.
+    #[inline(always)]
+    fn apply<'p, 'a, P, S>(self, p: P, g: &[f32], first: S, second: S, scale: f32)
+    where
+        P: Iterator<Item = (f32, &'p mut f32)>,
+        S: Iterator<Item = (f32, &'a mut f32)>,
+    {
+        match self {
+            Rule::Sgd {
+                lr,
+                decay,
+                momentum: None,
+                ..
+            } => {
+                for ((p, new_p), g) in p.zip(g) {
+                    let g = decayed(*g * scale, p, decay);
+                    *new_p = p - g * lr;
+                }
+            }
+            Rule::Sgd {
+                lr,
+                decay,
+                momentum: Some(momentum),
+                nesterov,
+                is_first,
+            } => {
+                for (((p, new_p), g), (v, new_v)) in p.zip(g).zip(first) {
+                    let g = decayed(*g * scale, p, decay);
+                    let v = if is_first { g } else { g + v * momentum };
+                    let g = if nesterov { v * momentum + g } else { v };
+                    *new_v = v;
+                    *new_p = p - g * lr;
+                }
+            }
+            Rule::Adam {
+                lr,
+                decay,
+                betas: [b1, b2],
+                factor,
+                eps,
+            } => {
+                let (f1, f2) = (1.0 - b1, 1.0 - b2);
+                for ((((p, new_p), g), (m, new_m)), (v, new_v)) in p.zip(g).zip(first).zip(second) {
+                    let g = decayed(*g * scale, p, decay);
+                    let m = m * b1 + g * f1;
+                    let v = v * b2 + (g * g) * f2;
+                    *new_m = m;
+                    *new_v = v;
+                    *new_p = p - ((m * factor) / (v.sqrt() + eps)) * lr;
+                }
+            }
+            Rule::Adamw {
+                lr,
+                decay_factor,
+                betas: [b1, b2],
+                corrections: [c1, c2],
+                eps,
+            } => {
+                let (f1, f2) = (1.0 - b1, 1.0 - b2);
+                for ((((p, new_p), g), (m, new_m)), (v, new_v)) in p.zip(g).zip(first).zip(second) {
+                    let g = *g * scale;
+                    let m = m * b1 + g * f1;
+                    let v = v * b2 + (g * g) * f2;
+                    *new_m = m;
+                    *new_v = v;
+                    *new_p = p * decay_factor - ((m / c1) / ((v / c2).sqrt() + eps)) * lr;
+                }
+            }
+        }
+    }
+}
+
+/// The gradient including the L2 penalty. A penalty of zero is skipped, as in burn.
+fn decayed(g: f32, p: f32, decay: f32) -> f32 {
+    if decay == 0.0 { g } else { p * decay + g }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use burn::module::{Module, Param};
+    use burn::optim::decay::WeightDecayConfig;
+    use burn::optim::momentum::MomentumConfig;
+    use burn::optim::{AdamConfig, AdamWConfig, GradientsParams, ModuleOptimizer, SgdConfig};
+    use burn::tensor::{Device, Tensor, TensorData};
+
+    use super::*;
+
+    #[derive(Module, Debug)]
+    struct One {
+        values: Param<Tensor<1>>,
+    }
+
+    fn spec(kind: OptimizerKind, decay: f64, momentum: f64, nesterov: bool) -> OptimizerSpec {
+        OptimizerSpec {
+            body_lr: None,
+            kind,
+            lr: 0.01,
+            weight_decay: decay,
+            clip_norm: None,
+            momentum,
+            nesterov,
+            betas: [0.9, 0.98],
+            eps: 1e-7,
+        }
+    }
+
+    fn burn_optimizer(spec: &OptimizerSpec) -> ModuleOptimizer {
+        let l2 =
+            (spec.weight_decay != 0.0).then(|| WeightDecayConfig::new(spec.weight_decay as f32));
+        let (b1, b2) = (spec.betas[0] as f32, spec.betas[1] as f32);
+        match spec.kind {
+            OptimizerKind::Sgd => {
+                let momentum = MomentumConfig::new()
+                    .with_momentum(spec.momentum)
+                    .with_dampening(0.0)
+                    .with_nesterov(spec.nesterov);
+                SgdConfig::new()
+                    .with_momentum((spec.momentum != 0.0).then_some(momentum))
+                    .with_weight_decay(l2)
+                    .init()
+            }
+            OptimizerKind::Adam => AdamConfig::new()
+                .with_beta_1(b1)
+                .with_beta_2(b2)
+                .with_epsilon(spec.eps as f32)
+                .with_weight_decay(l2)
+                .init(),
+            OptimizerKind::Adamw => AdamWConfig::new()
+                .with_beta_1(b1)
+                .with_beta_2(b2)
+                .with_epsilon(spec.eps as f32)
+                .with_weight_decay(spec.weight_decay as f32)
+                .init(),
+        }
+    }
+
+    /// Compares twelve steps of this optimiser with the same steps of burn's. Snapshots of values and states must not change the bits.
+    #[track_caller]
+    fn check(spec: OptimizerSpec, length: usize) {
+        let wave = |seed: usize, i: usize| ((seed * 7919 + i * 31) as f32 * 0.013).sin();
+        let values: Vec<f32> = (0..length).map(|i| wave(0, i)).collect();
+        let mut block = Block::new(values.clone());
+        let device = Device::flex().autodiff();
+        let data = TensorData::new(values, [length]);
+        let mut module = One {
+            values: Param::from_data(data, &device),
+        };
+        let mut burn = burn_optimizer(&spec);
+        let mut optimizer = Optimizer::new(&spec, [length].into_iter());
+        for step in 1..=12 {
+            let gradient: Vec<f32> = (0..length).map(|i| wave(step, i) * 0.1).collect();
+            let lr = spec.lr / step as f64;
+            let mut grads = GradientsParams::new();
+            let data = TensorData::new(gradient.clone(), [length]);
+            let tensor = Tensor::<1>::from_data(data, &device.clone().inner());
+            grads.register(module.values.id, tensor);
+            module = burn.step(lr, module, grads);
+            // In turn, a snapshot shares nothing, the values, the states, or both.
+            let _values = (step & 1 == 1).then(|| block.share());
+            let _states = (step & 2 == 2).then(|| optimizer.share());
+            let mut update = optimizer.begin(lr);
+            update.apply(block.values_mut(), &gradient, 1.0);
+        }
+        let expected = module.values.val().into_data();
+        let expected = expected.as_slice::<f32>().unwrap();
+        let values = block.share();
+        let different = values
+            .iter()
+            .zip(expected)
+            .filter(|(a, b)| a.to_bits() != b.to_bits());
+        assert_eq!(different.count(), 0, "{spec:?}, {length} values");
+    }
+
+    #[test]
+    fn sgd_gives_the_same_bits_as_burn() {
+        check(spec(OptimizerKind::Sgd, 0.0, 0.0, false), 1_003);
+        check(spec(OptimizerKind::Sgd, 0.01, 0.9, false), 1_003);
+        check(spec(OptimizerKind::Sgd, 0.01, 0.9, true), 100_003);
+        check(spec(OptimizerKind::Sgd, 0.01, 0.0, false), 100_003);
+    }
+
+    #[test]
+    fn adam_gives_the_same_bits_as_burn() {
+        check(spec(OptimizerKind::Adam, 0.0, 0.0, false), 1_003);
+        check(spec(OptimizerKind::Adam, 0.01, 0.0, false), 100_003);
+    }
+
+    #[test]
+    fn adamw_gives_the_same_bits_as_burn() {
+        check(spec(OptimizerKind::Adamw, 0.0, 0.0, false), 1_003);
+        check(spec(OptimizerKind::Adamw, 0.01, 0.0, false), 100_003);
+    }
+}

@@ -1,0 +1,5 @@
+//! Uses trained models.
+
+mod dense;
+pub(crate) mod importance;
+pub(crate) mod predictor;

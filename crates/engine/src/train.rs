@@ -1,0 +1,15 @@
+//! The traits of trainers, the trainers of networks, and their checkpoints.
+
+pub(crate) mod choose;
+pub(crate) mod codec;
+mod cpu;
+pub(crate) mod device_sums;
+#[cfg(feature = "gpu")]
+mod gpu;
+mod int8;
+mod local;
+mod model_step;
+pub mod step;
+#[cfg(feature = "torch")]
+mod torch;
+pub(crate) mod trainer;

@@ -1,0 +1,408 @@
+//! What all trainers of burn models have in common: the model, its loss, and passes over batches.
+
+use bonfire_spec::dataset::InputShape;
+use bonfire_spec::spec::Spec;
+use bonfire_spec::{Batch, BatchInput, BatchTarget};
+use burn::optim::GradientsParams;
+use burn::tensor::{Device, FloatDType, Tensor};
+
+use crate::device;
+use crate::device::half;
+use crate::error::TrainError;
+use crate::metrics::MetricName;
+use crate::metrics::loss_function::{LossFunction, Target};
+use crate::metrics::model_info::ModelInfo;
+use crate::networks::module;
+use crate::networks::net::{BODY, Net, NetInput, Pass};
+use crate::numbers::flat::Layout;
+use crate::numbers::random::hash;
+use crate::optimise::optimizer::Optimizer;
+use crate::optimise::schedule::learning_rate;
+use crate::train::trainer::{ShardGradient, TrainerConfig};
+
+/// A model, and what is needed to compute its gradients and predictions.
+pub(crate) struct ModelStep<N> {
+    pub spec: Spec,
+    total_steps: u64,
+    steps_per_epoch: u64,
+    input: InputShape,
+    pub info: ModelInfo,
+    /// The device for training. `inner()` returns the one for inference, without autodiff.
+    pub device: Device,
+    /// The half-precision format of the computation, or `None` for f32.
+    half_format: Option<FloatDType>,
+    /// `None` only while the model is updated or loaded.
+    net: Option<N>,
+}
+
+/// The result of a pass over a micro-batch.
+pub(crate) struct Backward {
+    pub gradients: GradientsParams,
+    /// Mean and variance of the batch, for each batch normalisation layer.
+    pub statistics: Vec<Tensor<1>>,
+}
+
+/// A batch on the device, and the targets as they are in the [`Batch`].
+struct DeviceBatch<'a, I> {
+    input: I,
+    target: Target,
+    batch_target: &'a BatchTarget,
+}
+
+/// Maximum size of the attention matrices that a head computes at a time for predictions, in values. A text has one of context * context.
+const ATTENTION_VALUES_MAX: usize = 1 << 24;
+
+/// Distinguish the seeds for different purposes.
+const SEED_INIT: u64 = 1;
+const SEED_STEP: u64 = 2;
+
+/// The seed of burn's random generator for one purpose.
+fn derive_seed(parts: [u64; 4]) -> u64 {
+    hash(&parts.map(u64::to_le_bytes).concat())
+}
+
+/// The tensor library failed or panicked while the model was updated or loaded, so training cannot continue.
+fn model_lost() -> TrainError {
+    TrainError::Backend("the model was lost when an earlier update or load failed".to_owned())
+}
+
+fn batch_error(rows: usize) -> impl Fn(String) -> TrainError {
+    move |problem| TrainError::Batch { rows, problem }
+}
+
+impl<N: Net> ModelStep<N> {
+    /// Builds the model and draws its initial weights with the spec's seed.
+    pub fn init_net(
+        config: &TrainerConfig<'_>,
+        device: &Device,
+        init: impl FnOnce(&Device) -> N,
+    ) -> (N, Layout) {
+        device.seed(derive_seed([config.spec.train.seed, SEED_INIT, 0, 0]));
+        module::initialize(init(device))
+    }
+
+    /// # Errors
+    /// The device does not support the spec's precision.
+    pub fn new(
+        config: &TrainerConfig<'_>,
+        loss_function: LossFunction,
+        device: Device,
+        net: N,
+        layout: Layout,
+    ) -> Result<ModelStep<N>, TrainError> {
+        let half_format =
+            half::format(config.spec.train.precision, &device).map_err(|problem| {
+                TrainError::Unsupported {
+                    model: config.spec.model.kind(),
+                    problem,
+                }
+            })?;
+        Ok(ModelStep {
+            spec: config.spec.clone(),
+            total_steps: config.total_steps,
+            steps_per_epoch: config.steps_per_epoch,
+            input: config.input.clone(),
+            info: ModelInfo {
+                statistics: if N::UPDATES_BUFFERS {
+                    layout.buffer_count()
+                } else {
+                    0
+                },
+                layout,
+                loss_function,
+                custom_metrics: N::custom_metrics(),
+            },
+            device,
+            half_format,
+            net: Some(net),
+        })
+    }
+
+    /// # Errors
+    /// [`TrainError::Backend`] if the model was lost.
+    pub fn net(&self) -> Result<&N, TrainError> {
+        self.net.as_ref().ok_or_else(model_lost)
+    }
+
+    /// Takes the model out to change it. [`ModelStep::put_net`] puts it back.
+    ///
+    /// # Errors
+    /// See [`ModelStep::net`].
+    pub fn take_net(&mut self) -> Result<N, TrainError> {
+        self.net.take().ok_or_else(model_lost)
+    }
+
+    pub fn put_net(&mut self, net: N) {
+        self.net = Some(net);
+    }
+
+    /// An optimiser that has not taken any steps.
+    pub fn new_optimizer(&self) -> Optimizer {
+        Optimizer::new(&self.spec.optimizer, self.info.layout.parameter_lengths())
+    }
+
+    /// The learning rate of a step.
+    pub fn learning_rate(&self, step: u64) -> f64 {
+        learning_rate(
+            &self.spec.optimizer,
+            &self.spec.schedule,
+            self.total_steps,
+            self.steps_per_epoch,
+            step,
+        )
+    }
+
+    /// The number of values at the start of the flat vector that belong to a pretrained body, and the factor for their learning rate.
+    pub fn body(&self) -> Option<(usize, f64)> {
+        let share = self.spec.body_lr_share()?;
+        let parameters = self.info.layout.parameters.iter();
+        let last = parameters
+            .take_while(|entry| entry.path.starts_with(BODY))
+            .last()?;
+        Some((last.range.end, share))
+    }
+
+    /// The seed for random numbers in a virtual shard's part of a step.
+    pub fn step_seed(&self, step: u64, shard: u32) -> u64 {
+        derive_seed([self.spec.train.seed, SEED_STEP, step, u64::from(shard)])
+    }
+
+    /// Computes the gradients of a micro-batch. Adds its weight, loss and counts to `counts`.
+    ///
+    /// # Errors
+    /// See [`super::trainer::GradientTrainer::accumulate`].
+    pub fn backward(
+        &self,
+        step: u64,
+        shard: u32,
+        batch: Batch,
+        want_loss: bool,
+        counts: &mut ShardGradient,
+    ) -> Result<Backward, TrainError> {
+        if batch.rows == 0 {
+            return Err(batch_error(0)(
+                "an empty batch cannot be trained".to_owned(),
+            ));
+        }
+        let Batch {
+            rows,
+            marks,
+            input,
+            target: batch_target,
+            ..
+        } = batch;
+        let batch_error = batch_error(rows);
+        self.info
+            .loss_function
+            .check(&batch_target, rows)
+            .map_err(&batch_error)?;
+        let (input, target) = device::upload(&self.device, || {
+            let input = N::Input::on(&self.device, input, rows, &self.input);
+            (input, Target::on(&self.device, &batch_target))
+        });
+        let input = input.map_err(&batch_error)?;
+
+        let seed = self.step_seed(step, shard);
+        let batch = DeviceBatch {
+            input,
+            target,
+            batch_target: &batch_target,
+        };
+        let pass = match self.half_format {
+            None => {
+                self.device.seed(seed);
+                let counts = want_loss.then_some(&mut *counts);
+                self.pass(self.net()?, batch, counts, 1.0)?
+            }
+            Some(format) => {
+                let counts = want_loss.then_some(&mut *counts);
+                self.half_pass(format, [step, seed], &batch, counts)?
+            }
+        };
+        counts.weight += self.info.loss_function.weight(&batch_target);
+        counts.samples += rows as u64;
+        counts.marks += marks;
+        Ok(pass)
+    }
+
+    /// Runs a forward and a backward pass over a batch. The loss is multiplied by `factor` before the gradients are computed. If `counts`
+    /// is given, the loss and the counts of the metrics are read and added to it.
+    fn pass(
+        &self,
+        net: &N,
+        batch: DeviceBatch<'_, N::Input>,
+        counts: Option<&mut ShardGradient>,
+        factor: f32,
+    ) -> Result<Backward, TrainError> {
+        let DeviceBatch {
+            input,
+            target,
+            batch_target,
+        } = batch;
+        let mut pass = Pass::default();
+        let output = self.forward(net, input, &mut pass)?;
+        let function = &self.info.loss_function;
+        let (inner_output, inner_target) = (output.clone().inner(), target.clone().inner());
+        let loss = net.custom_loss(&output, &target).or_else(|| {
+            let loss = || function.loss(output.clone(), target, batch_target);
+            device::is_cpu(&self.device).then(loss)
+        });
+        if let Some(counts) = counts {
+            let (output, target) = (inner_output.clone(), inner_target.clone());
+            let value = match &loss {
+                Some(loss) => loss.clone().inner(),
+                None => function.loss(output.clone(), target.clone(), batch_target),
+            };
+            let tally = &mut counts.tally;
+            if tally.is_empty() {
+                *tally = self.info.empty_tally();
+            }
+            let predictions = function.read_predictions(output, target)?;
+            self.info.count(tally, None, &predictions, batch_target);
+            let value = device::read::read(value)?;
+            counts.loss += value.iter::<f32>().next().map_or(0.0, f64::from);
+        }
+        let gradients = match loss {
+            Some(loss) if factor == 1.0 => loss.backward(),
+            Some(loss) => loss.mul_scalar(factor).backward(),
+            None => {
+                let gradient = function.gradient(inner_output, inner_target, batch_target);
+                // `backward` differentiates the sum of these products, which has the same gradient as the loss.
+                (output * Tensor::from_inner(gradient.mul_scalar(factor))).backward()
+            }
+        };
+        Ok(Backward {
+            gradients: GradientsParams::from_grads(gradients, self.net()?),
+            statistics: pass.statistics,
+        })
+    }
+
+    /// Like [`ModelStep::pass`], in half precision.
+    fn half_pass(
+        &self,
+        format: FloatDType,
+        [step, seed]: [u64; 2],
+        batch: &DeviceBatch<'_, N::Input>,
+        mut counts: Option<&mut ShardGradient>,
+    ) -> Result<Backward, TrainError> {
+        let targets = crate::metrics::loss_function::target_count(batch.batch_target);
+        let mut factors = half::factors(format, targets).peekable();
+        loop {
+            let factor = factors.next().unwrap_or(1.0);
+            self.device.seed(seed);
+            let net = half::cast(self.net()?, format);
+            let batch = DeviceBatch {
+                input: batch.input.clone().cast(format),
+                target: batch.target.clone(),
+                batch_target: batch.batch_target,
+            };
+            let mut pass = self.pass(&net, batch, counts.take(), factor)?;
+            if format != FloatDType::F16 {
+                return Ok(pass);
+            }
+            if let Some(gradients) = half::divide(pass.gradients, self.net()?, factor)? {
+                pass.gradients = gradients;
+                return Ok(pass);
+            }
+            if factors.peek().is_none() {
+                let what = "gradient in f16";
+                return Err(TrainError::NonFinite { step, what });
+            }
+        }
+    }
+
+    /// Checks that a batch fits the data and the task.
+    ///
+    /// # Errors
+    /// [`TrainError::Batch`] with the problem.
+    #[cfg(feature = "torch")]
+    pub fn check(&self, batch: &Batch) -> Result<(), TrainError> {
+        use crate::numbers::shapes::{check_ids, check_length, width};
+        let (rows, width) = (batch.rows, width(&self.input));
+        let fits = match &batch.input {
+            BatchInput::Values(values) => check_length("input", values.len(), rows, width),
+            BatchInput::Tokens(tokens) => {
+                let valid = check_ids("token", tokens, bonfire_spec::dataset::VOCABULARY as usize);
+                valid.and_then(|()| check_length("input", tokens.len(), rows, width))
+            }
+        };
+        let fits = fits.and_then(|()| self.info.loss_function.check(&batch.target, rows));
+        fits.map_err(batch_error(rows))
+    }
+
+    /// See [`super::trainer::Trainer::predict`].
+    ///
+    /// # Errors
+    /// See there.
+    pub fn predict(&self, batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
+        let checked = self.info.loss_function.check(&batch.target, batch.rows);
+        checked.map_err(batch_error(batch.rows))?;
+        let output = self.outputs(std::mem::take(&mut batch.input), batch.rows)?;
+        let target = Target::on(&output.device(), &batch.target);
+        self.info.loss_function.read_predictions(output, target)
+    }
+
+    /// See [`super::trainer::GradientTrainer::outputs`].
+    ///
+    /// # Errors
+    /// See there.
+    pub fn outputs(&self, input: BatchInput, rows: usize) -> Result<Tensor<2>, TrainError> {
+        if let (InputShape::Bytes { context }, BatchInput::Tokens(tokens)) = (&self.input, &input) {
+            let context = *context as usize;
+            let rows_max = (ATTENTION_VALUES_MAX / context.pow(2)).max(1);
+            if rows > rows_max {
+                let parts = tokens.chunks(rows_max * context).map(|part| {
+                    self.outputs(BatchInput::Tokens(part.to_vec()), part.len() / context)
+                });
+                return Ok(Tensor::cat(parts.collect::<Result<_, _>>()?, 0));
+            }
+        }
+        let device = self.device.clone().inner();
+        let input = N::Input::on(&device, input, rows, &self.input).map_err(batch_error(rows))?;
+        // This copy shares the memory of the parameters, so it must be dropped before the next update.
+        let (net, input) = match self.half_format {
+            None => (self.net()?.valid(), input),
+            Some(format) => (half::cast(self.net()?, format).valid(), input.cast(format)),
+        };
+        self.forward(&net, input, &mut Pass::default())
+    }
+
+    /// The outputs of the model in f32.
+    ///
+    /// # Errors
+    /// A custom model has another number of outputs than the data needs.
+    fn forward(&self, net: &N, input: N::Input, pass: &mut Pass) -> Result<Tensor<2>, TrainError> {
+        let output = net.forward(input, pass).cast(FloatDType::F32);
+        let ([_, found], needed) = (output.dims(), self.info.loss_function.outputs());
+        if found == needed {
+            return Ok(output);
+        }
+        let problem = format!(
+            "its number of outputs is {found}, but this data needs {needed}: use about.outputs for the last layer"
+        );
+        let model = self.spec.model.kind();
+        Err(TrainError::Unsupported { model, problem })
+    }
+
+    /// See [`super::trainer::Trainer::evaluate`]. `step` is used in errors.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn evaluate(
+        &self,
+        step: u64,
+        next: &mut dyn FnMut(&mut Batch) -> bool,
+    ) -> Result<Vec<(MetricName, f64)>, TrainError> {
+        self.evaluate_with(step, next, &mut |batch| self.predict(batch))
+    }
+
+    /// Like [`ModelStep::evaluate`], with predictions that `predict` computes.
+    pub fn evaluate_with(
+        &self,
+        step: u64,
+        next: &mut dyn FnMut(&mut Batch) -> bool,
+        predict: &mut dyn FnMut(&mut Batch) -> Result<Vec<f32>, TrainError>,
+    ) -> Result<Vec<(MetricName, f64)>, TrainError> {
+        self.info.evaluate(step, next, predict)
+    }
+}

@@ -1,0 +1,193 @@
+//! Computes a training step over virtual shards: all of it, or the part of one worker.
+
+use std::ops::Range;
+
+use bonfire_collective::Tree;
+use bonfire_spec::Batch;
+
+use crate::error::TrainError;
+use crate::train::trainer::{GradientTrainer, ShardGradient, StepReport};
+
+/// Computes step `step`: the gradient of each shard, their sum along the fixed tree over `virtual_shards`, and the update.
+///
+/// `shards` has batches with the number of their shard. Batches of the same shard must be consecutive. The order of the shards does not
+/// change the bits of the result, and shards may be missing or have no rows.
+///
+/// # Errors
+/// A [`TrainError`] of the trainer, [`TrainError::Reduce`] if a shard appears twice or is out of range, or [`TrainError::EmptyStep`] if
+/// there were no rows. The parameters are then unchanged.
+pub fn train_step(
+    trainer: &mut dyn GradientTrainer,
+    step: u64,
+    shards: impl Iterator<Item = (u32, Batch)>,
+    virtual_shards: u32,
+    report: bool,
+) -> Result<StepReport, TrainError> {
+    let tree = build_tree(trainer, step, shards, virtual_shards, report)?;
+    let reduced = tree.finish()?.ok_or(TrainError::EmptyStep { step })?;
+    trainer.apply(step, &reduced, report)
+}
+
+/// Computes the gradients of some shards of a step. Returns their sums over complete subtrees, for a sum with other workers.
+///
+/// # Errors
+/// See [`train_step`]; there is no update.
+pub fn add_shards(
+    trainer: &mut dyn GradientTrainer,
+    step: u64,
+    shards: impl Iterator<Item = (u32, Batch)>,
+    virtual_shards: u32,
+    report: bool,
+) -> Result<Vec<(Range<u32>, ShardGradient)>, TrainError> {
+    Ok(build_tree(trainer, step, shards, virtual_shards, report)?.into_nodes())
+}
+
+fn build_tree(
+    trainer: &mut dyn GradientTrainer,
+    step: u64,
+    shards: impl Iterator<Item = (u32, Batch)>,
+    virtual_shards: u32,
+    report: bool,
+) -> Result<Tree<ShardGradient>, TrainError> {
+    let mut tree = Tree::new(virtual_shards)?;
+    each_shard(trainer, step, shards, report, |shard, part| {
+        let added = match part {
+            Some(part) => tree.add(shard, part),
+            None => tree.add_empty(shard),
+        };
+        Ok(added?)
+    })?;
+    Ok(tree)
+}
+
+/// Computes the gradient of each shard and calls `add` with it, or with `None` if the shard has no rows.
+///
+/// # Errors
+/// See [`add_shards`]; also errors of `add`.
+pub fn each_shard(
+    trainer: &mut dyn GradientTrainer,
+    step: u64,
+    shards: impl Iterator<Item = (u32, Batch)>,
+    report: bool,
+    mut add: impl FnMut(u32, Option<ShardGradient>) -> Result<(), TrainError>,
+) -> Result<(), TrainError> {
+    let mut shards = shards.peekable();
+    let mut has_rows = false;
+    while let Some((shard, batch)) = shards.next() {
+        if batch.rows > 0 {
+            trainer.accumulate(step, shard, batch, report)?;
+            has_rows = true;
+        }
+        if shards.peek().is_none_or(|(next, _)| *next != shard) {
+            let mut part = ShardGradient::default();
+            if has_rows {
+                trainer.take_shard(&mut part)?;
+            }
+            add(shard, has_rows.then_some(part))?;
+            has_rows = false;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::MetricName;
+    use crate::metrics::model_info::ModelInfo;
+    use crate::train::trainer::{Saved, Snapshot, Trainer};
+
+    /// Records its calls. The gradient of a batch is its number of rows.
+    #[derive(Default)]
+    struct RecordingTrainer {
+        calls: Vec<String>,
+        rows: usize,
+    }
+
+    impl GradientTrainer for RecordingTrainer {
+        fn checksum(&self) -> u64 {
+            0
+        }
+        fn accumulate(
+            &mut self,
+            _step: u64,
+            shard: u32,
+            batch: Batch,
+            _want_loss: bool,
+        ) -> Result<(), TrainError> {
+            self.calls.push(format!("shard {shard}"));
+            self.rows = batch.rows;
+            Ok(())
+        }
+        fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError> {
+            into.sum = vec![self.rows as f32];
+            Ok(())
+        }
+        fn apply(
+            &mut self,
+            step: u64,
+            reduced: &ShardGradient,
+            _report: bool,
+        ) -> Result<StepReport, TrainError> {
+            self.calls.push(format!("apply {step} {:?}", reduced.sum));
+            Ok(StepReport::default())
+        }
+    }
+
+    impl Trainer for RecordingTrainer {
+        fn info(&self) -> &ModelInfo {
+            unreachable!("a step does not call this")
+        }
+        fn predict(&mut self, _batch: &mut Batch) -> Result<Vec<f32>, TrainError> {
+            Ok(Vec::new())
+        }
+        fn evaluate(
+            &mut self,
+            _next: &mut dyn FnMut(&mut Batch) -> bool,
+        ) -> Result<Vec<(MetricName, f64)>, TrainError> {
+            Ok(Vec::new())
+        }
+        fn snapshot(&mut self) -> Result<Snapshot, TrainError> {
+            Err(TrainError::Backend("nothing to save".to_owned()))
+        }
+        fn load(&mut self, _saved: &Saved) -> Result<(), TrainError> {
+            Ok(())
+        }
+    }
+
+    /// Checks the calls of step 5, whose shards have these numbers of rows.
+    #[track_caller]
+    fn check(rows: &[usize], expected: &[&str]) {
+        let mut trainer = RecordingTrainer::default();
+        let batch = |rows: &usize| Batch {
+            rows: *rows,
+            ..Batch::default()
+        };
+        let shards = (0u32..).zip(rows.iter().map(batch));
+        let done = train_step(&mut trainer, 5, shards, rows.len() as u32, false);
+        assert_eq!(trainer.calls, expected, "{done:?}");
+    }
+
+    #[test]
+    fn a_step_computes_all_shards_and_then_updates() {
+        check(&[3], &["shard 0", "apply 5 [3.0]"]);
+        check(&[3, 0, 4], &["shard 0", "shard 2", "apply 5 [7.0]"]);
+        check(&[0, 0], &[]);
+    }
+
+    #[test]
+    fn few_sums_are_sent_if_many_shards_are_empty() {
+        let batch = |shard: u32| Batch {
+            rows: usize::from(shard.is_multiple_of(3)),
+            ..Batch::default()
+        };
+        let shards = (0..96).map(|shard| (shard, batch(shard)));
+        let mut trainer = RecordingTrainer::default();
+        let sums = add_shards(&mut trainer, 5, shards, 128, false).unwrap();
+        let sums: Vec<_> = sums
+            .into_iter()
+            .map(|(node, part)| (node, part.sum))
+            .collect();
+        assert_eq!(sums, [(0..64, vec![22.0]), (64..96, vec![10.0])]);
+    }
+}
