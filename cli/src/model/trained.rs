@@ -14,7 +14,6 @@ use bonfire_engine::Predictor;
 use bonfire_engine::pretrained::tokenizer_of;
 use bytes::Bytes;
 use http::Method;
-use serde_json::Value;
 use tempfile::TempDir;
 
 use super::origin::{fold_note, value_note};
@@ -467,8 +466,6 @@ async fn read_version(api: &Api, model: &str, version: &Version) -> Result<Train
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
