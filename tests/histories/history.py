@@ -5,7 +5,6 @@ nothing. So every part of a sequence is a sequence, too.
 """
 
 import copy
-import http.client
 import json
 import random
 import shutil
@@ -18,39 +17,37 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
 
 from fleet import BONFIRE
 from ports import free_ports
-from seaweed import BUCKET, WITHOUT_CREDENTIALS, client, with_credentials
+from seaweed import BUCKET, client
 from stores import until
 
-ORPHAN_SECONDS = 8
+from real_fleet import ORPHAN_SECONDS, RealFleet
+
 FILES = "/api/2.0/mlflow-artifacts/artifacts"
 # Each step with its weight.
 STEPS = {
-    **{
-        "add_dataset": 2,
-        "update_dataset": 2,
-        "train": 3,
-        "pause": 2,
-        "fork": 1,
-        "refit": 1,
-        "log": 4,
-        "register": 3,
-        "alias": 1,
-    },
-    **{
-        "deploy": 2,
-        "delete": 5,
-        "collect": 2,
-        "rotate": 1,
-        "kill": 3,
-        "back_up": 3,
-        "restore": 2,
-        "take_copy": 2,
-        "start_copy": 2,
-    },
+    "add_dataset": 2,
+    "update_dataset": 2,
+    "train": 3,
+    "pause": 2,
+    "fork": 1,
+    "refit": 1,
+    "use_pool": 2,
+    "log": 4,
+    "register": 3,
+    "alias": 1,
+    "deploy": 2,
+    "delete": 5,
+    "collect": 2,
+    "rotate": 1,
+    "kill": 3,
+    "restart": 2,
+    "back_up": 3,
+    "restore": 2,
+    "take_copy": 2,
+    "start_copy": 2,
 }
 
 
@@ -62,6 +59,7 @@ class Acknowledged:
     files: dict[str, bytes] = field(default_factory=dict)  # by run
     models: dict[str, str] = field(default_factory=dict)  # the predictions of NAME@VERSION and NAME@ALIAS
     deployments: dict[str, str] = field(default_factory=dict)  # the model
+    pooled: list[str] = field(default_factory=list)  # a sweep that keeps a job of the pool busy
     deleted_sweeps: set[str] = field(default_factory=set)
 
 
@@ -70,115 +68,14 @@ def pick(names: Iterable[str], number: int) -> str | None:
     return listed[number % len(listed)] if listed else None
 
 
-class History:
+class History(RealFleet):
     def __init__(self, folder: Path, count: int, store_port: int | None, first_binary: str) -> None:
-        self.folder, self.binary, self.store_port = folder, first_binary, store_port
-        self.ports, self.known, self.names = free_ports(count), Acknowledged(), 0
-        self.addresses = ",".join(f"127.0.0.1:{port}" for port in self.ports)
-        self.prefix = uuid.uuid4().hex
-        # All processes inherit the mark, by which those are found that stay behind.
-        self.mark = self.prefix
-        self.environment = {
-            **(with_credentials(store_port) if store_port else WITHOUT_CREDENTIALS),
-            "HISTORY": self.mark,
-        }
-        self.processes: dict[int | str, subprocess.Popen[bytes]] = {}
+        super().__init__(folder, count, store_port, first_binary)
+        self.known = Acknowledged()
         self.backup: tuple[str, Acknowledged] | None = None
         self.copy: Path | None = None
-        self.data = {port: folder / str(port) for port in self.ports}
+        self.lost_jobs: set[str] = set()  # their machines were lost together with the fleet
         (folder / "rows.csv").write_text("x,label\n" + "".join(f"{x},{'ab'[x > 19]}\n" for x in range(40)))
-
-    # Processes and requests
-
-    def name(self, kind: str) -> str:
-        self.names += 1
-        return f"{kind}{self.names}x"
-
-    def config(self) -> list[str]:
-        store = f'store = "s3://{BUCKET}/{self.prefix}"\n' if self.store_port else ""
-        limits = f"[limits]\nblob_orphan_seconds = {ORPHAN_SECONDS}\nsnapshot_log_bytes = 16384\n"
-        (self.folder / f"{self.prefix}.toml").write_text(store + limits)
-        return ["--config", f"{self.prefix}.toml"]
-
-    def spawn(self, key: int | str, *words: object) -> None:
-        with (self.folder / f"{key}.log").open("a") as log:
-            command = [self.binary, *map(str, words)]
-            self.processes[key] = subprocess.Popen(
-                command, stdout=log, stderr=log, env=self.environment, cwd=self.folder
-            )
-
-    def start(self, key: int | str, *more: str) -> None:
-        first = self.data[self.ports[0]]
-        if isinstance(key, str):
-            place = [
-                "--coordinator",
-                self.addresses,
-                "--token-file",
-                first / "worker-token",
-                "--data",
-                f"{first}-worker",
-            ]
-            self.spawn(key, "worker", "--slots", "2", "--gpus", "none", "--address", "127.0.0.1", *place)
-            return
-        group = ["--join", self.addresses] if len(self.ports) > 1 else []
-        token = [] if key == self.ports[0] else ["--token-file", first / "token"]
-        (self.data[key] / "address").unlink(missing_ok=True)
-        self.spawn(key, "coordinator", "--data", self.data[key], "--port", key, *self.config(), *group, *token, *more)
-        until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None)
-
-    def start_all(self, *first_flags: str) -> None:
-        for port in self.ports:
-            self.start(port, *(first_flags if port == self.ports[0] else ()))
-        self.leader()
-        self.start("worker")
-
-    def end(self, key: int | str, is_kill: bool) -> None:
-        process = self.processes.pop(key)
-        process.kill() if is_kill else process.terminate()
-        process.wait(120)
-
-    def attempt(self, *words: str, data: Path | None = None) -> subprocess.CompletedProcess[str]:
-        token = str(self.data[self.ports[0]] / "token")
-        place = ["--data", str(data)] if data else ["--coordinator", self.addresses, "--token-file", token]
-        command = [self.binary, *words, *place, "-o", "json"]
-        return subprocess.run(
-            command, capture_output=True, text=True, env=self.environment, cwd=self.folder, timeout=180
-        )
-
-    def run(self, *words: str, data: Path | None = None) -> Any:
-        done = self.attempt(*words, data=data)
-        assert done.returncode == 0, f"{words}: {done.stderr}"
-        return json.loads(done.stdout)
-
-    def request(self, method: str, path: str, body: bytes | None = None) -> bytes:
-        token = (self.data[self.ports[0]] / "token").read_text().strip()
-        with closing(http.client.HTTPConnection("127.0.0.1", self.ports[0], timeout=120)) as connection:
-            connection.request(method, path, body, {"authorization": f"Bearer {token}"})
-            response = connection.getresponse()
-            content = response.read()
-        assert response.status == 200, f"{method} {path}: {response.status} {content[:300]!r}"
-        return content
-
-    def mlflow(self, path: str, **body: str) -> Any:
-        method = "POST" if body else "GET"
-        return json.loads(self.request(method, f"/api/2.0/mlflow/{path}", json.dumps(body).encode() if body else None))
-
-    def leader(self) -> int:
-        """Waits until all coordinators are there, and one leads."""
-
-        def find() -> int | None:
-            ended = [port for port in self.ports if self.processes[port].poll() is not None]
-            assert not ended, f"the coordinators {ended} have ended"
-            done = self.attempt("fleet", "status")
-            if done.returncode != 0 or len(self.ports) == 1:
-                return self.ports[0] if done.returncode == 0 else None
-            roles = {node["role"]: int(node["address"].split(":")[1]) for node in json.loads(done.stdout)["nodes"]}
-            with suppress(OSError, AssertionError, http.client.HTTPException):
-                self.request("GET", "/v1/datasets")
-                return None if "away" in roles else roles.get("leader")
-            return None
-
-        return int(until(find))
 
     def weights(self, sweep: str) -> bytes:
         self.run("checkpoint", "export", f"{sweep}/0", "exported.safetensors")
@@ -256,6 +153,16 @@ class History:
             self.wait_for(new, "completed")
             self.known.sweeps[new] = self.weights(new)
 
+    def use_pool(self, _: int) -> None:
+        if self.known.pooled:
+            return
+        spec = {"kind": "sweep", "version": 1, "name": self.name("pooled"), "model": {"kind": "noop", "sleep": "1s"}}
+        spec |= {"train": {"epochs": 3600}, "resources": {"labels": {"pool": "here"}}}
+        (self.folder / "spec.yaml").write_text(json.dumps(spec))
+        sweep = self.run("sweep", "submit", "spec.yaml")["sweep"]
+        self.known.pooled.append(sweep)
+        until(lambda: any(trial["state"] == "running" for trial in self.run("sweep", "show", sweep)["trials"]))
+
     def log(self, number: int) -> None:
         run = self.mlflow("runs/create", experiment_id="0")["run"]["info"]["run_id"]
         self.mlflow("runs/log-parameter", run_id=run, key="first", value="1")
@@ -288,7 +195,9 @@ class History:
         known = self.known
 
         def sweep(name: str) -> None:
-            if not known.sweeps.pop(name):
+            if name in known.pooled:
+                known.pooled.remove(name)
+            if not known.sweeps.pop(name, None):
                 self.run("sweep", "cancel", name)
                 self.wait_for(name, "cancelled")
             self.run("sweep", "delete", name)
@@ -313,7 +222,7 @@ class History:
         served = {name.split("@")[0] for name in known.deployments.values()}
         models = sorted({name.split("@")[0] for name in known.models} - served)
         kinds = [(sweep, known.sweeps), (dataset, known.datasets), (run, known.runs), (model, models)]
-        kinds.append((deployment, known.deployments))
+        kinds += [(deployment, known.deployments), (sweep, known.pooled)]
         return [lambda delete=delete, name=name: delete(name) for delete, names in kinds for name in names]
 
     def delete(self, number: int) -> None:
@@ -337,8 +246,13 @@ class History:
         self.start(key)
         self.leader()
 
-    def upgrade(self, _: int) -> None:
-        self.binary, leader = BONFIRE, self.leader()
+    def upgrade(self, number: int) -> None:
+        self.binary = BONFIRE
+        self.restart(number)
+
+    def restart(self, _: int) -> None:
+        """One process after the other, and the leader as the last of the coordinators."""
+        leader = self.leader()
         for key in [*sorted(self.ports, key=lambda port: port == leader), "worker"]:
             self.end(key, is_kill=False)
             self.start(key)
@@ -376,6 +290,8 @@ class History:
             return
         for key in list(self.processes):
             self.end(key, is_kill=key == "worker" or len(self.ports) > 1)
+        self.close()
+        self.lost_jobs = {job for job, _ in self.jobs("started")}
         self.data = {port: self.folder / self.name("restored") for port in self.ports}
         self.known, self.copy, flags = copy.deepcopy(self.backup[1]), None, []
         if self.store_port:
@@ -410,6 +326,7 @@ class History:
         with suppress(subprocess.TimeoutExpired):
             self.processes["copy"].wait(ORPHAN_SECONDS * 2 if self.store_port else 2)
         self.end("copy", is_kill=True)
+        self.kill_marked("PROCESS=copy")
         self.check()
 
     # Checks
@@ -417,11 +334,14 @@ class History:
     def check(self) -> None:
         """Everything that was acknowledged and not deleted can be read."""
         known = self.known
+        assert not [
+            job for job, process in self.jobs("stopped") if process == "copy" and job not in self.jobs_of_copies()
+        ]
         for name, version in known.datasets.items():
             assert self.run("dataset", "show", name)["version"] == version, name
             self.run("dataset", "verify", name)
         listed = {sweep["sweep"] for sweep in self.run("sweep", "list")}
-        assert listed >= set(known.sweeps) and not listed & known.deleted_sweeps, listed
+        assert listed >= {*known.sweeps, *known.pooled} and not listed & known.deleted_sweeps, listed
         for name, weights in known.sweeps.items():
             found = self.weights(name)
             assert found == weights if weights else found, name
@@ -433,6 +353,14 @@ class History:
             assert self.predictions(name) == predictions, name
         for name in known.deployments:
             until(lambda name=name: self.run("deployment", "show", name)["replicas"])
+
+    def jobs_of_copies(self) -> set[str]:
+        """The jobs that a copy has started itself."""
+        return {job for job, process in self.jobs("started") if process == "copy"}
+
+    def open_jobs(self) -> set[str]:
+        started = {job for job, _ in self.jobs("started")}
+        return started - {job for job, _ in self.jobs("stopped")} - self.lost_jobs - self.jobs_of_copies()
 
     def stored(self) -> list[str]:
         folders = [data / folder for data in self.data.values() for folder in ("blobs", "runs/files")]
@@ -453,19 +381,9 @@ class History:
         with suppress(AssertionError):
             until(lambda: not self.stored(), ORPHAN_SECONDS * 8)
         assert not self.stored(), f"never freed: {self.stored()}"
+        with suppress(AssertionError):
+            until(lambda: not self.open_jobs(), 90)
+        assert not self.open_jobs(), f"never stopped: {self.open_jobs()}"
         for key in reversed(sorted(self.processes, key=str)):
             self.end(key, is_kill=False)
         until(lambda: not self.running(), 30)
-
-    def running(self) -> list[str]:
-        """The processes that were started for this history."""
-        found = []
-        for environment in Path("/proc").glob("[0-9]*/environ"):
-            with suppress(OSError):
-                if f"HISTORY={self.mark}".encode() in environment.read_bytes():
-                    found.append(environment.parent.name)
-        return found
-
-    def close(self) -> None:
-        for key in list(self.processes):
-            self.end(key, is_kill=True)

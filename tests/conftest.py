@@ -11,9 +11,9 @@ Report = pytest.TestReport | pytest.CollectReport
 
 def refuse_skip(report: Report) -> Report:
     if report.skipped and os.environ.get("CI") == "true":
-        lines = (Path(__file__).parents[1] / "may-skip.txt").read_text().splitlines()
+        lines = Path(__file__).with_name("may-skip.txt").read_text().splitlines()
         allowed = [line.split()[0] for line in lines if line and not line.startswith("#")]
-        if not any(report.nodeid.startswith((name, name.removeprefix("tests/python/"))) for name in allowed):
+        if not any(report.nodeid.startswith(name) for name in allowed):
             report.outcome = "failed"
             report.longrepr = f"{report.longrepr}: provide what it needs, or name it in tests/may-skip.txt"
     return report

@@ -1,0 +1,171 @@
+"""The processes of a fleet with a pool, and the requests that a history sends to them."""
+
+import http.client
+import json
+import os
+import signal
+import subprocess
+import uuid
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from fleet import BONFIRE
+from ports import free_ports
+from seaweed import BUCKET, WITHOUT_CREDENTIALS, with_credentials
+from stores import until
+
+ORPHAN_SECONDS = 8
+# A job is a worker on this machine. Both commands note the job, and the process that has run them.
+POOL = """
+[[pools]]
+name = "here"
+kind = "command"
+max = 1
+idle = "2s"
+worker = ["{binary}", "worker"]
+start = '''
+echo $BONFIRE_JOB $PROCESS >> started
+$BONFIRE_WORKER --address 127.0.0.1 >> job.log 2>&1 &
+echo $! > $BONFIRE_JOB.pid'''
+stop = '''
+echo $BONFIRE_JOB $PROCESS >> stopped
+if grep -qs "BONFIRE_JOB=$BONFIRE_JOB" /proc/$(cat $BONFIRE_JOB.pid)/environ; then kill $(cat $BONFIRE_JOB.pid); fi'''
+"""
+
+
+class RealFleet:
+    def __init__(self, folder: Path, count: int, store_port: int | None, first_binary: str) -> None:
+        self.folder, self.binary, self.store_port = folder, first_binary, store_port
+        self.ports = free_ports(count)
+        self.names = 0
+        self.addresses = ",".join(f"127.0.0.1:{port}" for port in self.ports)
+        self.prefix = uuid.uuid4().hex
+        # All processes inherit the mark, by which those are found that stay behind.
+        self.mark = self.prefix
+        self.environment = {
+            **(with_credentials(store_port) if store_port else WITHOUT_CREDENTIALS),
+            "HISTORY": self.mark,
+        }
+        self.processes: dict[int | str, subprocess.Popen[bytes]] = {}
+        self.data = {port: folder / str(port) for port in self.ports}
+
+    def name(self, kind: str) -> str:
+        self.names += 1
+        return f"{kind}{self.names}x"
+
+    def config(self) -> list[str]:
+        store = f'store = "s3://{BUCKET}/{self.prefix}"\n' if self.store_port else ""
+        limits = f"[limits]\nblob_orphan_seconds = {ORPHAN_SECONDS}\nsnapshot_log_bytes = 16384\n"
+        (self.folder / f"{self.prefix}.toml").write_text(store + limits + POOL.format(binary=self.binary))
+        return ["--config", f"{self.prefix}.toml"]
+
+    def spawn(self, key: int | str, *words: object) -> None:
+        environment = {**self.environment, "PROCESS": str(key)}
+        with (self.folder / f"{key}.log").open("a") as log:
+            command = [self.binary, *map(str, words)]
+            self.processes[key] = subprocess.Popen(command, stdout=log, stderr=log, env=environment, cwd=self.folder)
+
+    def start(self, key: int | str, *more: str) -> None:
+        first = self.data[self.ports[0]]
+        if isinstance(key, str):
+            place = [
+                "--coordinator",
+                self.addresses,
+                "--token-file",
+                first / "worker-token",
+                "--data",
+                f"{first}-worker",
+            ]
+            self.spawn(key, "worker", "--slots", "2", "--gpus", "none", "--address", "127.0.0.1", *place)
+            return
+        group = ["--join", self.addresses] if len(self.ports) > 1 else []
+        token = [] if key == self.ports[0] else ["--token-file", first / "token"]
+        (self.data[key] / "address").unlink(missing_ok=True)
+        self.spawn(key, "coordinator", "--data", self.data[key], "--port", key, *self.config(), *group, *token, *more)
+        until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None)
+
+    def start_all(self, *first_flags: str) -> None:
+        for port in self.ports:
+            self.start(port, *(first_flags if port == self.ports[0] else ()))
+        self.leader()
+        self.start("worker")
+
+    def end(self, key: int | str, is_kill: bool) -> None:
+        process = self.processes[key]
+        process.kill() if is_kill else process.terminate()
+        if Path(str(process.args[0])) != Path(BONFIRE):
+            # A released leader may never end after it has handed over. The changelog says to kill it then.
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(10)
+            process.kill()
+        process.wait(120)
+        del self.processes[key]
+
+    def attempt(self, *words: str, data: Path | None = None) -> subprocess.CompletedProcess[str]:
+        token = str(self.data[self.ports[0]] / "token")
+        place = ["--data", str(data)] if data else ["--coordinator", self.addresses, "--token-file", token]
+        command = [self.binary, *words, *place, "-o", "json"]
+        return subprocess.run(
+            command, capture_output=True, text=True, env=self.environment, cwd=self.folder, timeout=180
+        )
+
+    def run(self, *words: str, data: Path | None = None) -> Any:
+        done = self.attempt(*words, data=data)
+        assert done.returncode == 0, f"{words}: {done.stderr}"
+        return json.loads(done.stdout)
+
+    def request(self, method: str, path: str, body: bytes | None = None) -> bytes:
+        token = (self.data[self.ports[0]] / "token").read_text().strip()
+        with closing(http.client.HTTPConnection("127.0.0.1", self.ports[0], timeout=120)) as connection:
+            connection.request(method, path, body, {"authorization": f"Bearer {token}"})
+            response = connection.getresponse()
+            content = response.read()
+        assert response.status == 200, f"{method} {path}: {response.status} {content[:300]!r}"
+        return content
+
+    def mlflow(self, path: str, **body: str) -> Any:
+        method = "POST" if body else "GET"
+        return json.loads(self.request(method, f"/api/2.0/mlflow/{path}", json.dumps(body).encode() if body else None))
+
+    def leader(self) -> int:
+        """Waits until all coordinators are there, and one leads."""
+
+        def find() -> int | None:
+            ended = [port for port in self.ports if self.processes[port].poll() is not None]
+            assert not ended, f"the coordinators {ended} have ended"
+            done = self.attempt("fleet", "status")
+            if done.returncode != 0 or len(self.ports) == 1:
+                return self.ports[0] if done.returncode == 0 else None
+            roles = {node["role"]: int(node["address"].split(":")[1]) for node in json.loads(done.stdout)["nodes"]}
+            with suppress(OSError, AssertionError, http.client.HTTPException):
+                self.request("GET", "/v1/datasets")
+                return None if "away" in roles else roles.get("leader")
+            return None
+
+        return int(until(find))
+
+    def running(self, *marks: str) -> list[int]:
+        """The processes that were started for this history, and have `marks` in their environment."""
+        found = []
+        for environment in Path("/proc").glob("[0-9]*/environ"):
+            with suppress(OSError):
+                if {f"HISTORY={self.mark}", *marks} <= set(environment.read_text(errors="replace").split("\0")):
+                    found.append(int(environment.parent.name))
+        return found
+
+    def jobs(self, record: str) -> list[list[str]]:
+        """The jobs that were `started` or `stopped`, each with the process that did it."""
+        file = self.folder / record
+        return [line.split() for line in file.read_text().splitlines()] if file.exists() else []
+
+    def close(self) -> None:
+        """Kills everything, also the jobs of the pool."""
+        for key in list(self.processes):
+            self.end(key, is_kill=True)
+        self.kill_marked()
+
+    def kill_marked(self, *marks: str) -> None:
+        for process in self.running(*marks):
+            with suppress(ProcessLookupError):
+                os.kill(process, signal.SIGKILL)
