@@ -403,8 +403,14 @@ async fn hand_over(
     shutdown.cancelled().await;
     let _ = app.send(Input::HandOver).await;
     let handed_over = leader.wait_for(|id| *id != Some(own_id));
-    let _ = tokio::time::timeout(HAND_OVER_TIMEOUT, handed_over).await;
+    let is_late = tokio::time::timeout(HAND_OVER_TIMEOUT, handed_over)
+        .await
+        .is_err();
     stop.cancel();
+    if is_late {
+        // The majority may be gone. Tasks that wait for it to store an entry would then never end.
+        let _ = app.send(Input::Stop).await;
+    }
 }
 
 async fn send_ticks(app: App) {

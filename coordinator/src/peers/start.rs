@@ -38,12 +38,13 @@ pub(crate) async fn start(
     drop(bind(config.listen).await?);
     let metrics = Arc::new(Metrics::new());
     let peer_server = PeerServer::new(nodes, &config, &disk, metrics.clone());
+    let stop_peers = CancellationToken::new();
     let peers = interface::listen(
         &peer_server,
         &config,
         &disk,
         metrics.clone(),
-        shutdown.clone(),
+        stop_peers.clone(),
     )
     .await?;
     publish_address(&disk, config.listen);
@@ -60,7 +61,8 @@ pub(crate) async fn start(
         };
         let result = node.run(&shutdown).await;
         shutdown.cancel();
-        // Ends last, because the other coordinators may still send requests.
+        // Ends last, because a leader that hands over must hear from the next one.
+        stop_peers.cancel();
         let _ = peers.await;
         node.disk.data.remove_address();
         result
