@@ -102,12 +102,6 @@ pub struct Bert {
     pub attention_dropout: f64,
 }
 
-impl Network {
-    pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
-        std::iter::once(self.weights).chain(self.tokenizer)
-    }
-}
-
 impl ImagePreprocessing {
     /// For a model that is not pretrained.
     pub fn plain(size: u32) -> ImagePreprocessing {

@@ -4,6 +4,7 @@
 //! paths: after submission, `data.dataset` is a dataset version.
 
 mod assign;
+mod blobs;
 mod check;
 mod clash;
 mod confirm;
@@ -54,9 +55,6 @@ use bonfire_search::{
     Assignment, Goal, Requirements, Sampler, SamplerKind, Scheduler, SchedulerKind, Space,
 };
 use serde::{Deserialize, Serialize};
-
-use crate::id::Digest;
-use crate::network::Network;
 
 pub use check::check;
 pub use clash::is_kept_by_forks;
@@ -363,18 +361,6 @@ impl Spec {
     /// The position and the problem.
     pub fn from_canonical(text: &str) -> Result<Spec, serde_json::Error> {
         serde_json::from_str(text)
-    }
-
-    /// What was uploaded with the spec: the files and the image of a program, or a pretrained network.
-    pub fn blobs(&self) -> Vec<Digest> {
-        let programs = self.program.iter();
-        let files = programs.flat_map(|program| [program.archive, program.image_file]);
-        let network = self.model.network().into_iter().flat_map(Network::blobs);
-        files
-            .flatten()
-            .chain(network)
-            .map(|blob| blob.digest)
-            .collect()
     }
 
     /// Whether external clients run the trials.

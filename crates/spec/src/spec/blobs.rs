@@ -1,0 +1,57 @@
+//! The blobs that were uploaded with a spec.
+//!
+//! The patterns here have no `..`, so a new field or kind of model does not compile until it is decided whether it refers to blobs. A
+//! spec has no other blobs, because `data` names a version of a dataset, which has its own references.
+
+use super::{ModelSpec, PretrainedSpec, Program, Spec};
+use crate::dataset::BlobRef;
+use crate::id::Digest;
+use crate::network::Network;
+
+impl Spec {
+    /// The files and the image of a program, or a pretrained network.
+    #[rustfmt::skip]
+    pub fn blobs(&self) -> Vec<Digest> {
+        let Spec {
+            program, model,
+            name: _, trials: _, data: _, task: _, loss: _, optimizer: _, schedule: _, train: _, objective: _, search: _, resources: _,
+            limits: _, checkpoint: _, retry: _, tracking: _,
+        } = self;
+        let files = program.iter().flat_map(|program| of_program(program));
+        files.chain(of_model(model)).map(|blob| blob.digest).collect()
+    }
+}
+
+impl Network {
+    #[rustfmt::skip]
+    pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
+        let Network { weights, tokenizer, source: _, license: _, architecture: _ } = self;
+        std::iter::once(*weights).chain(*tokenizer)
+    }
+}
+
+#[rustfmt::skip]
+fn of_program(program: &Program) -> impl Iterator<Item = BlobRef> {
+    let Program {
+        archive, image_file,
+        command: _, files: _, setup: _, env: _, secrets: _, serve: _, by_steps: _, pauses: _, env_names: _, keep: _, metrics: _, image: _,
+        image_digest: _,
+    } = program;
+    archive.iter().chain(image_file).copied()
+}
+
+#[rustfmt::skip]
+fn of_model(model: &ModelSpec) -> Vec<BlobRef> {
+    match model {
+        ModelSpec::Pretrained(PretrainedSpec { network, name: _, train: _, dropout: _ }) => {
+            network.iter().flat_map(|network| network.blobs()).collect()
+        }
+        ModelSpec::Linear
+        | ModelSpec::Mlp { hidden: _, activation: _, dropout: _, norm: _ }
+        | ModelSpec::Cnn { channels: _, kernel: _, hidden: _, activation: _, dropout: _, norm: _ }
+        | ModelSpec::Transformer { layers: _, heads: _, width: _, dropout: _ }
+        | ModelSpec::Custom { name: _, options: _ }
+        | ModelSpec::Noop { x: _, sleep_ms: _ }
+        | ModelSpec::Trees(_) => Vec::new(),
+    }
+}
