@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Format, lints and types of Rust, Python and the workflows; the dependencies, as deny.toml says.
+# Format, lints and types of Rust, Python, JavaScript and the workflows; the dependencies, as deny.toml says.
 # BONFIRE_ADVISORIES=1 also downloads the RustSec database, and checks for its advisories.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -15,12 +15,22 @@ ruff() {
 }
 ruff tests/python tests/clusters tests/gpu tests/histories tests/pretrained tests/spark bench/peers
 ruff python examples/{pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/python/ruff.toml examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
+ruff --config tests/python/ruff.toml tests/conftest.py examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict python/bonfire package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests/gpu:tests/python scripts/python.sh -m mypy --strict bench/gpu_calls.py
 MYPYPATH=tests/python scripts/python.sh -m mypy --strict bench/store.py
 MYPYPATH=tests/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
+
+oxlint="$CARGO_TARGET_DIR/oxlint-1.99.0"
+if [ ! -d "$oxlint" ] && command -v npm >/dev/null; then
+  npm install --silent --prefix "$oxlint" oxlint@1.99.0 >&2
+fi
+if [ -d "$oxlint" ]; then
+  "$oxlint/node_modules/.bin/oxlint" --deny-warnings coordinator/src
+else
+  echo "the JavaScript is not checked: install npm" >&2
+fi
 
 export PATH="$PATH:$CARGO_TARGET_DIR/linters/bin"
 if ! command -v actionlint >/dev/null && command -v micromamba >/dev/null; then
