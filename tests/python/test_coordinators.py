@@ -15,9 +15,10 @@ import pytest
 
 from coordinators import BONFIRE, NAMESPACE, coordinators
 from ports import free_ports
+from stores import until
 
 KILLS = int(os.environ.get("BONFIRE_LEADER_KILLS", "3"))
-EPOCHS = 10 * KILLS
+EPOCHS = 5
 SPEC = f"""
 kind: sweep
 version: 1
@@ -30,7 +31,7 @@ data:
 task: classification
 model: {{ kind: cnn, channels: [16, 32], hidden: 64 }}
 train: {{ epochs: {EPOCHS} }}
-checkpoint: {{ every: 3 epochs }}
+checkpoint: {{ every: 1 epoch }}
 search:
   sampler: {{ kind: sobol, seed: 1 }}
   limit: {{ trials: 4 }}
@@ -57,34 +58,37 @@ def weights(run, folder):
 def test_training_goes_on_while_leaders_are_killed(three, tmp_path):
     spec = tmp_path / "cnn.yaml"
     spec.write_text(SPEC)
-    three.worker("one")
-    three.worker("two")
-    with subprocess.Popen(three.command("run", str(spec), "--quiet"), stdout=subprocess.DEVNULL) as training:
-        for number in range(KILLS):
-            time.sleep(3)
-            leader = three.leader()
-            if number % 3 == 1:
-                three.pause(leader)
-                assert three.leader() != leader
-                continue
-            if number % 3 == 2:
-                three.replace(leader)
-                continue
-            three.kill(leader)
-            assert three.roles()[leader] == "away"
-            three.start(leader)
-        assert training.wait(300) == 0
     alone = tmp_path / "alone"
 
     def run(*arguments):
         subprocess.run([BONFIRE, *arguments, "--data", alone, "--quiet"], check=True, stdout=subprocess.DEVNULL)
 
+    def sweeps():
+        return json.loads(three.run("sweep", "list", "-o", "json"))
+
     run("run", str(spec), "--workers", "2", "--slots", "1")
-    (tmp_path / "a").mkdir()
-    (tmp_path / "b").mkdir()
-    assert weights(three.run, tmp_path / "a") == weights(run, tmp_path / "b")
-    points = three.run("trial", "metrics", "last/0", "--key", "valid.loss").splitlines()
-    assert len(points) > EPOCHS
+    expected = weights(run, tmp_path)
+    three.worker("one")
+    three.worker("two")
+    for number in range(KILLS):
+        leader = three.leader()
+        with subprocess.Popen(three.command("run", str(spec), "--quiet"), stdout=subprocess.DEVNULL) as training:
+            until(lambda number=number: len(sweeps()) > number)
+            until(lambda: json.loads(three.run("checkpoint", "list", "last", "-o", "json")))
+            assert training.poll() is None
+            if number % 3 == 1:
+                three.pause(leader)
+                assert three.leader() != leader
+            elif number % 3 == 2:
+                three.replace(leader)
+            else:
+                three.kill(leader)
+                assert three.roles()[leader] == "away"
+                three.start(leader)
+            assert training.wait(300) == 0
+        assert weights(three.run, tmp_path) == expected
+        points = three.run("trial", "metrics", "last/0", "--key", "valid.loss").splitlines()
+        assert len(points) > EPOCHS
 
 
 def test_one_becomes_three_and_lost_ones_are_replaced(tmp_path):
