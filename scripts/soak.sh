@@ -64,7 +64,7 @@ if [ "$name" = torch ]; then
 fi
 
 if [ "$name" = store ] || [ "$name" = histories ]; then
-  [ -n "$built" ] || cargo build --workspace --all-targets --locked
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   weed="$(bench/peers/install.sh weed)"
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:${weed%/*}"
   if [ "$name" = histories ]; then
@@ -76,21 +76,21 @@ if [ "$name" = store ] || [ "$name" = histories ]; then
 fi
 
 if [ "$name" = judges ]; then
-  [ -n "$built" ] || cargo build --workspace --all-targets --locked
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   BONFIRE_TORCH="$(scripts/pytorch.sh)"
   export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_JUDGE_SEEDS="${BONFIRE_JUDGE_SEEDS:-50}"
   exec scripts/python.sh -m pytest --quiet tests/python/test_judges.py "$@"
 fi
 
 if [ "$name" = pretrained ]; then
-  [ -n "$built" ] || cargo build --workspace --all-targets --locked
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   bench/peers/install.sh fortunes >/dev/null
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_PYTHON=tests/pretrained
   exec scripts/python.sh -m pytest -s -o pythonpath=tests/python tests/pretrained "$@"
 fi
 
 # The same packages as in scripts/test.sh. With others, Cargo would enable other features and build the tensor crates again.
-cargo build --workspace --all-targets --locked
+cargo build --workspace --bins --tests --locked
 case "$name" in
 kills)
   export BONFIRE_KILLS="${BONFIRE_KILLS:-200}" BONFIRE_SIM_SEEDS="${BONFIRE_SIM_SEEDS:-1000..11000}"

@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # Builds and runs all tests; scripts/lint.sh has the other checks. One build profile for the tests and for the binary they spawn.
+#
+#   scripts/test.sh -p CRATE [ARGUMENTS]  builds and runs only the tests of this crate; --lib or --test NAME chooses some of them
+#   scripts/test.sh ARGUMENTS             builds everything, and runs the Rust tests that nextest chooses with these arguments
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
@@ -10,8 +13,11 @@ if [[ "$(cargo nextest --version 2>/dev/null)" != "cargo-nextest $nextest_versio
   cargo install cargo-nextest --locked --version "$nextest_version" --root "$CARGO_TARGET_DIR/nextest"
   export PATH="$CARGO_TARGET_DIR/nextest/bin:$PATH"
 fi
-# All commands select the same packages. With others, Cargo would enable other features and build the tensor crates again.
-cargo build --workspace --all-targets --locked
+# With other packages, Cargo would enable other features and build the tensor crates again. custom-model needs all, and has no tests.
+if [ "${1:-}" = -p ] && [ "${2:-}" != cluster-tests ]; then
+  exec cargo-nextest nextest run --locked -p custom-model "$@"
+fi
+cargo build --workspace --bins --tests --locked
 cargo-nextest nextest run --workspace --locked "$@"
 [ $# = 0 ] || exit 0 # with arguments, only the chosen Rust tests run
 
@@ -44,4 +50,8 @@ fi
 BONFIRE_TORCH="$(scripts/pytorch.sh)" || echo "PyTorch cannot be installed" >&2
 export BONFIRE_TORCH
 
-scripts/python.sh -m pytest --quiet tests/python
+# Without a cache of bytecode, each program that imports PyTorch would compile it again.
+unset PYTHONDONTWRITEBYTECODE
+# The tests wait about half of their time. Each file stays in one process, because its tests share fleets and servers.
+scripts/python.sh -m pytest --quiet --numprocesses $((2 * $(nproc))) --maxprocesses 8 --dist loadfile --no-loadscope-reorder \
+  -o pythonpath=tests/python tests/histories tests/python
