@@ -70,7 +70,7 @@ def test_the_examples_are_valid_without_a_fleet_and_so_are_their_resolved_forms(
     [
         ("dataset", "source: { url: 'http://a', pages: { cursor: { from: a } } }\nevolve: maybe"),
         ("feature_view", "entity: [id]\ntime: at\ntll: 1d\nsql: select 1"),
-        ("sweep", "model: { kind: nop }\nretry: 1"),
+        ("sweep", "model: { kind: noop, slep: 1s }\nretry: 1"),
         ("deployment", "model: m\nreplicas: -1\nresources: { slot: 1 }"),
     ],
 )
