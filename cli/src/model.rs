@@ -18,6 +18,7 @@ mod registry;
 mod report;
 mod threshold;
 mod trained;
+mod versions;
 pub mod weights;
 
 use std::path::Path;
@@ -31,7 +32,8 @@ pub use explain::explain;
 pub use predict::predict;
 pub use registry::register_version;
 pub use threshold::ClassRule;
-pub use trained::{TrainedModel, find_version, registered};
+pub use trained::TrainedModel;
+pub use versions::{find_version, registered};
 
 pub async fn run(global: &Global, command: &ModelCommand) -> Outcome {
     match command {

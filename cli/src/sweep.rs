@@ -28,6 +28,7 @@ pub mod validate;
 
 use std::time::Duration;
 
+use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::origin::GitRevision;
 use bonfire_domain::select::DEPLOYMENT;
@@ -363,7 +364,7 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Failure> {
     let mut watch = link.fleet.watch(&documents::summary_path(name)).await?;
     while let Some(document) = watch.next().await? {
         let row: SweepRow = documents::read(&document.json)?;
-        let elsewhere = row.counts.get("running").is_some_and(|count| *count > 0);
+        let elsewhere = row.count(TrialState::Running) > 0;
         if row.state != "running" || elsewhere {
             break;
         }

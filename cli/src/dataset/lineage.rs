@@ -107,7 +107,9 @@ impl Job {
         let began = event("START", self.began, &output);
         let mut ended = match result {
             Ok(dataset) => {
-                (output["facets"], output["outputFacets"]) = facets(dataset);
+                let (of_dataset, of_output) = facets(dataset);
+                output["facets"] = of_dataset;
+                output["outputFacets"] = of_output;
                 event("COMPLETE", now(), &output)
             }
             Err(_) => event("FAIL", now(), &output),

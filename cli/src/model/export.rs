@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::origin::{fold_note, value_note};
-use super::trained::find_registered;
+use super::versions::find_registered;
 use super::{TrainedModel, checkpoint_data, weights};
 use crate::args::{ExportWeights, Global, WeightsFormat};
 use crate::connect::{IfMissing, Link, documents};

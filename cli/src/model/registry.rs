@@ -12,9 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::trained::{
-    DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS, newest_version,
-};
+use super::trained::{DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS};
+use super::versions::newest_version;
 use crate::args::{Global, Register, Threshold};
 use crate::connect::web::{escape, mlflow_path};
 use crate::connect::{IfMissing, Link};

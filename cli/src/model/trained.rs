@@ -2,8 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use bonfire_coordinator::bodies::mlflow::{ModelResponse, VersionResponse};
-use bonfire_coordinator::bodies::{RegisteredModel, Version};
 use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Encoding, OutputShape};
@@ -13,20 +11,19 @@ use bonfire_domain::view::TrialDocument;
 use bonfire_engine::Predictor;
 use bonfire_engine::pretrained::tokenizer_of;
 use bytes::Bytes;
-use http::Method;
 use tempfile::TempDir;
 
 use super::origin::{fold_note, value_note};
+use super::versions::find_registered;
 use super::{checkpoint_data, weights};
 use crate::args::Global;
-use crate::connect::web::{self, Api, mlflow_path};
 use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::feature;
 use crate::dataset::prepared::{Parts, PreparedRows};
 use crate::output::errors::{Exit, Failure};
 use crate::output::notices;
 use crate::output::text::exact;
-use crate::{mlflow, sweep};
+use crate::sweep;
 
 /// Folder for registered models in the artifact store.
 pub const REGISTERED: &str = "registered";
@@ -356,114 +353,6 @@ async fn program_files(link: &Link, trial: &TrialDocument) -> Result<Option<Byte
     Ok(Some(archive?))
 }
 
-/// Reads a registered model: `NAME`, `NAME@VERSION` or `NAME@ALIAS`.
-///
-/// # Errors
-/// There is none, or it cannot be read.
-pub async fn registered(api: &Api, name: &str) -> Result<TrainedModel, Failure> {
-    find_registered(api, name).await?.ok_or_else(|| {
-        let model = name.split('@').next().unwrap_or(name);
-        Failure::not_found(format!("there is no registered model {model}"))
-            .hint("register one with: bonfire model register TRIAL NAME")
-    })
-}
-
-/// The newest version of a registered model, if it has one. MLflow's documents contain the newest one of each stage.
-pub fn newest_version(model: &RegisteredModel) -> Option<&Version> {
-    let number = |version: &&Version| version.version.parse::<u64>().ok();
-    model.latest_versions.iter().max_by_key(number)
-}
-
-/// `None`: there is no such model.
-async fn find_model(api: &Api, model: &str) -> Result<Option<RegisteredModel>, Failure> {
-    let path = format!("registered-models/get?name={}", web::escape(model));
-    match api.get::<ModelResponse>(&mlflow_path(&path)).await {
-        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
-        found => Ok(Some(found?.registered_model)),
-    }
-}
-
-/// Finds a version of a registered model.
-///
-/// - `version`: its number or an alias. Empty: the newest one, or `None` if there is none.
-pub async fn find_version(
-    api: &Api,
-    model: &str,
-    version: &str,
-) -> Result<Option<Version>, Failure> {
-    if version.is_empty() {
-        let found = find_model(api, model).await?;
-        return Ok(found.as_ref().and_then(newest_version).cloned());
-    }
-    let escaped = web::escape(model);
-    let path = match version.parse::<u64>() {
-        Ok(number) => format!("model-versions/get?name={escaped}&version={number}"),
-        Err(_) => format!(
-            "registered-models/alias?name={escaped}&alias={}",
-            web::escape(version)
-        ),
-    };
-    let found = api.get::<VersionResponse>(&mlflow_path(&path)).await;
-    let found = found.map_err(|mut failure| {
-        // MLflow's API reports a missing alias as an invalid parameter.
-        if failure.exit == Exit::Invalid {
-            failure.exit = Exit::NotFound;
-        }
-        failure
-    })?;
-    Ok(Some(found.model_version))
-}
-
-/// Like [`registered`]; `None` if there is no such model.
-pub async fn find_registered(api: &Api, name: &str) -> Result<Option<TrainedModel>, Failure> {
-    let (model, version) = name.split_once('@').unwrap_or((name, ""));
-    let Some(found) = find_model(api, model).await? else {
-        return Ok(None);
-    };
-    let version = match version {
-        "" => newest_version(&found).cloned(),
-        version => find_version(api, model, version).await?,
-    };
-    let version =
-        version.ok_or_else(|| Failure::not_found(format!("{model} has no version yet")))?;
-    read_version(api, model, &version).await.map(Some)
-}
-
-/// Reads the files of a version.
-async fn read_version(api: &Api, model: &str, version: &Version) -> Result<TrainedModel, Failure> {
-    let folder = version.source.trim_start_matches("mlflow-artifacts:/");
-    let read = async |file: &str| {
-        let path = mlflow::artifact_path(&format!("{folder}/{file}"));
-        let read = api.send(Method::GET, &path, "").await;
-        read.map_err(|failure| match failure.exit {
-            Exit::NotFound => Failure::failed(format!(
-                "{model} was not registered by bonfire: it has no {file}"
-            )),
-            _ => failure,
-        })
-    };
-    let text = read(DESCRIPTION).await?;
-    let description: ModelDescription = serde_json::from_slice(&text)
-        .map_err(|e| Failure::failed(format!("the description of {model} cannot be read: {e}")))?;
-    let (weights, files) = match description.format == Some(ModelFormat::Program) {
-        true => (read(SAVED).await?, Some(read(FILES).await?)),
-        false => (read(WEIGHTS).await?, None),
-    };
-    // The name of the folder is a digest of its content.
-    let digest = Digest::of(&[&text[..], &weights[..]].concat());
-    if folder.starts_with(REGISTERED) && !folder.ends_with(&digest.short()) {
-        let failure = Failure::failed(format!("the files of {model} are damaged"));
-        return Err(failure.hint("register the model again"));
-    }
-    Ok(TrainedModel {
-        name: model.to_owned(),
-        version: Some(version.version.clone()),
-        weights,
-        files: files.filter(|files| !files.is_empty()),
-        description,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -477,22 +366,5 @@ mod tests {
         let description = include_str!("../../../tests/released/model/model.json");
         std::fs::write(folder.path().join(DESCRIPTION), description).unwrap();
         assert!(TrainedModel::from_files(name).unwrap().is_some());
-    }
-
-    #[test]
-    fn the_newest_version_may_have_any_stage() {
-        let newest = |numbers: &[&str]| {
-            let version = |number: &&str| Version {
-                version: (*number).to_owned(),
-                ..Version::default()
-            };
-            let model = RegisteredModel {
-                latest_versions: numbers.iter().map(version).collect(),
-                ..RegisteredModel::default()
-            };
-            newest_version(&model).map(|found| found.version.clone())
-        };
-        assert_eq!(newest(&["3", "10", "9"]).as_deref(), Some("10"));
-        assert_eq!(newest(&[]), None);
     }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::{
     BestDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow,
 };
@@ -193,14 +194,20 @@ impl SweepProgress {
         }
     }
 
-    pub fn count(&self, state: &str) -> u32 {
-        self.counts.get(state).copied().unwrap_or(0)
+    pub fn count(&self, state: TrialState) -> u32 {
+        self.counts.get(state.name()).copied().unwrap_or(0)
     }
 
     /// Trials that have ended, and those that wait at a rung, because most of these never continue.
     fn done(&self) -> u32 {
-        let states = ["completed", "pruned", "failed", "cancelled", "paused"];
-        states.iter().map(|s| self.count(s)).sum()
+        let states = [
+            TrialState::Completed,
+            TrialState::Pruned,
+            TrialState::Failed,
+            TrialState::Cancelled,
+            TrialState::Paused,
+        ];
+        states.iter().map(|s| self.count(*s)).sum()
     }
 
     /// For example `rungs 1: 36, 3: 12, 9: 4`, if there are several.
@@ -244,18 +251,18 @@ impl SweepProgress {
             .filter(|limit| *limit >= total)
             .map_or(String::new(), |limit| format!(" of {limit}"));
         let states = [
-            "running",
-            "pending",
-            "paused",
-            "completed",
-            "pruned",
-            "failed",
-            "cancelled",
+            TrialState::Running,
+            TrialState::Pending,
+            TrialState::Paused,
+            TrialState::Completed,
+            TrialState::Pruned,
+            TrialState::Failed,
+            TrialState::Cancelled,
         ];
         let states: Vec<String> = states
             .iter()
-            .filter(|s| self.count(s) > 0)
-            .map(|s| format!("{} {s}", self.count(s)))
+            .filter(|s| self.count(**s) > 0)
+            .map(|s| format!("{} {}", self.count(*s), s.name()))
             .collect();
         let mut parts = vec![format!("{}: {total}{limit} trials", self.sweep)];
         if !states.is_empty() {
@@ -298,7 +305,7 @@ impl SweepProgress {
             out.push_str(&text::cut(&text::visible(&line), 99));
             out.push('\n');
         }
-        let more = (self.count("running") as usize).saturating_sub(self.running.len());
+        let more = (self.count(TrialState::Running) as usize).saturating_sub(self.running.len());
         if more > 0 && !self.running.is_empty() {
             out.push_str(&format!("  and {more} more\n"));
         }
@@ -325,7 +332,7 @@ impl Display {
     }
 
     pub fn show(&mut self, progress: &mut SweepProgress) {
-        self.slots = self.slots.max(progress.count("running"));
+        self.slots = self.slots.max(progress.count(TrialState::Running));
         progress.slots = self.slots;
         match &mut self.mode {
             Mode::Quiet => {}

@@ -5,6 +5,7 @@ mod fit;
 use std::path::Path;
 use std::time::Duration;
 
+use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SweepDocument, SweepRow};
 use bonfire_proto::client::{ClientError, Watch};
@@ -311,7 +312,7 @@ impl Foreground {
                     };
                     let mut progress = followed.read(&json)?;
                     display.show(&mut progress);
-                    match (progress.state.as_str(), progress.count("running")) {
+                    match (progress.state.as_str(), progress.count(TrialState::Running)) {
                         ("running", _) | ("paused", 1..) => {}
                         ("paused", 0) => return Ok(Some(EndReason::Paused)),
                         _ => return Ok(Some(EndReason::Ended)),

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::spec::{Program, Spec};
 use ignore::WalkBuilder;
@@ -25,8 +26,8 @@ const ENTRIES_MAX: usize = 100_000;
 pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
         let row = find(&front.link, &args.sweep).await?;
+        let failed = row.count(TrialState::Failed);
         let (name, flags) = (row.sweep, front.link.flags().to_owned());
-        let failed = row.counts.get("failed").copied().unwrap_or(0);
         if failed == 0 {
             return Err(Failure::failed(format!("no trial of {name} has failed")));
         }

@@ -18,7 +18,7 @@ use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
 use crate::classes::{uses_positive, with_class};
-use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial};
+use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, TrialState};
 use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs};
 use crate::leader::Leader;
 use crate::origin::Origin;
@@ -170,6 +170,13 @@ pub struct SweepRow {
     /// Some of the running trials.
     #[serde(default)]
     pub running: Vec<TrialRow>,
+}
+
+impl SweepRow {
+    /// Number of trials in a state.
+    pub fn count(&self, state: TrialState) -> u32 {
+        self.counts.get(state.name()).copied().unwrap_or(0)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

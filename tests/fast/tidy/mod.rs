@@ -4,6 +4,7 @@
 mod edges;
 mod folders;
 mod invariants;
+mod keys;
 mod links;
 mod manifests;
 mod reference;

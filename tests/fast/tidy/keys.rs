@@ -1,0 +1,113 @@
+//! Checks that the command line reads the coordinator's responses through types, because a misspelt key in JSON compiles and gives null.
+
+use super::tree::{SourceFile, files};
+use super::{assert_clean, assert_one};
+
+/// The files and folders of `cli/src` that may look up keys, with what they read.
+const ALLOWED: &[(&str, &str)] = &[
+    (
+        "dataset/source/",
+        "settings, messages and responses of users' databases and APIs",
+    ),
+    ("mlflow.rs", "runs of another MLflow server"),
+    ("mlflow/folder.rs", "MLflow's folders"),
+    ("mlflow/server.rs", "responses of another MLflow server"),
+    (
+        "model/card.rs",
+        "the spec in model.json, which it only prints",
+    ),
+    (
+        "model/package.rs",
+        "the manifest of an image that it has just built",
+    ),
+    ("model/predict.rs", "rows that it has just predicted"),
+    ("model/trained.rs", "the spec in model.json"),
+    (
+        "serve/grpc.rs",
+        "inference requests, and the server's own metadata",
+    ),
+    (
+        "serve/program.rs",
+        "answers of a user's program, and its spec in model.json",
+    ),
+    ("serve/traces.rs", "headers of inference requests"),
+    (
+        "sweep/pretrained.rs",
+        "the model card of a downloaded network",
+    ),
+];
+
+/// Finds lookups outside tests and the allowed paths, and allowed paths without any.
+fn check_keys(files: &[SourceFile], allowed: &[(&str, &str)]) -> Vec<String> {
+    let mut wrong = Vec::new();
+    let mut unused: Vec<&str> = allowed.iter().map(|(path, _)| *path).collect();
+    for file in files
+        .iter()
+        .filter(|file| file.is_rust() && !file.path.ends_with("/tests.rs"))
+    {
+        let Some(path) = file.path.strip_prefix("cli/src/") else {
+            continue;
+        };
+        let code = file.text.split("#[cfg(test)]\nmod tests {").next();
+        let lines = (1..).zip(code.unwrap_or_default().lines());
+        for (number, _) in lines.filter(|(_, line)| reads_key(line)) {
+            match allowed.iter().find(|(start, _)| path.starts_with(start)) {
+                Some((start, _)) => unused.retain(|other| other != start),
+                None => wrong.push(format!(
+                    "{}:{number}: looks up a key; use a type",
+                    file.path
+                )),
+            }
+        }
+    }
+    wrong.extend(
+        unused
+            .iter()
+            .map(|path| format!("cli/src/{path}: may look up keys, but does not")),
+    );
+    wrong
+}
+
+/// Whether a line has `a["key"]`, `a.get("key")` or the like. Assignments only build output, and do not count.
+fn reads_key(line: &str) -> bool {
+    let is_read = |(at, _): (usize, &str)| {
+        let (before, after) = line.split_at(at);
+        let is_index = before.ends_with(|c: char| c.is_alphanumeric() || "_)]?".contains(c));
+        is_index && !after.contains("\"] = ")
+    };
+    let calls = [".get(\"", ".get_mut(\"", ".pointer(", ".pointer_mut("];
+    let is_request = line.contains(".get(\"/");
+    let has_call = !is_request && calls.iter().any(|call| line.contains(call));
+    !line.trim_start().starts_with("//") && (has_call || line.match_indices("[\"").any(is_read))
+}
+
+#[test]
+fn the_command_line_looks_up_no_keys_in_responses() {
+    assert_clean(check_keys(&files(), ALLOWED));
+}
+
+#[test]
+fn a_lookup_and_a_stale_exception_are_found() {
+    let check = |text: &str, allowed: &[(&str, &str)]| {
+        check_keys(&[SourceFile::new("cli/src/a.rs", text)], allowed)
+    };
+    for line in [
+        r#"found["name"]"#,
+        r#"get().await?["run"]"#,
+        r#"found.get("name")"#,
+        r#"found.pointer("/a")"#,
+        r#"out["a"] = found["b"];"#,
+    ] {
+        assert_one(&check(line, &[]), &["cli/src/a.rs:1", "use a type"]);
+        assert_clean(check(line, &[("a.rs", "a reason")]));
+    }
+    for text in [
+        r#"out["a"] = json!(["b"]);"#,
+        r#"vec!["a"]"#,
+        r#"api.get("/v1/a")"#,
+        "#[cfg(test)]\nmod tests {\na[\"b\"]",
+    ] {
+        assert_clean(check(text, &[]));
+    }
+    assert_one(&check("", &[("a.rs", "a reason")]), &["a.rs", "does not"]);
+}
