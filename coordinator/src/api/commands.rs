@@ -27,6 +27,8 @@ use crate::app::AppError;
 /// Characters for random suffixes, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 const SUFFIX_CHARS: usize = 3;
+/// How often a fork is proposed while its parent replaces its last checkpoint.
+const FORK_ATTEMPTS: usize = 50;
 /// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps may have the same beginning.
 const NAME_ATTEMPTS_MAX: usize = 16;
 /// Number of attempts to edit a sweep whose spec others change at the same time.
@@ -217,7 +219,19 @@ pub(crate) async fn control_trial(
     trial_name(context, trial).await
 }
 
+/// Forks a trial. A running trial may replace its last checkpoint before the command is applied; the new one is then taken.
 pub(crate) async fn fork(context: &Context, request: Fork) -> Result<String, CommandError> {
+    for _ in 1..FORK_ATTEMPTS {
+        match fork_once(context, request.clone()).await {
+            Err(CommandError::App(AppError::Refused(Refusal::NoSuchCheckpoint { .. })))
+                if request.step.is_none() => {}
+            result => return result,
+        }
+    }
+    fork_once(context, request).await
+}
+
+async fn fork_once(context: &Context, request: Fork) -> Result<String, CommandError> {
     let (parent, step, mut parameters, spec) = find(context, move |cluster| {
         let at = match request.step {
             Some(step) => format!("{}@{step}", request.trial),
