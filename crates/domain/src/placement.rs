@@ -357,7 +357,7 @@ pub fn check_fit(
 ///
 /// - `free`: for each slot of the worker, whether it is free.
 pub fn take_free(spec: &Spec, worker: &WorkerInfo, free: &mut [bool], wanted: usize) -> usize {
-    if check_worker_fit(spec, &worker.labels, worker.memory).is_err() {
+    if check_worker_info(spec, worker).is_err() {
         return 0;
     }
     let mut members = 0;
@@ -404,8 +404,17 @@ fn check_worker_fit(
     }
 }
 
+fn check_worker_info(spec: &Spec, worker: &WorkerInfo) -> Result<(), Skip> {
+    check_worker_fit(spec, &worker.labels, worker.memory)?;
+    // It would ignore the key, and report the metrics of another class.
+    if spec.positive().is_some() && worker.version == "0.1.0" {
+        return Err(Skip::NoWorkerForPositiveClass);
+    }
+    Ok(())
+}
+
 fn check_worker(worker: &WorkerState, spec: &Spec) -> Result<(), Skip> {
-    check_worker_fit(spec, &worker.info.labels, worker.info.memory)?;
+    check_worker_info(spec, &worker.info)?;
     match &worker.admission {
         Admission::Open => Ok(()),
         Admission::Draining => Err(Skip::AllDraining),

@@ -30,6 +30,10 @@ pub enum Skip {
     NoWorkerWithModel { name: String },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
     NoWorkerWithTorch,
+    #[error(
+        "workers of version 0.1.0 cannot train with a positive class (data.positive): upgrade them"
+    )]
+    NoWorkerForPositiveClass,
     #[error("the jobs of the free workers end before a trial could save its work")]
     TooLittleTime,
     #[error("every suitable worker is draining")]
