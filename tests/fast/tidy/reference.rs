@@ -6,6 +6,8 @@ use super::{assert_clean, assert_one};
 const PAGE: &str = "docs/reference.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
+/// Its type is read from a document, and never written.
+const OUTLINE: &str = "crates/domain/src/view/outline.rs";
 const METRICS: &str = "coordinator/src/observe/metrics.rs";
 
 fn check_reference(files: &[SourceFile]) -> Vec<String> {
@@ -17,7 +19,9 @@ fn check_reference(files: &[SourceFile]) -> Vec<String> {
             wrong.push(format!("{PAGE}: lacks `{name}` of {path}"));
         }
     };
-    for file in files.iter().filter(|file| file.path.starts_with(DOCUMENTS)) {
+    let has_documents =
+        |file: &&SourceFile| file.path.starts_with(DOCUMENTS) && file.path != OUTLINE;
+    for file in files.iter().filter(has_documents) {
         let mut attribute = "";
         for line in file.text.lines().map(str::trim) {
             let field = line.strip_prefix("pub ");
