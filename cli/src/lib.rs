@@ -119,7 +119,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
             None => fleet::up::coordinator(global, args, deployment::retrainer()).await,
             Some(CoordinatorCommand::Backup { file }) => fleet::backup::backup(global, file),
             Some(CoordinatorCommand::Restore { file, store }) => {
-                fleet::backup::restore(global, file, store.as_deref()).await
+                fleet::restore::restore(global, file, store.as_deref()).await
             }
         },
         Command::Worker(args) => match &args.command {

@@ -34,7 +34,7 @@ pub use access::tokens::{
 pub use api::bodies;
 pub use blobs::backup::{Backup, BackupGaps};
 pub use blobs::store::{RestoredStore, STORE_FILE, restore_store, store_of};
-pub use config::data_dir::{ADDRESS, discover};
+pub use config::data_dir::{ADDRESS, RESTORING, discover};
 pub use config::error::{RunError, StartError};
 pub use config::pools::{PoolConfig, read_pool_file};
 pub use config::retrainer::{Retrainer, Retraining};

@@ -82,6 +82,9 @@ def test_a_copy_is_refused_however_far_its_log_has_got(fleet):
     assert "still runs" in refusal(fleet, "copy")
     fleet.end("coordinator")
     assert "newer or restored" in refusal(fleet, "copy")
+    # Version 0.1.0 knows no stamps, and refuses a marker without a position.
+    marker = json.load(fleet.s3.get_object(Bucket=BUCKET, Key=f"{fleet.prefix}/fleet.json")["Body"])
+    assert marker["stamp"] and "position" not in marker
 
     # The original needs no confirmation and does not wait, after a crash and under another name.
     fleet.coordinator()

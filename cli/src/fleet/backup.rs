@@ -1,4 +1,4 @@
-//! `coordinator backup` and `restore`: a data directory as a single file, also while the coordinator is running.
+//! `coordinator backup`: a data directory as a single file, also while the coordinator is running.
 //!
 //! While deletions wait, the log and the database of runs are copied at one moment. Metrics and blobs follow, so that the copy has everything
 //! that these refer to. Blobs are also linked before, because a coordinator of an earlier version does not wait with deleting them.
@@ -6,22 +6,17 @@
 //! Blobs in an object store are not part of a backup, because they may not fit on a disk. The store keeps them for a time.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use bonfire_coordinator::{
-    Backup, BackupGaps, RestoredStore, STORE_FILE, inherit_jobs, restore_store, store_of,
-};
+use bonfire_coordinator::{Backup, BackupGaps, STORE_FILE, store_of};
 use bonfire_store::AtomicFile;
 use serde_json::json;
 
 use crate::args::Global;
 use crate::connect::scratch;
-use crate::connect::signals::Signals;
 use crate::output::errors::{Failure, Outcome};
-use crate::output::progress::Transfer;
 use crate::output::{note, print_result, text};
 
 /// Files of the data directory that are part of a backup. Other files describe the running coordinator, or are written again when the copy
@@ -37,7 +32,7 @@ const FILES: [&str; 8] = [
     STORE_FILE,
 ];
 /// List of coordinators, if there are several.
-const NODES: &str = "nodes.json";
+pub(super) const NODES: &str = "nodes.json";
 const LOG: &str = "log";
 const TRACKER: &str = "tracker";
 const BLOBS: &str = "blobs";
@@ -67,11 +62,20 @@ pub fn backup(global: &Global, file: &Path) -> Outcome {
             file.display()
         ))
     };
+    if global.data.is_none() && !global.addresses().is_empty() {
+        note(&format!(
+            "warning: this is a backup of {}, and not of the fleet at {}",
+            data.display(),
+            global.addresses().join(",")
+        ));
+    }
+    let output = AtomicFile::create_private(file).map_err(failed)?; // the token is in it
     // On the same disk as the blobs, so that they can be linked.
     let (scratch, _lock) = scratch::create(&data.join("imports"))?;
     let copy = scratch.path().join("data");
     let gaps = copy_moment(&data, &copy).map_err(failed)?;
-    let bytes = write(&copy, file).map_err(failed)?;
+    write(&copy, output).map_err(failed)?;
+    let bytes = fs::metadata(file).map_err(failed)?.len();
     if gaps.missing > 0 {
         let files = text::count(gaps.missing as u64, "file");
         note(&format!(
@@ -135,15 +139,15 @@ fn copy_files(backup: &Backup, data: &Path, copy: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Packs a folder into a file. Returns the size of the file.
-fn write(copy: &Path, file: &Path) -> io::Result<u64> {
-    let output = AtomicFile::create_private(file)?; // the token is in it
-    let mut archive = tar::Builder::new(zstd::Encoder::new(output, COMPRESSION)?);
+/// Packs a folder into a file with a checksum.
+fn write(copy: &Path, output: AtomicFile) -> io::Result<()> {
+    let mut encoder = zstd::Encoder::new(output, COMPRESSION)?;
+    encoder.include_checksum(true)?;
+    let mut archive = tar::Builder::new(encoder);
     archive.append_dir_all(".", copy)?;
     let mut output = archive.into_inner()?.finish()?;
     output.flush()?;
-    output.finish()?;
-    Ok(fs::metadata(file)?.len())
+    output.finish()
 }
 
 /// Names of the files in a folder that are part of a backup.
@@ -203,84 +207,4 @@ fn keeps_changing(folder: &Path) -> io::Error {
         "the files in {} keep changing: try again later, or stop the coordinator for the backup",
         folder.display()
     ))
-}
-
-pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
-    let data = global.data_dir();
-    let archive = File::open(file)
-        .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))?;
-    if fs::read_dir(&data).is_ok_and(|mut entries| entries.next().is_some()) {
-        let failure = Failure::invalid(format!("{} is not empty", data.display()));
-        return Err(failure.hint("name a new directory with --data DIR"));
-    }
-    let unpack = || {
-        // Private, like any data directory.
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&data)?;
-        tar::Archive::new(zstd::Decoder::new(archive)?).unpack(&data)?;
-        match data.join("format").exists() {
-            true => inherit_jobs(&data).map_err(io::Error::other),
-            false => Err(io::Error::other("it is not a backup of a fleet")),
-        }
-    };
-    let jobs = unpack().map_err(|error| {
-        // The folder was empty or did not exist.
-        let _ = fs::remove_dir_all(&data);
-        let text = format!("cannot restore {}: {error}", file.display());
-        Failure::failed(text).hint(
-            "check that bonfire coordinator backup has written this file, and that the disk has enough space",
-        )
-    })?;
-    let attached = attach_store(&data, store).await.inspect_err(|_| {
-        let _ = fs::remove_dir_all(&data);
-    })?;
-    if !jobs.is_empty() {
-        note(&format!(
-            "the restored fleet leaves these jobs of pools alone, unless their workers connect to it: {}",
-            Vec::from_iter(jobs).join(", ")
-        ));
-    }
-    let flags = match data.join(NODES).exists() {
-        true => " --join ADDRESSES --anew",
-        false => "",
-    };
-    let data = data.display().to_string();
-    let (mut document, mut with_store) = (json!({ "data": data }), String::new());
-    if let Some(RestoredStore {
-        address,
-        copied,
-        missing,
-    }) = attached
-    {
-        if missing > 0 {
-            note(&format!(
-                "warning: {missing} files that the backup names are gone or damaged; a store keeps the files of a backup for limits.backup_keep_seconds"
-            ));
-        }
-        with_store = format!(" with the store {address} ({copied} files copied)");
-        document = json!({ "data": data, "store": address, "copied": copied, "missing": missing });
-    }
-    print_result(&document, || {
-        let quoted = text::quoted(&data);
-        format!(
-            "{data} is restored{with_store}; start it with: bonfire coordinator --data {quoted}{flags}"
-        )
-    })
-}
-
-/// Connects a restored directory to its object store, if it has one or gets one.
-async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<RestoredStore>, Failure> {
-    let mut shown: Option<(&str, Transfer)> = None;
-    let progress = |what: &'static str, done, total| {
-        shown.take_if(|(before, _)| *before != what);
-        let (_, transfer) = shown.get_or_insert_with(|| (what, Transfer::new(what, "steps")));
-        transfer.update(done, Some(total));
-    };
-    let mut signals = Signals::watch()?;
-    tokio::select! {
-        restored = restore_store(data, store, progress) => restored.map_err(|e| Failure::failed(e.to_string())),
-        () = signals.next() => Err(Failure::failed("interrupted").hint("the same command continues with the files that are not copied yet")),
-    }
 }

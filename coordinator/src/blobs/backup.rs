@@ -14,6 +14,7 @@ use rusqlite::{Connection, ErrorCode};
 use crate::app::{ClusterMachine, RunsEntries, RunsEntry};
 use crate::blobs::references::References;
 use crate::blobs::store::{kept, store_of};
+use crate::config::data_dir::check_restore_finished;
 use crate::config::error::{RunError, StartError};
 use crate::replication::group::is_joined;
 use crate::tracking::runs::{self, DATABASE, FILES};
@@ -47,6 +48,7 @@ impl Backup {
     /// # Errors
     /// The data directory cannot be written, or lacks a part of the runs.
     pub fn begin(data: &Path) -> io::Result<Backup> {
+        check_restore_finished(data).map_err(io::Error::other)?;
         let database = data.join("runs").join(DATABASE);
         if database.with_extension("incomplete").exists() {
             let text =

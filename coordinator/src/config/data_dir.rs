@@ -17,6 +17,9 @@ const FORMAT_WITH_STORE: &str = "bonfire-data 2\n";
 pub(crate) const TOKEN: &str = "token";
 /// File in a data directory with the address of its coordinator.
 pub const ADDRESS: &str = "address";
+/// This file exists until a restore into the data directory has finished.
+pub const RESTORING: &str = "restoring";
+const LOCK: &str = "lock";
 pub(crate) const TIME: &str = "time";
 pub(crate) const LOG: &str = "log";
 /// This file exists while the running coordinator does not encrypt, although the token file has a fingerprint.
@@ -38,7 +41,7 @@ impl DataDir {
         create_private_dir(path)?;
         // An absolute path does not depend on the working directory.
         let path = fs::canonicalize(path).map_err(|e| io_error(path, e))?;
-        let lock_path = path.join("lock");
+        let lock_path = path.join(LOCK);
         let lock = File::create(&lock_path).map_err(|e| io_error(&lock_path, e))?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -156,15 +159,29 @@ impl DataDir {
     }
 }
 
-/// The address and the token of the coordinator that uses a data directory. The address may be outdated after a crash, so only a successful
-/// call shows that the coordinator is running.
+/// The address and the token of the coordinator that uses a data directory. It may be starting or ending, so only a successful call shows
+/// that it is running.
 pub fn discover(data: &Path) -> Option<(String, Token)> {
     let address = fs::read_to_string(data.join(ADDRESS)).ok()?;
+    // A copy of a directory has the address of the original's coordinator, but that does not hold the copy's lock.
+    let lock = File::open(data.join(LOCK)).ok()?;
+    if lock.try_lock_shared().is_ok() {
+        return None;
+    }
     let mut token = Token::read(&data.join(TOKEN)).ok()?;
     if data.join(UNENCRYPTED).exists() {
         token = token.with_authority(None);
     }
     Some((address.trim().to_owned(), token))
+}
+
+/// Refuses a directory that may lack files, and may name the store of the fleet from whose backup it comes.
+pub(crate) fn check_restore_finished(data: &Path) -> Result<(), StartError> {
+    if data.join(RESTORING).exists() {
+        let data = data.to_owned();
+        return Err(StartError::Restoring { data });
+    }
+    Ok(())
 }
 
 fn check_format(data: &Path) -> Result<(), StartError> {

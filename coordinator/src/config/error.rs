@@ -31,6 +31,8 @@ pub enum StartError {
         path.display()
     )]
     Format { path: PathBuf, found: String },
+    #[error("the restore into {} has not finished: run bonfire coordinator restore again", data.display())]
+    Restoring { data: PathBuf },
     #[error(
         "{} does not contain a token of 64 hexadecimal digits: restore the file, or delete it to get a new token for all workers and clients",
         path.display()

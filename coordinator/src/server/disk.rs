@@ -9,7 +9,7 @@ use crate::access::tokens::{self, Tokens};
 use crate::blobs::missing::BlobStores;
 use crate::blobs::store::Attachment;
 use crate::config::CoordinatorConfig;
-use crate::config::data_dir::DataDir;
+use crate::config::data_dir::{DataDir, check_restore_finished};
 use crate::config::error::StartError;
 use crate::tracking::runs::Runs;
 
@@ -31,6 +31,7 @@ impl Disk {
     /// # Errors
     /// [`StartError::InUse`] if another coordinator uses it; otherwise the problem and the file.
     pub(crate) fn open(config: &CoordinatorConfig) -> Result<Disk, StartError> {
+        check_restore_finished(&config.data)?;
         let data = DataDir::open(&config.data)?;
         let encryption = match config.encrypts() {
             true => Some(Encryption::open(data.path(), config)?),

@@ -27,12 +27,17 @@ impl AtomicFile {
     }
 
     /// Like [`AtomicFile::create`], but only the owner can ever read and write the file, even if it replaces one with other permissions.
+    /// Deletes the incomplete files that killed processes have left for this path.
     ///
     /// # Errors
     /// As [`AtomicFile::create`].
     pub fn create_private(path: &Path) -> io::Result<AtomicFile> {
         let (target, _) = AtomicFile::target(path)?;
-        AtomicFile::open(target, Some(Permissions::from_mode(0o600)))
+        remove_abandoned(&target);
+        let atomic = AtomicFile::open(target, Some(Permissions::from_mode(0o600)))?;
+        // Where there are no locks, nothing is deleted either.
+        let _ = atomic.file.try_lock();
+        Ok(atomic)
     }
 
     /// `permissions`: `None` for those of any new file.
@@ -106,6 +111,25 @@ fn resolve_links(path: &Path) -> io::Result<PathBuf> {
         path = path.parent().unwrap_or(Path::new("")).join(to);
     }
     Err(invalid_target("too many levels of symbolic links"))
+}
+
+/// Errors are ignored, because such files only take up space.
+fn remove_abandoned(target: &Path) {
+    let name = target.file_name().unwrap_or_default().to_string_lossy();
+    let start = format!(".{name}.");
+    let Ok(entries) = fs::read_dir(target.with_file_name(".")) else {
+        return;
+    };
+    for entry in entries.filter_map(Result::ok) {
+        let found = entry.file_name().to_string_lossy().into_owned();
+        let rest = found.strip_prefix(&start);
+        let process = rest.and_then(|rest| rest.strip_suffix(".part"));
+        if process.is_some_and(|id| id.parse::<u32>().is_ok())
+            && File::open(entry.path()).is_ok_and(|file| file.try_lock().is_ok())
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
 }
 
 fn invalid_target(reason: &str) -> io::Error {

@@ -122,7 +122,7 @@ impl Lease {
             if !known.map_err(StoreFault::unavailable)?.contains(&stamp) {
                 return Err(superseded(&record.address));
             }
-        } else if position < marker.position {
+        } else if Some(position) < marker.position {
             let fault = superseded(&record.address);
             // Each start adds to the log, so without this, repeated starts would catch up.
             let owner = record.owner ^ 1;
@@ -179,6 +179,10 @@ impl Lease {
                 // On a full disk, the marker must still show that the fleet runs.
                 Err(_) => current,
             };
+            // This shuts out copies that run with an earlier version. In a group, such a version may still lead during an upgrade.
+            if marker.stamp.is_some() && !self.parts.has_others {
+                marker.position = None;
+            }
             if marker.replace(client, before.as_ref()).await? {
                 return Ok(());
             }

@@ -79,8 +79,9 @@ pub(super) type Position = (u64, u64);
 pub(super) struct Marker {
     pub(super) fleet: String,
     pub(super) owner: u64,
-    /// Only decides if there is no stamp.
-    pub(super) position: Position,
+    /// Only decides if there is no stamp. Earlier versions know no stamps, and refuse a marker without a position.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) position: Option<Position>,
     /// The number that the leader has stored last. `None` after a restore, and if an earlier version wrote the marker.
     #[serde(default)]
     pub(super) stamp: Option<u64>,
@@ -99,7 +100,7 @@ impl Marker {
         Marker {
             fleet: record.fleet.clone(),
             owner: record.owner,
-            position,
+            position: Some(position),
             stamp: None,
             lock: None,
             version: None,

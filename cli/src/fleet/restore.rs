@@ -1,0 +1,124 @@
+//! `coordinator restore`: makes a data directory from a backup. No coordinator starts there until all of it is restored.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use bonfire_coordinator::{RESTORING, RestoredStore, inherit_jobs, restore_store};
+use serde_json::json;
+
+use super::backup::NODES;
+use crate::args::Global;
+use crate::connect::signals::Signals;
+use crate::output::errors::{Failure, Outcome, cannot_write};
+use crate::output::progress::Transfer;
+use crate::output::{note, print_result, text};
+
+pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
+    let data = global.data_dir();
+    let archive = File::open(file)
+        .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))?;
+    let unfinished = data.join(RESTORING);
+    if !unfinished.exists() && fs::read_dir(&data).is_ok_and(|mut all| all.next().is_some()) {
+        let failure = Failure::invalid(format!("{} is not empty", data.display()));
+        return Err(failure.hint("name a new directory with --data DIR"));
+    }
+    let lock = begin(&data).map_err(cannot_write(&data))?;
+    let unpacked = unpack(archive, &data);
+    let jobs = unpacked.and_then(|()| inherit_jobs(&data).map_err(io::Error::other));
+    let jobs = jobs.map_err(|error| {
+        // Everything in it is from a restore.
+        let _ = fs::remove_dir_all(&data);
+        let text = format!("cannot restore {}: {error}", file.display());
+        Failure::failed(text).hint(
+            "check that this file is an undamaged one of bonfire coordinator backup, and that the disk has enough space",
+        )
+    })?;
+    let attached = attach_store(&data, store).await.inspect_err(|_| {
+        let _ = fs::remove_dir_all(&data);
+    })?;
+    let synced = nix::unistd::syncfs(&lock).map_err(io::Error::from);
+    let finished = synced.and_then(|()| fs::remove_file(unfinished));
+    finished.map_err(cannot_write(&data))?;
+    if !jobs.is_empty() {
+        note(&format!(
+            "the restored fleet leaves these jobs of pools alone, unless their workers connect to it: {}",
+            Vec::from_iter(jobs).join(", ")
+        ));
+    }
+    let flags = match data.join(NODES).exists() {
+        true => " --join ADDRESSES --anew",
+        false => "",
+    };
+    let data = data.display().to_string();
+    let (mut document, mut with_store) = (json!({ "data": data }), String::new());
+    if let Some(RestoredStore {
+        address,
+        copied,
+        missing,
+    }) = attached
+    {
+        with_store = format!(" with the store {address} ({copied} files copied)");
+        if missing > 0 {
+            let files = text::count(missing, "file");
+            with_store += &format!(", but lacks {files}");
+            note(&format!(
+                "warning: {missing} files that the backup names are gone or damaged; a store keeps the files of a backup for limits.backup_keep_seconds"
+            ));
+        }
+        document = json!({ "data": data, "store": address, "copied": copied, "missing": missing });
+    }
+    print_result(&document, || {
+        let quoted = text::quoted(&data);
+        format!(
+            "{data} is restored{with_store}; start it with: bonfire coordinator --data {quoted}{flags}"
+        )
+    })
+}
+
+/// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns the locked mark.
+fn begin(data: &Path) -> io::Result<File> {
+    // Private, like any data directory.
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(data)?;
+    let lock = File::create(data.join(RESTORING))?;
+    if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
+        return Err(io::Error::other("another restore is running there"));
+    }
+    for entry in fs::read_dir(data)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if entry.file_name() != RESTORING {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(lock)
+}
+
+fn unpack(file: File, data: &Path) -> io::Result<()> {
+    let mut archive = tar::Archive::new(zstd::Decoder::new(file)?);
+    archive.unpack(data)?;
+    // The checksum comes after the end of the archive.
+    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    if !data.join("format").exists() {
+        return Err(io::Error::other("it is not a backup of a fleet"));
+    }
+    Ok(())
+}
+
+/// Connects a restored directory to its object store, if it has one or gets one.
+async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<RestoredStore>, Failure> {
+    let mut shown: Option<(&str, Transfer)> = None;
+    let progress = |what: &'static str, done, total| {
+        shown.take_if(|(before, _)| *before != what);
+        let (_, transfer) = shown.get_or_insert_with(|| (what, Transfer::new(what, "steps")));
+        transfer.update(done, Some(total));
+    };
+    let mut signals = Signals::watch()?;
+    tokio::select! {
+        restored = restore_store(data, store, progress) => restored.map_err(|e| Failure::failed(e.to_string())),
+        () = signals.next() => Err(Failure::failed("interrupted").hint("the same command continues with the files that are not copied yet")),
+    }
+}
