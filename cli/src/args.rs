@@ -261,7 +261,7 @@ pub enum Command {
 pub struct SpecArgs {
     /// Spec file (YAML)
     pub spec: PathBuf,
-    /// Override a setting, for example --set data.batch=64; may be repeated
+    /// Override a setting of a sweep, for example --set data.batch=64; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
 }
@@ -327,7 +327,7 @@ pub struct Open {
 pub struct Validate {
     #[command(flatten)]
     pub spec: SpecArgs,
-    /// Print the spec with all defaults filled in
+    /// Print the spec with its defaults filled in, except for those of a deployment's resources
     #[arg(long)]
     pub resolved: bool,
 }

@@ -142,18 +142,31 @@ async fn watch(
                 None => failure.hint(hint),
             });
         }
-        if text != shown {
-            note(&text);
-            shown = text;
-        }
+        show_if_new(text, &mut shown);
         tokio::time::sleep(POLL_PAUSE).await;
-        match api.get(&api_path(name)).await {
-            // The next leader goes on.
-            Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Failed) => {
-                document.status.problem = Some(failure.text);
+        document = loop {
+            match api.get(&api_path(name)).await {
+                // The next leader goes on.
+                Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Failed) => {
+                    if changed.elapsed() > PROGRESS_TIMEOUT {
+                        let hint =
+                            "the deployment is stored, and continues when the coordinator is back";
+                        return Err(Failure::failed(failure.text).context(name).hint(hint));
+                    }
+                    let text = format!("waiting for the coordinator: {}", failure.text);
+                    show_if_new(text, &mut shown);
+                    tokio::time::sleep(POLL_PAUSE).await;
+                }
+                found => break found?,
             }
-            found => document = found?,
-        }
+        };
+    }
+}
+
+fn show_if_new(text: String, shown: &mut String) {
+    if text != *shown {
+        note(&text);
+        *shown = text;
     }
 }
 

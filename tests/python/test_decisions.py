@@ -84,7 +84,7 @@ def test_a_registered_threshold_applies_everywhere(server):
 def test_training_rows_are_named(server):
     assert command(server, "evaluate", "best", "new.csv")["notes"] == []
     (note,) = command(server, "evaluate", "best", "rows.csv")["notes"]
-    assert note.startswith("the model was trained on 800 of these 1000 rows")
+    assert note.startswith("the model was trained on 800 of these 1000 rows or on equal ones")
     exported = str(server.folder / "model.safetensors")
     server.run("checkpoint", "export", "best", exported, "--best")
     (note,) = command(server, "evaluate", exported, "rows.csv")["notes"]

@@ -86,6 +86,47 @@ def test_apply_validate_and_the_schema_find_the_same_two_problems(tmp_path, kind
     assert not (tmp_path / "fleet").exists()
 
 
+VIEW = "entity: id\ntime: at\n"
+
+
+@pytest.mark.parametrize(
+    ("kind", "rest", "is_valid"),
+    [
+        ("dataset", "name: a\nsource: {}", False),
+        ("dataset", "name: a\nversion: 7\nsource: { url: a.csv }", True),
+        ("feature_view", VIEW + "name: a\nsql: select 1\ndataset: b", False),
+        ("feature_view", VIEW + "name: a\nsql: select 1\ndataset:\nttl:", True),
+        ("feature_view", VIEW + "name: a\ndataset: b\nttl: soon", False),
+        ("feature_view", VIEW + "name: a\ndataset: b\nincremental: true", False),
+        ("deployment", "name: a\nmodel: m\nmonitor: {}", False),
+        ("deployment", "name: a\nmodel: m\nmonitor:\nresources:", True),
+        ("deployment", f"name: {'a' * 40}\nmodel: m", True),
+        ("deployment", f"name: {'a' * 41}\nmodel: m", False),
+    ],
+)
+def test_validate_and_the_schema_agree(tmp_path, kind, rest, is_valid):
+    text = f"kind: {kind}\n{rest}\n"
+    (tmp_path / "a.yaml").write_text(text)
+    assert run(tmp_path, "validate", "a.yaml").returncode == (0 if is_valid else 2)
+    assert schema(kind).is_valid(yaml.load(text, Loader)) == is_valid
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"kind: feature_view\n{VIEW}sql: delete from orders",
+        "kind: dataset\nsource: { url: a.csv }\nchecks: [{ sql: count(*) > 0, otherwise: quarantine }]",
+        "kind: dataset\nsource: { url: 'http://127.0.0.1:1', headers: { A: $FOO } }",
+    ],
+)
+def test_mistakes_in_sql_and_headers_need_no_fleet(tmp_path, text):
+    (tmp_path / "a.yaml").write_text(f"name: a\n{text}\n")
+    for command in ["validate", "apply"]:
+        done = run(tmp_path, command, "a.yaml")
+        assert done.returncode == 2 and re.match(r"a.yaml:\d+:\d+: ", done.stderr)
+    assert not (tmp_path / "fleet").exists()
+
+
 def test_a_source_is_neither_run_nor_read(tmp_path):
     for source in ["command: [touch, ran]", "url: 'sqlite:new.db', table: t"]:
         (tmp_path / "a.yaml").write_text(f"kind: dataset\nname: a\nsource: {{ {source} }}\n")

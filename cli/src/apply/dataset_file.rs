@@ -59,7 +59,9 @@ impl DatasetFile {
     pub fn broken_rules(&self, file: &Path) -> Vec<BrokenRule> {
         let source = self.source(file);
         let mut broken = Vec::from_iter(name::broken_rule(&self.name));
-        for (path, failure) in source.remote.problems() {
+        let problems = source.remote.problems();
+        let is_cursor_allowed = problems.iter().all(|(path, _)| *path != "source.cursor");
+        for (path, failure) in problems {
             let path = match path {
                 "source.incremental" if self.incremental => "incremental",
                 path => path,
@@ -67,9 +69,17 @@ impl DatasetFile {
             let rule = BrokenRule::at(path, message(failure));
             broken.push(rule.caused_by(&[path, "source.url", "source.command"]));
         }
-        if let Err(failure) = source.check_key() {
+        if is_cursor_allowed && let Err(failure) = source.check_key() {
             let rule = BrokenRule::at("source.cursor", message(failure));
             broken.push(rule.caused_by(&["source.cursor", "key"]));
+        }
+        for (index, check) in self.checks.iter().enumerate() {
+            let path = format!("checks[{index}]");
+            broken.extend(
+                check
+                    .problem()
+                    .map(|problem| BrokenRule::at(&path, problem)),
+            );
         }
         broken
     }

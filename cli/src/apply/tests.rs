@@ -125,6 +125,18 @@ fn each_mistake_in_a_source_is_one_problem() {
             "3:45: source.pages.cursor.parameter: is required",
         ),
         (
+            "source: { url: 'http://a', table: t, query: q }",
+            "3:35: source.table: http://a is not a database",
+        ),
+        (
+            "source: { url: 'http://a', cursor: at }",
+            "3:36: source.cursor: http://a: cursor is not supported here",
+        ),
+        (
+            "source: { url: 'http://a', headers: { A: $FOO, B: $BONFIRE_SOURCE_B } }",
+            "3:28: source.headers: the header A: only variables whose names begin with",
+        ),
+        (
             "source: { url: a.csv }\nsource.rows: a",
             "4:1: source.rows: unknown key; write nested maps instead of dots",
         ),
@@ -155,9 +167,77 @@ fn all_problems_of_a_feature_view_are_reported() {
             "dataset: a",
             "2:7: name: a view cannot have the name of its dataset",
         ),
+        (
+            "dataset: b\nsql: [a]",
+            "6:6: sql: expected text, found a list",
+        ),
+        ("sql: selec x frm", "5:6: sql: near \"selec\": syntax error"),
+        (
+            "sql: select x from b wher x",
+            "5:6: sql: near \"x\": syntax error",
+        ),
+        ("sql: delete from b", "5:6: sql: is not a query"),
+        ("sql: create table b (x)", "5:6: sql: is not a query"),
         ("dataset: [b]", "5:10: dataset: expected text, found a list"),
     ] {
         check(&format!("{VIEW}{rest}\n"), &[expected]);
+    }
+}
+
+#[test]
+fn checks_are_checked_without_rows() {
+    check(
+        "kind: dataset
+name: a
+source: { url: a.csv }
+checks:
+  - amount >>> (
+  - { sql: sum(amount) > 0, otherwise: quarantine }
+  - lenght(name) > 0
+",
+        &[
+            "5:5: checks[0]: near \">\": syntax error",
+            "6:5: checks[1]: is about all rows together",
+            "7:5: checks[2]: no such function: lenght",
+        ],
+    );
+}
+
+#[test]
+fn sql_that_fits_some_data_is_valid() {
+    for sql in [
+        "[unit price] > 0 and Größe < sqrt(größe) -- why",
+        "amount < (select avg(amount) + 3 * stddev(amount) from rows)",
+        "id in (select * from rows)",
+    ] {
+        let check = json!({ "sql": sql, "otherwise": "quarantine" });
+        resolved(&format!(
+            "{DATASET}source: {{ url: a.csv }}\nchecks: [{check}]"
+        ));
+    }
+    for sql in [
+        "with b as (select * from orders) select * from b;",
+        "select 1 as id, ln(2) as at; -- why",
+    ] {
+        resolved(&format!("{VIEW}sql: {sql}"));
+    }
+}
+
+#[test]
+fn names_are_not_taken_for_flags_of_a_server() {
+    use bonfire_domain::spec::StoredDeploymentSpec;
+    use clap::Parser;
+
+    use crate::args::{Cli, Command};
+
+    for (name, model) in [("d", "m@1"), ("-y", "m@1"), ("--", "m"), ("d", "--help")] {
+        let stored = StoredDeploymentSpec::from(json!({ "model": model }));
+        let program = stored.servers(name).unwrap().program.unwrap();
+        let Command::Serve(serve) = Cli::try_parse_from(program.command).unwrap().command else {
+            panic!("{name} does not serve {model}");
+        };
+        assert_eq!(serve.deployment.as_deref(), Some(name));
+        assert_eq!(serve.model, model);
     }
 }
 

@@ -80,7 +80,7 @@ pub struct Serve {
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub delay: u64,
     /// Name of the model in the HTTP API [default: name of the registered model, sweep or file]
-    #[arg(long)]
+    #[arg(long, allow_hyphen_values = true)]
     pub name: Option<String>,
     /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]

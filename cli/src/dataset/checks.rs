@@ -1,6 +1,6 @@
 //! Checks of rows, written in SQL.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bonfire_data::{BlobPath, RowSet};
@@ -20,6 +20,25 @@ const ROWS: &str = "rows";
 pub struct Check {
     pub sql: String,
     pub otherwise: Otherwise,
+}
+
+impl Check {
+    /// Why the check is invalid, whatever columns the dataset has.
+    pub fn problem(&self) -> Option<String> {
+        // SQLite stops at the first unknown column, so each word is taken for one.
+        let words = self.sql.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let columns: BTreeSet<String> = words
+            .map(|word| quoted(&word.to_ascii_lowercase()))
+            .collect();
+        let table = format!(
+            "CREATE TABLE {ROWS} ({})",
+            Vec::from_iter(columns).join(", ")
+        );
+        let mut sql = Sql::in_memory().ok()?;
+        sql.connection().execute_batch(&table).ok()?;
+        let problem = scope_of(&mut sql, self).err();
+        problem.filter(|problem| !problem.contains("column"))
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +146,8 @@ pub fn run(
     let mut selected = Vec::new();
     let mut uses = Uses::new();
     for check in checks {
-        let (its_scope, its_uses) = scope_of(&mut sql, check, &rows.columns)?;
+        let (its_scope, its_uses) = scope_of(&mut sql, check)
+            .map_err(|problem| invalid_for(&rows.columns, check, &problem))?;
         if its_scope == scope {
             selected.push((check, its_uses.clone()));
             for (table, columns) in its_uses {
@@ -155,28 +175,31 @@ fn invalid(check: &Check, problem: &dyn std::fmt::Display) -> Failure {
     Failure::invalid(format!("checks: {}: {problem}", check.sql))
 }
 
+/// Like [`invalid`], and lists the columns if the check names another one.
+fn invalid_for(columns: &[Column], check: &Check, problem: &str) -> Failure {
+    let failure = invalid(check, &problem);
+    if !problem.contains("no such column") {
+        return failure;
+    }
+    let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+    failure.hint(format!("there are {}", text::cut(&names.join(", "), 200)))
+}
+
 /// Finds out the scope of a check from the errors of SQLite, and which columns it uses.
-fn scope_of(sql: &mut Sql, check: &Check, columns: &[Column]) -> Result<(Scope, Uses), Failure> {
+fn scope_of(sql: &mut Sql, check: &Check) -> Result<(Scope, Uses), String> {
     let condition = format!("SELECT 1 FROM {ROWS} WHERE ({}\n)", check.sql);
     let problem = match sql.uses(&condition) {
         Ok(uses) => return Ok((Scope::EachRow, uses)),
         Err(problem) => sql::problem(&problem),
     };
     if !problem.contains("misuse of") {
-        let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-        let failure = invalid(check, &problem);
-        return Err(match problem.contains("no such column") {
-            true => failure.hint(format!("there are {}", text::cut(&names.join(", "), 200))),
-            false => failure,
-        });
+        return Err(problem);
     }
     if check.otherwise == Otherwise::Quarantine {
-        let problem = "is about all rows together, so no row can go to quarantine";
-        return Err(invalid(check, &problem));
+        return Err("is about all rows together, so no row can go to quarantine".to_owned());
     }
     let condition = format!("SELECT ({}\n) FROM {ROWS}", check.sql);
-    let uses = sql.uses(&condition);
-    let uses = uses.map_err(|e| invalid(check, &sql::problem(&e)))?;
+    let uses = sql.uses(&condition).map_err(|e| sql::problem(&e))?;
     Ok((Scope::AllRows, uses))
 }
 

@@ -85,9 +85,14 @@ impl View {
                 "name",
                 "a view cannot have the name of its dataset; give the view another name",
             ),
-            _ => return broken,
+            (true, Some(_)) => return broken,
+            (false, None) => {
+                let problem = compute::query_problem(&self.sql);
+                broken.extend(problem.map(|problem| BrokenRule::at("sql", problem)));
+                return broken;
+            }
         };
-        broken.push(BrokenRule::at(path, message));
+        broken.push(BrokenRule::at(path, message).caused_by(&[path, "sql"]));
         broken
     }
 

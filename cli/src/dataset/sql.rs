@@ -43,6 +43,16 @@ impl Sql {
         open().map_err(failed)
     }
 
+    /// A database for checking SQL without rows.
+    ///
+    /// # Errors
+    /// There is not enough memory.
+    pub fn in_memory() -> Result<Sql> {
+        let connection = Connection::open_in_memory()?;
+        add_functions(&connection)?;
+        Ok(Sql { connection })
+    }
+
     /// Creates an empty table for a dataset, without its images. If there are too many columns for SQLite, the table only has those whose
     /// names appear in `queries`.
     ///

@@ -5,7 +5,7 @@ use http::Method;
 
 use crate::args::{Gc, Global};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::Outcome;
+use crate::output::errors::{Failure, Outcome};
 use crate::output::{print_result, text};
 
 pub async fn run(global: &Global, args: &Gc) -> Outcome {
@@ -14,8 +14,18 @@ pub async fn run(global: &Global, args: &Gc) -> Outcome {
     let dry_run = args.dry_run;
     let backups = if args.backups { "&backups=true" } else { "" }; // earlier coordinators refuse it
     let path = format!("/v1/gc?older_than_seconds={seconds}&dry_run={dry_run}{backups}");
-    let found: Removed = link.api().call(Method::POST, &path).await?;
+    let found = link.api().call(Method::POST, &path).await;
+    let found: Removed = found.map_err(explain)?;
     print_result(&found, || summary(&found, dry_run))
+}
+
+/// Explains the refusal of a coordinator of 0.1.0, which has no code.
+fn explain(failure: Failure) -> Failure {
+    if !failure.text.contains("unknown field `backups`") {
+        return failure;
+    }
+    Failure::new(failure.exit, "the coordinator is too old for --backups")
+        .hint("upgrade it, or leave --backups out")
 }
 
 fn summary(found: &Removed, dry_run: bool) -> String {
@@ -49,4 +59,17 @@ fn summary(found: &Removed, dry_run: bool) -> String {
             &format!("\n{bytes} stay in the store for {backups}; bonfire gc --backups frees them");
     }
     summary
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coordinator_that_does_not_know_backups_is_too_old() {
+        let text = "Failed to deserialize query string: backups: unknown field `backups`, expected `older_than_seconds` or `dry_run`";
+        assert!(explain(Failure::invalid(text)).text.contains("too old"));
+        let other = Failure::unreachable("cannot reach the coordinator");
+        assert_eq!(explain(other.clone()), other);
+    }
 }

@@ -50,7 +50,7 @@ impl Overlap {
     pub fn note(&self) -> Option<String> {
         if let Some((known, rows)) = self.copies.as_ref().and_then(|(copies, _)| copies.found()) {
             return Some(format!(
-                "the model was trained on {known} of these {rows} rows, {CONSEQUENCE}"
+                "the model was trained on {known} of these {rows} rows or on equal ones, {CONSEQUENCE}"
             ));
         }
         self.is_same_file

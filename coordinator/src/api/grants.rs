@@ -16,9 +16,13 @@ pub(crate) fn party(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> Optio
     attempts.find(|(_, attempt)| *attempt == id)?;
     let sweep = cluster.sweep(id.trial.sweep)?;
     Some(match sweep.spec.program.as_ref()?.command.as_slice() {
-        [program, verb, model, ..]
+        [program, verb, first, rest @ ..]
             if Path::new(program).ends_with("bonfire") && verb == "serve" =>
         {
+            let model = match rest {
+                [separator, model] if separator == "--" => model,
+                _ => first,
+            };
             Party::Server {
                 model: model.split('@').next().unwrap_or_default().to_owned(),
                 deployment: sweep.spec.tracking.tags.get(DEPLOYMENT).cloned(),

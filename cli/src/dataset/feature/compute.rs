@@ -178,6 +178,34 @@ fn invalid_query(view: &View, datasets: &[DatasetDocument], error: &rusqlite::Er
     }
 }
 
+/// Why the query of a view is invalid, whatever datasets there are.
+pub fn query_problem(query: &str) -> Option<String> {
+    let problem = |error: Option<rusqlite::Error>| {
+        let problem = error.as_ref().map(sql::problem);
+        problem.filter(|problem| !problem.contains("no such table"))
+    };
+    let mut sql = Sql::in_memory().ok()?;
+    let found = problem(sql.uses(query).err());
+    if found
+        .as_ref()
+        .is_some_and(|text| !text.contains("not authorized"))
+    {
+        return found;
+    }
+    // Other statements cannot fill a table.
+    let error = sql.connection().prepare(&table_from(ALL, query)).err();
+    if problem(error).is_some() {
+        return Some("is not a query; write one SELECT statement".to_owned());
+    }
+    found
+}
+
+/// The statement that stores the result of a query in the table `name`.
+fn table_from(name: &str, query: &str) -> String {
+    let query = query.trim().trim_end_matches(';');
+    format!("CREATE TABLE {name} AS {query}")
+}
+
 /// The computation of a view in a temporary database.
 struct ViewComputation<'a> {
     view: &'a View,
@@ -221,8 +249,7 @@ impl ViewComputation<'_> {
     }
 
     fn create_table(&self, sql: &Sql, name: &str) -> Result<(), Failure> {
-        let query = self.view.sql.trim().trim_end_matches(';');
-        let text = format!("CREATE TABLE {name} AS {query}");
+        let text = table_from(name, &self.view.sql);
         let created = sql.connection().execute_batch(&text);
         created.map_err(|e| self.query_failure(&e))
     }

@@ -14,8 +14,8 @@ use bonfire_proto::web::{Client, Problem, Response, proxy_login_hint, reason, va
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use url::Url;
 
-pub use self::access::credentials;
 use self::access::{Access, TOKEN};
+pub use self::access::{credentials, header_problem};
 use super::pages::{self, Pages};
 use super::{Remote, cannot_write_rows};
 use crate::connect::web;

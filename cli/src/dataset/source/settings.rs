@@ -1,5 +1,6 @@
 //! Checks that the settings of a source are complete and go together, without contacting it.
 
+use super::http::header_problem;
 use super::{Kind, Remote};
 use crate::output::errors::Failure;
 use crate::output::password;
@@ -27,7 +28,21 @@ impl Remote {
         let mut problems = self.command_problems(&kind);
         problems.extend(self.unsupported_settings(&kind));
         problems.extend(self.table_problem());
+        if kind == Kind::Http {
+            let headers = self.headers.iter();
+            let invalid = headers.filter_map(|(name, text)| header_problem(name, text));
+            problems.extend(invalid.map(|failure| ("source.headers", failure)));
+        }
         problems
+    }
+
+    /// The name for messages about settings. It has no table, since that may be the mistake.
+    fn name_without_table(&self) -> String {
+        let source = Remote {
+            table: None,
+            ..self.clone()
+        };
+        source.display_name()
     }
 
     fn command_problems(&self, kind: &Kind) -> Vec<(&'static str, Failure)> {
@@ -52,7 +67,7 @@ impl Remote {
     fn unsupported_settings(&self, kind: &Kind) -> Vec<(&'static str, Failure)> {
         let mut problems = Vec::new();
         let mut refuse = |path, text: &str, hint: &str| {
-            let failure = Failure::invalid(text).context(self.display_name());
+            let failure = Failure::invalid(text).context(self.name_without_table());
             problems.push((path, failure.hint(hint)));
         };
         let is_table = *kind == Kind::Postgres && self.table.is_some();
@@ -111,7 +126,7 @@ impl Remote {
         };
         Some((
             path,
-            Failure::invalid(format!("{} {problem}", self.display_name())),
+            Failure::invalid(format!("{} {problem}", self.name_without_table())),
         ))
     }
 }

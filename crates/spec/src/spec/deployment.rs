@@ -11,7 +11,7 @@ use super::{BrokenRule, FileKind, Problem, Spec, check};
 /// Tag of sweeps that run the servers of a deployed model.
 pub const DEPLOYMENT_TAG: &str = "bonfire.deployment";
 pub(super) const REPLICAS_MAX: u16 = 1_000;
-const NAME_BYTES_MAX: usize = 40;
+pub(super) const NAME_BYTES_MAX: usize = 40;
 
 /// `kind: deployment`. Its JSON is stored, so the order of the fields must not change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -185,13 +185,28 @@ impl DeploymentSpec {
         broken
     }
 
+    /// The command of a server of the deployment `name`.
+    fn command(&self, name: &str) -> Json {
+        if name.starts_with('-') || self.model.starts_with('-') {
+            return json!([
+                "bonfire",
+                "serve",
+                format!("--deployment={name}"),
+                "--",
+                self.model
+            ]);
+        }
+        // Released versions use this form. With another one, an upgrade would replace the running servers.
+        json!(["bonfire", "serve", self.model, "--deployment", name])
+    }
+
     /// The spec of a sweep whose trials are the servers of the deployment `name`.
     fn sweep(&self, name: &str) -> Result<Spec, Vec<Problem>> {
         let sweep = json!({
             "kind": "sweep",
             "version": 1,
             "name": format!("serve-{name}"),
-            "command": ["bonfire", "serve", self.model, "--deployment", name],
+            "command": self.command(name),
             "files": [],
             "env": self.env,
             "resources": self.resources,

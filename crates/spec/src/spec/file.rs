@@ -141,13 +141,24 @@ pub fn check_file<T: DeserializeOwned>(
     let mut broken = rules(&file);
     broken.retain(|rule| !rule.causes.iter().any(|path| sink.has_problem(path)));
     for rule in broken {
-        sink.push(root.position_of(&rule.path), rule.path, rule.message);
+        let item = list_item(&root, &rule.path);
+        let at = item.map_or_else(|| root.position_of(&rule.path), |item| item.at);
+        sink.push(at, rule.path, rule.message);
     }
     if sink.is_empty() {
         Ok(file)
     } else {
         Err(sink.into_problems())
     }
+}
+
+/// The item at a path such as `checks[1]`.
+fn list_item<'a>(root: &'a Node, path: &str) -> Option<&'a Node> {
+    let (list, index) = path.strip_suffix(']')?.rsplit_once('[')?;
+    let Content::List(items) = &root.find(list)?.content else {
+        return None;
+    };
+    items.get(index.parse::<usize>().ok()?)
 }
 
 /// Reads the fields of a group, and reports unknown and missing keys. `None` if the node is no map.

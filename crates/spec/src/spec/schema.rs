@@ -3,13 +3,14 @@
 use serde_json::{Map, Value as Json, json};
 
 use super::FileKind;
+use super::deployment::NAME_BYTES_MAX;
 use super::field::{self, Field, Table};
 use super::field_type::FieldType;
 use super::tree::TEXT_BYTES_MAX;
 
 /// The JSON schema (draft 2020-12) for a kind of file.
 ///
-/// It describes keys, types and ranges, and what each kind of trial requires. Other rules between fields are only checked by `check`.
+/// It describes keys, types and ranges, and which keys are required. Other rules between fields are only checked by `check`.
 pub fn json_schema(kind: FileKind) -> Json {
     let mut schema = group_json(kind.table(), "");
     let what = match kind {
@@ -27,13 +28,34 @@ pub fn json_schema(kind: FileKind) -> Json {
                 schema[key] = value;
             }
         }
-        FileKind::Dataset => schema["allOf"] = json!([{ "required": ["source"] }]),
-        FileKind::FeatureView => {
-            schema["anyOf"] = json!([{ "required": ["sql"] }, { "required": ["dataset"] }]);
+        FileKind::Dataset => {
+            schema["allOf"] = json!([{ "required": ["source"] }]);
+            schema["properties"]["source"]["anyOf"] = either("url", "command");
         }
-        FileKind::Deployment => {}
+        FileKind::FeatureView => {
+            let has_text = |key: &str| json!({ "required": [key], "properties": { key: { "type": "string" } } });
+            schema["oneOf"] = json!([has_text("sql"), has_text("dataset")]);
+            schema["properties"]["ttl"]["pattern"] = json!("^[0-9]+[smhdw]$");
+            schema["properties"]["incremental"]["const"] = json!(false);
+        }
+        FileKind::Deployment => {
+            let keys = &mut schema["properties"];
+            keys["name"]["pattern"] = json!(format!("^[A-Za-z0-9._-]{{1,{NAME_BYTES_MAX}}}$"));
+            keys["monitor"]["allOf"] = json!([
+                { "anyOf": either("drift", "accuracy") },
+                { "anyOf": either("notify", "on_drift") },
+            ]);
+            for group in ["monitor", "resources"] {
+                keys[group]["type"] = json!(["object", "null"]);
+            }
+        }
     }
     schema
+}
+
+/// The alternatives of an `anyOf` that requires one of two keys.
+fn either(first: &str, second: &str) -> Json {
+    json!([{ "required": [first] }, { "required": [second] }])
 }
 
 /// Rules that depend on who runs the trials: external clients, commands or built-in models.

@@ -32,12 +32,7 @@ impl Access {
     ) -> Result<Access, Failure> {
         let mut headers = HeaderMap::new();
         for (name, written) in &remote.headers {
-            let key = HeaderName::try_from(name);
-            let key = key.map_err(|_| {
-                Failure::invalid(format!("{name:?} cannot be the name of a header"))
-            })?;
-            let text =
-                expand(written, variable).map_err(|f| f.context(format!("the header {name}")))?;
+            let (key, text) = read_header(name, written, variable)?;
             let is_literal = text == *written;
             let is_named_secret = SECRET_WORDS.iter().any(|word| key.as_str().contains(word));
             if is_literal && is_named_secret {
@@ -74,6 +69,24 @@ impl Access {
     pub fn withholds_secrets(&self, url: &Url) -> bool {
         self.headers(url).len() < self.headers.len()
     }
+}
+
+/// Why a header is invalid, whatever values its variables have.
+pub fn header_problem(name: &str, written: &str) -> Option<Failure> {
+    let header = read_header(name, written, &|_| Some(String::new()));
+    header.and_then(|(_, text)| value(name, &text, false)).err()
+}
+
+/// The name of a header, and its text with the values of variables.
+fn read_header(
+    name: &str,
+    written: &str,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<(HeaderName, String), Failure> {
+    let key = HeaderName::try_from(name)
+        .map_err(|_| Failure::invalid(format!("{name:?} cannot be the name of a header")))?;
+    let text = expand(written, variable).map_err(|f| f.context(format!("the header {name}")))?;
+    Ok((key, text))
 }
 
 fn value(name: &str, text: &str, is_secret: bool) -> Result<HeaderValue, Failure> {

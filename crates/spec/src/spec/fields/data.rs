@@ -143,7 +143,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::custom(
         "data.image.column",
         FieldType::Text,
-        "the column with the images: encoded images, names of their files, or lists of pixels",
+        "the column with the images: encoded images, names of their files, or lists of pixels; default: the only column with images, or else the one named image",
         |s| get(&s.data.as_ref()?.image.as_ref()?.column),
         |s, v| set(&mut image(s).column, v),
     ),

@@ -39,7 +39,7 @@ const CHECK: FieldType = FieldType::ScalarOrMap {
 pub(super) const FIELDS: &[Field] = &[
     Field::plain("kind", FieldType::choice(&["dataset"]), "type of this file").required(),
     // Released versions accept any number here.
-    Field::plain("version", FieldType::int(0, u16::MAX as i64), "version of the schema: 1").nullable(),
+    Field::plain("version", FieldType::int(0, u16::MAX as i64), "version of the schema; any number is read like 1").nullable(),
     Field::plain("name", FieldType::Name, "name of the dataset").required(),
     Field::plain("source.url", FieldType::Text, "address of the rows, or a path relative to this file"),
     Field::plain("source.command", TEXTS, "program and its arguments; it prints the rows, or writes the files at url"),
