@@ -137,8 +137,8 @@ fn each_mistake_in_a_source_is_one_problem() {
             "3:28: source.headers: the header A: only variables whose names begin with",
         ),
         (
-            "source: { url: a.csv }\nsource.rows: a",
-            "4:1: source.rows: unknown key; write nested maps instead of dots",
+            "source: { url: a.csv }\nsource.url: b.csv",
+            "4:1: source.url: is already set in line 3",
         ),
     ] {
         check(&format!("{DATASET}{rest}\n"), &[expected]);
@@ -290,6 +290,18 @@ fn unusual_notations_keep_their_meaning() {
     let text = "kind: feature_view\nname: _1\nentity: 1\ntime: y\nsql: ''\ndataset: 2\nttl:\nincremental: no\nversion: '1'";
     let released: View = serde_saphyr::from_str(text).unwrap();
     assert_eq!(resolved(text), json!(released));
+}
+
+#[test]
+fn keys_may_have_dots() {
+    let head = "kind: deployment\nname: a\nmodel: m\n";
+    for (head, dotted, nested) in [
+        (DATASET, "source.url: a.csv", "source: { url: a.csv }"),
+        (head, "resources.slots: 2", "resources: { slots: 2 }"),
+    ] {
+        let expected = resolved(&format!("{head}{nested}"));
+        assert_eq!(resolved(&format!("{head}{dotted}")), expected);
+    }
 }
 
 #[test]

@@ -7,7 +7,9 @@ use super::fields::SWEEP;
 use super::problem::{Problem, Sink};
 use super::suggest;
 use super::tree::{self, Content, Node};
-use super::{Goal, Spec, Task, defaults, external, layers, objectives, overrides, program, space};
+use super::{
+    Goal, Spec, Task, defaults, dots, external, layers, objectives, overrides, program, space,
+};
 
 /// Checks the text of a spec. `overrides` are `--set path=value`, in order.
 ///
@@ -26,6 +28,7 @@ pub fn check(text: &[u8], overrides: &[(String, String)]) -> Result<Spec, Vec<Pr
         sink.push(root.at, "", message);
         return Err(sink.into_problems());
     }
+    dots::expand(SWEEP, &mut root, &mut sink);
     overrides::apply(&mut root, overrides, &mut sink);
     let spec = read(&root, &mut sink);
     if sink.is_empty() {

@@ -2,9 +2,10 @@
 
 use serde_json::Value as Json;
 
+use super::fields::SWEEP;
 use super::problem::Sink;
 use super::tree::{self, Node};
-use super::{Limits, ModelSpec, Spec, field, hidden_address, overrides};
+use super::{Limits, ModelSpec, Spec, dots, field, hidden_address, overrides};
 
 /// Defaults of earlier releases that have changed since, in the form of canonical specs.
 const OLD_DEFAULTS: [(&str, &str); 1] = [("data.missing", "error")];
@@ -20,6 +21,7 @@ impl SpecText {
     /// `None` if [`super::check`] refuses the text.
     pub fn of(text: &[u8], overrides: &[(String, String)]) -> Option<SpecText> {
         let (mut root, mut sink) = (tree::parse(text).ok()?, Sink::default());
+        dots::expand(SWEEP, &mut root, &mut sink);
         overrides::apply(&mut root, overrides, &mut sink);
         sink.is_empty().then_some(SpecText { root })
     }

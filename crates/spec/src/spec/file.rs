@@ -5,6 +5,7 @@ mod convert;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 
+use super::dots;
 use super::field::{self, Field, Table};
 use super::field_type::FieldType;
 use super::fields;
@@ -121,8 +122,9 @@ pub fn check_file<T: DeserializeOwned>(
     text: &[u8],
     rules: impl FnOnce(&T) -> Vec<BrokenRule>,
 ) -> Result<T, Vec<Problem>> {
-    let root = tree::parse_with(SYNTAX, text, "")?;
+    let mut root = tree::parse_with(SYNTAX, text, "")?;
     let mut sink = Sink::default();
+    dots::expand(kind.table(), &mut root, &mut sink);
     let mut json = read_group(kind.table(), &root, "", &mut sink).unwrap_or_default();
     // A deployment stores its resources as they are written.
     if let Some(resources) = json.get_mut("resources") {
@@ -182,11 +184,7 @@ fn read_group(
     for entry in entries {
         let path = field::join(group, &entry.key);
         if !keys.contains(&entry.key.as_str()) {
-            let hint = if entry.key.contains('.') {
-                "; write nested maps instead of dots".to_owned()
-            } else {
-                table.suggest_path(&path)
-            };
+            let hint = table.suggest_path(&path);
             sink.push(entry.at, path, format!("unknown key{hint}"));
             continue;
         }

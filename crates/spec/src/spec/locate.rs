@@ -1,13 +1,16 @@
 //! Finds the position of a field in the text of a spec, for problems that depend on the data.
 
-use super::problem::{Pos, Problem};
+use super::dots;
+use super::fields::SWEEP;
+use super::problem::{Pos, Problem, Sink};
 use super::tree::{self, Node};
 
 /// Adds the positions of their fields to problems, if the text contains them.
 pub fn place(problems: &mut [Problem], text: &[u8]) {
-    let Ok(root) = tree::parse(text) else {
+    let Ok(mut root) = tree::parse(text) else {
         return;
     };
+    dots::expand(SWEEP, &mut root, &mut Sink::default());
     for problem in problems.iter_mut().filter(|p| p.line == 0) {
         if let Some(at) = find(&root, &problem.path) {
             (problem.line, problem.column) = (at.line, at.column);

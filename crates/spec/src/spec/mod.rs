@@ -12,6 +12,7 @@ mod continued;
 mod data;
 mod defaults;
 mod deployment;
+mod dots;
 mod edit;
 mod external;
 mod field;
