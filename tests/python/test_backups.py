@@ -54,12 +54,12 @@ def test_a_changed_bit_or_a_missing_end_is_refused(backup, tmp_path):
 def test_a_killed_restore_cannot_be_started_and_can_be_repeated(backup, tmp_path):
     data, pipe = tmp_path / "data", tmp_path / "pipe"
     os.mkfifo(pipe)
-    with subprocess.Popen([BONFIRE, "coordinator", "restore", pipe, "--data", data]) as restoring:
-        with pipe.open("wb", buffering=0) as source:
-            source.write(backup.read_bytes()[:-4])
-            until((data / "format").exists)
-            assert "another restore" in attempt("coordinator", "restore", backup, "--data", data).stderr
-            restoring.kill()
+    command = [BONFIRE, "coordinator", "restore", pipe, "--data", data]
+    with subprocess.Popen(command) as restoring, pipe.open("wb", buffering=0) as source:
+        source.write(backup.read_bytes()[:-4])
+        until((data / "format").exists)
+        assert "another restore" in attempt("coordinator", "restore", backup, "--data", data).stderr
+        restoring.kill()
     for words in (["coordinator", "--port", "0"], ["sweep", "list"], ["coordinator", "backup", tmp_path / "new"]):
         assert "has not finished" in attempt(*words, "--data", data).stderr
     assert attempt("coordinator", "restore", backup, "--data", data).returncode == 0
