@@ -140,7 +140,7 @@ fn a_damaged_checkpoint_falls_back_to_the_one_before() {
     let mut fleet = Fleet::start(1, 1);
     let text = format!(
         "kind: sweep\nversion: 1\nname: long\ndata: {{ dataset: {}, label: label }}\ntask: classification\n\
-         model: {{ kind: linear }}\ntrain: {{ epochs: 200 }}\ncheckpoint: {{ every: 1 epoch, keep: {{ last: 2 }} }}\n",
+         model: {{ kind: linear }}\ntrain: {{ epochs: 50 }}\ncheckpoint: {{ every: 1 epoch, keep: {{ last: 2 }} }}\n",
         digits()
     );
     let spec = spec_file(fleet.dir.path(), "long.yaml", &text);

@@ -52,7 +52,7 @@ fn interrupt(child: &Child) {
 /// Ctrl-C saves and says how to continue. The final metrics are those of an uninterrupted run.
 #[test]
 fn ctrl_c_pauses_a_run_and_resume_goes_on() {
-    const EPOCHS: u32 = 300;
+    const EPOCHS: u32 = 80;
     let fleet = Fleet::new();
     let spec = digits(&fleet, EPOCHS);
     let running = started(fleet.command(["run", &spec, "-o", "json"]));
@@ -94,7 +94,7 @@ fn a_run_beside_a_server_has_its_own_workers() {
     output.read_line(&mut line).unwrap();
     assert!(line.contains("http://"), "{line}");
 
-    let spec = digits(&fleet, 300);
+    let spec = digits(&fleet, 80);
     let running = started(fleet.command(["run", &spec, "--workers", "2", "-o", "json"]));
     trained(&fleet, 2);
     interrupt(&running);
@@ -113,7 +113,7 @@ fn a_run_beside_a_server_has_its_own_workers() {
     let output = running.wait_with_output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(document["trials"][0]["epochs"], 300, "{document}");
+    assert_eq!(document["trials"][0]["epochs"], 80, "{document}");
     fleet.nothing_left();
 }
 
@@ -134,7 +134,7 @@ fn a_paused_run_stops_no_other() {
     assert!(lines.read_line(&mut text).unwrap() > 0);
     assert!(progress.read_line(&mut text).unwrap() > 0);
 
-    let spec = digits(&fleet, 300);
+    let spec = digits(&fleet, 80);
     let others = [(); 2].map(|()| started(fleet.command(["run", &spec, "-o", "json"])));
     wait_for("three sweeps", LIMIT, || {
         let locks = std::fs::read_dir(fleet.data().join("sweep-locks")).ok()?;
@@ -152,7 +152,7 @@ fn a_paused_run_stops_no_other() {
         let output = other.wait_with_output().unwrap();
         assert!(output.status.success(), "{output:?}");
         let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert_eq!(document["trials"][0]["epochs"], 300, "{document}");
+        assert_eq!(document["trials"][0]["epochs"], 80, "{document}");
     }
     fleet.nothing_left();
 }

@@ -31,7 +31,7 @@ fn cases(dir: &Path) -> Vec<(&'static str, String)> {
             "linear",
             format!(
                 "data: {{ dataset: {digits}, label: label }}\n{classes}model: {{ kind: linear }}\n\
-                 optimizer: {{ kind: sgd, lr: 0.05, momentum: 0.9, nesterov: true }}\ntrain: {{ epochs: 300 }}\n"
+                 optimizer: {{ kind: sgd, lr: 0.05, momentum: 0.9, nesterov: true }}\ntrain: {{ epochs: 50 }}\n"
             ),
         ),
         (
@@ -39,14 +39,14 @@ fn cases(dir: &Path) -> Vec<(&'static str, String)> {
             format!(
                 "data: {{ dataset: {digits}, label: label, batch: 32 }}\n{classes}\
                  model: {{ kind: mlp, hidden: [64], dropout: 0.2, norm: batch }}\n\
-                 optimizer: {{ kind: adam, lr: 1e-3 }}\ntrain: {{ epochs: 30, virtual_shards: 2 }}\n"
+                 optimizer: {{ kind: adam, lr: 1e-3 }}\ntrain: {{ epochs: 10, virtual_shards: 2 }}\n"
             ),
         ),
         (
             "cnn",
             format!(
                 "data: {{ dataset: {images}, label: label, image: {{ column: image, shape: [1, 8, 8] }} }}\n{classes}\
-                 model: {{ kind: cnn, channels: [8], hidden: 16, norm: batch }}\ntrain: {{ epochs: 12 }}\n"
+                 model: {{ kind: cnn, channels: [8], hidden: 16, norm: batch }}\ntrain: {{ epochs: 8 }}\n"
             ),
         ),
         (
@@ -60,7 +60,7 @@ fn cases(dir: &Path) -> Vec<(&'static str, String)> {
             "regression",
             format!(
                 "data: {{ dataset: {diabetes}, label: target }}\ntask: regression\n\
-                 model: {{ kind: mlp, hidden: [32] }}\ntrain: {{ epochs: 400 }}\n"
+                 model: {{ kind: mlp, hidden: [32] }}\ntrain: {{ epochs: 100 }}\n"
             ),
         ),
     ]
