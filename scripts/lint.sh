@@ -15,7 +15,7 @@ ruff() {
 }
 ruff tests/python tests/clusters tests/gpu tests/histories tests/pretrained tests/spark bench/peers
 ruff python examples/{pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/python/ruff.toml tests/conftest.py examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
+ruff --config tests/python/ruff.toml tests/conftest.py crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict python/bonfire package worker/src/executor/program/stacks
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests/gpu:tests/python scripts/python.sh -m mypy --strict bench/gpu_calls.py

@@ -10,6 +10,7 @@ use bonfire_spec::spec::ModelSpec;
 use burn::module::Module;
 use burn::tensor::{Device, Tensor};
 
+use crate::device::half::Rounded;
 use crate::error::TrainError;
 use crate::metrics::OwnMetric;
 use crate::metrics::loss_function::{LossFunction, Target};
@@ -75,6 +76,7 @@ impl About<'_> {
 
 impl<M: Model> Net for M {
     type Input = M::Input;
+    const ROUNDED: Rounded = Rounded::All;
 
     fn forward(&self, input: M::Input, _: &mut Pass) -> Tensor<2> {
         Model::forward(self, input)

@@ -2,12 +2,14 @@
 #![cfg(feature = "gpu")]
 #![allow(clippy::unwrap_used)]
 
+mod autocast;
 mod support;
 
+use autocast::check_gradients;
 use bonfire_collective::Tree;
 use bonfire_engine::step::{add_shards, train_step};
 use bonfire_engine::{GradientTrainer, values_read};
-use bonfire_spec::spec::{DeviceSpec, ModelSpec, OptimizerKind};
+use bonfire_spec::spec::{DeviceSpec, ModelSpec, OptimizerKind, Precision};
 use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
 fn on_gpu(toy: &Toy) -> Box<dyn GradientTrainer> {
@@ -43,6 +45,12 @@ fn training_results_are_similar_to_those_on_the_cpu() {
     ] {
         check(mlp().with_optimizer(kind, momentum), 1);
     }
+}
+
+#[test]
+fn gradients_in_f16_have_at_most_twice_the_error_of_pytorchs_autocast() {
+    let _lock = lock_training();
+    check_gradients(DeviceSpec::Gpu(None), &[Precision::F16]);
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Models that compute in half precision.
 
+mod autocast;
 mod support;
 
+use autocast::{check_gradients, record_pytorch};
 use bonfire_engine::GradientTrainer;
-use bonfire_spec::spec::{OptimizerKind, Precision};
+use bonfire_spec::spec::{DeviceSpec, OptimizerKind, Precision};
 use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
 /// Builds the trainer with another precision.
@@ -23,6 +25,15 @@ fn training_results_are_similar_to_those_in_f32() {
             check_similar(&toy, 1, [&mut *full, &mut *half], tolerance);
         }
     }
+}
+
+#[test]
+fn gradients_have_at_most_twice_the_error_of_pytorchs_autocast() {
+    let _lock = lock_training();
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        record_pytorch();
+    }
+    check_gradients(DeviceSpec::Cpu, &[Precision::Bf16, Precision::F16]);
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Training in half precision: the weights stay in f32, and each pass computes with copies of them in bf16 or f16.
 //!
+//! A sum in 16 bits stops growing after some hundred terms. burn's reductions add in f32, and so do its matrix products on a GPU. Its
+//! convolutions and the gradients of its embeddings do not, so built-in models never run those in 16 bits.
+//!
 //! Small gradients would become zero in f16, so a pass multiplies the loss by a power of two and divides the gradients by it (loss
 //! scaling). If that makes them too large, the pass is repeated with a smaller factor. So unlike with a dynamic scale, a step depends only
 //! on the weights and the batch, and no step is skipped.
@@ -9,7 +12,7 @@
 use bonfire_spec::spec::Precision;
 use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
 use burn::optim::GradientsParams;
-use burn::tensor::{Device, FloatDType, Tensor};
+use burn::tensor::{DType, Device, FloatDType, Tensor};
 
 use crate::device::read::read;
 use crate::error::TrainError;
@@ -32,19 +35,78 @@ pub(crate) fn format(precision: Precision, device: &Device) -> Result<Option<Flo
     }
 }
 
-/// Converts the parameters of a model to another format. Gradients are still those of the original parameters.
-pub(crate) fn cast<M: Module>(model: &M, format: FloatDType) -> M {
-    model.clone().map(&mut Cast(format))
+/// Which parameters get 16 bits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rounded {
+    /// Those of dense layers and convolutions. Embeddings and normalisations stay in f32, as with PyTorch's autocast.
+    Products,
+    /// For models of burn's layers, which need the same format for their input and their parameters.
+    All,
 }
 
-struct Cast(FloatDType);
+/// Converts parameters of a model to another format. Gradients are still those of the original parameters.
+pub(crate) fn cast<M: Module>(model: &M, format: FloatDType, rounded: Rounded) -> M {
+    model.clone().map(&mut Cast {
+        format,
+        rounded,
+        is_in_product: false,
+    })
+}
+
+struct Cast {
+    format: FloatDType,
+    rounded: Rounded,
+    /// Whether the current field is one of a dense layer or a convolution.
+    is_in_product: bool,
+}
 
 impl ModuleMapper for Cast {
+    fn enter_module(&mut self, _name: &str, container: &str) {
+        self.is_in_product = matches!(container, "Struct:Linear" | "Struct:Conv2d");
+    }
+
     fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-        match param.is_require_grad() {
-            true => param.map(|values| values.cast(self.0)),
-            false => param, // a running variance may be too large for f16
+        // A running variance, which has no gradient, may be too large for f16.
+        if param.is_require_grad() && (self.is_in_product || self.rounded == Rounded::All) {
+            return param.map(|values| values.cast(self.format));
         }
+        param
+    }
+}
+
+pub(crate) fn is_half<const D: usize>(x: &Tensor<D>) -> bool {
+    matches!(x.dtype(), DType::BF16 | DType::F16)
+}
+
+/// `work(x)`. If `x` has 16 bits, it is computed in f32, and only the result is rounded.
+pub(crate) fn in_f32<const D: usize>(
+    x: Tensor<D>,
+    work: impl FnOnce(Tensor<D>) -> Tensor<D>,
+) -> Tensor<D> {
+    if !is_half(&x) {
+        return work(x);
+    }
+    let format = x.dtype();
+    work(x.cast(FloatDType::F32)).cast(format)
+}
+
+/// Like [`in_f32`], for a layer of burn whose parameters may have 16 bits too.
+pub(crate) fn layer_in_f32<M: Module, const D: usize>(
+    layer: &M,
+    x: Tensor<D>,
+    forward: impl FnOnce(&M, Tensor<D>) -> Tensor<D>,
+) -> Tensor<D> {
+    if !is_half(&x) {
+        return forward(layer, x);
+    }
+    in_f32(x, |x| forward(&layer.clone().map(&mut Widen), x))
+}
+
+struct Widen;
+
+impl ModuleMapper for Widen {
+    fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+        param.map(|values| values.cast(FloatDType::F32))
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::array::from_fn;
 
-use burn::nn::attention::{MhaInput, MultiHeadAttention, generate_autoregressive_mask};
+use burn::nn::attention::{MultiHeadAttention, generate_autoregressive_mask};
 use burn::tensor::{Bool, Tensor};
 
 use super::dropout::DropoutMask;
@@ -15,6 +15,7 @@ use super::linear::linear;
 use super::matmul::{Matrix, add_product, offsets};
 use super::operation::{has_kernels, operation};
 use super::panels::{Line, Panels};
+use super::plain_attention::plain_attention;
 use super::vector::{LANES, exp, larger, map_tasks};
 
 /// The positions that a query must not attend to.
@@ -35,13 +36,12 @@ pub fn self_attention(layer: &MultiHeadAttention, x: Tensor<3>, mask: Mask<'_>) 
     let ([rows, positions, width], device) = (x.dims(), x.device());
     let fits = !matches!(mask, Mask::Padding(padding) if padding.dims() != [rows, positions]);
     if !has_kernels(&x) || layer.quiet_softmax || !fits {
-        let input = MhaInput::self_attn(x);
-        let input = match mask {
-            Mask::None => input,
-            Mask::Causal => input.mask_attn(generate_autoregressive_mask(1, positions, &device)),
-            Mask::Padding(padding) => input.mask_pad(padding.clone()),
+        let is_hidden = match mask {
+            Mask::None => None,
+            Mask::Causal => Some(generate_autoregressive_mask(1, positions, &device).unsqueeze()),
+            Mask::Padding(padding) => Some(padding.clone().reshape([rows, 1, 1, positions])),
         };
-        return layer.forward(input).context;
+        return plain_attention(layer, x, is_hidden);
     }
     let attention = Attention {
         heads: layer.n_heads,

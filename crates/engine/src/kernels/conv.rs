@@ -4,19 +4,20 @@
 use burn::nn::PaddingConfig2d;
 use burn::nn::conv::Conv2d;
 use burn::tensor::ops::ConvOptions;
-use burn::tensor::{Tensor, module};
+use burn::tensor::{FloatDType, Tensor, module};
 
 use super::matmul::{Matrix, offsets, product};
 use super::operation::{bias_or_zeros, channels_first, channels_last, has_kernels, operation};
 use super::panels::Panels;
 use super::vector::{chunk_of_rows, generate};
+use crate::device::half::{in_f32, layer_in_f32};
 
 /// `layer.forward(x)`. burn computes it with groups, and with `Same` padding unless the stride and dilation are 1.
 pub fn conv2d(layer: &Conv2d, x: Tensor<4>) -> Tensor<4> {
     let Some(conv) = Conv::of(layer, x.dims()).filter(|_| has_kernels(&x)) else {
-        return layer.forward(x);
+        return layer_in_f32(layer, x, Conv2d::forward);
     };
-    let bias = bias_or_zeros(layer.bias.as_ref(), conv.outputs);
+    let bias = bias_or_zeros(layer.bias.as_ref(), conv.outputs, x.device());
     convolve(conv, x, layer.weight.val().permute([2, 3, 1, 0]), bias)
 }
 
@@ -30,10 +31,6 @@ pub(crate) fn padded_conv2d(
     stride: usize,
 ) -> Tensor<4> {
     let ([images, _, height, width], [kernel, _, inputs, outputs]) = (x.dims(), weight.dims());
-    if !has_kernels(&x) {
-        let options = ConvOptions::new([stride; 2], [kernel / 2; 2], [1; 2], 1);
-        return module::conv2d(x, weight.permute([3, 2, 0, 1]), Some(bias), options);
-    }
     let axes = [height, width].map(|size| Axis {
         size,
         padding: [kernel / 2; 2],
@@ -41,17 +38,19 @@ pub(crate) fn padded_conv2d(
         stride,
         dilation: 1,
     });
-    convolve(
-        Conv {
-            images,
-            inputs,
-            outputs,
-            axes,
-        },
-        x,
-        weight,
-        bias,
-    )
+    let conv = Conv {
+        images,
+        inputs,
+        outputs,
+        axes,
+    };
+    if has_kernels(&x) {
+        return convolve(conv, x, weight, bias);
+    }
+    let options = ConvOptions::new([stride; 2], [kernel / 2; 2], [1; 2], 1);
+    let weight = weight.permute([3, 2, 0, 1]).cast(FloatDType::F32);
+    let bias = Some(bias.cast(FloatDType::F32));
+    in_f32(x, |x| module::conv2d(x, weight, bias, options))
 }
 
 /// - `weight`: as in [`padded_conv2d`].

@@ -4,11 +4,12 @@ use burn::tensor::{Tensor, activation};
 
 use super::operation::{has_kernels, operation};
 use super::vector::{CHUNK, exp, generate};
+use crate::device::half::in_f32;
 
 /// `burn::tensor::activation::gelu(x)`.
 pub fn gelu<const D: usize>(x: Tensor<D>) -> Tensor<D> {
     if !has_kernels(&x) {
-        return activation::gelu(x);
+        return in_f32(x, activation::gelu);
     }
     let shape = x.dims();
     operation([x.into_dispatch()], shape, |[x]| {

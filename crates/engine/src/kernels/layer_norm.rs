@@ -2,10 +2,11 @@
 
 use burn::module::Param;
 use burn::nn::GroupNorm;
-use burn::tensor::{FloatDType, Tensor, module};
+use burn::tensor::{Tensor, module};
 
 use super::operation::{channels_first, channels_last, has_kernels, operation};
 use super::vector::{chunk_of_rows, column_sums, dot, generate, generate_with, sum};
+use crate::device::half::{in_f32, layer_in_f32};
 
 /// What a `LayerNorm` with these parameters computes. It cannot take the layer itself, whose epsilon is private.
 pub fn layer_norm<const D: usize>(
@@ -19,13 +20,11 @@ pub fn layer_norm<const D: usize>(
         let beta = beta.unwrap_or_else(|| gamma.zeros_like());
         return normalize(x, width, [gamma, beta], epsilon);
     }
-    let format: FloatDType = x.dtype().into();
-    let wide = match format {
-        FloatDType::F16 => FloatDType::F32,
-        format => format,
-    };
-    let beta = beta.map(|beta| beta.cast(wide));
-    module::layer_norm(x.cast(wide), gamma.cast(wide), beta, epsilon).cast(format)
+    in_f32(x, |x| {
+        let beta = beta.map(|beta| beta.cast(x.dtype()));
+        let gamma = gamma.cast(x.dtype());
+        module::layer_norm(x, gamma, beta, epsilon)
+    })
 }
 
 /// `layer.forward(x)`. burn computes it unless the layer has one group and parameters.
@@ -33,7 +32,7 @@ pub fn group_norm<const D: usize>(layer: &GroupNorm, x: Tensor<D>) -> Tensor<D> 
     let shape = x.dims();
     let fits = D > 2 && shape[1] == layer.num_channels && layer.num_groups == 1 && has_kernels(&x);
     let (Some(gamma), Some(beta), true) = (&layer.gamma, &layer.beta, fits) else {
-        return layer.forward(x);
+        return layer_in_f32(layer, x, GroupNorm::forward);
     };
     let (width, parameters) = (shape[1..].iter().product(), [gamma, beta].map(Param::val));
     channels_first(normalize(

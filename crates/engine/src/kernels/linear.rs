@@ -6,20 +6,30 @@ use burn::tensor::Tensor;
 use super::matmul::{Matrix, offsets, product};
 use super::operation::{bias_or_zeros, has_kernels, operation};
 use super::panels::Panels;
+use crate::device::half::{is_half, layer_in_f32};
+use crate::device::is_cpu;
 
 /// With fewer rows, packing the weights takes longer than burn's product.
 const ROWS_MIN: usize = 8;
 
-/// `layer.forward(x)`. burn computes it for fewer than 8 rows.
+/// `layer.forward(x)`. burn computes it for fewer than 8 rows. If the weights have 16 bits, `x` is rounded to them.
 pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     let weight = layer.weight.val();
+    let x = if is_half(&weight) {
+        x.cast(weight.dtype())
+    } else {
+        x
+    };
+    if !is_cpu(&x.device()) {
+        return layer.forward(x);
+    }
     let ([inputs, outputs], mut shape) = (weight.dims(), x.dims());
     let rows: usize = shape[..D - 1].iter().product();
     if !has_kernels(&x) || !has_kernels(&weight) || shape[D - 1] != inputs || rows < ROWS_MIN {
-        return layer.forward(x);
+        return layer_in_f32(layer, x, Linear::forward);
     }
     shape[D - 1] = outputs;
-    let bias = bias_or_zeros(layer.bias.as_ref(), outputs).into_dispatch();
+    let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).into_dispatch();
     let tensors = [x.into_dispatch(), weight.into_dispatch(), bias];
     operation(tensors, shape, |[x, weight, bias]| {
         let y = with_rows(&x, inputs, |x| {

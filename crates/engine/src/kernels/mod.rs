@@ -1,8 +1,8 @@
 //! Fast layers for the CPU, each with its own backward pass.
 //!
-//! Each function computes what burn's layer of the same name does, and calls that layer where it has no kernel: on a GPU, in half
-//! precision, on a processor without AVX2 or NEON, and with the options that the function names. Results do not depend on the number of
-//! threads: each sum has an order that only the shapes determine.
+//! Each function computes what burn's layer of the same name does. It uses burn's operations where it has no kernel: on a GPU, on a
+//! processor without AVX2 or NEON, and with the options that the function names. Results do not depend on the number of threads: each sum
+//! has an order that only the shapes determine. In half precision, sums are made in f32.
 //!
 //! Images have the shape `[rows, channels, height, width]`, as in burn, but the results are stored with the channels last. The next layer
 //! reads them without a copy.
@@ -17,6 +17,7 @@ mod linear;
 mod matmul;
 mod operation;
 mod panels;
+mod plain_attention;
 mod pool;
 mod relu;
 mod softmax;
@@ -33,6 +34,7 @@ pub use gelu::gelu;
 pub use layer_norm::{group_norm, layer_norm};
 pub use linear::linear;
 pub(crate) use operation::has_kernels;
+pub(crate) use plain_attention::plain_attention;
 pub use pool::max_pool2d;
 pub(crate) use relu::relu_of_sum;
 pub use softmax::log_softmax;

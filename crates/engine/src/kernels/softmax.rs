@@ -4,11 +4,12 @@ use burn::tensor::{Tensor, activation};
 
 use super::operation::{has_kernels, operation};
 use super::vector::{chunk_of_rows, exp, generate, generate_with, maximum, sum};
+use crate::device::half::in_f32;
 
 /// `burn::tensor::activation::log_softmax` over the last dimension.
 pub fn log_softmax<const D: usize>(x: Tensor<D>) -> Tensor<D> {
     if !has_kernels(&x) {
-        return activation::log_softmax(x, D - 1);
+        return in_f32(x, |x| activation::log_softmax(x, D - 1));
     }
     let shape = x.dims();
     let (width, chunk) = (shape[D - 1], chunk_of_rows(shape[D - 1]));

@@ -5,6 +5,7 @@ use bonfire_spec::dataset::{InputShape, VOCABULARY};
 use burn::module::Module;
 use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
+use crate::device::half::Rounded;
 use crate::metrics::OwnMetric;
 use crate::metrics::loss_function::Target;
 use crate::numbers::shapes::{check_ids, check_length, width};
@@ -18,6 +19,9 @@ pub(crate) trait Net: Module + 'static {
 
     /// Whether training changes the tensors that have no gradient, by the statistics that a pass returns.
     const UPDATES_BUFFERS: bool = true;
+
+    /// The parameters that have 16 bits in a pass in half precision.
+    const ROUNDED: Rounded = Rounded::Products;
 
     /// The outputs of the model, shape `[targets, outputs]`. There is one target per row or, for a language model, one per position.
     ///

@@ -145,18 +145,16 @@ impl Net for Bert {
         let mut x = dropout(&self.dropout, self.embeddings_norm.forward(x));
         for layer in &self.layers {
             let attended = self_attention(&layer.attention, x.clone(), Mask::Padding(&is_padding));
-            x = layer
-                .attention_norm
-                .forward(x + dropout(&self.dropout, attended));
+            let attended = dropout(&self.dropout, attended).cast(FloatDType::F32);
+            x = layer.attention_norm.forward(x + attended);
             let dense = linear(&layer.outer, gelu(linear(&layer.inner, x.clone())));
-            x = layer.outer_norm.forward(x + dropout(&self.dropout, dense));
+            let dense = dropout(&self.dropout, dense).cast(FloatDType::F32);
+            x = layer.outer_norm.forward(x + dense);
         }
-        let (format, [_, _, width]): (FloatDType, _) = (x.dtype().into(), x.dims());
+        let [_, _, width] = x.dims();
         let is_token = is_padding.bool_not().float().reshape([rows, length, 1]);
-        let sums = (x.cast(FloatDType::F32) * is_token.clone()).sum_dim(1);
-        (sums / is_token.sum_dim(1).clamp_min(1.0))
-            .reshape([rows, width])
-            .cast(format)
+        let sums = (x * is_token.clone()).sum_dim(1);
+        (sums / is_token.sum_dim(1).clamp_min(1.0)).reshape([rows, width])
     }
 }
 

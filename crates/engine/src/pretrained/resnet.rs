@@ -105,15 +105,13 @@ impl Conv {
     }
 
     fn forward(&self, x: Tensor<4>) -> Tensor<4> {
-        // Half precision is not accurate enough for variances.
-        let format: FloatDType = x.dtype().into();
-        let exact = |param: &Param<Tensor<1>>| param.val().cast(FloatDType::F32);
-        let scale = exact(&self.weight) / (exact(&self.running_var) + EPSILON).sqrt();
-        let bias = exact(&self.bias) - exact(&self.running_mean) * scale.clone();
+        // The parameters are f32 in every precision, so the merged kernel is rounded only once.
+        let scale = self.weight.val() / (self.running_var.val() + EPSILON).sqrt();
+        let bias = self.bias.val() - self.running_mean.val() * scale.clone();
         let shape = self.kernel.val().dims();
-        let kernel =
-            self.kernel.val().reshape([-1, shape[3] as i32]) * scale.cast(format).unsqueeze();
-        padded_conv2d(x, kernel.reshape(shape), bias.cast(format), self.stride)
+        let kernel = self.kernel.val().reshape([-1, shape[3] as i32]) * scale.unsqueeze();
+        let kernel = kernel.cast(x.dtype()).reshape(shape);
+        padded_conv2d(x, kernel, bias, self.stride)
     }
 }
 

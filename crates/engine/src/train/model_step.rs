@@ -290,7 +290,7 @@ impl<N: Net> ModelStep<N> {
         loop {
             let factor = factors.next().unwrap_or(1.0);
             self.device.seed(seed);
-            let net = half::cast(self.net()?, format);
+            let net = half::cast(self.net()?, format, N::ROUNDED);
             let batch = DeviceBatch {
                 input: batch.input.clone().cast(format),
                 target: batch.target.clone(),
@@ -362,7 +362,10 @@ impl<N: Net> ModelStep<N> {
         // This copy shares the memory of the parameters, so it must be dropped before the next update.
         let (net, input) = match self.half_format {
             None => (self.net()?.valid(), input),
-            Some(format) => (half::cast(self.net()?, format).valid(), input.cast(format)),
+            Some(format) => (
+                half::cast(self.net()?, format, N::ROUNDED).valid(),
+                input.cast(format),
+            ),
         };
         self.forward(&net, input, &mut Pass::default())
     }

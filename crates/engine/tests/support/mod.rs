@@ -10,6 +10,7 @@ use bonfire_engine::{
 use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::spec::*;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
+use safetensors::SafeTensors;
 
 /// Must be held while a test trains: burn has one random generator per process, and tests may be threads of one process.
 pub fn lock_training() -> MutexGuard<'static, ()> {
@@ -52,6 +53,13 @@ impl Toy {
         self.spec.optimizer.kind = kind;
         self.spec.optimizer.momentum = momentum;
         self
+    }
+
+    /// Sets the optimiser that [`gradients`] needs.
+    pub fn keeping_gradients(mut self) -> Toy {
+        self.spec.optimizer.weight_decay = 0.0;
+        self.spec.optimizer.clip_norm = None;
+        self.with_optimizer(OptimizerKind::Sgd, 0.9)
     }
 
     /// The batch of a step, or one virtual shard of it, as a function of (step, shard, shards).
@@ -117,7 +125,7 @@ impl Toy {
 }
 
 /// A number in (-1, 1) that depends on the arguments.
-fn noise(step: u64, position: u64) -> f32 {
+pub fn noise(step: u64, position: u64) -> f32 {
     let mut x = (step << 32) ^ position.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -218,6 +226,19 @@ pub fn spec(model: ModelSpec, task: Task) -> Spec {
 
 pub fn saved(trainer: &mut dyn GradientTrainer) -> Saved {
     trainer.save().unwrap()
+}
+
+/// The gradient of each parameter of a new trainer from [`Toy::keeping_gradients`]. After the first step, it is the velocity of SGD.
+pub fn gradients(trainer: &mut dyn GradientTrainer, batch: &Batch) -> BTreeMap<String, Vec<f32>> {
+    train_step(trainer, 0, std::iter::once((0, batch.clone())), 1, false).unwrap();
+    let saved = saved(trainer);
+    let tensors = SafeTensors::deserialize(&saved.optimizer).unwrap();
+    let velocities = tensors.iter().filter_map(|(name, tensor)| {
+        let words = tensor.data().as_chunks().0.iter();
+        let values = words.map(|word| f32::from_le_bytes(*word)).collect();
+        Some((name.strip_suffix(".velocity")?.to_owned(), values))
+    });
+    velocities.collect()
 }
 
 /// Removes dropout, because its random numbers differ between devices and libraries.

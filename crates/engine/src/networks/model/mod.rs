@@ -13,6 +13,7 @@ use bonfire_spec::spec::Activation;
 use burn::tensor::Tensor;
 use burn::tensor::activation::{relu, silu, tanh};
 
+use crate::device::half::in_f32;
 use crate::kernels::gelu;
 
 /// An activation function as a field of a module. It has no parameters, so it does not appear in saved weights.
@@ -36,7 +37,7 @@ impl ActivationLayer {
             Activation::Relu => relu(x),
             Activation::Gelu => gelu(x),
             Activation::Tanh => tanh(x),
-            Activation::Silu => silu(x),
+            Activation::Silu => in_f32(x, silu),
         }
     }
 }

@@ -7,8 +7,9 @@ use bonfire_spec::spec::Norm as NormSpec;
 use burn::module::{Initializer, Module, Param};
 use burn::nn::{GroupNorm, GroupNormConfig, LayerNorm, LayerNormConfig};
 use burn::tensor::module::batch_norm;
-use burn::tensor::{Device, FloatDType, Tensor};
+use burn::tensor::{Device, Tensor};
 
+use crate::device::half::in_f32;
 use crate::kernels;
 use crate::kernels::{batch_norm_train, group_norm};
 use crate::networks::net::Pass;
@@ -48,18 +49,16 @@ impl BatchNorm {
 
     /// - `x`: shape `[rows, channels, ...]`. The result has the same shape.
     pub fn forward<const D: usize>(&self, x: Tensor<D>, pass: &mut Pass) -> Tensor<D> {
-        // Half precision is not accurate enough for variances.
-        let format: FloatDType = x.dtype().into();
-        let x = x.cast(FloatDType::F32);
-        let value = |param: &Param<Tensor<1>>| param.val().cast(FloatDType::F32);
-        let (gamma, beta) = (value(&self.gamma), value(&self.beta));
-        if !x.device().is_autodiff() {
-            let (mean, var) = (value(&self.running_mean), value(&self.running_var));
-            return batch_norm(x, gamma, beta, mean, var, EPSILON).cast(format);
-        }
-        let (y, statistics) = batch_norm_train(x, gamma, beta, EPSILON);
-        pass.statistics.extend(statistics);
-        y.cast(format)
+        let [gamma, beta] = [&self.gamma, &self.beta].map(Param::val);
+        in_f32(x, |x| {
+            if !x.device().is_autodiff() {
+                let [mean, var] = [&self.running_mean, &self.running_var].map(Param::val);
+                return batch_norm(x, gamma, beta, mean, var, EPSILON);
+            }
+            let (y, statistics) = batch_norm_train(x, gamma, beta, EPSILON);
+            pass.statistics.extend(statistics);
+            y
+        })
     }
 }
 

@@ -2,9 +2,7 @@
 
 use bonfire_spec::dataset::{PAD, VOCABULARY};
 use burn::module::{Initializer, Module};
-use burn::nn::transformer::{
-    TransformerEncoder, TransformerEncoderConfig, TransformerEncoderInput,
-};
+use burn::nn::transformer::{TransformerEncoder, TransformerEncoderConfig};
 use burn::nn::{
     Dropout, DropoutConfig, Embedding, EmbeddingConfig, LayerNorm, LayerNormConfig, Linear,
     LinearConfig,
@@ -12,7 +10,7 @@ use burn::nn::{
 use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
 use super::norm::layer_norm;
-use crate::kernels::{Mask, dropout, gelu, has_kernels, linear, self_attention};
+use crate::kernels::{Mask, dropout, gelu, has_kernels, linear, plain_attention, self_attention};
 use crate::networks::net::{Net, Pass};
 
 /// Sizes of a [`Transformer`].
@@ -81,30 +79,29 @@ impl TransformerConfig {
 }
 
 impl Transformer {
-    /// Applies the layers of the encoder.
+    /// Applies the layers of the encoder. `x`, to which each of them adds, stays in f32.
     ///
     /// - `positions`: 0, 1, 2 and so on, shape `[1, context]`.
     fn encode(&self, mut x: Tensor<3>, mask: Mask<'_>, positions: Tensor<2, Int>) -> Tensor<3> {
-        if !has_kernels(&x) {
-            let [_, context] = positions.dims();
-            let input = TransformerEncoderInput::new(x);
-            return self.encoder.forward(match mask {
-                Mask::None => input,
-                Mask::Causal => {
-                    let is_later = positions.clone().greater(positions.transpose());
-                    input.mask_attn(is_later.reshape([1, context, context]))
-                }
-                Mask::Padding(is_pad) => input.mask_pad(is_pad.clone()),
-            });
-        }
+        // Without a kernel, all layers share one mask.
+        let is_later = (self.is_causal && !has_kernels(&x)).then(|| {
+            positions
+                .clone()
+                .greater(positions.transpose())
+                .unsqueeze::<4>()
+        });
         // As in burn's layer, `norm_2` comes first.
         for layer in &self.encoder.layers {
-            let attended = self_attention(&layer.mha, layer_norm(&layer.norm_2, x.clone()), mask);
-            x = x + dropout(&layer.dropout, attended);
+            let normed = layer_norm(&layer.norm_2, x.clone());
+            let attended = match &is_later {
+                Some(is_later) => plain_attention(&layer.mha, normed, Some(is_later.clone())),
+                None => self_attention(&layer.mha, normed, mask),
+            };
+            x = x + dropout(&layer.dropout, attended).cast(FloatDType::F32);
             let dense = &layer.pwff;
             let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
             let narrow = linear(&dense.linear_outer, dropout(&dense.dropout, gelu(wide)));
-            x = x + dropout(&layer.dropout, narrow);
+            x = x + dropout(&layer.dropout, narrow).cast(FloatDType::F32);
         }
         x
     }
@@ -128,13 +125,12 @@ impl Net for Transformer {
         }
         let is_pad = tokens.equal_elem(i64::from(PAD));
         let x = self.encode(x, Mask::Padding(&is_pad), positions);
-        let format: FloatDType = x.dtype().into();
-        let x = layer_norm(&self.norm, x).cast(FloatDType::F32);
+        let x = layer_norm(&self.norm, x);
         let keep = is_pad.bool_not().float().reshape([rows, context, 1]);
         let x = x * keep.clone();
         let counts = keep.sum_dim(1).clamp_min(1.0);
         let [_, _, width] = x.dims();
         let mean = (x.sum_dim(1) / counts).reshape([rows, width]);
-        linear(&self.output, mean.cast(format))
+        linear(&self.output, mean)
     }
 }
