@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod autocast;
+mod convolutions;
 mod support;
 
 use autocast::check_gradients;
@@ -10,7 +11,9 @@ use bonfire_collective::Tree;
 use bonfire_engine::step::{add_shards, train_step};
 use bonfire_engine::{GradientTrainer, values_read};
 use bonfire_spec::spec::{DeviceSpec, ModelSpec, OptimizerKind, Precision};
-use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
+use support::{
+    Toy, check_similar, every_model, gradients, lock_training, mlp, saved, without_dropout,
+};
 
 fn on_gpu(toy: &Toy) -> Box<dyn GradientTrainer> {
     toy.build_on(DeviceSpec::Gpu(None))
@@ -51,6 +54,25 @@ fn training_results_are_similar_to_those_on_the_cpu() {
 fn gradients_in_f16_have_at_most_twice_the_error_of_pytorchs_autocast() {
     let _lock = lock_training();
     check_gradients(DeviceSpec::Gpu(None), &[Precision::F16]);
+}
+
+#[test]
+fn convolutions_of_all_shapes_equal_those_on_the_cpu() {
+    let _lock = lock_training();
+    for (number, toy) in convolutions::toys().enumerate() {
+        let batch = toy.batch(0, 0, 1);
+        let [cpu, gpu] =
+            [toy.build(), on_gpu(&toy)].map(|mut trainer| gradients(&mut *trainer, &batch));
+        assert!(cpu.len() >= 3);
+        for (path, expected) in cpu {
+            let largest = expected
+                .iter()
+                .fold(0f32, |largest, x| largest.max(x.abs()));
+            let mut pairs = expected.iter().zip(&gpu[&path]);
+            let is_close = pairs.all(|(a, b)| (a - b).abs() < 1e-4 * largest);
+            assert!(is_close, "shapes {number}, {path}");
+        }
+    }
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Convolutions of images. Each of the three passes is a matrix product whose left side is read from the padded images in place: a row is
 //! a position of the window, and a column is a pixel and channel inside the window.
 
+#[cfg(feature = "gpu")]
+mod unfolded;
+
 use burn::nn::PaddingConfig2d;
 use burn::nn::conv::Conv2d;
 use burn::tensor::ops::ConvOptions;
@@ -11,10 +14,12 @@ use super::operation::{bias_or_zeros, channels_first, channels_last, has_kernels
 use super::panels::Panels;
 use super::vector::{chunk_of_rows, generate};
 use crate::device::half::{in_f32, layer_in_f32};
+use crate::device::is_cpu;
 
-/// `layer.forward(x)`. burn computes it with groups, and with `Same` padding unless the stride and dilation are 1.
+/// `layer.forward(x)`. burn computes it with groups, with `Same` padding unless the stride and dilation are 1, and on a GPU with
+/// a dilation.
 pub fn conv2d(layer: &Conv2d, x: Tensor<4>) -> Tensor<4> {
-    let Some(conv) = Conv::of(layer, x.dims()).filter(|_| has_kernels(&x)) else {
+    let Some(conv) = Conv::of(layer, x.dims()).filter(|conv| conv.has_kernels(&x)) else {
         return layer_in_f32(layer, x, Conv2d::forward);
     };
     let bias = bias_or_zeros(layer.bias.as_ref(), conv.outputs, x.device());
@@ -44,7 +49,7 @@ pub(crate) fn padded_conv2d(
         outputs,
         axes,
     };
-    if has_kernels(&x) {
+    if conv.has_kernels(&x) {
         return convolve(conv, x, weight, bias);
     }
     let options = ConvOptions::new([stride; 2], [kernel / 2; 2], [1; 2], 1);
@@ -55,6 +60,10 @@ pub(crate) fn padded_conv2d(
 
 /// - `weight`: as in [`padded_conv2d`].
 fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Tensor<4> {
+    #[cfg(feature = "gpu")]
+    if !is_cpu(&x.device()) {
+        return channels_first(unfolded::convolve(conv, channels_last(x), weight, bias));
+    }
     let [height, width] = conv.axes.map(|axis| axis.outputs());
     let tensors = [
         channels_last(x).into_dispatch(),
@@ -164,6 +173,14 @@ impl Conv {
             outputs,
             axes,
         })
+    }
+
+    /// Whether [`convolve`] can compute with these images.
+    fn has_kernels(&self, x: &Tensor<4>) -> bool {
+        if is_cpu(&x.device()) {
+            return has_kernels(x);
+        }
+        !x.dims().contains(&0) && self.axes.iter().all(|axis| axis.dilation == 1)
     }
 
     /// A convolution of the output's gradient. Pixels that are a stride apart meet the same weights, so there is one product for each such

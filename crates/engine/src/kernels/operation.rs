@@ -2,6 +2,9 @@
 //!
 //! The slices are always f32. Tensors with 16 bits are converted, and each result is rounded once.
 
+#[cfg(feature = "gpu")]
+pub(super) mod gpu;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
