@@ -36,7 +36,7 @@ impl ActivationLayer {
         match self.0 {
             Activation::Relu => relu(x),
             Activation::Gelu => gelu(x),
-            Activation::Tanh => tanh(x),
+            Activation::Tanh => in_f32(x, tanh),
             Activation::Silu => in_f32(x, silu),
         }
     }
