@@ -155,7 +155,7 @@ pub enum ServingWrite {
         report: Report,
         time: i64,
     },
-    Put(Deployment),
+    Put(Box<Deployment>),
     /// Records the time of an alert, or of the start of retraining. The result is [`WriteResult::Nothing`] if the last one of this kind was
     /// too recent.
     Alert {
@@ -191,7 +191,7 @@ pub(crate) fn apply(
             let mut found = deployment(connection, &name)?;
             if found.may_alert(&kind, time) {
                 found.last_alerts_ms.insert(kind, time);
-                apply(connection, ServingWrite::Put(found))?;
+                apply(connection, ServingWrite::Put(Box::new(found)))?;
                 return Ok(WriteResult::Number(time));
             }
         }

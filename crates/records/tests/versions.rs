@@ -237,7 +237,7 @@ fn a_deployed_model_keeps_its_name() {
         time: 2,
     };
     let write = |write| Write::Serving(write).apply(&db).unwrap();
-    write(ServingWrite::Put(deployment_of("digits")));
+    write(ServingWrite::Put(Box::new(deployment_of("digits"))));
     let refused = change(&db, rename()).unwrap_err();
     assert!(refused.contains("the deployment web"), "{refused}");
     write(ServingWrite::Delete("web".into()));
@@ -259,7 +259,7 @@ fn a_deployed_version_cannot_be_deleted() {
         let mut deployment = deployment_of("digits");
         deployment.spec = json!({ "model": model }).into();
         assert_eq!(deployment.version(&db).unwrap(), Some(deployed));
-        let put = ServingWrite::Put(deployment);
+        let put = ServingWrite::Put(Box::new(deployment));
         Write::Serving(put).apply(&db).unwrap();
         let refused = delete(deployed).unwrap_err();
         assert!(refused.contains("the deployment web"), "{refused}");
@@ -280,7 +280,7 @@ fn an_alert_is_not_repeated_shortly_after() {
     };
     let deployment = deployment_of("digits");
     let interval = deployment.alert_interval_ms;
-    let put = ServingWrite::Put(deployment);
+    let put = ServingWrite::Put(Box::new(deployment));
     Write::Serving(put).apply(&db).unwrap();
     let times = [interval, interval, 2 * interval - 1, 2 * interval];
     let alerts = times.map(|time| alert("drift", time));

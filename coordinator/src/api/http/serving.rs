@@ -134,7 +134,7 @@ async fn put(
     }
     let checking = context.blobs.checks.begin().await;
     check_new_blobs(&context, &new).await?;
-    let write = Write::Serving(ServingWrite::Put(new));
+    let write = Write::Serving(ServingWrite::Put(Box::new(new)));
     context.runs.write(write).await?;
     drop(checking);
     show(State(context), Path(name)).await
