@@ -10,6 +10,7 @@ pub mod importance;
 pub mod init;
 pub mod left_out;
 pub mod logs;
+pub mod memory;
 pub mod origin;
 pub mod plot;
 mod pretrained;

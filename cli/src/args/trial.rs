@@ -184,6 +184,9 @@ pub struct ResumeTrial {
     /// Total number of epochs to reach; needed for a completed trial
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub epochs: Option<u32>,
+    /// Change resources.workers, resources.gpu, train.device or train.virtual_shards for the whole sweep; may be repeated
+    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
+    pub overrides: Vec<(String, String)>,
     #[command(flatten)]
     pub local: LocalArgs,
 }
@@ -192,7 +195,7 @@ pub struct ResumeTrial {
 pub struct ForkTrial {
     /// Trial to start from: SWEEP/NUMBER (latest checkpoint) or SWEEP/NUMBER@STEP
     pub trial: String,
-    /// Change a parameter; may be repeated
+    /// Change a parameter, or the workers or the device of the whole sweep; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
     #[command(flatten)]

@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn errors_keep_the_advice_at_their_end() {
         let mut document = document("minimize", &[None]);
-        let reason = "out of memory (use a smaller batch or model, or give the worker fewer slots or more memory)";
+        let reason = "out of memory (use a smaller batch or model, or give the worker fewer slots or more memory; a built-in model keeps its batch with more train.virtual_shards)";
         document.trials[0].state = "failed".to_owned();
         document.trials[0].reason = Some(reason.to_owned());
         let found = leaderboard(&document, 10);

@@ -63,6 +63,10 @@ pub enum Effect {
     MembersChanged {
         id: AttemptId,
     },
+    /// A member has taken the last step of an attempt, so a new one would have nothing to do.
+    LastStepTaken {
+        id: AttemptId,
+    },
     WorkerChanged {
         worker: WorkerId,
     },

@@ -63,6 +63,7 @@ pub(super) struct SlotSupervisors {
     results: mpsc::Sender<TaskResult>,
     specs: SpecCache,
     pub(super) gpus: GpuMonitor,
+    worker_name: String,
 }
 
 struct SlotSupervisor {
@@ -79,6 +80,7 @@ impl SlotSupervisors {
         reports: SharedReports,
         results: mpsc::Sender<TaskResult>,
         gpus: GpuMonitor,
+        worker_name: String,
     ) -> SlotSupervisors {
         let supervisor = |orders| SlotSupervisor {
             orders,
@@ -92,6 +94,7 @@ impl SlotSupervisors {
             results,
             specs: SpecCache::default(),
             gpus,
+            worker_name,
         }
     }
 

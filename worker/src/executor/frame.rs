@@ -11,6 +11,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::Point;
 use bonfire_domain::order::{Peer, StartOrder};
+use bonfire_domain::pace::Pace;
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{AttemptId, Digest};
 use serde::de::DeserializeOwned;
@@ -237,6 +238,8 @@ pub enum ExecutorMessage {
     /// The attempt waits for space on this machine's disk and tries again by itself.
     NoSpace,
     Points(Vec<Point>),
+    /// How this member of a group has spent its last steps.
+    Pace(Pace),
     /// The objective at an evaluation.
     Observed {
         step: u64,

@@ -15,7 +15,7 @@ use bonfire_domain::batch::Batch;
 use bonfire_domain::dataset::{BLOCK_ROWS, PreparedManifest, PreparedPart};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
-use bonfire_domain::validate::{batches_per_epoch, validate_prepared};
+use bonfire_domain::validate::{batches_per_epoch, outputs_of, validate_prepared};
 
 use super::batches;
 use super::frame::{LocalBlob, LocalData};
@@ -41,6 +41,8 @@ pub(super) struct ModelData {
     order: Order,
     augmenter: Option<Augmenter>,
     batch_size: u64,
+    /// Number of validation or test rows in a batch.
+    evaluated_rows: u64,
     batches_per_epoch: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
@@ -93,7 +95,10 @@ impl ModelData {
         let rows = manifest.train.rows;
         let bytes = rows.saturating_mul(manifest.row_bytes.into());
         let window = window_blocks(data_spec.shuffle, bytes, rows.div_ceil(BLOCK_ROWS));
+        let outputs = outputs_of(&manifest.output);
+        let evaluated_rows = spec.rows_per_prediction(&manifest.input, outputs);
         Ok(ModelData {
+            evaluated_rows: evaluated_rows.min(data_spec.batch.max(1).into()),
             digest: manifest.digest(),
             order: Order::new(rows, window, spec.train.seed),
             augmenter: Augmenter::new(data_spec.augment, &manifest.input, spec.train.seed),
@@ -137,7 +142,7 @@ impl ModelData {
         &self,
         from: u64,
         until: u64,
-        shards: Range<u32>,
+        shards: Vec<u32>,
     ) -> Result<Loader, AttemptEnd> {
         let (rows, batch_size, all_shards) =
             (self.order.rows(), self.batch_size, self.virtual_shards);
@@ -145,7 +150,7 @@ impl ModelData {
         let batches_per_step = self.batches_per_step;
         let plan = (from..until).flat_map(move |step| {
             let of_step = batches_of(step, steps, batches, batches_per_step);
-            shards.clone().flat_map(move |shard| {
+            shards.clone().into_iter().flat_map(move |shard| {
                 let of_step = of_step.clone();
                 of_step.map(move |batch| {
                     rows_of((rows, batches), batch_size, all_shards, batch, shard)
@@ -170,12 +175,12 @@ impl ModelData {
     /// Divides the rows of a split among workers, without dividing a batch.
     pub(super) fn divide(&self, split: EvalSplit, workers: usize) -> Vec<Range<u64>> {
         let (rows, workers) = (self.rows(split), workers as u64);
-        let batches = rows.div_ceil(self.batch_size);
-        let start = |worker: u64| rows.min(batches * worker / workers * self.batch_size);
+        let batches = rows.div_ceil(self.evaluated_rows);
+        let start = |worker: u64| rows.min(batches * worker / workers * self.evaluated_rows);
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
     }
 
-    /// Some rows of a split in stored order. Training rows come in blocks, others in batches of the spec's size. No batch may be taken
+    /// Some rows of a split in stored order. Training rows come in blocks, others in batches that fit into memory. No batch may be taken
     /// after an error.
     ///
     /// # Errors
@@ -188,7 +193,7 @@ impl ModelData {
     ) -> Result<impl Iterator<Item = Result<Batch, AttemptEnd>>, AttemptEnd> {
         let size = match split {
             EvalSplit::Train => BLOCK_ROWS,
-            EvalSplit::Valid | EvalSplit::Test => self.batch_size,
+            EvalSplit::Valid | EvalSplit::Test => self.evaluated_rows,
         };
         let end = rows.end;
         let requests = rows.step_by(size as usize).map(move |start| BatchRequest {

@@ -30,6 +30,7 @@ impl Cluster {
         for slot in slots {
             self.check_free(id, *slot, slots)?;
         }
+        self.check_slots_fit(id.sweep, slots)?;
         let worker = self.fleet.workers.get(&first.worker);
         let worker = worker.ok_or(Refusal::NoSuchWorker)?;
         let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);

@@ -86,6 +86,13 @@ fn is_same(a: &Assignment, b: &Assignment) -> bool {
 impl Cluster {
     pub(super) fn edit(&mut self, id: SweepId, before: Digest, text: &str, at: WallMs) -> Outcome {
         let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
+        if sweep.state.is_terminal()
+            && let Some(spec) = sweep.with_other_placement(before, text)
+        {
+            let (index, sweep) = (self.applied, self.sweep_mut(id)?);
+            sweep.take_edited_spec(spec, index);
+            return Ok(vec![]);
+        }
         if !matches!(sweep.state, SweepState::Running | SweepState::Paused) {
             let state = match sweep.state.is_terminal() {
                 true => sweep.state.name(),
@@ -99,6 +106,7 @@ impl Cluster {
         let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
             problem: error.to_string(),
         })?;
+        self.check_placement_edit(sweep, &spec)?;
         let withdrawn = self.decide_withdrawals(sweep, &spec)?;
 
         let index = self.applied;
@@ -215,6 +223,7 @@ impl Sweep {
                 self.steering.candidates.clear();
             }
         }
+        self.record_shards_of(&spec);
         self.set_spec(spec);
         self.steering.edited = Some(index);
         self.last_event = index;

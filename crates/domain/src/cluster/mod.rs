@@ -26,6 +26,7 @@ mod population;
 mod preempt;
 mod program;
 mod report;
+mod resources;
 mod retry;
 mod servers;
 mod snapshot;

@@ -134,6 +134,8 @@ pub struct Leader {
     taken_back: BTreeMap<AttemptId, Now>,
     /// Attempts that are ended because they wait for a disk, and so cannot save a checkpoint.
     moving: BTreeSet<AttemptId>,
+    /// Attempts on several workers that only have to evaluate and save.
+    finishing: BTreeSet<AttemptId>,
 }
 
 impl Leader {
@@ -150,6 +152,7 @@ impl Leader {
             agenda: Agenda::default(),
             reserved: BTreeMap::new(),
             not_before: BTreeMap::new(),
+            finishing: BTreeSet::new(),
             deleting: false,
             unreported: Vec::new(),
             asks: Vec::new(),
@@ -289,6 +292,11 @@ impl Leader {
             Effect::MembersChanged { id } => {
                 self.delay_joins(time, cluster, id);
                 self.connect_members(cluster, id)
+            }
+            Effect::LastStepTaken { id } => {
+                self.finishing.retain(|id| cluster.current(*id).is_some());
+                self.finishing.insert(id);
+                vec![]
             }
             Effect::TrialReady { trial, tries } => {
                 self.back_off(time, cluster, trial, tries);

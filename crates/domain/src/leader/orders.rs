@@ -61,6 +61,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             }
             let is_draining = state.admission == Admission::Draining;
             let save = match cluster.current(id) {
+                Some(_) if cluster.has_only_idle_members(id) => Some(false),
                 Some(trial) => trial
                     .stop_request
                     .as_ref()

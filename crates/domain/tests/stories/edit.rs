@@ -22,7 +22,7 @@ fn start(slots: usize, sampler: &str, limit: &str, range: &str) -> Story {
     story
 }
 
-fn command(story: &Story, set: &str) -> Result<Command, String> {
+pub fn command(story: &Story, set: &str) -> Result<Command, String> {
     let (path, value) = set.split_once('=').unwrap();
     let edit = plan_edit(sweep(story), &[(path.to_owned(), value.to_owned())])?;
     Ok(Command::EditSweep {
@@ -35,7 +35,7 @@ fn command(story: &Story, set: &str) -> Result<Command, String> {
 }
 
 #[track_caller]
-fn edit(story: &mut Story, set: &str) {
+pub fn edit(story: &mut Story, set: &str) {
     story.apply(None, vec![command(story, set).unwrap()]);
     assert_eq!(
         Cluster::decode(&story.cluster.encode()).unwrap(),
@@ -43,7 +43,7 @@ fn edit(story: &mut Story, set: &str) {
     );
 }
 
-fn refusal(story: &Story, command: Command) -> Refusal {
+pub fn refusal(story: &Story, command: Command) -> Refusal {
     let effects = story
         .cluster
         .clone()

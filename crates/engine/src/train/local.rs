@@ -5,6 +5,7 @@
 //! So all workers have the same state between two rounds, which fits into one checkpoint, and the weights do not depend on the number of
 //! workers.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -136,7 +137,12 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
         report: bool,
     ) -> Result<StepReport, TrainError> {
         reduced.check(step, self.info())?;
-        let change_norm = sum_of_squares(&reduced.sum).sqrt() / reduced.weight;
+        // A group has already rounded the sum, and then this changes nothing.
+        let mut changes = Cow::Borrowed(&reduced.sum);
+        if self.config.rounds_sum && sum_of_squares(&changes).is_finite() {
+            int8::round(changes.to_mut());
+        }
+        let change_norm = sum_of_squares(&changes).sqrt() / reduced.weight;
         if !change_norm.is_finite() {
             let what = "change of a round";
             return Err(TrainError::NonFinite { step, what });
@@ -148,7 +154,7 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
         );
         let (parameters, buffers) = self.start.split_at_mut(reduced.sum.len());
         let velocity: &mut Vec<f32> = Arc::make_mut(&mut self.velocity);
-        for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&reduced.sum) {
+        for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&*changes) {
             let change = sum * scale;
             *velocity = *velocity * momentum + change;
             *value -= lr * (change + momentum * *velocity);

@@ -93,6 +93,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         layers::set_max_layers(root, &mut spec, sink);
         space::read(root, &mut spec, sink);
     }
+    super::shards::choose(&mut spec);
     super::trees::check_written(root, &spec, sink);
     program::check_placeholders(root, &spec, sink);
     super::torchrun::check(root, &spec, sink);

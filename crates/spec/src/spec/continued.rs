@@ -35,6 +35,10 @@ impl SpecText {
     pub fn continues(&self, sweep: &str, spec: &Spec) -> Option<Limits> {
         let stored = Spec::from_canonical(sweep).ok()?;
         let mut wanted = spec.clone();
+        wanted.keep_old_defaults(&stored, |path| {
+            let content = self.root.find(path).map(|node| &node.content);
+            content.is_some_and(|c| !matches!(c, tree::Content::Scalar(_, word) if word == "auto"))
+        });
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
             let is_old_default = old.limit.failed() == Some(OLD_FAILED_TRIALS);
             if is_old_default && !self.contains("search.limit.failed_trials") {

@@ -38,6 +38,7 @@ mod reference;
 mod require;
 mod resolved;
 mod schema;
+mod shards;
 mod similarity;
 mod space;
 mod split;
@@ -68,7 +69,7 @@ pub use defaults::{MODEL_PARAMETERS, metrics};
 pub use deployment::{
     AlertAddress, DEPLOYMENT_TAG, DeploymentSpec, Monitor, OnDrift, StoredDeploymentSpec,
 };
-pub use edit::Edit;
+pub use edit::{Edit, is_placement_key};
 pub use file::{BrokenRule, FileKind, check_file};
 pub use limits::{Limits, SearchLimit};
 pub use locate::place;
@@ -83,6 +84,7 @@ pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
 pub use program::{Piece, PrintedMetrics, Program, parameter_names, pieces};
 pub use schema::json_schema;
+pub use shards::LARGE_MODEL_PARAMETERS;
 pub(crate) use space::value_text;
 pub use split::{Shares, Split, SplitBy};
 pub use suggest::nearest;
@@ -424,16 +426,5 @@ impl Spec {
         let sampler = sampler.with_scheduler(&scheduler).ok()?;
         let sampler = sampler.requiring(search.require.clone()).ok()?;
         Some(sampler.starting(search.start.clone()))
-    }
-
-    /// Number of virtual shards in a batch.
-    pub fn virtual_shards(&self) -> u32 {
-        match (self.train.virtual_shards, self.resources.workers) {
-            (0, 1) => 1,
-            (0, _) if self.data.is_none() => 1,
-            (0, workers) if self.train.strategy.is_some() => workers.into(),
-            (0, workers) => u32::from(workers).next_power_of_two().max(8),
-            (shards, _) => shards,
-        }
     }
 }

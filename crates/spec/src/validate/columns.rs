@@ -72,7 +72,8 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     }
     if checker.problems.is_empty() {
         let (input, outputs) = expected_shape(data, task, columns);
-        let large = layer_problem(&spec.model, &input, outputs);
+        let large = layer_problem(&spec.model, &input, outputs)
+            .or_else(|| super::memory::size_problem(spec, &input, outputs));
         let batch = train_rows(spec, columns, rows).and_then(|train| batch_problem(spec, train));
         let problems = large.into_iter().chain(batch);
         checker.problems.extend(problems);

@@ -112,6 +112,7 @@ impl SlotSupervisors {
             (ExecutorMessage::ImageResolved { digest }, Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::ImageResolved { id, digest })];
             }
+            (ExecutorMessage::Pace(pace), Some(id)) => self.report_pace(slot, id, pace),
             (ExecutorMessage::Points(points), Some(id)) => {
                 if let Some((attempt, last)) = self.attempt(slot, id).zip(points.last()) {
                     attempt.epoch = last.epoch;
