@@ -22,6 +22,13 @@ if [ "${1:-}" = store ]; then
   PATH="$PATH:${weed%/*}:${rclone%/*}" PYTHONPATH=tests/python exec scripts/python.sh bench/store.py "${@:2}"
 fi
 
+if [ "${1:-}" = collective ] && [[ "${2:-}" = G[789] ]]; then
+  # Further arguments are more of these IDs, and those of bench/workers.py. BONFIRE_BIN may name a binary that is already built. G9 needs root.
+  [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
+  PYTHONPATH=tests/python exec scripts/python.sh bench/workers.py "${@:2}"
+fi
+
 if [ "${1:-}" = pretrained ]; then
   # Further arguments are IDs and --pairs N. BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
@@ -40,4 +47,7 @@ fi
 
 # If LIBTORCH is set (docs/gpu.md), T2 also measures the engine torch.
 cargo build --release --locked ${LIBTORCH:+--features=bonfire/torch} --package bonfire --package bonfire-bench --package bonfire-engine --bins >&2
-exec "$CARGO_TARGET_DIR/release/bonfire-bench" "$@"
+"$CARGO_TARGET_DIR/release/bonfire-bench" "$@"
+if [ "$*" = collective ]; then
+  exec scripts/bench.sh collective G7 G8 G9
+fi

@@ -322,11 +322,13 @@ mod tests {
             manifest: serde_json::from_slice(&json).unwrap(),
             files,
         };
-        read(&checkpoint, 0, |weights, state| {
-            let mut optimizer = Vec::new();
-            state.read_to_end(&mut optimizer).unwrap();
-            Saved { weights, optimizer }
-        })
+        read(&checkpoint, 0, saved_of)
+    }
+
+    fn saved_of(weights: Vec<u8>, state: &mut dyn io::Read) -> Saved {
+        let mut optimizer = Vec::new();
+        state.read_to_end(&mut optimizer).unwrap();
+        Saved { weights, optimizer }
     }
 
     fn saved() -> Saved {
@@ -376,11 +378,11 @@ mod tests {
             manifest: serde_json::from_slice(&json).unwrap(),
             files: chunks.iter().map(local).collect(),
         };
-        assert_eq!(read(&checkpoint, 0).unwrap(), saved());
-        let second = read(&checkpoint, 1).unwrap();
+        assert_eq!(read(&checkpoint, 0, saved_of).unwrap(), saved());
+        let second = read(&checkpoint, 1, saved_of).unwrap();
         assert_eq!((second.weights, second.optimizer), (vec![9], vec![8]));
         assert!(
-            matches!(read(&checkpoint, 2), Err(LoadError::NoPart(name)) if name == "weights.3")
+            matches!(read(&checkpoint, 2, saved_of), Err(LoadError::NoPart(name)) if name == "weights.3")
         );
     }
 
