@@ -24,7 +24,7 @@ mod value_map;
 mod windows;
 mod write;
 
-pub use features::prepare_features;
+pub use features::{FeatureJob, feature_piece_keys, prepare_features};
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;

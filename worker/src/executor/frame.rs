@@ -197,8 +197,10 @@ pub struct PrepareJob {
     pub dataset: String,
     /// Manifest of the version with separate validation rows, if there is one.
     pub valid: Option<String>,
-    /// The manifests of the features that the rows need, as JSON.
+    /// The manifests of the features that the rows need, as JSON. For a job that computes features, those of the pieces that are stored.
     pub features: Vec<String>,
+    /// Computes the features. The job then gets a process of its own.
+    pub gpu: Option<LocalGpu>,
     /// Files of the features, of the network, and of both versions unless these do not fit on this machine.
     pub files: Vec<LocalBlob>,
     /// The cores of this worker. Its other slots usually wait for the same data, so decoding and a network use all of them.
@@ -270,6 +272,11 @@ pub enum ExecutorMessage {
     Prepared {
         key: Digest,
         manifest: Result<String, AttemptEnd>,
+    },
+    /// The files of a piece of features are uploaded. The preparation goes on.
+    PreparedPiece {
+        key: Digest,
+        manifest: String,
     },
 }
 

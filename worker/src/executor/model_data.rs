@@ -180,8 +180,8 @@ impl ModelData {
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
     }
 
-    /// Some rows of a split in stored order. Training rows come in blocks, others in batches that fit into memory. No batch may be taken
-    /// after an error.
+    /// Some rows of a split in stored order, which are fetched ahead. Training rows come in blocks, others in batches that fit into memory.
+    /// No batch may be taken after an error.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -201,18 +201,18 @@ impl ModelData {
             shard: 0,
             positions: start..end.min(start + size),
         });
-        let remote = self.remote[split as usize].clone();
-        let loader = remote.map(|part| Loader::start_remote(part, None, None, requests.clone()));
-        let mut loader = loader.transpose().map_err(cannot_start)?;
-        Ok(requests.map(move |BatchRequest { positions, .. }| {
-            let Some(loader) = &mut loader else {
-                return Ok(match split {
-                    EvalSplit::Train => self.prepared.train_rows_batch(positions),
-                    EvalSplit::Valid => self.prepared.valid_batch(positions),
-                    EvalSplit::Test => self.prepared.test_batch(positions),
-                });
-            };
-            batches::wait(loader, || trial.continue_evaluation())?;
+        let read = match split {
+            EvalSplit::Train => Prepared::train_rows_batch,
+            EvalSplit::Valid => Prepared::valid_batch,
+            EvalSplit::Test => Prepared::test_batch,
+        };
+        let loader = match self.remote[split as usize].clone() {
+            Some(part) => Loader::start_remote(part, None, None, requests.clone()),
+            None => Loader::start_stored(Arc::clone(&self.prepared), read, requests.clone()),
+        };
+        let mut loader = loader.map_err(cannot_start)?;
+        Ok(requests.map(move |_| {
+            batches::wait(&mut loader, || trial.continue_evaluation())?;
             let batch = loader.next().map(|(_, batch)| batch);
             batch.ok_or_else(|| failed(Failure::Panicked, "the loader has ended early"))
         }))

@@ -208,13 +208,14 @@ impl Body for Resnet {
     fn features(
         input: &BatchInput,
         row_width: usize,
+        scale: usize,
         compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
     ) -> Result<Vec<f32>, TrainError> {
         let BatchInput::Values(values) = input else {
             return compute(input.clone(), 0); // which says what is wrong
         };
         let mut features = Vec::new();
-        for images in values.chunks(row_width * VALUES_AT_ONCE.div_ceil(row_width)) {
+        for images in values.chunks(row_width * scale * VALUES_AT_ONCE.div_ceil(row_width)) {
             features.extend(compute(
                 BatchInput::Values(images.to_vec()),
                 images.len() / row_width,

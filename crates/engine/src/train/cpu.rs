@@ -19,6 +19,7 @@ use crate::numbers::blocks::{Block, SharedValues, ValuesMut};
 use crate::numbers::flat::{Entry, sum_of_squares, sum_of_squares_of_pieces};
 use crate::optimise::optimizer::Optimizer;
 use crate::train::codec;
+use crate::train::local::InnerTrainer;
 use crate::train::model_step::ModelStep;
 use crate::train::trainer::{
     GradientTrainer, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
@@ -64,11 +65,6 @@ impl<N: Net> CpuTrainer<N> {
         })
     }
 
-    /// The learning rate of a step.
-    pub fn learning_rate(&self, step: u64) -> f64 {
-        self.model_step.learning_rate(step)
-    }
-
     #[cfg(feature = "torch")]
     pub fn model_step(&self) -> &ModelStep<N> {
         &self.model_step
@@ -94,35 +90,6 @@ impl<N: Net> CpuTrainer<N> {
         let buffers = module::read_buffers(self.model_step.net()?)?;
         let parameters = self.weights.iter().map(Block::share);
         Ok(parameters.chain(buffers.into_iter().flatten()).collect())
-    }
-
-    /// Copies [`CpuTrainer::values`] into one flat vector.
-    ///
-    /// # Errors
-    /// See [`CpuTrainer::values`].
-    pub fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
-        let values = self.values()?;
-        let values: Vec<&[f32]> = values.iter().map(|values| values.as_slice()).collect();
-        Ok(values.concat())
-    }
-
-    /// Restores values that [`CpuTrainer::flat_values`] returned, and starts with a new optimiser.
-    ///
-    /// # Errors
-    /// [`TrainError::Backend`] if the model was lost.
-    pub fn restart(&mut self, values: &[f32]) -> Result<(), TrainError> {
-        let (parameters, buffers) = values.split_at(self.parameters());
-        let net = self.model_step.take_net()?;
-        let net = module::update_parameters(net, &mut self.weights, |range, values| {
-            values.replace(&parameters[range]);
-        });
-        let net = module::update_buffers(net, |range, values| {
-            values.copy_from_slice(&buffers[range]);
-        });
-        self.model_step.put_net(net);
-        self.optimizer.reset();
-        self.discard_gradients();
-        Ok(())
     }
 
     /// Copies saved weights into the memory of the model.
@@ -219,6 +186,33 @@ impl<N: Net> CpuTrainer<N> {
         for (sum, value) in sums.iter_mut().zip(values) {
             *sum += value * rows as f32;
         }
+        Ok(())
+    }
+}
+
+impl<N: Net> InnerTrainer for CpuTrainer<N> {
+    fn learning_rate(&self, step: u64) -> f64 {
+        self.model_step.learning_rate(step)
+    }
+
+    fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
+        let values = self.values()?;
+        let values: Vec<&[f32]> = values.iter().map(|values| values.as_slice()).collect();
+        Ok(values.concat())
+    }
+
+    fn restart(&mut self, values: &[f32]) -> Result<(), TrainError> {
+        let (parameters, buffers) = values.split_at(self.parameters());
+        let net = self.model_step.take_net()?;
+        let net = module::update_parameters(net, &mut self.weights, |range, values| {
+            values.replace(&parameters[range]);
+        });
+        let net = module::update_buffers(net, |range, values| {
+            values.copy_from_slice(&buffers[range]);
+        });
+        self.model_step.put_net(net);
+        self.optimizer.reset();
+        self.discard_gradients();
         Ok(())
     }
 }

@@ -16,19 +16,35 @@ use bonfire_spec::spec::{Codec, LocalUpdates};
 use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
-use crate::networks::net::Net;
 use crate::numbers::blocks::SharedValues;
 use crate::numbers::flat::sum_of_squares;
-use crate::train::cpu::CpuTrainer;
 use crate::train::trainer::{
     GradientTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,
 };
 use crate::train::{codec, int8};
 
+/// Trains a copy of the model, on any device. The values only pass through main memory at the start and at the end of a round.
+pub(crate) trait InnerTrainer: GradientTrainer {
+    /// The learning rate of a step.
+    fn learning_rate(&self, step: u64) -> f64;
+
+    /// The values of all parameters, then those of all buffers.
+    ///
+    /// # Errors
+    /// [`TrainError::Backend`] if the device cannot be read.
+    fn flat_values(&self) -> Result<Vec<f32>, TrainError>;
+
+    /// Restores values that [`InnerTrainer::flat_values`] returned, and starts with a new optimiser.
+    ///
+    /// # Errors
+    /// [`TrainError::Backend`] if the model was lost.
+    fn restart(&mut self, values: &[f32]) -> Result<(), TrainError>;
+}
+
 /// A trainer for which a round is one step.
-pub(crate) struct LocalTrainer<N> {
+pub(crate) struct LocalTrainer<T> {
     /// Trains the copies of the model, one after the other.
-    trainer: CpuTrainer<N>,
+    trainer: T,
     config: LocalUpdates,
     /// Steps of a copy per epoch.
     steps_per_epoch: u64,
@@ -42,14 +58,14 @@ pub(crate) struct LocalTrainer<N> {
     inner_steps: Option<u64>,
 }
 
-impl<N: Net> LocalTrainer<N> {
+impl<T: InnerTrainer> LocalTrainer<T> {
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
     pub fn new(
-        trainer: CpuTrainer<N>,
+        trainer: T,
         config: LocalUpdates,
         steps_per_epoch: u64,
-    ) -> Result<LocalTrainer<N>, TrainError> {
+    ) -> Result<LocalTrainer<T>, TrainError> {
         Ok(LocalTrainer {
             config,
             steps_per_epoch: steps_per_epoch.max(1),
@@ -79,7 +95,7 @@ impl<N: Net> LocalTrainer<N> {
     }
 }
 
-impl<N: Net> GradientTrainer for LocalTrainer<N> {
+impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
     fn checksum(&self) -> u64 {
         self.trainer.checksum()
     }
@@ -104,6 +120,7 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
         self.inner_steps = Some(inner_steps + 1);
         part.sum.clear();
         part.statistics.clear();
+        part.on_device = None;
         match self.counts.samples {
             0 => self.counts = part,
             _ => self.counts.absorb(part)?,
@@ -169,7 +186,7 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
     }
 }
 
-impl<N: Net> Trainer for LocalTrainer<N> {
+impl<T: InnerTrainer> Trainer for LocalTrainer<T> {
     fn info(&self) -> &ModelInfo {
         self.trainer.info()
     }

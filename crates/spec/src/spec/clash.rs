@@ -280,12 +280,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             push(&["train.virtual_shards", "train.strategy"], message);
         }
     }
-    let on_cpu = matches!(spec.train.device, DeviceSpec::Auto | DeviceSpec::Cpu);
-    if spec.train.strategy.is_some() && !on_cpu {
-        let message =
-            "local updates are only supported on the CPU; use train.strategy: sync".to_owned();
-        push(&["train.device", "train.strategy"], message);
-    }
+    let on_cpu = gpu == 0.0 && matches!(spec.train.device, DeviceSpec::Auto | DeviceSpec::Cpu);
     let is_custom = matches!(spec.model, ModelSpec::Custom { .. });
     if spec.train.engine == EngineSpec::Torch
         && (!on_cpu
@@ -298,6 +293,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             "train.engine",
             "train.precision",
             "train.device",
+            "resources.gpu",
             "train.strategy",
             "model.kind",
         ];

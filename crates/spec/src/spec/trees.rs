@@ -138,7 +138,12 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
     let mut refuse = |path, is_set: bool, message: &str| {
         found.extend(is_set.then(|| Clash::new(&[path, KIND], message)));
     };
-    refuse("resources.gpu", spec.resources.gpu > 0.0, on_one_worker);
+    // `train.device: gpu` also sets `resources.gpu`, which the user then has not written.
+    let asks_for_gpu = match train.device {
+        super::DeviceSpec::Gpu(_) | super::DeviceSpec::Cuda(_) => "train.device",
+        super::DeviceSpec::Auto | super::DeviceSpec::Cpu => "resources.gpu",
+    };
+    refuse(asks_for_gpu, spec.resources.gpu > 0.0, on_one_worker);
     refuse(
         "resources.workers",
         spec.resources.workers > 1,

@@ -100,6 +100,9 @@ impl SlotSupervisors {
                     attempt.preparing = None;
                 }
             }
+            (ExecutorMessage::PreparedPiece { key, manifest }, _) => {
+                return vec![event_input(slot, WorkerEvent::Prepared { key, manifest })];
+            }
             (ExecutorMessage::Started { step }, Some(id)) => {
                 self.reports.with(|reports| reports.begin(id, step));
             }
