@@ -37,6 +37,17 @@ if [ "${1:-}" = pretrained ]; then
   PYTHONPATH=tests/pretrained exec scripts/python.sh bench/pretrained.py "${@:2}"
 fi
 
+if [ "${1:-}" = gpu-speed ]; then
+  # Needs a GPU, and takes the first one of CUDA_VISIBLE_DEVICES. BONFIRE_BIN may name a binary with CUDA that is already built.
+  visible="${CUDA_VISIBLE_DEVICES:-0}"
+  export CUDA_DEVICE_ORDER=PCI_BUS_ID CUDA_VISIBLE_DEVICES="${visible%%,*}"
+  [ -n "${BONFIRE_BIN:-}" ] || PATH="$PWD/tests/gpu/stand_in:$PATH" cargo build --release --locked --package bonfire --features cuda >&2
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
+  python="$(bench/peers/install.sh gpu)"
+  # bonfire finds NVIDIA's compiler through python3.
+  PATH="${python%/*}:$PATH" exec "$python" bench/peers/gpu_speed.py
+fi
+
 export BONFIRE_BIN="$CARGO_TARGET_DIR/release/bonfire"
 
 if [ "${1:-}" = gpu ]; then

@@ -46,7 +46,7 @@ gpu | cuda | gpu-steps)
   [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_cuda.py "$@"
   [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
-  [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py "$@"
+  [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py tests/gpu/test_feed.py "$@"
   cargo clippy "${gpu_build[@]}" --all-targets -- -D warnings
   exec "${pytest[@]}" tests/gpu/test_cuda.py -k '80-mlp or not (compile_and or resumed or computes_nothing)' "$@"
   ;;

@@ -237,7 +237,7 @@ def test_the_check_fails_on_a_gpu_that_computes_nothing(machine):
     checked = machine("80").run("worker", "check", "-o", "json")
     (gpu,) = json.loads(checked.stdout)["gpus"]
     assert checked.returncode == 1
-    assert [model["problem"] for model in gpu["models"]] == ["the losses differ from those of the CPU by 100.0 %"] * 3
+    assert [model["problem"] for model in gpu["models"]] == ["the losses differ from those of the CPU by 100.0 %"] * 12
 
 
 def test_the_binary_trains_on_a_machine_without_any_driver(machine):

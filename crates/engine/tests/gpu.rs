@@ -154,8 +154,7 @@ fn local_updates_are_similar_to_those_on_the_cpu_and_resume_exactly() {
     toy.spec.train.strategy = Some(LocalUpdates {
         inner_steps: 2,
         codec: Codec::F32,
-        outer_lr: 0.7,
-        outer_momentum: 0.9,
+        ..LocalUpdates::default()
     });
     let (mut cpu, mut gpu) = (toy.build(), on_gpu(&toy));
     for number in 0..3 {
