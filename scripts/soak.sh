@@ -28,7 +28,7 @@
 #   pools  the simulation of a pool with BONFIRE_SIM_WORKERS workers (1,000), and the share of their time that is idle
 #   deployments  BONFIRE_SIM_SCHEDULES (2,000) simulated deployments that change while processes crash and messages are lost
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
-#   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for three generations of GPUs
+#   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for five generations of GPUs
 #   gpu-steps  the lints of that build, and a part of both; CI runs this after the tests
 #   torch  built-in models with LibTorch, from $LIBTORCH (see docs/gpu.md)
 set -euo pipefail
@@ -44,7 +44,7 @@ gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
   pytest=(scripts/python.sh -m pytest --quiet -o pythonpath=tests/python)
   [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_cuda.py "$@"
-  [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes)
+  [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes --skip long_sums)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
   [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py tests/gpu/test_feed.py "$@"
   cargo clippy "${gpu_build[@]}" --all-targets -- -D warnings

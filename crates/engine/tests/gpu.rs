@@ -4,6 +4,7 @@
 
 mod autocast;
 mod convolutions;
+mod long_sums;
 mod support;
 
 use autocast::check_gradients;
@@ -73,6 +74,29 @@ fn convolutions_of_all_shapes_equal_those_on_the_cpu() {
             assert!(is_close, "shapes {number}, {path}");
         }
     }
+}
+
+#[test]
+fn long_sums_equal_those_on_the_cpu() {
+    let _lock = lock_training();
+    let largest = |values: &Vec<f32>| values.iter().map(|x| x.abs()).fold(0.0, f32::max);
+    let mut wrong = Vec::new();
+    for (number, toy) in long_sums::toys().iter().enumerate() {
+        let batch = toy.batch(0, 0, 1);
+        let [cpu, gpu] =
+            [toy.build(), on_gpu(toy)].map(|mut trainer| gradients(&mut *trainer, &batch));
+        assert!(cpu.len() >= 5);
+        // Some gradients are zero except for rounding, such as that of a bias before a batch normalisation.
+        let rounding = 1e-5 * cpu.values().map(largest).fold(0.0, f32::max);
+        for (path, expected) in cpu {
+            let allowed = 1e-4 * largest(&expected) + rounding;
+            let mut pairs = expected.iter().zip(&gpu[&path]);
+            if let Some((a, b)) = pairs.find(|(a, b)| b.is_nan() || (*a - *b).abs() > allowed) {
+                wrong.push(format!("model {number}, {path}: {b} instead of {a}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 
 use super::Body;
 use crate::error::TrainError;
-use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum};
+use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
 use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
@@ -109,7 +109,7 @@ impl Conv {
         let scale = self.weight.val() / (self.running_var.val() + EPSILON).sqrt();
         let bias = self.bias.val() - self.running_mean.val() * scale.clone();
         let shape = self.kernel.val().dims();
-        let kernel = self.kernel.val().reshape([-1, shape[3] as i32]) * scale.unsqueeze();
+        let kernel = scale_columns(self.kernel.val().reshape([-1, shape[3] as i32]), scale);
         let kernel = kernel.cast(x.dtype()).reshape(shape);
         padded_conv2d(x, kernel, bias, self.stride)
     }
