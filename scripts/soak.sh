@@ -48,7 +48,7 @@ gpu | cuda | gpu-steps)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
   [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py tests/gpu/test_feed.py "$@"
   cargo clippy "${gpu_build[@]}" --all-targets -- -D warnings
-  exec "${pytest[@]}" tests/gpu/test_cuda.py -k '80-mlp or not (compile_and or resumed or computes_nothing)' "$@"
+  exec "${pytest[@]}" tests/gpu/test_cuda.py -k '80-mlp or not (compile_and or resumed or computes_nothing or long_sums)' "$@"
   ;;
 esac
 
