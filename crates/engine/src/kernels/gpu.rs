@@ -1,6 +1,7 @@
 //! Layers on a GPU, made of burn's operations. Their own backward passes need fewer kernels than autodiff, and split long sums.
 
 pub(super) mod dense;
+pub(super) mod gelu;
 pub(super) mod norm;
 pub(super) mod softmax;
 
