@@ -154,7 +154,14 @@ fn other_search(old: &Spec, new: &Spec) -> Option<&'static str> {
 fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
     let keys = [
         ("files", old.archive != new.archive),
-        ("command", old.command != new.command),
+        (
+            "command",
+            (&old.command, &old.groups) != (&new.command, &new.groups),
+        ),
+        (
+            "checkpoint.files",
+            old.checkpoint_files != new.checkpoint_files,
+        ),
         ("setup", old.setup != new.setup),
         ("env", old.env != new.env),
         ("secrets", old.secrets != new.secrets),

@@ -312,6 +312,12 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             "is only for your own programs; other trials always pause at rungs",
         );
     }
+    let files = "checkpoint.files";
+    if is_set(files) {
+        let message =
+            "is only for your own programs; built-in models save their checkpoints by themselves";
+        sink.push(root.position_of(files), files, message);
+    }
     if spec.is_external() {
         return external::complete(root, spec, sink);
     }

@@ -82,7 +82,9 @@ pub use optimizer::{
 pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
-pub use program::{Piece, PrintedMetrics, Program, parameter_names, pieces};
+pub use program::{
+    EPOCHS, Piece, PrintedMetrics, Program, RESUME, parameter_names, pieces, prefix_of_all,
+};
 pub use schema::json_schema;
 pub use shards::LARGE_MODEL_PARAMETERS;
 pub(crate) use space::value_text;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::AttemptId;
-use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
-use bonfire_engine::{SavedPart, Sink};
+use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest};
+use bonfire_engine::{SavedPart, Sink, Snapshot};
 
 use crate::executor::checkpoint_files;
 use crate::executor::frame::{ExecutorMessage, WrittenCheckpoint};
@@ -53,27 +53,20 @@ impl PendingCheckpoint {
         }
     }
 
-    /// Writes files and folders into the checkpoint, and reports it to the agent.
+    /// Writes files and folders into the checkpoint, and reports it to the agent. `beside`: see [`super::folder::BESIDE`]; it need not exist.
     ///
     /// # Errors
     /// A file cannot be read, or the disk cannot be written.
-    pub fn write(mut self, paths: Vec<PathBuf>) -> io::Result<()> {
-        let snapshot = Box::new(move |sink: &mut dyn Sink| {
-            sink.begin(SavedPart::Files)?;
-            let mut archive = tar::Builder::new(SinkWriter(sink));
-            archive.follow_symlinks(true);
-            for path in &paths {
-                append(&mut archive, path)?;
-            }
-            archive.finish()
-        });
+    pub fn write(mut self, paths: Vec<PathBuf>, beside: Option<&Path>) -> io::Result<()> {
+        let mut parts = vec![part(move |archive| {
+            paths.iter().try_for_each(|path| append(archive, path))
+        })];
+        if let Some(beside) = beside.filter(|beside| beside.exists()) {
+            parts.extend(parts_beside(beside)?);
+        }
         let (step, epoch, value) = (self.manifest.step, self.manifest.epoch, self.manifest.best);
-        let written = checkpoint_files::write(
-            &self.dir,
-            self.manifest,
-            vec![snapshot],
-            &mut self.on_full_disk,
-        );
+        let written =
+            checkpoint_files::write(&self.dir, self.manifest, parts, &mut self.on_full_disk);
         let (manifest, chunks) = written?;
         self.outbox
             .send(&ExecutorMessage::Checkpoint(Box::new(WrittenCheckpoint {
@@ -87,6 +80,50 @@ impl PendingCheckpoint {
             })));
         Ok(())
     }
+}
+
+/// A part of a checkpoint that is an archive.
+fn part(
+    fill: impl FnOnce(&mut tar::Builder<SinkWriter<'_>>) -> io::Result<()> + Send + 'static,
+) -> Snapshot {
+    Box::new(move |sink: &mut dyn Sink| {
+        sink.begin(SavedPart::Files)?;
+        let mut archive = tar::Builder::new(SinkWriter(sink));
+        archive.follow_symlinks(true);
+        fill(&mut archive)?;
+        archive.finish()
+    })
+}
+
+/// One part for all small files, and one for each large file. That has the same chunks in each checkpoint, so it is stored only once.
+fn parts_beside(beside: &Path) -> io::Result<Vec<Snapshot>> {
+    let mut groups = vec![Vec::new()];
+    let mut walk = ignore::WalkBuilder::new(beside);
+    for entry in walk
+        .standard_filters(false)
+        .sort_by_file_name(Ord::cmp)
+        .build()
+    {
+        let path = entry.map_err(io::Error::other)?.into_path();
+        let file = fs::metadata(&path)?;
+        let name = path
+            .strip_prefix(beside)
+            .map_err(io::Error::other)?
+            .to_owned();
+        if file.is_file() && file.len() < CHUNK_BYTES as u64 {
+            groups[0].push((path, name));
+        } else if file.is_file() {
+            groups.push(vec![(path, name)]);
+        }
+    }
+    let part_of = |files: Vec<(PathBuf, PathBuf)>| {
+        part(move |archive| {
+            files
+                .iter()
+                .try_for_each(|(path, name)| archive.append_path_with_name(path, name))
+        })
+    };
+    Ok(groups.into_iter().map(part_of).collect())
 }
 
 /// Adds a file or folder under its own name.

@@ -7,6 +7,7 @@ mod checkpoint;
 mod child;
 mod container;
 mod environment;
+mod exception;
 mod folder;
 mod group;
 mod log;
@@ -22,6 +23,8 @@ mod start;
 mod torchrun;
 mod tree;
 mod variables;
+mod watch;
+mod watched;
 
 use std::error::Error;
 use std::fs::File;
@@ -32,7 +35,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::Point;
-use bonfire_domain::spec::Program;
+use bonfire_domain::spec::{Program, Spec};
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
@@ -50,7 +53,6 @@ use super::sigterm;
 use super::trial::{Position, Trial};
 use crate::{clock, keep};
 
-pub use self::arguments::command_of;
 pub use self::folder::{FILES_PART, metrics_file, work_folder};
 pub use self::log::has_secret;
 pub use self::stacks::collect as collect_stacks;
@@ -69,18 +71,18 @@ const SECOND_SIGNAL_DELAY: Duration = Duration::from_secs(20);
 /// Maximum number of invalid lines that are logged.
 const LOGGED_PROBLEMS_MAX: u32 = 10;
 
-/// Runs the program until it ends, or until the attempt must end. `command`: the result of [`command_of`].
+/// Runs the program until it ends, or until the attempt must end. `sweep`: the spec with the search.
 pub(super) fn run(
     trial: &Trial<'_>,
     program: &Program,
-    command: Vec<String>,
+    sweep: &Spec,
     local: &LocalProgram,
 ) -> AttemptEnd {
     // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills the
     // program, too.
     let _ = set_pdeathsig(None);
     let _ = set_child_subreaper(true);
-    let end = Run::start(trial, program, command, local).map_or_else(|end| end, Run::wait);
+    let end = Run::start(trial, program, sweep, local).map_or_else(|end| end, Run::wait);
     kill_descendants();
     let _ = set_pdeathsig(Signal::SIGKILL);
     // Further lines repeat those that are already in the log.
@@ -148,10 +150,10 @@ impl<'a> Run<'a> {
     fn start(
         trial: &'a Trial<'a>,
         program: &'a Program,
-        command: Vec<String>,
+        sweep: &Spec,
         local: &LocalProgram,
     ) -> Result<Run<'a>, AttemptEnd> {
-        let started = start::start(trial, program, &command, local)?;
+        let started = start::start(trial, program, sweep, local)?;
         let from = trial.begin.order.from.as_ref();
         trial.report_started(from.map_or(0, |from| from.step));
         trial.outbox.flush();
@@ -179,6 +181,7 @@ impl<'a> Run<'a> {
         let mut is_signalled = false;
         while !self.started.child.has_ended() {
             self.read_metrics(false);
+            self.save_watched(None);
             let requested = self.trial.requested_end();
             // Many programs evaluate first and then save. At a rung, the signal would end them before they have saved.
             if requested.is_some() || self.is_at_rung {
@@ -198,9 +201,15 @@ impl<'a> Run<'a> {
                 (None, None) => {}
             }
             // For programs that do not check whether the file exists.
-            if !is_signalled && ending.is_some_and(|(_, since)| may_signal(since)) {
+            let is_due = |(save, since)| {
+                may_signal(since) && !(save && !is_past_rung && self.waits_for_checkpoint(since))
+            };
+            if !is_signalled && ending.is_some_and(is_due) {
                 is_signalled = true;
+                self.note_signal();
                 self.started.child.signal(Signal::SIGTERM);
+            } else if sigterm::is_received() {
+                self.note_signal();
             }
             self.started
                 .child
@@ -229,6 +238,10 @@ impl<'a> Run<'a> {
         // The last lines may contain metrics.
         let lines = self.started.child.finish_log();
         self.read_metrics(true);
+        if sigterm::is_received() {
+            self.note_signal();
+        }
+        self.save_watched(Some(status.as_ref().is_ok_and(ExitStatus::success)));
         self.started.shards.finish();
         match ending {
             Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
@@ -282,7 +295,19 @@ impl<'a> Run<'a> {
         let has_lines = !lines.is_empty();
         for line in lines {
             match line {
-                Ok(line) => self.handle_line(line),
+                Ok(line) => {
+                    let metric = &self.trial.spec.objective.metric;
+                    let value = line
+                        .metrics
+                        .iter()
+                        .find(|(name, _)| name == metric)
+                        .map(|(_, value)| *value);
+                    let is_evaluation = value.is_some() || line.not_finite.contains(metric);
+                    self.handle_line(line);
+                    if is_evaluation {
+                        self.note_evaluation(value);
+                    }
+                }
                 Err(problem) => {
                     self.problems += 1;
                     if self.problems <= LOGGED_PROBLEMS_MAX {

@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 use bonfire_collective::{Group, GroupError};
 
 use super::checkpoint::{PendingCheckpoint, append};
-use super::folder::{copy, remove};
+use super::folder::{BESIDE, copy, remove};
 use super::metrics::Shard;
 use crate::executor::frame::ExecutorMessage;
 use crate::executor::outbox::Outbox;
@@ -67,7 +67,8 @@ impl Shards {
     /// Writes a file or folder of the first process as a checkpoint. Then deletes `copy`, if there is one.
     pub fn write(&self, path: PathBuf, copy: Option<PathBuf>, pending: PendingCheckpoint) {
         self.send(move |_| {
-            if let Err(error) = pending.write(vec![path.clone()]) {
+            let beside = copy.as_ref().map(|copy| copy.join(BESIDE));
+            if let Err(error) = pending.write(vec![path.clone()], beside.as_deref()) {
                 eprintln!("cannot save the checkpoint {path:?}: {error}");
             }
             copy.iter().for_each(|copy| delete(copy));
@@ -208,7 +209,7 @@ fn write(others: &mut OtherWorkers, files: LocalFiles) -> io::Result<()> {
         let entries = fs::read_dir(&files.folder)?.map(|entry| entry.map(|entry| entry.path()));
         let mut paths: Vec<PathBuf> = entries.collect::<io::Result<_>>()?;
         paths.sort();
-        pending.write(paths)?;
+        pending.write(paths, None)?;
     }
     remove(&files.folder)
 }

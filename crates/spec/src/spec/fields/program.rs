@@ -1,6 +1,6 @@
 //! Fields for programs.
 
-use super::super::field::{Field, get};
+use super::super::field::{Field, get, set};
 use super::super::field_type::FieldType;
 
 const TEXTS: FieldType = FieldType::List {
@@ -10,15 +10,20 @@ const TEXTS: FieldType = FieldType::List {
 };
 
 pub(in super::super) const FIELDS: &[Field] = &[
-    Field::new(
+    Field::custom(
         "command",
         FieldType::List {
-            of: &FieldType::AnyScalarAsText,
+            of: &FieldType::OneOrList(&FieldType::AnyScalarAsText),
             min: 1,
             max: 1_000,
         },
-        "your own program, which each trial runs, with its arguments; {name} is replaced by the value of that parameter",
-        accessors!(program?.command),
+        "your own program, which each trial runs, with its arguments; {name} is replaced by the value of that parameter, and {resume} by the checkpoint from which the trial continues. Arguments in an inner list are left out together",
+        |s| Some(s.program.as_ref()?.command_json()),
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                program.set_command(&v);
+            }
+        },
     ),
     Field::new(
         "files",
@@ -29,7 +34,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "setup",
         FieldType::Text,
-        "shell command that prepares a worker, such as pip install -r requirements.txt; runs once on each worker for each version of the files",
+        "shell command that prepares a worker, such as pip install -r requirements.txt; runs once on each worker for each version of the files and variables",
         accessors!(program?.setup),
     ),
     Field::custom(
@@ -71,6 +76,24 @@ pub(in super::super) const FIELDS: &[Field] = &[
         FieldType::Text,
         "container image in which the program runs: a name such as ghcr.io/owner/train:1, or a file that ends in .sif or .tar",
         accessors!(program?.image),
+    ),
+    Field::custom(
+        "checkpoint.files",
+        FieldType::OneOrList(&FieldType::Text),
+        "only for your own programs: a pattern for the file or folder that the program writes as its checkpoint, such as out/checkpoint-*. In a list, further patterns name files that are saved and restored with it",
+        |s| {
+            get(&s
+                .program
+                .as_ref()
+                .filter(|p| !p.checkpoint_files.is_empty())?
+                .checkpoint_files)
+        },
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                let list = if v.is_array() { v } else { vec![v].into() };
+                set(&mut program.checkpoint_files, list);
+            }
+        },
     ),
     Field::custom(
         "serve.command",
