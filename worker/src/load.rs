@@ -148,7 +148,7 @@ impl Loader {
             }) => Some(self.load_checkpoint(*manifest, *step, &mut pins).await?),
             _ => None,
         };
-        let program = match &spec.program {
+        let mut program = match &spec.program {
             Some(program) => {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
                 self.assign_resources(&order, spec, &mut local);
@@ -157,10 +157,13 @@ impl Loader {
             None => None,
         };
         // Programs read the original files.
-        let (data, blob_server) = match order.dataset.filter(|_| program.is_none()) {
+        let (data, mut blob_server) = match order.dataset.filter(|_| program.is_none()) {
             Some(version) => self.load_rows(&order, spec, version, &mut pins).await?,
             None => (Vec::new(), None),
         };
+        if let Some(program) = program.as_mut().filter(|_| order.members.len() > 1) {
+            program.blobs = Some(blob_server.insert(self.start_blob_server()?).socket.clone());
+        }
         let spool = self.spool_of(&order);
         let member = self.member_info(&order).await;
         Ok(Loaded {

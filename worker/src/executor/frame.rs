@@ -99,6 +99,8 @@ pub struct LocalProgram {
     pub runtime: Option<Runtime>,
     /// The image, if it was uploaded.
     pub image: Option<LocalBlob>,
+    /// Set if it runs on several workers, each of which uploads its part of a checkpoint.
+    pub blobs: Option<BlobSocket>,
 }
 
 /// A program that runs containers.
@@ -169,6 +171,8 @@ pub enum BlobRequest {
     },
     /// Parts of the blob follow the request, each after its length as a `u32` (little-endian). An empty part ends the blob.
     Write,
+    /// Like `Write`, for a chunk of a checkpoint. It is not kept for the rest of the attempt.
+    WriteChunk,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -292,6 +296,8 @@ pub struct WrittenCheckpoint {
     /// `None` for a trial without state.
     pub manifest: Option<BlobRef>,
     pub chunks: Vec<BlobRef>,
+    /// Whether only the manifest is in `dir`, because the workers of a program have uploaded their own files.
+    pub are_chunks_uploaded: bool,
 }
 
 /// Why a message cannot be encoded or decoded.

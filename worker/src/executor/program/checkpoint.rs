@@ -4,10 +4,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::AttemptId;
-use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest};
+use bonfire_domain::checkpoint::{
+    CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart,
+};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::{AttemptId, Digest};
 use bonfire_engine::{SavedPart, Sink, Snapshot};
+use bonfire_proto::wire::CHUNKS_MAX;
 
+use super::FILES_PART;
 use crate::executor::checkpoint_files;
 use crate::executor::frame::{ExecutorMessage, WrittenCheckpoint};
 use crate::executor::outbox::Outbox;
@@ -64,21 +69,62 @@ impl PendingCheckpoint {
         if let Some(beside) = beside.filter(|beside| beside.exists()) {
             parts.extend(parts_beside(beside)?);
         }
-        let (step, epoch, value) = (self.manifest.step, self.manifest.epoch, self.manifest.best);
-        let written =
-            checkpoint_files::write(&self.dir, self.manifest, parts, &mut self.on_full_disk);
-        let (manifest, chunks) = written?;
-        self.outbox
-            .send(&ExecutorMessage::Checkpoint(Box::new(WrittenCheckpoint {
-                id: self.id,
-                step,
-                epoch,
-                value,
-                dir: self.dir,
-                manifest: Some(manifest),
-                chunks,
-            })));
+        let (manifest, chunks) = checkpoint_files::write(
+            &self.dir,
+            self.manifest.clone(),
+            parts,
+            &mut self.on_full_disk,
+        )?;
+        self.report(manifest, chunks, false);
         Ok(())
+    }
+
+    /// Reports a checkpoint whose chunks are uploaded: those of the saved files, and of the files beside them.
+    ///
+    /// # Errors
+    /// It is too large, or the disk cannot be written.
+    pub fn report_uploaded(mut self, saved: Vec<BlobRef>, beside: Vec<BlobRef>) -> io::Result<()> {
+        for (name, chunks) in [
+            (FILES_PART.to_owned(), saved),
+            (format!("{FILES_PART}.2"), beside),
+        ] {
+            let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
+            if bytes > 0 {
+                self.manifest.parts.push(CheckpointPart {
+                    name,
+                    bytes,
+                    chunks,
+                });
+            }
+        }
+        let chunks: Vec<BlobRef> = self.manifest.chunks().into_iter().collect();
+        if chunks.len() > CHUNKS_MAX {
+            return Err(io::Error::other("it has more than 256 GiB, the maximum"));
+        }
+        let json = serde_json::to_vec(&self.manifest)?;
+        let manifest = BlobRef {
+            digest: Digest::of(&json),
+            bytes: json.len() as u64,
+        };
+        fs::create_dir_all(&self.dir)?;
+        fs::write(self.dir.join(manifest.digest.hex()), json)?;
+        self.report(manifest, chunks, true);
+        Ok(())
+    }
+
+    fn report(self, manifest: BlobRef, chunks: Vec<BlobRef>, are_chunks_uploaded: bool) {
+        let written = WrittenCheckpoint {
+            id: self.id,
+            step: self.manifest.step,
+            epoch: self.manifest.epoch,
+            value: self.manifest.best,
+            dir: self.dir,
+            manifest: Some(manifest),
+            chunks,
+            are_chunks_uploaded,
+        };
+        self.outbox
+            .send(&ExecutorMessage::Checkpoint(Box::new(written)));
     }
 }
 

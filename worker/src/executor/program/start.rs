@@ -98,7 +98,7 @@ pub(super) fn start(
             launch.variables.0.insert(name.to_owned(), value);
         }
     }
-    let shards = Shards::start(launch.folder.shards.clone(), group);
+    let shards = Shards::start(launch.folder.shards.clone(), group, local.blobs.clone());
     let shards = shards.map_err(io_failed("start a thread"))?;
     let watched = launch
         .watch(origin)
