@@ -14,7 +14,8 @@
 #          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
 #          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
-#   programs  the callbacks for Lightning and transformers with a kill and a stop, `trial stacks` on a rank that hangs, and the examples of
+#   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;
+#          `trial stacks` on a rank that hangs, and the examples of
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
 #   pretrained  docs/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
 #          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
@@ -106,7 +107,7 @@ ddp | programs)
   BONFIRE_TORCH="$(scripts/pytorch.sh)"
   export BONFIRE_TORCH
   [ "$name" != ddp ] || exec scripts/ddp.sh
-  exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_programs.py "$@"
+  exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_{programs,checkpoints}.py "$@"
   ;;
 pools)
   export BONFIRE_SIM_WORKERS="${BONFIRE_SIM_WORKERS:-1000}"

@@ -62,6 +62,7 @@ impl Training<'_> {
                     dir,
                     manifest,
                     chunks,
+                    are_chunks_uploaded: false,
                 };
                 outbox.send(&ExecutorMessage::Checkpoint(Box::new(written)));
                 Ok(())

@@ -1,6 +1,6 @@
 //! Fields for programs.
 
-use super::super::field::{Field, get, set};
+use super::super::field::{Field, get};
 use super::super::field_type::FieldType;
 
 const TEXTS: FieldType = FieldType::List {
@@ -76,24 +76,6 @@ pub(in super::super) const FIELDS: &[Field] = &[
         FieldType::Text,
         "container image in which the program runs: a name such as ghcr.io/owner/train:1, or a file that ends in .sif or .tar",
         accessors!(program?.image),
-    ),
-    Field::custom(
-        "checkpoint.files",
-        FieldType::OneOrList(&FieldType::Text),
-        "only for your own programs: a pattern for the file or folder that the program writes as its checkpoint, such as out/checkpoint-*. In a list, further patterns name files that are saved and restored with it",
-        |s| {
-            get(&s
-                .program
-                .as_ref()
-                .filter(|p| !p.checkpoint_files.is_empty())?
-                .checkpoint_files)
-        },
-        |s, v| {
-            if let Some(program) = &mut s.program {
-                let list = if v.is_array() { v } else { vec![v].into() };
-                set(&mut program.checkpoint_files, list);
-            }
-        },
     ),
     Field::custom(
         "serve.command",

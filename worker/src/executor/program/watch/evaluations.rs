@@ -84,6 +84,13 @@ impl Evaluations {
         {
             nearest.value = None;
         }
+        // An evaluation that begins after the checkpoint may report a running mean first.
+        let mut later = self.latest.iter().filter(|other| other.time > nearest.time);
+        if nearest.time > end + DELAY_MAX
+            && later.any(|other| other.position.epoch == nearest.position.epoch)
+        {
+            nearest.value = None;
+        }
         Some(Place::At(nearest))
     }
 
