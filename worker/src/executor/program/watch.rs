@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant, SystemTime};
 
-use bonfire_domain::spec::{Goal, Program};
+use bonfire_domain::search::Goal;
+use bonfire_domain::spec::Program;
 
 use self::copies::Copies;
 use self::listing::Listing;
