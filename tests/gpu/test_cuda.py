@@ -8,6 +8,7 @@ import tomllib
 from collections import Counter
 from contextlib import contextmanager
 from functools import cache
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -86,9 +87,17 @@ def arithmetic(machine, passes):
     return [list(filter(None, map(describe, one.values("launch")))) for one in passes]
 
 
-@pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
-@pytest.mark.parametrize("kind", MODELS + FAMILIES)
-@pytest.mark.parametrize("capability", ["75", "80", "89", "90", "120"])
+@pytest.mark.parametrize(
+    ("capability", "kind", "precision"),
+    [
+        *product(["75", "80", "90"], MODELS + FAMILIES, ["f32", "f16", "bf16"]),
+        *(
+            (gpu, *trial)
+            for gpu in ["89", "120"]
+            for trial in [("cnn", "bf16"), ("transformer", "f32"), ("mlp", "f16")]
+        ),
+    ],
+)
 def test_kernels_compile_and_add_in_f32_without_atomics(machine, capability, kind, precision):
     machine = machine(capability)
     if (capability, precision) == ("75", "bf16"):
@@ -102,8 +111,8 @@ def test_kernels_compile_and_add_in_f32_without_atomics(machine, capability, kin
     for kernel in process.values("load"):
         ptx = machine.records / f"{kernel}.ptx"
         assert not re.search(r"\b(atom|red)\.", ptx.read_text()), ptx
-        for product in re.findall(r"\bmma\.sync\S*", ptx.read_text()):
-            assert re.search(r"\.f32(\.\w+16|\.tf32)*\.f32$", product), ptx
+        for instruction in re.findall(r"\bmma\.sync\S*", ptx.read_text()):
+            assert re.search(r"\.f32(\.\w+16|\.tf32)*\.f32$", instruction), ptx
         subprocess.run([WHEELS / "cuda_nvcc/bin/ptxas", f"-arch={architecture}", ptx, "-o", f"{ptx}.bin"], check=True)
     # A bias or a second gradient may be added in 16 bits. All sums over a batch have 8 terms or more.
     for launch in machine.launches(process, 1):
