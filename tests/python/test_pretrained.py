@@ -192,7 +192,7 @@ def test_a_kill_loses_only_one_piece_of_the_features(here):
     data = here.path / "bonfire-data"
     killed = here.start(*run, stdout=subprocess.DEVNULL)
     # The second piece is uploaded after the first one was reported. A row has 12 features and a target.
-    while len({file.name for file in data.glob("blobs/*/*") if file.stat().st_size == piece * 13 * 4}) < 2:
+    while sum(file.stat().st_size == piece * 13 * 4 for file in data.glob("blobs/" + "[0-9a-f]" * 64)) < 2:
         assert killed.poll() is None
         time.sleep(0.02)
     killed.kill()
