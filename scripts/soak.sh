@@ -19,7 +19,7 @@
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
 #   pretrained  docs/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
 #          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
-#   judges  the figures and exports of each kind of model beside scikit-learn, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
+#   judges  the figures and exports of each kind of model beside scikit-learn, LightGBM, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
 #   fleet  the commands of docs/fleet.md and docs/operating.md in network namespaces, with a firewall between two workers and a full disk
@@ -81,7 +81,7 @@ if [ "$name" = judges ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   BONFIRE_TORCH="$(scripts/pytorch.sh)"
   export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_JUDGE_SEEDS="${BONFIRE_JUDGE_SEEDS:-50}"
-  exec scripts/python.sh -m pytest --quiet tests/python/test_judges.py "$@"
+  exec scripts/python.sh -m pytest --quiet tests/python/test_{judges,untidy_tables}.py "$@"
 fi
 
 if [ "$name" = pretrained ]; then

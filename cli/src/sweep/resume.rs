@@ -130,7 +130,12 @@ async fn compare(
         (None, None) => (file.spec.clone(), None),
         (Some(name), Some((stored, version))) if name == stored => {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
-            let mut wanted = complete(&file.spec, &manifest.columns, manifest.rows);
+            // The version of trees decides which columns are left out.
+            let mut written = file.spec.clone();
+            if spec.model.is_trees() && !spec.has_own_grower() {
+                written.train.trees_version.get_or_insert(1);
+            }
+            let mut wanted = complete(&written, &manifest.columns, manifest.rows);
             bonfire_domain::validate::name_positive(&mut wanted, &manifest.columns);
             if let (Some(old), Some(new), Some(written_data)) =
                 (&spec.data, &mut wanted.data, &file.spec.data)

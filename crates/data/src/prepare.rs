@@ -4,6 +4,7 @@
 //! depends only on the seed, its class and its rank within the class, so nothing has to be stored per row.
 
 mod columns;
+mod dates;
 mod encode;
 mod features;
 mod file;
@@ -12,6 +13,7 @@ mod fit;
 mod groups;
 mod kept;
 mod label;
+mod offset;
 mod part;
 mod request;
 mod rows;

@@ -4,6 +4,7 @@
 
 mod columns;
 mod cost;
+mod dates;
 mod features;
 mod input;
 mod label;

@@ -78,7 +78,7 @@ pub fn prepare_features(
     else {
         return Err(DataError::request("the network does not fit the data"));
     };
-    let name = super::unseen::name(&encoding).to_owned();
+    let name = encoding.column().to_owned();
     let column = column_index(dataset, &name, "data")?;
     let (encodings, features) = (vec![encoding], network.architecture.features());
     let decoder = Decoder {

@@ -67,6 +67,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             evaluate: Period::Epochs(period),
             log_every: 10,
             strategy: None,
+            trees_version: None,
         },
         objective: objective(task),
         search: None,
@@ -156,6 +157,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         join: Vec::new(),
         entity: None,
         time: None,
+        dates: None,
     }
 }
 

@@ -21,6 +21,9 @@ pub struct TrainSpec {
     /// `None`: synchronous training, which adds up the gradients in each step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<LocalUpdates>,
+    /// See [`super::Spec::has_own_grower`]. The command that submits the spec sets it; earlier versions did not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trees_version: Option<u32>,
 }
 
 /// Each virtual shard trains its own copy of the model for some steps. Then the weight changes of all copies are combined.

@@ -183,6 +183,12 @@ pub(in super::super) const TRAIN: &[Field] = &[
         accessors!(train.seed),
     )
     .searchable(),
+    Field::new(
+        "train.trees_version",
+        FieldType::int(1, 2),
+        "how trees read columns and grow. New sweeps get 2; those of bonfire 0.1.0 continue with 1",
+        accessors!(train.trees_version),
+    ),
     Field::custom(
         "train.device",
         FieldType::Device,
