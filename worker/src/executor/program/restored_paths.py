@@ -22,10 +22,10 @@ _PATHS = ("best_model_path", "kth_best_model_path", "last_model_path")
 def _restored(path: str) -> str:
     """The place of a file from an earlier working directory in the present one."""
     work = os.path.join(os.path.dirname(os.environ["BONFIRE_METRICS"]), "work")
-    parts = path.split("/work/")
-    for start in range(1, len(parts)):
-        found = os.path.join(work, "/work/".join(parts[start:]))
-        if os.path.exists(found):
+    parts = path.split(os.sep)
+    for index, part in enumerate(parts):
+        found = os.path.join(work, *parts[index + 1 :])
+        if part == "work" and os.path.exists(found):
             return os.path.realpath(found)
     return path
 
