@@ -137,6 +137,11 @@ fn describe(document: &TrialDocument) -> String {
     if let Some(parent) = &row.parent {
         facts.push(("forked from", parent.clone()));
     }
+    facts.extend(
+        row.not_kept
+            .iter()
+            .map(|note| ("files", text::visible(note))),
+    );
     if !document.exact {
         facts.push((
             "exact",
@@ -373,8 +378,9 @@ fn sweep_of(document: &TrialDocument) -> &str {
         .map_or(document.row.trial.as_str(), |(sweep, _)| sweep)
 }
 
-/// The sweep of a trial that should train. A paused one is refused, because the trial would wait forever.
-async fn find_sweep(front: &Foreground, document: &TrialDocument) -> Result<SweepRow, Failure> {
+/// The sweep of a trial that should train. A paused one is refused, because the trial would wait forever. Its pools are
+/// used from now on.
+async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<SweepRow, Failure> {
     let row = sweep::find(&front.link, sweep_of(document)).await?;
     if row.state == "paused" {
         let flags = front.link.flags();
@@ -384,6 +390,7 @@ async fn find_sweep(front: &Foreground, document: &TrialDocument) -> Result<Swee
         ));
         return Err(failure.hint(format!("bonfire sweep resume {}{flags}", row.sweep)));
     }
+    front.use_pools_of(&row.sweep).await?;
     Ok(row)
 }
 

@@ -85,9 +85,9 @@ pub enum ArtifactCommand {
     /// List the files that the trial's program wrote or logged through MLflow's client, and attached files
     #[command(after_help = "Example:\n  bonfire trial artifact list digits-k2f/17 -o json")]
     List(Named),
-    /// Download a file of a trial
+    /// Download a file or folder of a trial
     #[command(
-        after_help = "Example:\n  bonfire trial artifact get digits-k2f/17 confusion.png copy.png"
+        after_help = "Examples:\n  bonfire trial artifact get digits-k2f/17 confusion.png copy.png\n  bonfire trial artifact get best runs/model"
     )]
     Get(GetFile),
 }
@@ -107,9 +107,9 @@ pub struct AddFile {
 pub struct GetFile {
     /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
-    /// Name of the artifact
+    /// Name of the artifact or of a folder of artifacts; `.` is all of them
     pub name: String,
-    /// Output file [default: the last part of the artifact's name]
+    /// Output file or folder [default: the last part of the artifact's name]
     pub file: Option<PathBuf>,
 }
 

@@ -23,7 +23,7 @@ pub enum Effect {
     TimesShifted {
         by_ms: i64,
     },
-    /// The sweep has a new spec or continues after its end. Its sampler must be rebuilt from the state.
+    /// The sweep has a new spec, continues after its end, or has lost values. Its sampler must be rebuilt from the state.
     SweepExtended {
         sweep: SweepId,
     },

@@ -21,7 +21,7 @@ use crate::executor::frame::{Begin, ExecutorOrder};
 use crate::executor::{Limits, SlotOrder, secrets_of};
 use crate::fetcher::FetchError;
 use crate::gpus::GpuMonitor;
-use crate::keep::{KeepJob, KeptFiles};
+use crate::keep::{KeepJob, KeptFiles, LargeFiles};
 use crate::link::SharedReports;
 use crate::load::{Loaded, Loader, LoaderRequest, remove};
 use crate::publish;
@@ -150,6 +150,7 @@ impl SlotSupervisors {
         attempt.keep = spec.program.as_ref().map(|program| KeepJob {
             spool: self.loader.spool_of(&order),
             patterns: program.keep.clone(),
+            large: LargeFiles::new(spec.objective.goal, order.large_files_from),
             prefix: match id.attempt.member() {
                 0 => String::new(),
                 member => format!("member-{member}/"),

@@ -253,6 +253,8 @@ pub enum ExecutorMessage {
         value: f64,
         /// Metrics of the same evaluation.
         metrics: Vec<(String, f64)>,
+        /// The steps of earlier evaluations that no longer count.
+        replaces: Option<std::ops::RangeInclusive<u64>>,
     },
     /// A checkpoint is complete in `dir`. Chunks and manifest are files named by their digests.
     Checkpoint(Box<WrittenCheckpoint>),

@@ -21,6 +21,7 @@ mod place;
 mod preempt;
 mod servers;
 mod slots;
+mod stalls;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -121,6 +122,7 @@ pub struct Leader {
     reserved: BTreeMap<SlotId, SweepId>,
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
     not_before: BTreeMap<TrialId, Now>,
+    stalls: BTreeMap<TrialId, stalls::Stall>,
     /// Whether blobs are being deleted.
     deleting: bool,
     /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them again.
@@ -153,6 +155,7 @@ impl Leader {
             reserved: BTreeMap::new(),
             not_before: BTreeMap::new(),
             finishing: BTreeSet::new(),
+            stalls: BTreeMap::new(),
             deleting: false,
             unreported: Vec::new(),
             asks: Vec::new(),
@@ -303,6 +306,7 @@ impl Leader {
                 vec![]
             }
             Effect::TrialEnded { trial } => {
+                self.stalls.remove(&trial);
                 self.not_before.remove(&trial);
                 vec![]
             }

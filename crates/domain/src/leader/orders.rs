@@ -31,6 +31,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         from: trial.last_checkpoint().cloned(),
         dataset: sweep.dataset,
         members: members(cluster, sweep, id),
+        large_files_from: sweep.large_files_from(trial),
     };
     Some(Action::Order {
         worker: slot.worker,

@@ -95,6 +95,7 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
     }
     super::shards::choose(&mut spec);
     super::trees::check_written(root, &spec, sink);
+    super::trial_value::complete(&mut spec);
     program::check_placeholders(root, &spec, sink);
     super::torchrun::check(root, &spec, sink);
     for clash in clash::find(&spec) {

@@ -5,6 +5,7 @@ mod split;
 use super::{
     Augment, ClassWeights, DataSpec, DeviceSpec, EngineSpec, ImageColumn, ModelInput, ModelSpec,
     Precision, SchedulerKind, SearchSpec, Spec, Task, defaults, field, objectives, suggest,
+    trial_value,
 };
 
 /// Fields with an invalid combination.
@@ -62,6 +63,8 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
         let message = "has no effect with trials: external, where each of your clients runs one trial; remove it";
         found.push(Clash::new(&["search.limit.parallel"], message));
     }
+    let unsupported = trial_value::unsupported(spec);
+    found.extend(unsupported.map(|message| Clash::new(&[trial_value::PATH], message)));
     let unsupported = super::confirm::unsupported(spec);
     found.extend(unsupported.map(|message| Clash::new(&["search.confirm"], message)));
     found

@@ -35,6 +35,7 @@ pub(super) fn objective(task: Option<Task>) -> Objective {
         metric,
         goal,
         stop_at: None,
+        value: None,
     }
 }
 

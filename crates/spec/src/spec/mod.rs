@@ -48,6 +48,7 @@ mod torchrun;
 mod train;
 mod tree;
 mod trees;
+mod trial_value;
 mod units;
 mod values;
 
@@ -94,6 +95,7 @@ pub use torchrun::Torchrun;
 pub use train::{Codec, DeviceSpec, EngineSpec, LocalUpdates, Period, Precision, TrainSpec};
 pub use tree::{DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX};
 pub use trees::TreesSpec;
+pub use trial_value::TrialValue;
 pub use units::{bytes as parse_bytes, duration as parse_duration_ms};
 pub use values::{parameters_json, value_from_json, value_json};
 
@@ -232,6 +234,9 @@ pub struct Objective {
     pub goal: Goal,
     /// The sweep ends when a trial reaches this value.
     pub stop_at: Option<f64>,
+    /// `None` is the best value. Also see [`Spec::replaces_values`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<TrialValue>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -135,6 +135,7 @@ fn read_one(item: &Node, path: &str, spec: &Spec, sink: &mut Sink) -> Option<Obj
         metric,
         goal: goal.unwrap_or(Goal::Minimize), // the unknown metric was already reported
         stop_at: None,
+        value: None,
     })
 }
 

@@ -128,11 +128,15 @@ impl SlotSupervisors {
                     epoch,
                     value,
                     metrics,
+                    replaces,
                 },
                 Some(id),
             ) => {
                 let metrics = metrics.into_iter().collect();
-                let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics);
+                if let Some(keep) = self.attempt(slot, id).and_then(|a| a.keep.as_mut()) {
+                    keep.large.add_value(value);
+                }
+                let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics, replaces);
                 return vec![event_input(slot, event)];
             }
             (ExecutorMessage::Checkpoint(written), Some(id)) => {

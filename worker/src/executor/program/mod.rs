@@ -7,12 +7,14 @@ mod checkpoint;
 mod child;
 mod container;
 mod environment;
+mod evaluations;
 mod exception;
 mod folder;
 mod group;
 mod log;
 mod metrics;
 mod module;
+mod objective;
 mod objective_values;
 mod position;
 mod printed;
@@ -41,6 +43,7 @@ use nix::sys::signal::Signal;
 
 use self::checkpoint::PendingCheckpoint;
 use self::child::{decide_end, signal_delay};
+use self::evaluations::Evaluations;
 use self::log::redact;
 use self::metrics::{MetricsFile, MetricsLine, Shard};
 use self::objective_values::ObjectiveValues;
@@ -136,6 +139,7 @@ struct Run<'a> {
     reported: Reported,
     position: ReportedPosition,
     objective_values: ObjectiveValues,
+    evaluations: Evaluations,
     /// Whether the program has reached the rung at which the trial pauses.
     is_at_rung: bool,
     /// Whether the program has also saved a checkpoint at or after the rung. The trial will continue from it, and later ones are not kept.
@@ -167,6 +171,7 @@ impl<'a> Run<'a> {
             reported: Reported::default(),
             position: from.map(ReportedPosition::after).unwrap_or_default(),
             objective_values: from.map(ObjectiveValues::after).unwrap_or_default(),
+            evaluations: objective::evaluations(trial, program),
             is_at_rung: false,
             is_saved_at_rung: false,
             is_after_rung: false,
@@ -243,13 +248,14 @@ impl<'a> Run<'a> {
         }
         self.save_watched(Some(status.as_ref().is_ok_and(ExitStatus::success)));
         self.started.shards.finish();
-        match ending {
+        let end = match ending {
             Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
                 AttemptEnd::Reached
             }
             Some((save, _)) => AttemptEnd::on_order(save),
             None => self.decide_end(&status, kernel_oom, &lines),
-        }
+        };
+        self.fail_if_diverged(end)
     }
 
     /// How the attempt ends if the program was not told to end.
@@ -316,6 +322,16 @@ impl<'a> Run<'a> {
                 }
             }
         }
+        if has_ended {
+            self.evaluations.close();
+            if self.problems > LOGGED_PROBLEMS_MAX {
+                eprintln!(
+                    "BONFIRE_METRICS: {} invalid lines were skipped",
+                    self.problems
+                );
+            }
+        }
+        self.report_values();
         let objective = &self.trial.spec.objective.metric;
         if has_lines
             && !has_ended
@@ -329,11 +345,15 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn handle_line(&mut self, line: MetricsLine) {
+    fn handle_line(&mut self, mut line: MetricsLine) {
         for message in self.reported.add(&line) {
             eprintln!("{message}");
         }
         let metric = &self.trial.spec.objective.metric;
+        if self.trial.spec.replaces_values() {
+            self.position.continue_steps(&mut line, metric);
+        }
+        self.evaluations.begin_line(&line);
         self.position.advance(&line, metric);
         let ReportedPosition { step, epoch, .. } = self.position;
         let at = Position {
@@ -373,11 +393,15 @@ impl<'a> Run<'a> {
                 self.is_at_rung && is_saved && self.started.shards.is_complete();
             // Trials are compared by their values at the rung.
             if !self.is_after_rung {
-                let metrics = self.reported.last_values.clone().into_iter().collect();
-                self.trial.report_evaluation(at, *value, metrics);
+                self.add_value(&line, at, Some(*value));
             }
+        } else if line.not_finite.contains(metric) {
+            self.objective_values.diverged_at = Some(step);
+            self.add_value(&line, at, None);
         }
         if let Some(path) = line.checkpoint {
+            self.evaluations.close();
+            self.report_values();
             self.trial.outbox.flush();
             let epoch = line.epoch.filter(|_| line.step.is_none());
             if let Err(error) = self.save(&path, line.shard, at, epoch) {

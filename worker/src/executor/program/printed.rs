@@ -20,13 +20,14 @@ impl Printed {
         }
     }
 
-    /// The line for the metrics file, if this line of the output has metrics.
+    /// The line for the metrics file, if this line of the output has metrics or a new position.
     pub fn read(&mut self, line: &str) -> Option<String> {
         if self.metrics.is_empty() {
             return None;
         }
         let line = without_colours(line.trim_end());
         let mut values = Map::new();
+        let position = self.position.clone();
         for (name, text) in self.metrics.find(&line) {
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
@@ -34,7 +35,8 @@ impl Printed {
             };
         }
         if values.is_empty() {
-            return None;
+            // An empty line says that the values so far are final. The position stays, since their checkpoint may still come.
+            return (position != self.position).then(|| "{}\n".to_owned());
         }
         values.extend(self.position.clone());
         Some(format!("{}\n", Value::Object(values)))
@@ -70,6 +72,7 @@ mod tests {
         let mut printed = Printed::new(PrintedMetrics::new(&patterns.into()).unwrap());
         for (line, expected) in [
             ("loss: 1e-3\r\n", Some(r#"{"loss":0.001}"#)),
+            ("Epoch 2/9", Some("{}")),
             ("Epoch 2/9", None),
             (
                 "\x1b[1mloss: \x1b[32m0.5\x1b[0m.",

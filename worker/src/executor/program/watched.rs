@@ -88,6 +88,8 @@ impl Run<'_> {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;
             };
+            self.evaluations.release();
+            self.report_values();
             self.checkpoints += 1;
             let pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
             self.started.shards.write(found.copy, folder, pending);

@@ -60,7 +60,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "keep",
         TEXTS,
-        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB",
+        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB; the best trial has the higher limits",
         accessors!(program?.keep),
     ),
     Field::new(

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, from_value, json};
 use super::super::field::{Field, get, set};
 use super::super::field_type::FieldType;
 use super::super::resolved::parameter_json;
-use super::super::{Objective, SearchSpec, Spec, defaults, parameters_json};
+use super::super::{Objective, SearchSpec, Spec, TrialValue, defaults, parameters_json};
 
 /// Changes the search. Does nothing for a spec with a single trial, which has none.
 pub(super) fn with(spec: &mut Spec, change: impl FnOnce(&mut SearchSpec)) {
@@ -58,6 +58,14 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "whether smaller or larger values of the metric are better; can be left out for built-in metrics",
         |s| word_of(&get_of_objective(s, &s.objective.goal)?),
         |s, v| set_word(&mut s.objective.goal, &v),
+    ),
+    Field::custom(
+        "search.objective.value",
+        FieldType::choice(&["best", "last", "mean"]),
+        "which of its values of the metric counts for a trial; default: best",
+        // Earlier releases refuse the key, so the default is not written.
+        |s| get_of_objective(s, &s.objective.value.filter(|v| *v != TrialValue::Best)?),
+        |s, v| s.objective.value = from_value(v).ok().filter(|v| *v != TrialValue::Best),
     ),
     Field::custom(
         "search.objective.stop_at",
