@@ -37,9 +37,15 @@ impl Spec {
 
 /// Marks the spec of a new program, see [`Spec::replaces_values`].
 pub(super) fn complete(spec: &mut Spec) {
-    if spec.program.is_some() && !spec.objective.metric.is_empty() {
-        spec.objective.value.get_or_insert_default();
+    if spec.objective.trial_value() == TrialValue::Best {
+        let is_marked = spec.program.is_some() && !spec.objective.metric.is_empty();
+        spec.objective.value = is_marked.then_some(TrialValue::Best);
     }
+}
+
+/// Whether a field is left out when the spec is written. Earlier releases refuse this key, so it is not written with its default.
+pub(super) fn is_hidden(spec: &Spec, path: &str) -> bool {
+    path == PATH && spec.objective.trial_value() == TrialValue::Best
 }
 
 /// Why a spec cannot have the last or the mean value.

@@ -10,7 +10,7 @@ use serde_json::{Value as Json, from_value, json};
 use super::super::field::{Field, get, set};
 use super::super::field_type::FieldType;
 use super::super::resolved::parameter_json;
-use super::super::{Objective, SearchSpec, Spec, TrialValue, defaults, parameters_json};
+use super::super::{Objective, SearchSpec, Spec, defaults, parameters_json};
 
 /// Changes the search. Does nothing for a spec with a single trial, which has none.
 pub(super) fn with(spec: &mut Spec, change: impl FnOnce(&mut SearchSpec)) {
@@ -63,9 +63,8 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "search.objective.value",
         FieldType::choice(&["best", "last", "mean"]),
         "which of its values of the metric counts for a trial; default: best",
-        // Earlier releases refuse the key, so the default is not written.
-        |s| get_of_objective(s, &s.objective.value.filter(|v| *v != TrialValue::Best)?),
-        |s, v| s.objective.value = from_value(v).ok().filter(|v| *v != TrialValue::Best),
+        |s| get_of_objective(s, &s.objective.value?),
+        accessors!(objective.value).1,
     ),
     Field::custom(
         "search.objective.stop_at",
