@@ -2,7 +2,6 @@
 
 mod elastic;
 mod habits;
-mod values;
 mod watched;
 
 use std::fs;

@@ -4,7 +4,6 @@
 //! depends only on the seed, its class and its rank within the class, so nothing has to be stored per row.
 
 mod columns;
-mod dates;
 mod encode;
 mod features;
 mod file;
@@ -13,7 +12,6 @@ mod fit;
 mod groups;
 mod kept;
 mod label;
-mod offset;
 mod part;
 mod request;
 mod rows;
@@ -26,7 +24,7 @@ mod value_map;
 mod windows;
 mod write;
 
-pub use features::{FeatureJob, feature_piece_keys, prepare_features};
+pub use features::prepare_features;
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;

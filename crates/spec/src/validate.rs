@@ -4,12 +4,10 @@
 
 mod columns;
 mod cost;
-mod dates;
 mod features;
 mod input;
 mod label;
 mod layers;
-mod memory;
 mod notices;
 mod positive;
 mod prepared;
@@ -27,8 +25,7 @@ pub use columns::{Rows, complete, feature_columns, validate};
 pub use cost::{Cost, Size, cost, training_operations};
 pub(crate) use features::{ID_ROWS_MIN, identifies_rows};
 pub(crate) use input::square_shape;
-pub use layers::{layer_problem, outputs_of};
-pub use memory::{Memory, memory};
+pub use layers::layer_problem;
 pub use notices::notices;
 pub(crate) use positive::all_classes;
 pub use positive::name_positive;

@@ -75,7 +75,7 @@ def raw_columns(description, rows):
     for encoding in description["preprocessing"]:
         column = rows[encoding["column"]]
         match encoding["kind"]:
-            case "standardise" | "number" | "date":
+            case "standardise":
                 arrays[column.name] = column.to_numpy(dtype=float)
             case "image":
                 arrays[column.name] = np.array(column.tolist(), dtype=np.float32)
@@ -92,22 +92,14 @@ def in_onnx_runtime(file, description, rows):
     return as_table(description, dict(zip(names, session.run(None, inputs), strict=True)))
 
 
-def standardised(encoding, values):
-    filled = np.where(np.isnan(values), encoding["fill"], values)
-    return ((filled - encoding["mean"]) / encoding["std"])[:, None]
-
-
 def network_input(description, rows):
     """The preprocessing that model.json describes."""
     parts = []
     for encoding, values in zip(description["preprocessing"], raw_columns(description, rows).values(), strict=True):
         match encoding["kind"]:
             case "standardise":
-                parts.append(standardised(encoding, values))
-            case "date":
-                parts += [standardised(encoding["number"], values)] if encoding["number"] else []
-                dates = pd.to_datetime(values * (86_400 / encoding["per_day"]), unit="s")
-                parts += [getattr(dates, one["part"]).to_numpy()[:, None] == one["values"] for one in encoding["parts"]]
+                filled = np.where(np.isnan(values), encoding["fill"], values)
+                parts.append(((filled - encoding["mean"]) / encoding["std"])[:, None])
             case "one_hot":
                 parts.append(values[:, None] == np.array(encoding["values"], dtype=object))
             case "image":

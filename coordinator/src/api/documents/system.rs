@@ -41,15 +41,6 @@ async fn summarize(
     trials: Vec<TrialId>,
     revision: u64,
 ) -> Result<Document, DocumentError> {
-    let json = encode(&usage(context, trials).await?)?;
-    Ok(Document { json, revision })
-}
-
-/// Mean and peak of each `system.` metric of these trials.
-pub(super) async fn usage(
-    context: &Context,
-    trials: Vec<TrialId>,
-) -> Result<BTreeMap<String, Usage>, DocumentError> {
     let found = find(context, trials).await?;
     on_blocking_thread(move || {
         let mut all: BTreeMap<String, Usage> = BTreeMap::new();
@@ -59,7 +50,7 @@ pub(super) async fn usage(
                 all.entry(key.clone()).or_default().add(*usage);
             }
         }
-        Ok(all)
+        encode(&all).map(|json| Document { json, revision })
     })
     .await
 }

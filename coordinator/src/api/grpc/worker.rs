@@ -312,7 +312,6 @@ impl Session {
                 WorkerEvent::Checkpointed { .. }
                     | WorkerEvent::Prepared { .. }
                     | WorkerEvent::Kept { .. }
-                    | WorkerEvent::KeptLarge { .. }
             )
         };
         if !events.iter().any(has_blobs) {

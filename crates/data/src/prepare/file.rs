@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use bonfire_spec::dataset::{OutputShape, standardised};
+use bonfire_spec::dataset::{Encoding, OutputShape};
 use bonfire_spec::meaning::{Categories, Tally, beginning, truth};
 use bonfire_spec::spec::ColumnKind;
 use bonfire_spec::validate::column_list;
 use bonfire_spec::{Batch, BatchTarget};
 
-use super::encode::Encoder;
+use super::encode::{Encoder, standardised};
 use super::fingerprints::of_row;
 use super::kept::KeptColumns;
 use super::unseen::ModelColumns;
@@ -402,20 +402,18 @@ impl EncodedRows {
         let mut arrays = batch.columns().to_vec();
         for (index, column) in self.columns.iter().enumerate() {
             let (accepted, tally) = (self.encoder.accepted(index), &mut self.tallies[index]);
-            let encoding = &self.model.encodings[index];
-            match (encoding.kind(), Values::of(batch, *column, 1)) {
-                (ColumnKind::Numeric, Some(Values::Numbers(numbers))) => {
-                    let margin = encoding.margin(accepted);
+            match (&self.model.encodings[index], Values::of(batch, *column, 1)) {
+                (Encoding::Standardise { std, .. }, Some(Values::Numbers(numbers))) => {
                     let format = self.schema.plans[*column].number_format;
                     let are_dates = matches!(format, NumberFormat::Date(date) if !date.is_time());
                     let read = |x: Option<f64>| {
                         tally.add_missing(x.is_none().into());
                         let x = if are_dates { accepted.date(x?) } else { x? };
-                        Some(tally.add_number(x, accepted, margin, 1))
+                        Some(tally.add_number(x, accepted, *std, 1))
                     };
                     arrays[*column] = Arc::new(numbers.iter().map(read).collect::<Float64Array>());
                 }
-                (ColumnKind::Categorical, Some(Values::Texts(texts))) => {
+                (Encoding::OneHot { .. }, Some(Values::Texts(texts))) => {
                     for text in texts {
                         self.encoder.count_category(index, text, tally);
                     }

@@ -8,8 +8,8 @@ use bonfire_spec::spec::ColumnKind;
 use bonfire_spec::{Batch, BatchInput};
 use serde_json::{Map, Value};
 
-use super::encode::{Category, Encoder};
-use super::unseen::ModelColumns;
+use super::encode::{Category, Encoder, standardised};
+use super::unseen::{ModelColumns, name};
 use crate::convert::{Images, NumberFormat, Schema, json_text};
 use crate::error::DataError;
 use crate::nulls::NullValues;
@@ -43,12 +43,12 @@ impl RequestEncoder {
     pub fn read(&self, rows: &mut [Map<String, Value>]) -> Result<Vec<String>, DataError> {
         let mut notes = Vec::new();
         for (index, encoding) in self.model.encodings.iter().enumerate() {
-            let (column, accepted) = (encoding.column(), self.encoder.accepted(index));
+            let (column, accepted) = (name(encoding), self.encoder.accepted(index));
             let mut tally = Tally::default();
             let mut has_texts = false;
             for value in rows.iter_mut().filter_map(|row| row.get_mut(column)) {
-                match (encoding.kind(), &*value) {
-                    (ColumnKind::Numeric, Value::String(_)) => has_texts = true,
+                match (encoding, &*value) {
+                    (Encoding::Standardise { .. }, Value::String(_)) => has_texts = true,
                     _ => self.read_value(index, value, &mut tally),
                 }
             }
@@ -66,12 +66,17 @@ impl RequestEncoder {
     ///
     /// - `index`: that of the encoding.
     fn read_value(&self, index: usize, value: &mut Value, tally: &mut Tally) {
-        let encoding = &self.model.encodings[index];
-        match (encoding.kind(), &*value) {
-            (ColumnKind::Image | ColumnKind::Text, _) => {}
+        match (&self.model.encodings[index], &*value) {
+            (
+                Encoding::Image { .. }
+                | Encoding::EncodedImage { .. }
+                | Encoding::Bytes { .. }
+                | Encoding::Tokens { .. },
+                _,
+            ) => {}
             (_, Value::Array(_) | Value::Object(_)) => {}
             (_, Value::Null) => tally.add_missing(1),
-            (ColumnKind::Numeric, given) => {
+            (Encoding::Standardise { std, .. }, given) => {
                 let Some(x) = given.as_f64().or(given.as_bool().map(f64::from)) else {
                     return;
                 };
@@ -80,13 +85,10 @@ impl RequestEncoder {
                     *value = Value::Null;
                 } else {
                     let accepted = self.encoder.accepted(index);
-                    *value = tally
-                        .add_number(x, accepted, encoding.margin(accepted), 1)
-                        .into();
+                    *value = tally.add_number(x, accepted, *std, 1).into();
                 }
             }
-            (ColumnKind::Categorical, given) => {
-                let values = encoding.categories();
+            (Encoding::OneHot { values, .. }, given) => {
                 let text = match given {
                     Value::String(text) => text,
                     Value::Number(number) => &json_text(number),
@@ -156,20 +158,10 @@ impl RequestEncoder {
         let mut all = Vec::with_capacity(rows.len() * self.model.encodings.len());
         for row in rows {
             for (index, encoding) in self.model.encodings.iter().enumerate() {
-                let value = row.get(encoding.column())?;
+                let value = row.get(name(encoding))?;
                 match (encoding, value) {
-                    (_, Value::Number(number)) if encoding.kind() == ColumnKind::Numeric => {
-                        let x = Some(number.as_f64()?);
-                        encoding
-                            .encode_number(x, &mut |input| all.push(input))
-                            .ok()?;
-                    }
-                    (Encoding::Category { .. }, Value::String(text)) => {
-                        let Category::Known(category) = self.encoder.category(index, Some(text))
-                        else {
-                            return None;
-                        };
-                        all.push(category as f32);
+                    (Encoding::Standardise { mean, std, .. }, Value::Number(number)) => {
+                        all.push(standardised(number.as_f64()?, *mean, *std).ok()?);
                     }
                     (Encoding::OneHot { values, .. }, Value::String(text)) => {
                         let Category::Known(category) = self.encoder.category(index, Some(text))

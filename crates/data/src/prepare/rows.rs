@@ -190,8 +190,9 @@ pub(super) fn prepare(
     let split = &preparation.split;
 
     let (label, splitter) = count(job, &selection, &input_columns, label_column, progress)?;
+    let missing_is_category = preparation.missing == Missing::Fill;
     let mut statistics = Statistics {
-        fit: Fit::new(&input_columns, dataset, preparation),
+        fit: Fit::new(&input_columns, &dataset.columns, missing_is_category),
         target: Moments::default(),
         classes: vec![0; label.rows().len()],
         rows: [0; 3],
@@ -253,7 +254,9 @@ pub(super) fn prepare(
         });
     let encodings = match fixed {
         Some(encoding) => vec![encoding],
-        None => statistics.fit.finish(&dataset.columns, preparation)?,
+        None => statistics
+            .fit
+            .finish(&dataset.columns, preparation.keeps_missing)?,
     };
     let network = preparation
         .network

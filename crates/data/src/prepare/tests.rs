@@ -66,8 +66,6 @@ impl TestDataset {
             },
             fold: None,
             keeps_missing: false,
-            for_trees: false,
-            dates: Vec::new(),
             network: None,
             has_features: false,
             image: None,

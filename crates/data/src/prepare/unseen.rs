@@ -66,8 +66,16 @@ impl ModelColumns {
 
     /// Column names and kinds, in the order of the encodings.
     pub fn columns(&self) -> Vec<(&str, ColumnKind)> {
-        let encodings = self.encodings.iter();
-        encodings.map(|e| (e.column(), e.kind())).collect()
+        let column = |encoding: &'_ Encoding| match encoding {
+            Encoding::Standardise { .. } => ColumnKind::Numeric,
+            Encoding::OneHot { .. } => ColumnKind::Categorical,
+            Encoding::Image { .. } | Encoding::EncodedImage { .. } => ColumnKind::Image,
+            Encoding::Bytes { .. } | Encoding::Tokens { .. } => ColumnKind::Text,
+        };
+        self.encodings
+            .iter()
+            .map(|e| (name(e), column(e)))
+            .collect()
     }
 
     /// The name of the column, if the model reads JPEG, PNG or WebP images.
@@ -162,7 +170,7 @@ impl ModelColumns {
                 Encoding::Image { .. } => self.pixels(),
                 _ => 1,
             };
-            let name = encoding.column();
+            let name = name(encoding);
             let values = Values::of(batch, *column, width).ok_or_else(|| {
                 DataError::request(format!(
                     "column {name} is not of the kind that the model needs"
@@ -193,5 +201,17 @@ impl ModelColumns {
             },
             ..Batch::default()
         }
+    }
+}
+
+/// The name of the column.
+pub(super) fn name(encoding: &Encoding) -> &str {
+    match encoding {
+        Encoding::Standardise { column, .. }
+        | Encoding::OneHot { column, .. }
+        | Encoding::Image { column, .. }
+        | Encoding::EncodedImage { column, .. }
+        | Encoding::Tokens { column, .. }
+        | Encoding::Bytes { column } => column,
     }
 }

@@ -1,10 +1,10 @@
 //! Third pass: writes each row to its part, as the bytes that training reads.
 
-use bonfire_spec::dataset::{OutputShape, PreparedPart, standardised};
+use bonfire_spec::dataset::{OutputShape, PreparedPart};
 use bonfire_spec::meaning::truth;
 
 use super::Job;
-use super::encode::Encoder;
+use super::encode::{Encoder, standardised};
 use super::label::Label;
 use super::part::{Checksums, PartWriter};
 use super::rows::{Selection, scan};

@@ -15,7 +15,6 @@ mod population;
 mod preempt;
 mod programs;
 mod story;
-mod values;
 mod waiting;
 mod workers;
 

@@ -4,10 +4,11 @@ use bonfire_spec::BatchTarget;
 use bonfire_spec::classes::Positive;
 use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
+use burn::tensor::activation::softmax;
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
 use crate::device::ordered::sum;
-use crate::kernels::{log_softmax, softmax};
+use crate::kernels::log_softmax;
 use crate::numbers::shapes::{check_ids, check_length};
 
 /// The loss to minimise.
@@ -190,7 +191,7 @@ impl LossFunction {
             }
             _ => None,
         };
-        let p = softmax(output);
+        let p = softmax(output, 1);
         let q = p.full_like(share).mask_fill(ids.equal(all), own + share);
         match weighted {
             Some([totals, weights]) => p * totals - q * weights.transpose(),

@@ -1,7 +1,5 @@
 //! What is known about a model without its tensors: their layout, its loss function, and how its metrics are counted.
 
-use std::ops::Range;
-
 use bonfire_spec::BatchTarget;
 use bonfire_spec::scoring::Metric;
 
@@ -28,12 +26,6 @@ impl ModelInfo {
             loss_function,
             custom_metrics: &[],
         }
-    }
-
-    /// The path of each parameter, and its position in a flat gradient.
-    pub fn parameter_ranges(&self) -> impl Iterator<Item = (&str, Range<usize>)> {
-        let entries = self.layout.parameters.iter();
-        entries.map(|entry| (entry.path.as_str(), entry.range.clone()))
     }
 
     /// A tally without observations: that of the task, followed by the sums of the model's custom metrics and their number of rows.

@@ -18,7 +18,11 @@ pub fn feature_ranges(encodings: &[Encoding]) -> Option<Vec<Range<usize>>> {
     let mut end = 0;
     let range = |encoding: &Encoding| {
         let start = end;
-        end += encoding.width()?;
+        end += match encoding {
+            Encoding::Standardise { .. } => 1,
+            Encoding::OneHot { values, .. } => values.len(),
+            _ => return None,
+        };
         Some(start..end)
     };
     encodings.iter().map(range).collect()

@@ -5,7 +5,6 @@
 //! So all workers have the same state between two rounds, which fits into one checkpoint, and the weights do not depend on the number of
 //! workers.
 
-use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -16,35 +15,19 @@ use bonfire_spec::spec::{Codec, LocalUpdates};
 use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
+use crate::networks::net::Net;
 use crate::numbers::blocks::SharedValues;
 use crate::numbers::flat::sum_of_squares;
+use crate::train::cpu::CpuTrainer;
 use crate::train::trainer::{
     GradientTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,
 };
 use crate::train::{codec, int8};
 
-/// Trains a copy of the model, on any device. The values only pass through main memory at the start and at the end of a round.
-pub(crate) trait InnerTrainer: GradientTrainer {
-    /// The learning rate of a step.
-    fn learning_rate(&self, step: u64) -> f64;
-
-    /// The values of all parameters, then those of all buffers.
-    ///
-    /// # Errors
-    /// [`TrainError::Backend`] if the device cannot be read.
-    fn flat_values(&self) -> Result<Vec<f32>, TrainError>;
-
-    /// Restores values that [`InnerTrainer::flat_values`] returned, and starts with a new optimiser.
-    ///
-    /// # Errors
-    /// [`TrainError::Backend`] if the model was lost.
-    fn restart(&mut self, values: &[f32]) -> Result<(), TrainError>;
-}
-
 /// A trainer for which a round is one step.
-pub(crate) struct LocalTrainer<T> {
+pub(crate) struct LocalTrainer<N> {
     /// Trains the copies of the model, one after the other.
-    trainer: T,
+    trainer: CpuTrainer<N>,
     config: LocalUpdates,
     /// Steps of a copy per epoch.
     steps_per_epoch: u64,
@@ -58,14 +41,14 @@ pub(crate) struct LocalTrainer<T> {
     inner_steps: Option<u64>,
 }
 
-impl<T: InnerTrainer> LocalTrainer<T> {
+impl<N: Net> LocalTrainer<N> {
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
     pub fn new(
-        trainer: T,
+        trainer: CpuTrainer<N>,
         config: LocalUpdates,
         steps_per_epoch: u64,
-    ) -> Result<LocalTrainer<T>, TrainError> {
+    ) -> Result<LocalTrainer<N>, TrainError> {
         Ok(LocalTrainer {
             config,
             steps_per_epoch: steps_per_epoch.max(1),
@@ -95,7 +78,7 @@ impl<T: InnerTrainer> LocalTrainer<T> {
     }
 }
 
-impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
+impl<N: Net> GradientTrainer for LocalTrainer<N> {
     fn checksum(&self) -> u64 {
         self.trainer.checksum()
     }
@@ -120,7 +103,6 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
         self.inner_steps = Some(inner_steps + 1);
         part.sum.clear();
         part.statistics.clear();
-        part.on_device = None;
         match self.counts.samples {
             0 => self.counts = part,
             _ => self.counts.absorb(part)?,
@@ -154,12 +136,7 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
         report: bool,
     ) -> Result<StepReport, TrainError> {
         reduced.check(step, self.info())?;
-        // A group has already rounded the sum, and then this changes nothing.
-        let mut changes = Cow::Borrowed(&reduced.sum);
-        if self.config.rounds_sum && sum_of_squares(&changes).is_finite() {
-            int8::round(changes.to_mut());
-        }
-        let change_norm = sum_of_squares(&changes).sqrt() / reduced.weight;
+        let change_norm = sum_of_squares(&reduced.sum).sqrt() / reduced.weight;
         if !change_norm.is_finite() {
             let what = "change of a round";
             return Err(TrainError::NonFinite { step, what });
@@ -171,7 +148,7 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
         );
         let (parameters, buffers) = self.start.split_at_mut(reduced.sum.len());
         let velocity: &mut Vec<f32> = Arc::make_mut(&mut self.velocity);
-        for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&*changes) {
+        for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&reduced.sum) {
             let change = sum * scale;
             *velocity = *velocity * momentum + change;
             *value -= lr * (change + momentum * *velocity);
@@ -186,7 +163,7 @@ impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
     }
 }
 
-impl<T: InnerTrainer> Trainer for LocalTrainer<T> {
+impl<N: Net> Trainer for LocalTrainer<N> {
     fn info(&self) -> &ModelInfo {
         self.trainer.info()
     }

@@ -347,14 +347,15 @@ impl<N: Net> ModelStep<N> {
     /// # Errors
     /// See there.
     pub fn outputs(&self, input: BatchInput, rows: usize) -> Result<Tensor<2>, TrainError> {
-        let outputs = self.info.loss_function.outputs() as u64;
-        let rows_max = self.spec.rows_per_prediction(&self.input, outputs);
-        let mut rows_max = usize::try_from(rows_max).unwrap_or(usize::MAX);
-        if let InputShape::Bytes { context } = &self.input {
-            rows_max = rows_max.min((ATTENTION_VALUES_MAX / (*context as usize).pow(2)).max(1));
-        }
-        if rows > rows_max {
-            return self.outputs_in_parts(&input, rows, rows_max);
+        if let (InputShape::Bytes { context }, BatchInput::Tokens(tokens)) = (&self.input, &input) {
+            let context = *context as usize;
+            let rows_max = (ATTENTION_VALUES_MAX / context.pow(2)).max(1);
+            if rows > rows_max {
+                let parts = tokens.chunks(rows_max * context).map(|part| {
+                    self.outputs(BatchInput::Tokens(part.to_vec()), part.len() / context)
+                });
+                return Ok(Tensor::cat(parts.collect::<Result<_, _>>()?, 0));
+            }
         }
         let device = self.device.clone().inner();
         let input = N::Input::on(&device, input, rows, &self.input).map_err(batch_error(rows))?;
@@ -367,31 +368,6 @@ impl<N: Net> ModelStep<N> {
             ),
         };
         self.forward(&net, input, &mut Pass::default())
-    }
-
-    fn outputs_in_parts(
-        &self,
-        input: &BatchInput,
-        rows: usize,
-        rows_max: usize,
-    ) -> Result<Tensor<2>, TrainError> {
-        let width = crate::numbers::shapes::width(&self.input);
-        let length = match input {
-            BatchInput::Values(values) => values.len(),
-            BatchInput::Tokens(tokens) => tokens.len(),
-        };
-        crate::numbers::shapes::check_length("input", length, rows, width)
-            .map_err(batch_error(rows))?;
-        let parts = (0..rows).step_by(rows_max).map(|start| {
-            let count = rows_max.min(rows - start);
-            let range = start * width..(start + count) * width;
-            let part = match input {
-                BatchInput::Values(values) => BatchInput::Values(values[range].to_vec()),
-                BatchInput::Tokens(tokens) => BatchInput::Tokens(tokens[range].to_vec()),
-            };
-            self.outputs(part, count)
-        });
-        Ok(Tensor::cat(parts.collect::<Result<_, _>>()?, 0))
     }
 
     /// The outputs of the model in f32.

@@ -201,13 +201,7 @@ impl Trainer {
             }
             last = Some(value);
             let metrics = self.metrics(run, value);
-            events.push(WorkerEvent::evaluation(
-                id,
-                (unit, unit),
-                value,
-                metrics,
-                None,
-            ));
+            events.push(WorkerEvent::evaluation(id, (unit, unit), value, metrics));
         }
         run.reported = run.next;
         let is_over = run.reported >= run.target;

@@ -35,7 +35,6 @@ pub(super) fn objective(task: Option<Task>) -> Objective {
         metric,
         goal,
         stop_at: None,
-        value: None,
     }
 }
 
@@ -68,7 +67,6 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             evaluate: Period::Epochs(period),
             log_every: 10,
             strategy: None,
-            trees_version: None,
         },
         objective: objective(task),
         search: None,
@@ -158,7 +156,6 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         join: Vec::new(),
         entity: None,
         time: None,
-        dates: None,
     }
 }
 

@@ -60,7 +60,6 @@ pub(super) fn defaults() -> Spec {
         metric: "value".into(),
         goal: Goal::Minimize,
         stop_at: None,
-        value: None,
     };
     spec
 }

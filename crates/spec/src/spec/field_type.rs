@@ -60,8 +60,6 @@ pub(super) enum FieldType {
         min: usize,
         max: usize,
     },
-    /// A value, or a list of such values.
-    OneOrList(&'static FieldType),
     Map {
         of: &'static FieldType,
     },
@@ -210,7 +208,7 @@ impl FieldType {
                 let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
                 format!("a map of {}", keys.join(", "))
             }
-            FieldType::Required(inner) | FieldType::OneOrList(inner) => inner.expected(),
+            FieldType::Required(inner) => inner.expected(),
             FieldType::OneKeyOf(fields) => {
                 let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
                 format!("a map with one of {}", keys.join(", "))
@@ -235,9 +233,6 @@ impl FieldType {
                 Err(format!("expected {expected}, found a list of {found}"))
             }
             (FieldType::List { of, .. }, Content::List(items)) => {
-                return read_items(of, items, path, sink);
-            }
-            (FieldType::OneOrList(of), Content::List(items)) if items.len() <= ITEMS_MAX => {
                 return read_items(of, items, path, sink);
             }
             (FieldType::Any, Content::List(items)) if items.len() <= ITEMS_MAX => {
@@ -266,7 +261,7 @@ impl FieldType {
             (FieldType::OneKeyOf(_), Content::Map(entries)) => {
                 Err(self.mismatch(&format!("{} keys", entries.len())))
             }
-            (FieldType::Required(inner) | FieldType::OneOrList(inner), _)
+            (FieldType::Required(inner), _)
             | (FieldType::ScalarOrMap { map: inner, .. }, Content::Map(_)) => {
                 return inner.read(node, path, sink);
             }

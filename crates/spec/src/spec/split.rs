@@ -80,7 +80,6 @@ impl Spec {
             metric: TRAIN_LOSS.to_owned(),
             goal: Goal::Minimize,
             stop_at: None,
-            value: None,
         };
     }
 }

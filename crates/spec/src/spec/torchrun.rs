@@ -6,8 +6,7 @@ use std::ops::Range;
 
 use super::Spec;
 use super::problem::Sink;
-use super::program::places;
-use super::tree::Node;
+use super::tree::{Content, Node};
 
 /// The program, and the Python modules that do the same.
 const LAUNCHERS: [&str; 3] = [
@@ -188,7 +187,9 @@ pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         .program
         .as_ref()
         .and_then(|program| Torchrun::find(&program.command));
-    let Some(torchrun) = torchrun else {
+    let (Some(torchrun), Some(Content::List(items))) =
+        (torchrun, root.find("command").map(|node| &node.content))
+    else {
         return;
     };
     // Invalid fields have their default values here.
@@ -196,8 +197,9 @@ pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         return;
     }
     for (option, message) in torchrun.conflicts(spec) {
-        if let Some((at, path)) = places(root).into_iter().nth(option.arguments.start) {
-            sink.push(at, path, message);
+        let i = option.arguments.start;
+        if let Some(item) = items.get(i) {
+            sink.push(item.at, format!("command[{i}]"), message);
         }
     }
 }

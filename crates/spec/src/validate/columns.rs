@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use super::dates::name_dates;
 use super::input::complete_input;
 use super::layers::{expected_shape, layer_problem};
 use super::notices::{drop_unusable, literal};
@@ -62,7 +61,6 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
         return checker.problems;
     }
     checker.check_names(data);
-    checker.check_dates(data);
     checker.check_split(data, task, rows);
     if let Some(label) = &data.label {
         checker.check_label(spec, data, task, label, rows);
@@ -70,12 +68,11 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     match (&data.image, &data.text) {
         (Some(image), _) => checker.check_image(&spec.model, data, image),
         (None, Some(text)) => checker.check_text(&spec.model, data, task, text, rows),
-        (None, None) => checker.check_features(data, rows, spec.takes_many_categories()),
+        (None, None) => checker.check_features(data, rows),
     }
     if checker.problems.is_empty() {
         let (input, outputs) = expected_shape(data, task, columns);
-        let large = layer_problem(&spec.model, &input, outputs)
-            .or_else(|| super::memory::size_problem(spec, &input, outputs));
+        let large = layer_problem(&spec.model, &input, outputs);
         let batch = train_rows(spec, columns, rows).and_then(|train| batch_problem(spec, train));
         let problems = large.into_iter().chain(batch);
         checker.problems.extend(problems);
@@ -83,15 +80,11 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     checker.problems
 }
 
-/// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, the
-/// columns of a table that cannot be features, and its dates. Also sets the version of trees. Must be called before a dataset is prepared.
+/// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, and the
+/// columns of a table that cannot be features. Must be called before a dataset is prepared.
 pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = spec.clone();
     let is_program = spec.program.is_some();
-    if !is_program {
-        spec.name_trees_version();
-    }
-    let many_categories = spec.takes_many_categories();
     let Some(data) = spec.data.as_mut().filter(|_| !is_program) else {
         return spec;
     };
@@ -100,12 +93,9 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     data.drop.extend(dropped);
     complete_input(&spec.model, data, columns);
     match spec.model.input() {
-        ModelInput::Numbers => {
-            drop_unusable(data, columns, rows, many_categories);
-            name_dates(data, columns, rows);
-        }
+        ModelInput::Numbers => drop_unusable(data, columns, rows),
         ModelInput::Any if data.image.is_none() && data.text.is_none() => {
-            drop_unusable(data, columns, rows, false);
+            drop_unusable(data, columns, rows);
         }
         _ => {}
     }
@@ -128,8 +118,7 @@ pub fn feature_columns<'a>(data: &DataSpec, columns: &'a [Column]) -> Vec<&'a Co
             let is_listed = data.features.is_empty() || features.matches(name);
             let is_label = data.label.as_deref() == Some(name);
             let is_split_only = data.split.keeps_out(name, &data.features);
-            let is_date = data.date_columns().contains(&column.name);
-            !is_label && (is_date || (is_listed && !is_split_only && !drop.matches(name)))
+            is_listed && !is_label && !is_split_only && !drop.matches(name)
         }
     };
     columns.iter().filter(is_feature).collect()

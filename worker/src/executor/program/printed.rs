@@ -20,14 +20,13 @@ impl Printed {
         }
     }
 
-    /// The line for the metrics file, if this line of the output has metrics or a new position.
+    /// The line for the metrics file, if this line of the output has metrics.
     pub fn read(&mut self, line: &str) -> Option<String> {
         if self.metrics.is_empty() {
             return None;
         }
         let line = without_colours(line.trim_end());
         let mut values = Map::new();
-        let position = self.position.clone();
         for (name, text) in self.metrics.find(&line) {
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
@@ -35,8 +34,7 @@ impl Printed {
             };
         }
         if values.is_empty() {
-            // An empty line says that the values so far are final. The position stays, since their checkpoint may still come.
-            return (position != self.position).then(|| "{}\n".to_owned());
+            return None;
         }
         values.extend(self.position.clone());
         Some(format!("{}\n", Value::Object(values)))
@@ -72,7 +70,6 @@ mod tests {
         let mut printed = Printed::new(PrintedMetrics::new(&patterns.into()).unwrap());
         for (line, expected) in [
             ("loss: 1e-3\r\n", Some(r#"{"loss":0.001}"#)),
-            ("Epoch 2/9", Some("{}")),
             ("Epoch 2/9", None),
             (
                 "\x1b[1mloss: \x1b[32m0.5\x1b[0m.",

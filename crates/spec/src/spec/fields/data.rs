@@ -282,16 +282,6 @@ pub(in super::super) const FIELDS: &[Field] = &[
         accessors!(data?.drop),
     ),
     Field::new(
-        "data.dates",
-        FieldType::List {
-            of: &FieldType::Text,
-            min: 0,
-            max: 10_000,
-        },
-        "columns whose hour, weekday, day and month are features; default for trees, mlp and linear: the dates among the features, and the column of a split by time unless data.features or data.drop leaves it out",
-        accessors!(data?.dates),
-    ),
-    Field::new(
         "data.missing",
         FieldType::choice(&["fill", "error", "mean", "drop"]),
         "what to do with missing values. fill: replace a missing number by the mean of its column (trees leave it missing), and treat missing categories as an additional category. mean: use the mean for all models; for a missing category, set all inputs of the column to 0. error: refuse the data. drop: leave the row out",
