@@ -8,6 +8,8 @@ from pathlib import Path
 from statistics import mean
 
 from machine import MODELS, Calls, Machine, build_stand_ins
+from ptx import follow
+from tiny_networks import CLASSES, write_bert, write_pictures, write_resnet
 
 COUNTS: list[tuple[str, str, Callable[[Calls], int]]] = [
     ("U1 kernel launches", "launches", lambda step: len(step.values("launch"))),
@@ -16,21 +18,49 @@ COUNTS: list[tuple[str, str, Callable[[Calls], int]]] = [
     ("U3 bytes to the GPU", "bytes", lambda step: sum(map(int, step.values("upload")))),
     ("U3 bytes from the GPU", "bytes", lambda step: sum(map(int, step.values("download")))),
 ]
+# The name, the family and the settings of each network of full size.
+NETWORKS = [
+    ("ResNet-50", "resnet", ["data.batch=32"]),
+    ("BERT-base", "bert", ["data.batch=32", "data.text.context=128"]),
+]
+
+
+def write_networks(folder: Path) -> None:
+    """With rows for three steps. The specs use them in place of the tiny networks."""
+    write_resnet(folder / "resnet", bottleneck=True, full_size=True)
+    write_pictures(folder / "pictures", 120)
+    write_bert(folder / "bert", full_size=True)
+    texts = [f"{row} {'the sky ' * 64},{CLASSES[row % 3]}" for row in range(120)]
+    (folder / "texts.csv").write_text("\n".join(["text,label", *texts]))
+
+
+def count(machine: Machine, name: str, kind: str, settings: list[str]) -> None:
+    def report(what: str, value: float, unit: str, runs: int = 1) -> None:
+        print(json.dumps({"name": f"{what}, {name}", "value": value, "unit": unit, "runs": runs}), flush=True)
+
+    print(f"gpu {name}", file=sys.stderr)
+    (process,) = machine.train(kind, "train.log_every=1000", *settings)
+    # The first step also sets up the model, and the last one is logged and followed by an evaluation.
+    steps = process.passes()[1:-1]
+    for what, unit, of_step in COUNTS:
+        report(f"{what} per step", mean(map(of_step, steps)), unit, len(steps))
+    works = list(map(follow, machine.launches(process, 1)))
+    total = sum(work.on_tensor_cores + work.elsewhere for work in works)
+    report("U4 multiply-adds per step", total, "multiply-adds")
+    report("U4 share on tensor cores", 100 * sum(work.on_tensor_cores for work in works) / total, "%")
+    report("U5 longest chain of additions", max(work.chain for work in works if not work.is_product), "additions")
 
 
 def main(settings: list[str]) -> None:
     """`settings` change the specs, such as `train.precision=f16`."""
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        machine = Machine(build_stand_ins(folder), folder, "80")
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = Path(temporary)
+        machine = Machine(build_stand_ins(folder), folder, "80", STAND_IN_MIB="40960")
         for kind in MODELS:
-            print(f"gpu {kind}", file=sys.stderr)
-            (process,) = machine.train(kind, "train.log_every=1000", *settings)
-            # The first step also sets up the model, and the last one is logged and followed by an evaluation.
-            steps = process.passes()[1:-1]
-            for what, unit, count in COUNTS:
-                row = {"name": f"{what} per step, {kind}", "value": mean(map(count, steps)), "unit": unit}
-                print(json.dumps(row | {"runs": len(steps)}), flush=True)
+            count(machine, kind, kind, settings)
+        write_networks(folder)
+        for name, family, own in NETWORKS:
+            count(machine, name, family, own + settings)
 
 
 if __name__ == "__main__":

@@ -13,13 +13,16 @@ ruff() {
   scripts/python.sh -m ruff format --check "$@"
   scripts/python.sh -m ruff check "$@"
 }
+for_programs=(worker/src/executor/program/{stacks,environment,restored_paths.py})
 ruff tests/python tests/clusters tests/gpu tests/histories tests/pretrained tests/spark bench/peers
-ruff python examples/{pytorch,random-forest,scikit-learn,torchrun,transformers}
-ruff --config tests/python/ruff.toml tests/conftest.py crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store}.py package worker/src/executor/program/stacks
-scripts/python.sh -m mypy --strict python/bonfire package worker/src/executor/program/stacks
+ruff python examples/{fsdp,pytorch,random-forest,scikit-learn,torchrun,transformers}
+ruff --config tests/python/ruff.toml tests/conftest.py crates/engine/tests/autocast examples/spark bench/{gpu_calls,pretrained,store,workers}.py package "${for_programs[@]}"
+ruff --config tests/python/ruff.toml tests/ddp/{judge_language_model,test_checkpoints,unchanged,with_callback}.py
+scripts/python.sh -m mypy --strict python/bonfire package "${for_programs[@]}"
+scripts/python.sh -m mypy --strict --ignore-missing-imports examples/fsdp
 scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/peers
 MYPYPATH=tests/gpu:tests/python scripts/python.sh -m mypy --strict bench/gpu_calls.py
-MYPYPATH=tests/python scripts/python.sh -m mypy --strict bench/store.py
+MYPYPATH=tests/python scripts/python.sh -m mypy --strict bench/store.py bench/workers.py
 MYPYPATH=tests/pretrained scripts/python.sh -m mypy --strict --config-file bench/peers/mypy.ini bench/pretrained.py
 
 oxlint="$CARGO_TARGET_DIR/oxlint-1.99.0"

@@ -14,11 +14,12 @@
 #          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
 #          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
-#   programs  the callbacks for Lightning and transformers with a kill and a stop, `trial stacks` on a rank that hangs, and the examples of
+#   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;
+#          `trial stacks` on a rank that hangs, and the examples of
 #          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
 #   pretrained  docs/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
 #          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
-#   judges  the figures and exports of each kind of model beside scikit-learn, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
+#   judges  the figures and exports of each kind of model beside scikit-learn, LightGBM, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
 #   fleet  the commands of docs/fleet.md and docs/operating.md in network namespaces, with a firewall between two workers and a full disk
@@ -28,7 +29,7 @@
 #   pools  the simulation of a pool with BONFIRE_SIM_WORKERS workers (1,000), and the share of their time that is idle
 #   deployments  BONFIRE_SIM_SCHEDULES (2,000) simulated deployments that change while processes crash and messages are lost
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
-#   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for three generations of GPUs
+#   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for five generations of GPUs
 #   gpu-steps  the lints of that build, and a part of both; CI runs this after the tests
 #   torch  built-in models with LibTorch, from $LIBTORCH (see docs/gpu.md)
 set -euo pipefail
@@ -44,11 +45,11 @@ gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
   pytest=(scripts/python.sh -m pytest --quiet -o pythonpath=tests/python)
   [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_cuda.py "$@"
-  [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes)
+  [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes --skip long_sums)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
-  [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py "$@"
+  [ "$name" != gpu ] || exec "${pytest[@]}" tests/gpu/test_vulkan.py tests/gpu/test_feed.py "$@"
   cargo clippy "${gpu_build[@]}" --all-targets -- -D warnings
-  exec "${pytest[@]}" tests/gpu/test_cuda.py -k '80-mlp or not (compile_and or resumed or computes_nothing)' "$@"
+  exec "${pytest[@]}" tests/gpu/test_cuda.py -k '80-mlp or not (compile_and or resumed or computes_nothing or long_sums)' "$@"
   ;;
 esac
 
@@ -80,7 +81,7 @@ if [ "$name" = judges ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   BONFIRE_TORCH="$(scripts/pytorch.sh)"
   export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_JUDGE_SEEDS="${BONFIRE_JUDGE_SEEDS:-50}"
-  exec scripts/python.sh -m pytest --quiet tests/python/test_judges.py "$@"
+  exec scripts/python.sh -m pytest --quiet tests/python/test_{judges,untidy_tables}.py "$@"
 fi
 
 if [ "$name" = pretrained ]; then
@@ -106,7 +107,7 @@ ddp | programs)
   BONFIRE_TORCH="$(scripts/pytorch.sh)"
   export BONFIRE_TORCH
   [ "$name" != ddp ] || exec scripts/ddp.sh
-  exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_programs.py "$@"
+  exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_{programs,checkpoints}.py tests/python/test_scripts.py "$@"
   ;;
 pools)
   export BONFIRE_SIM_WORKERS="${BONFIRE_SIM_WORKERS:-1000}"

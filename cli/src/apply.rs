@@ -18,7 +18,7 @@ use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
 use crate::sweep::spec_file::{SpecFile, problems_failure, read_bounded};
 use crate::sweep::validate::check_data;
-use crate::sweep::{resume, run};
+use crate::sweep::{memory, resume, run};
 
 /// A file without problems of its own.
 enum File {
@@ -124,7 +124,9 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
         File::FeatureView(view) => print_valid(args, &view),
         File::Sweep(file) => {
             file.warn();
-            check_data(global, &file).await?;
+            if let Some(dataset) = check_data(global, &file).await? {
+                memory::explain(&file, &dataset.columns, dataset.rows)?;
+            }
             print_valid(args, &file.spec.resolved())
         }
         File::Deployment(spec) => {

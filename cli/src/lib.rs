@@ -124,7 +124,9 @@ async fn dispatch(cli: &Cli) -> Outcome {
         },
         Command::Worker(args) => match &args.command {
             None => fleet::up::worker(global, args).await,
-            Some(WorkerCommand::Check { gpus }) => fleet::worker_check::check(gpus).await,
+            Some(WorkerCommand::Check { gpus, speed }) => {
+                fleet::worker_check::check(gpus, *speed).await
+            }
         },
         Command::Validate(args) => apply::validate(global, args).await,
         Command::Sweep(command) => sweep::run(global, command).await,

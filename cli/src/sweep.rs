@@ -10,6 +10,7 @@ pub mod importance;
 pub mod init;
 pub mod left_out;
 pub mod logs;
+pub mod memory;
 pub mod origin;
 pub mod plot;
 mod pretrained;
@@ -38,7 +39,7 @@ use serde_json::json;
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
 use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::leaderboard::{BEST_MAX, leaderboard, rank, summary, test_metrics};
+use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept, rank, summary, test_metrics};
 use crate::output::{confirmation, is_json, json, note, print, print_result, table, text, usage};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 
@@ -113,7 +114,12 @@ pub async fn optimism(link: &Link, document: &SweepDocument) -> Option<String> {
     }
     let spec = documents::spec(&link.fleet, &document.sweep).await.ok()?;
     (spec.supports_confirm() && spec.confirm().is_none()).then(|| {
-        format!("The best value of {compared} trials is optimistic; search.confirm trains the best ones again with other seeds.")
+        format!(
+            "The best value of {compared} trials is optimistic; search.confirm trains the best ones again with other seeds.\n\
+             To add it: bonfire sweep edit {} --set search.confirm.seeds=5{}",
+            document.sweep,
+            link.flags()
+        )
     })
 }
 
@@ -197,6 +203,9 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     ));
     if let Some(confirmation) = confirmation::describe(&document) {
         print(&format!("\n{confirmation}"));
+    }
+    if let Some(lost) = not_kept(&document) {
+        print(&format!("\n{lost}"));
     }
     if let Some(hint) = optimism(&link, &document).await {
         print(&format!("\n{hint}"));
@@ -322,6 +331,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
         }
     })?;
     if deletes {
+        link.set_pool_file(&name, None);
         let document = json!({ "sweep": name, "deleted": true });
         return print_result(&document, || format!("{name} is deleted"));
     }
@@ -376,6 +386,9 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Failure> {
 async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
     Foreground::with(global, IfMissing::Fail, local, async |front| {
         let mut row = find(&front.link, selector).await?;
+        if !matches!(row.state.as_str(), "completed" | "cancelled") {
+            front.use_pools_of(&row.sweep).await?;
+        }
         let runs_elsewhere = front.link.runs_elsewhere(&row.sweep);
         if !runs_elsewhere && row.state == "failed" {
             // The sweep is reopened before any worker starts.

@@ -3,6 +3,7 @@
 pub mod artifact;
 pub mod ask;
 pub mod audit;
+mod placement;
 pub mod stacks;
 pub mod tensorboard;
 
@@ -32,6 +33,8 @@ struct Shown {
     document: TrialDocument,
     #[serde(skip_serializing_if = "SystemUsage::is_empty")]
     system: SystemUsage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    slow_member: Option<String>,
 }
 
 pub async fn run(global: &Global, command: &TrialCommand) -> Outcome {
@@ -69,17 +72,21 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     let document = documents::trial(&link.fleet, selector).await?;
     // Old coordinators lack this document, and the rest is useful without it.
     let system = documents::of_trial(&link.fleet, &document.row.trial, "system").await;
+    let system: SystemUsage = system.unwrap_or_default();
     let shown = Shown {
         document,
-        system: system.unwrap_or_default(),
+        slow_member: bonfire_domain::pace::slow_member(&system),
+        system,
     };
-    print_result(&shown, || match shown.system.is_empty() {
-        true => describe(&shown.document),
-        false => format!(
-            "{}\n{}",
-            describe(&shown.document),
-            usage::rows(&shown.system)
-        ),
+    print_result(&shown, || {
+        let mut out = describe(&shown.document);
+        if !shown.system.is_empty() {
+            out.push_str(&format!("\n{}", usage::rows(&shown.system)));
+        }
+        if let Some(slow) = &shown.slow_member {
+            out.push_str(&format!("\n{}\n", text::visible(slow)));
+        }
+        out
     })
 }
 
@@ -130,10 +137,15 @@ fn describe(document: &TrialDocument) -> String {
     if let Some(parent) = &row.parent {
         facts.push(("forked from", parent.clone()));
     }
+    facts.extend(
+        row.not_kept
+            .iter()
+            .map(|note| ("files", text::visible(note))),
+    );
     if !document.exact {
         facts.push((
             "exact",
-            "no: it was resumed on different hardware or another version".to_owned(),
+            "no: the hardware, the version or the virtual shards changed after it began".to_owned(),
         ));
     }
     facts.retain(|(_, value)| !value.is_empty());
@@ -252,17 +264,29 @@ async fn control(
 
 async fn resume(global: &Global, args: &ResumeTrial) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
-        resume_in(front, &args.trial, args.epochs).await
+        resume_in(front, args).await
     })
     .await
 }
 
-async fn resume_in(front: &mut Foreground, selector: &str, epochs: Option<u32>) -> Outcome {
-    let before = documents::trial(&front.link.fleet, selector).await?;
+async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
+    let (placement, others) = placement::split(&args.overrides);
+    if let Some((path, _)) = others.first() {
+        let text =
+            format!("{path}: only the workers, the device and the virtual shards can change here");
+        return Err(Failure::invalid(text).hint("bonfire trial fork changes parameters"));
+    }
+    let epochs = args.epochs;
+    let before = documents::trial(&front.link.fleet, &args.trial).await?;
     let sweep = find_sweep(front, &before).await?;
     let flags = front.link.flags();
     match before.row.state.as_str() {
         "paused" if epochs.is_some() => {}
+        "pending" if epochs.is_none() && !placement.is_empty() => {
+            placement::change(&front.link, &sweep.sweep, &placement).await?;
+            start_workers(front, &sweep).await?;
+            return follow_to_end(front, before, "continues").await;
+        }
         "pending" | "running" | "paused" => {
             let failure = Failure::failed(format!(
                 "{} is {} and continues with its sweep",
@@ -279,6 +303,15 @@ async fn resume_in(front: &mut Foreground, selector: &str, epochs: Option<u32>) 
         }
         _ => {}
     }
+    let trained = before.row.epochs;
+    if !placement.is_empty() && epochs.is_some_and(|epochs| u64::from(epochs) <= trained) {
+        let text = format!(
+            "{} has trained {trained} epochs: give a higher number",
+            before.row.trial
+        );
+        return Err(Failure::invalid(text));
+    }
+    placement::change(&front.link, &sweep.sweep, &placement).await?;
     let action = match epochs {
         Some(epochs) => TrialAction::TrainTo { epochs },
         None => TrialAction::Resume,
@@ -307,7 +340,8 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     };
     let parent = documents::trial(&front.link.fleet, selector).await?;
     let spec = documents::spec(&front.link.fleet, sweep_of(&parent)).await?;
-    let parameters = override_parameters(&parent, &args.overrides);
+    let (placement, overrides) = placement::split(&args.overrides);
+    let parameters = override_parameters(&parent, &overrides);
     spec.with_parameters(&parameters).map_err(|problems| {
         Failure::invalid(
             problems
@@ -330,7 +364,11 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         };
         return Err(Failure::not_found(text).hint(hint));
     }
+    if !placement.is_empty() {
+        placement::check_fork_first(&spec, &parent, step, &parameters)?;
+    }
     let sweep = find_sweep(front, &parent).await?;
+    placement::change(&front.link, &sweep.sweep, &placement).await?;
     let fork = Fork {
         request_id: documents::random_id()?,
         trial: parent.row.trial.clone(),
@@ -351,8 +389,9 @@ fn sweep_of(document: &TrialDocument) -> &str {
         .map_or(document.row.trial.as_str(), |(sweep, _)| sweep)
 }
 
-/// The sweep of a trial that should train. A paused one is refused, because the trial would wait forever.
-async fn find_sweep(front: &Foreground, document: &TrialDocument) -> Result<SweepRow, Failure> {
+/// The sweep of a trial that should train. A paused one is refused, because the trial would wait forever. Its pools are
+/// used from now on.
+async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<SweepRow, Failure> {
     let row = sweep::find(&front.link, sweep_of(document)).await?;
     if row.state == "paused" {
         let flags = front.link.flags();
@@ -362,6 +401,7 @@ async fn find_sweep(front: &Foreground, document: &TrialDocument) -> Result<Swee
         ));
         return Err(failure.hint(format!("bonfire sweep resume {}{flags}", row.sweep)));
     }
+    front.use_pools_of(&row.sweep).await?;
     Ok(row)
 }
 

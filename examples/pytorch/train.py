@@ -37,6 +37,9 @@ if bonfire.resume:
     saved = torch.load(bonfire.resume, map_location=device)
     model.load_state_dict(saved["model"])
     optimizer.load_state_dict(saved["optimizer"])
+    # That has also loaded the learning rate, but a fork or a copy of pbt has a new one.
+    for group in optimizer.param_groups:
+        group["lr"] = args.lr
     first = saved["epoch"] + 1
 
 for epoch in range(first, bonfire.epochs(default=27) + 1):

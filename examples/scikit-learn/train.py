@@ -21,7 +21,11 @@ model = MLPClassifier(
     random_state=0,
 )
 if bonfire.resume:
+    lr, alpha = model.learning_rate_init, model.alpha
     first, model = pickle.loads(bonfire.resume.read_bytes())
+    # That has also loaded the parameters, but a fork or a copy of pbt has new ones.
+    model.alpha = alpha
+    model._optimizer.learning_rate_init = lr
 
 for epoch in range(first, bonfire.epochs(default=9) + 1):
     model.partial_fit(train_x, train_y, classes=range(10))

@@ -22,7 +22,7 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -140,26 +140,8 @@ def save(
     Of several processes only the first one saves. With shard=True all of them do, and their files
     together are the checkpoint.
     """
-    global _count, _shards
-    if not _is_first() and not shard:
-        return
-    source = Path(path)
-    line = _position(epoch, step)
-    if shard:
-        _shards += 1
-        processes = int(os.environ.get("WORLD_SIZE", "1"))
-        line["shard"] = {"number": _shards, "processes": processes}
-    if _saves is None:
-        _write({**line, "checkpoint": str(source)})
-        return
-    _count += 1
-    target = _saves / f"{os.getpid()}-{_count}" / source.resolve().name
-    target.parent.mkdir(parents=True)
-    if source.is_dir():
-        shutil.copytree(source, target, copy_function=_copy)
-    else:
-        _copy(str(source), str(target))
-    _write({**line, "checkpoint": str(target)})
+    if _is_first() or shard:
+        _save(Path(path), _position(epoch, step), shard)
 
 
 def should_stop() -> bool:
@@ -205,6 +187,58 @@ def serve(
         except Exception as error:  # noqa: BLE001, the next request may be fine
             traceback.print_exc()
             say({"error": f"{type(error).__name__}: {error}"})
+
+
+def _save(
+    source: Path,
+    position: Mapping[str, Any],
+    shard: bool,
+    beside: Iterable[str | os.PathLike[str]] = (),
+    *,
+    in_place: bool = False,
+    is_shared: bool = False,
+) -> None:
+    """`save`, for the callbacks too.
+
+    beside: files and folders that are restored to their places in the working directory.
+    in_place: the checkpoint itself is, too.
+    is_shared: the processes of each worker have written to the same folder, so one copies it.
+    """
+    global _count, _shards
+    line = dict(position)
+    if shard:
+        _shards += 1
+        processes = int(os.environ.get("WORLD_SIZE", "1"))
+        line["shard"] = {"number": _shards, "processes": processes}
+    if _saves is None:
+        _write({**line, "checkpoint": str(source)})
+        return
+    _count += 1
+    target = _saves / f"{os.getpid()}-{_count}" / source.resolve().name
+    target.parent.mkdir(parents=True)
+    if is_shared and not (source.exists() and _claim(_saves / f"shared-{_shards}")):
+        target.mkdir()
+    else:
+        _copy_all(source, target)
+        work = _saves.with_name("work").resolve()
+        others = target.with_name(".beside")
+        for path in {Path(path).resolve() for path in beside} - {source.resolve()}:
+            if path.exists() and work in path.parents:
+                _copy_all(path, others / path.relative_to(work))
+        if in_place and work in source.resolve().parents:
+            others.mkdir(exist_ok=True)
+            origin = {"path": str(source.resolve().relative_to(work))}
+            (others / ".bonfire-checkpoint.json").write_text(json.dumps(origin))
+    _write({**line, "checkpoint": str(target)})
+
+
+def _claim(path: Path) -> bool:
+    """True for the first process that calls it."""
+    try:
+        path.touch(exist_ok=False)
+    except FileExistsError:
+        return False
+    return True
 
 
 def _handle_sigterm() -> None:
@@ -255,6 +289,14 @@ def _plain(value: Any) -> Any:
     return value.tolist()
 
 
+def _copy_all(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    if source.is_dir():
+        shutil.copytree(source, target, copy_function=_copy)
+    else:
+        _copy(str(source), str(target))
+
+
 def _copy(source: str, target: str) -> str:
     import fcntl  # not at the top: Windows lacks it, and scripts can be started by hand there
 
@@ -263,5 +305,5 @@ def _copy(source: str, target: str) -> str:
             fcntl.ioctl(new.fileno(), _FICLONE, old.fileno())
         except OSError:
             shutil.copyfileobj(old, new, 1 << 20)
-    shutil.copymode(source, target)
+    shutil.copystat(source, target)
     return target

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import math
 import os
-import tempfile
-from collections.abc import Mapping
+import shutil
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 import lightning.pytorch as pl
 from lightning.pytorch.loggers.logger import DummyLogger
 
 import bonfire
+from bonfire import _optimizers
 
 
 class _Logger(DummyLogger):
@@ -39,6 +41,23 @@ class _Logger(DummyLogger):
             bonfire.log(**{**metrics, **self._position})
 
 
+class _Saver(pl.callbacks.Checkpoint):
+    """Saves after ModelCheckpoint and EarlyStopping, so that their states are those of this epoch."""
+
+    def __init__(
+        self, save: Callable[[pl.Trainer], None], position: Mapping[str, Any]
+    ) -> None:
+        self._save = save
+        self._position = position
+
+    def on_validation_end(self, trainer: pl.Trainer, *_: Any) -> None:
+        if trainer.state.fn == "fit" and self._position.get("epoch", 0) % 1:
+            self._save(trainer)
+
+    def on_train_epoch_end(self, trainer: pl.Trainer, *_: Any) -> None:
+        self._save(trainer)
+
+
 class Callback(pl.Callback):
     """Reports what the model logs, and saves after each epoch and validation.
 
@@ -50,6 +69,19 @@ class Callback(pl.Callback):
         # Step and completed epochs after the last batch; empty before the first.
         self._position: dict[str, Any] = {}
         self._saved_step: int | None = None
+        # Those with which the script has made its optimisers, and those in the checkpoint.
+        self._settings: _optimizers.Settings | None = None
+        self._loaded_settings: _optimizers.Settings | None = None
+
+    def on_fit_start(self, trainer: pl.Trainer, *_: Any) -> None:
+        if self._is_trial:
+            self._settings = _optimizers.read(trainer.optimizers, _schedulers(trainer))
+
+    def state_dict(self) -> dict[str, Any]:
+        return self._settings or {}
+
+    def load_state_dict(self, state_dict: dict[str, Any]) -> None:
+        self._loaded_settings = state_dict
 
     def on_train_start(self, trainer: pl.Trainer, *_: Any) -> None:
         if not self._is_trial:
@@ -59,6 +91,12 @@ class Callback(pl.Callback):
                 "the trial continues from a checkpoint, but the Trainer has not loaded it; "
                 "call trainer.fit(..., ckpt_path=bonfire.resume)"
             )
+        if bonfire.resume:
+            optimizers, schedulers = trainer.optimizers, _schedulers(trainer)
+            _optimizers.apply(
+                self._loaded_settings, self._settings, optimizers, schedulers
+            )
+        trainer.callbacks = [*trainer.callbacks, _Saver(self._save, self._position)]
         others = [other for other in trainer.loggers if not isinstance(other, _Logger)]
         trainer.loggers = [*others, _Logger(trainer, self._position)]
         # Lightning's own handler would end the training without a checkpoint.
@@ -83,12 +121,8 @@ class Callback(pl.Callback):
         if has_stepped and not is_last:
             self._stop_if_asked(trainer)
 
-    def on_validation_end(self, trainer: pl.Trainer, *_: Any) -> None:
-        if trainer.state.fn == "fit" and self._position.get("epoch", 0) % 1:
-            self._save(trainer)
-
-    def on_train_epoch_end(self, trainer: pl.Trainer, *_: Any) -> None:
-        self._save(trainer)
+    def on_train_end(self, trainer: pl.Trainer, *_: Any) -> None:
+        trainer.callbacks = [c for c in trainer.callbacks if not isinstance(c, _Saver)]
 
     def _stop_if_asked(self, trainer: pl.Trainer) -> None:
         # All processes must decide alike, or some would wait for the others.
@@ -102,9 +136,28 @@ class Callback(pl.Callback):
         if self._position.get("step") in (None, self._saved_step):
             return
         self._saved_step = self._position["step"]
-        with tempfile.TemporaryDirectory(dir=".") as folder:
-            path = os.path.join(folder, "last.ckpt")
-            trainer.save_checkpoint(path)
-            if trainer.is_global_zero:
-                bonfire.save(path, **self._position)
+        # Relative, because Lightning sends it to workers that have other working directories.
+        path = Path(".bonfire-save", "last.ckpt")
+        trainer.save_checkpoint(path)
+        # Strategies that split the model write a folder, to which each process adds its part.
+        shard = trainer.strategy.broadcast(path.is_dir())
+        if shard or trainer.is_global_zero:
+            others = _files_of_model_checkpoints(trainer)
+            bonfire._save(path, self._position, shard, others, is_shared=shard)
         trainer.strategy.barrier()
+        shutil.rmtree(path.parent, ignore_errors=True)
+        trainer.strategy.barrier()
+
+
+def _schedulers(trainer: pl.Trainer) -> list[Any]:
+    return [config.scheduler for config in trainer.lr_scheduler_configs]
+
+
+def _files_of_model_checkpoints(trainer: pl.Trainer) -> list[str]:
+    """The best checkpoints that the script keeps by itself."""
+    paths = []
+    for callback in trainer.checkpoint_callbacks:
+        if getattr(callback, "monitor", None):
+            paths.append(callback.best_model_path)
+            paths.extend(callback.best_k_models if callback.save_top_k > 0 else [])
+    return [path for path in paths if path]

@@ -9,14 +9,20 @@ trainer.train(resume_from_checkpoint=bonfire.resume)
 
 from __future__ import annotations
 
+import json
 import os
+from pathlib import Path
 from typing import Any
 
 import torch
-from transformers import TrainerCallback, TrainerControl, TrainerState
+from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState
 from transformers import TrainingArguments as Arguments
 
 import bonfire
+from bonfire import _optimizers
+
+# In each checkpoint: the parameters and settings with which the training has begun.
+_SETTINGS = "bonfire_settings.json"
 
 
 class Callback(TrainerCallback):
@@ -29,15 +35,48 @@ class Callback(TrainerCallback):
         self._is_trial = "BONFIRE_METRICS" in os.environ
         # After the last step of an epoch, its evaluation must come before a stop.
         self._is_epoch_ending = False
+        self._settings: _optimizers.Settings | None = None
+        if bonfire.resume:
+            self._read_settings_before_loading()
+
+    def _read_settings_before_loading(self) -> None:
+        # No callback runs after the Trainer has made its optimiser, and before it loads the state.
+        load = getattr(Trainer, "_load_optimizer_and_scheduler", None)
+        if load is None:
+            return
+
+        def read_and_load(trainer: Any, *arguments: Any, **keywords: Any) -> Any:
+            self._settings = _optimizers.read(
+                [trainer.optimizer], [trainer.lr_scheduler]
+            )
+            return load(trainer, *arguments, **keywords)
+
+        Trainer._load_optimizer_and_scheduler = read_and_load
 
     def on_train_begin(
-        self, args: Arguments, state: TrainerState, control: TrainerControl, **_: Any
+        self,
+        args: Arguments,
+        state: TrainerState,
+        control: TrainerControl,
+        optimizer: Any = None,
+        lr_scheduler: Any = None,
+        **_: Any,
     ) -> None:
         if bonfire.resume and state.global_step == 0:
             raise RuntimeError(
                 "the trial continues from a checkpoint, but the Trainer has not loaded it; "
                 "call trainer.train(resume_from_checkpoint=bonfire.resume)"
             )
+        if bonfire.resume:
+            path = bonfire.resume / _SETTINGS
+            saved = json.loads(path.read_text("utf-8")) if path.exists() else None
+            _optimizers.apply(saved, self._settings, [optimizer], [lr_scheduler])
+            # The Trainer forgets a best checkpoint whose absolute path has changed.
+            best = _best_checkpoint(args, state)
+            if best and not state.best_model_checkpoint:
+                state.best_model_checkpoint = str(best)
+        elif self._is_trial:
+            self._settings = _optimizers.read([optimizer], [lr_scheduler])
 
     def on_step_end(
         self, args: Arguments, state: TrainerState, control: TrainerControl, **_: Any
@@ -69,12 +108,25 @@ class Callback(TrainerCallback):
     ) -> None:
         # This also waits until all processes have written their files.
         must_stop = self._must_stop(args)
-        if self._is_trial and state.is_world_process_zero:
-            folder = os.path.join(args.output_dir, f"checkpoint-{state.global_step}")
-            bonfire.save(folder, epoch=state.epoch, step=state.global_step)
+        if self._is_trial:
+            self._save(args, state)
         if must_stop and not self._is_epoch_ending:
             # With should_training_stop, the script would go on as if the training were complete.
             bonfire._exit_stopped()
+
+    def _save(self, args: Arguments, state: TrainerState) -> None:
+        folder = Path(args.output_dir, f"checkpoint-{state.global_step}")
+        if state.is_world_process_zero and self._settings:
+            (folder / _SETTINGS).write_text(json.dumps(self._settings), "utf-8")
+        # Each process writes the state of its random numbers, and with FSDP its part of the model.
+        is_split = not args.save_on_each_node or bool(args.fsdp or args.deepspeed)
+        shard = args.world_size > 1 and is_split
+        if shard:
+            torch.distributed.barrier()
+        if shard or state.is_world_process_zero:
+            position = bonfire._position(state.epoch, state.global_step)
+            best = filter(None, [_best_checkpoint(args, state)])
+            bonfire._save(folder, position, shard, best, in_place=True, is_shared=shard)
 
     def _must_stop(self, args: Arguments) -> bool:
         """The same in all processes, or some would wait for the others. All must call it."""
@@ -85,3 +137,11 @@ class Callback(TrainerCallback):
         votes = torch.tensor(int(bonfire.should_stop()), device=args.device)
         torch.distributed.all_reduce(votes)
         return bool(votes)
+
+
+def _best_checkpoint(args: Arguments, state: TrainerState) -> Path | None:
+    step = getattr(state, "best_global_step", None)
+    path = Path(args.output_dir, f"checkpoint-{step}")
+    if step is None and state.best_model_checkpoint:
+        path = Path(state.best_model_checkpoint)
+    return path if path.exists() else None

@@ -10,6 +10,8 @@ from typing import Any
 
 from tiny_networks import write_task
 
+from ptx import Launch
+
 HERE = Path(__file__).parent
 DATA = HERE.parents[1] / "configs" / "data"
 # NVIDIA's wheels in this Python environment.
@@ -117,6 +119,21 @@ class Machine:
         self.take_calls()
         self.output("run", write_spec(self.folder, kind), "--quiet", *(f"--set={setting}" for setting in settings))
         return [process for process in self.take_calls() if process.passes()]
+
+    def launches(self, process: Calls, number: int) -> list[Launch]:
+        """Those of one of the passes."""
+        wanted = {id(call) for call in process.passes()[number].calls}
+        memory, launches = {}, []
+        for call in process.calls:
+            if call[0] == "upload":
+                memory[f"*{call[3]}"] = bytes.fromhex(call[4].strip("-"))
+            elif call[0] == "launch" and id(call) in wanted:
+                kernel, grid, threads = call[1].split("/")
+                parameters = tuple(None if value[0] == "*" else bytes.fromhex(value) for value in call[3:])
+                metadata = memory.get([value for value in call[3:] if value[0] == "*"][-1], b"")
+                sizes = tuple(map(int, grid.split("x")))
+                launches.append(Launch(self.records / f"{kernel}.ptx", sizes, int(threads), parameters, metadata))
+        return launches
 
     def take_calls(self) -> list[Calls]:
         """The calls of each process since this was last called, the oldest process first."""

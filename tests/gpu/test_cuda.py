@@ -8,11 +8,13 @@ import tomllib
 from collections import Counter
 from contextlib import contextmanager
 from functools import cache
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from machine import FAMILIES, HERE, MODELS, WHEELS, Machine, build_stand_ins, write_spec
+from ptx import follow
 
 INSTALL = "run this, and restart the worker: pip install nvidia-cuda-nvrtc"
 # Without the Python environment that has NVIDIA's wheels.
@@ -85,10 +87,18 @@ def arithmetic(machine, passes):
     return [list(filter(None, map(describe, one.values("launch")))) for one in passes]
 
 
-@pytest.mark.parametrize("precision", ["f32", "f16", "bf16"])
-@pytest.mark.parametrize("kind", MODELS + FAMILIES)
-@pytest.mark.parametrize("capability", ["75", "80", "90"])
-def test_kernels_compile_and_have_no_atomics(machine, capability, kind, precision):
+@pytest.mark.parametrize(
+    ("capability", "kind", "precision"),
+    [
+        *product(["75", "80", "90"], MODELS + FAMILIES, ["f32", "f16", "bf16"]),
+        *(
+            (gpu, *trial)
+            for gpu in ["89", "120"]
+            for trial in [("cnn", "bf16"), ("transformer", "f32"), ("mlp", "f16")]
+        ),
+    ],
+)
+def test_kernels_compile_and_add_in_f32_without_atomics(machine, capability, kind, precision):
     machine = machine(capability)
     if (capability, precision) == ("75", "bf16"):
         refused = machine.run("run", write_spec(machine.folder, kind), "--set=train.precision=bf16")
@@ -97,11 +107,35 @@ def test_kernels_compile_and_have_no_atomics(machine, capability, kind, precisio
         return
     (process,) = machine.train(kind, f"train.precision={precision}")
     assert len(process.passes()) == 12
-    architecture = "sm_90a" if capability == "90" else f"sm_{capability}"
+    architecture = f"sm_{capability}" + "a" * (int(capability) >= 90)
     for kernel in process.values("load"):
         ptx = machine.records / f"{kernel}.ptx"
         assert not re.search(r"\b(atom|red)\.", ptx.read_text()), ptx
+        for instruction in re.findall(r"\bmma\.sync\S*", ptx.read_text()):
+            assert re.search(r"\.f32(\.\w+16|\.tf32)*\.f32$", instruction), ptx
         subprocess.run([WHEELS / "cuda_nvcc/bin/ptxas", f"-arch={architecture}", ptx, "-o", f"{ptx}.bin"], check=True)
+    # A bias or a second gradient may be added in 16 bits. All sums over a batch have 8 terms or more.
+    for launch in machine.launches(process, 1):
+        assert follow(launch, only_half=True).chain < 8, launch
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings"),
+    [
+        ("mlp", ["model.hidden=[5003]", "model.norm=layer"]),
+        ("cnn", ["data.batch=300", "model.norm=batch"]),
+        ("transformer", ["data.batch=160", "model.layers=1", "data.dataset={text}"]),
+    ],
+)
+def test_long_sums_are_split_and_products_use_tensor_cores(machine, tmp_path, kind, settings):
+    """Each has sums of more than 5,000 terms."""
+    machine = machine("80")
+    text = tmp_path / "long.txt"
+    text.write_text("Call me at noon. " * 2_500)
+    (process,) = machine.train(kind, *(setting.format(text=text) for setting in settings))
+    works = list(map(follow, machine.launches(process, 0)))
+    assert 30 < max(work.chain for work in works if not work.is_product) < 1_000
+    assert {work.on_tensor_cores > 0 for work in works if work.is_product} == {True}
 
 
 @pytest.mark.parametrize("kind", MODELS + FAMILIES)
@@ -120,13 +154,21 @@ def test_a_resumed_trial_has_the_same_arithmetic(machine, kind):
     assert last_trial(machine)["exact"]
 
 
-def test_steps_do_not_wait_and_a_second_trial_compiles_nothing(stand_ins, tmp_path):
+def test_steps_do_not_wait_and_later_trials_compile_nothing(stand_ins, tmp_path):
+    """Rarely, a trial needs a second form of a kernel (see `arithmetic`). It may compile that, but no known kernel."""
     machine = Machine(stand_ins, tmp_path, "80")
-    (first,) = machine.train("linear", "train.virtual_shards=2", "train.log_every=100")
-    (second,) = machine.train("linear", "train.virtual_shards=2", "train.log_every=100", "optimizer.lr=0.1")
-    origins = [{call[2] for call in process.calls if call[0] == "load"} for process in (first, second)]
-    assert "compiled" in origins[0] and origins[1] == {"cached"}
-    unlogged = second.passes()[:-2]
+    known = set()
+    for rate in ["0.01", "0.1", "0.2", "0.3", "0.4"]:
+        (trial,) = machine.train("linear", "train.virtual_shards=2", "train.log_every=100", f"optimizer.lr={rate}")
+        # The stand-in reports all kernels as compiled once the process has loaded the compiler.
+        compiled = [call[1] for call in trial.calls if call[0] == "load" and call[2] == "compiled"]
+        if not compiled:
+            break
+        assert compiled[0] not in known
+        assert not known or len(set(trial.values("load")) - known) <= 2
+        known.update(trial.values("load"))
+    assert known and not compiled and trial.values("load")
+    unlogged = trial.passes()[:-2]
     assert len(unlogged) == 22
     assert not any(one.values("download") or "0" in one.values("wait") for one in unlogged)
 
@@ -237,7 +279,7 @@ def test_the_check_fails_on_a_gpu_that_computes_nothing(machine):
     checked = machine("80").run("worker", "check", "-o", "json")
     (gpu,) = json.loads(checked.stdout)["gpus"]
     assert checked.returncode == 1
-    assert [model["problem"] for model in gpu["models"]] == ["the losses differ from those of the CPU by 100.0 %"] * 3
+    assert [model["problem"] for model in gpu["models"]] == ["the losses differ from those of the CPU by 100.0 %"] * 12
 
 
 def test_the_binary_trains_on_a_machine_without_any_driver(machine):

@@ -43,9 +43,13 @@ def weights(folder):
 def test_the_check_passes(tmp_path):
     report = json.loads(bonfire(tmp_path, "worker", "check", "-o", "json"))
     models = report["gpus"][0]["models"]
-    assert [model["model"] for model in models] == ["mlp", "cnn", "transformer"]
-    for model in models:
-        assert model["exact_resume"] and model["loss_difference"] < 0.01 and model["samples_per_second"] > 0
+    assert [model["model"] for model in models[:3]] == ["mlp", "cnn", "transformer"]
+    for model in models[:3]:
+        assert model["exact_resume"] and model["samples_per_second"] > 0
+    compared = [model for model in models if not model["skipped"]]
+    assert all(model["loss_difference"] < 0.01 and 0 < model["gradient_difference"] < 0.1 for model in compared)
+    assert {"regression", "odd cnn", "odd transformer"} <= {model["model"] for model in compared}
+    assert {model["precision"] for model in compared} >= {"f32", "f16"}
     assert not list(tmp_path.iterdir())
 
 

@@ -154,3 +154,27 @@ fn run_with_a_pool_leaves_no_job() {
     );
     fleet.nothing_left();
 }
+
+#[test]
+fn later_commands_use_the_pool_of_the_sweep() {
+    let fleet = Fleet::new();
+    fs::write(fleet.dir.path().join("go"), "").unwrap();
+    let pools = spec_file(fleet.dir.path(), "pool.toml", &pool(START));
+    let spec = spec(&fleet);
+    fleet
+        .run(["run", &spec, "--pool", pools.to_str().unwrap()])
+        .exits(0);
+    fleet
+        .run(["sweep", "edit", "last", "--set", "search.limit.trials=4"])
+        .exits(0);
+    let document = fleet
+        .run(["sweep", "resume", "last", "-o", "json"])
+        .exits(0)
+        .json();
+    let worker = document["trials"][3]["worker"].as_str().unwrap();
+    assert!(worker.starts_with("here-"), "{document}");
+    fs::remove_file(pools).unwrap();
+    let more = ["run", &spec, "--resume", "--set", "search.limit.trials=5"];
+    let refused = fleet.run(more).exits(2).stderr;
+    assert!(refused.contains("uses the pools of"), "{refused}");
+}

@@ -2,6 +2,7 @@
 
 mod elastic;
 mod habits;
+mod values;
 mod watched;
 
 use std::fs;

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import time
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -26,10 +27,10 @@ class Fleet:
 
 
 @contextmanager
-def fleet(data: Path, *arguments: str, binary: str = BONFIRE):
+def fleet(data: Path, *arguments: str, binary: str = BONFIRE) -> Iterator[Fleet]:
     """Runs until the end of the block."""
     with (data.parent / f"{data.name}.log").open("w") as log:
-        command = [binary, "up", "--data", data, "--port", "0", *arguments]
+        command = [binary, "up", "--data", str(data), "--port", "0", *arguments]
         process = subprocess.Popen(command, stdout=log, stderr=log)
     try:
         while not (data / "address").exists():

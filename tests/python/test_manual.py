@@ -71,4 +71,5 @@ def test_the_table_has_all_environment_variables():
     used = {name for file in files for name in VARIABLE.findall(file.read_text().split("\nmod tests {")[0])}
     assert {"BONFIRE_LOG", "NATS_CA", "PGPORT", "HF_HOME"} <= used
     missing = {name for name in used if not any(fnmatchcase(name, pattern) for pattern in listed)}
+    missing.discard("BRANCH_EQ")  # a constant of ONNX, which only looks like a variable
     assert missing <= {"UPDATE_GOLDEN"}, "docs/environment.md lacks these"

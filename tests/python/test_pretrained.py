@@ -5,6 +5,7 @@ import csv
 import hashlib
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -183,6 +184,27 @@ def test_features_are_computed_only_once(here):
     # A new sweep with other training rows.
     here.run("trial", "refit", "last")
     assert [sweep["state"] for sweep in here.json("sweep", "list")] == ["completed"] * 2
+
+
+def test_a_kill_loses_only_one_piece_of_the_features(here):
+    piece, run = 4096, ["run", here.spec("bert", batch=512), *HEAD, "--set=train.epochs=1"]
+    tiny_networks.write_texts(here.path / "texts.csv", 6 * piece)
+    data = here.path / "bonfire-data"
+    killed = here.start(*run, stdout=subprocess.DEVNULL)
+    # The second piece is uploaded after the first one was reported. A row has 12 features and a target.
+    while sum(file.stat().st_size == piece * 13 * 4 for file in data.glob("blobs/" + "[0-9a-f]" * 64)) < 2:
+        assert killed.poll() is None
+        time.sleep(0.02)
+    killed.kill()
+    killed.wait()
+    with fleet(data):
+        here.run(*run, "--resume")
+        resumed = here.weights()
+    stored = re.search(r"; (\d+) of \d+ rows are stored already", (here.path / "bonfire-data.log").read_text())
+    assert piece <= int(stored[1]) < 6 * piece
+    data.rename(here.path / "first")
+    here.run(*run)
+    assert here.weights() == resumed
 
 
 def test_a_folder_is_initialised_served_and_evaluated(here):

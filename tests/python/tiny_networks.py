@@ -16,17 +16,20 @@ TEXTS = ["The leafs, the roses", "sky", "Blue is unknown, is RED " * 9]
 Shapes = dict[str, list[int]]
 
 
-def write_weights(folder: Path, shapes: Shapes) -> None:
-    rng, data = random.Random(1), b""
+def write_weights(folder: Path, shapes: Shapes, only_zeros: bool = False) -> None:
+    rng, data, end = random.Random(1), b"", 0
     entries: dict[str, Any] = {"__metadata__": {"format": "pt"}}
     for name, shape in shapes.items():
         is_scale = len(shape) == 1 and name.endswith(("weight", "running_var"))
         bound = math.sqrt(3 / math.prod(shape[1:])) if shape[1:] else 0.3
-        values = [is_scale + bound * (2 * rng.random() - 1) for _ in range(math.prod(shape))]
-        entries[name] = {"dtype": "F32", "shape": shape, "data_offsets": [len(data), len(data) + 4 * len(values)]}
-        data += struct.pack(f"<{len(values)}f", *values)
+        count = math.prod(shape)
+        entries[name] = {"dtype": "F32", "shape": shape, "data_offsets": [end, end := end + 4 * count]}
+        if not only_zeros:
+            data += struct.pack(f"<{count}f", *(is_scale + bound * (2 * rng.random() - 1) for _ in range(count)))
     text = json.dumps(entries).encode()
-    (folder / "model.safetensors").write_bytes(struct.pack("<Q", len(text)) + text + data)
+    with (folder / "model.safetensors").open("wb") as file:
+        file.write(struct.pack("<Q", len(text)) + text + data)
+        file.truncate(8 + len(text) + end)
 
 
 def read_weights(file: Path) -> dict[str, tuple[list[int], tuple[float, ...]]]:
@@ -41,8 +44,12 @@ def read_weights(file: Path) -> dict[str, tuple[list[int], tuple[float, ...]]]:
     }
 
 
-def write_resnet(folder: Path, bottleneck: bool = False) -> Path:
+def write_resnet(folder: Path, bottleneck: bool = False, full_size: bool = False) -> Path:
+    """With `full_size`, it has the shapes of ResNet-34 or ResNet-50, and only zeros."""
     blocks, channels, shapes = [2, 1, 1, 1], [4, 6, 8, 3 if bottleneck else 12], {}
+    side = SIDE
+    if full_size:
+        blocks, channels, side = [3, 4, 6, 3], [64, 128, 256, 512], 224
 
     def conv(name: str, norm: str, size: int, inputs: int, outputs: int) -> None:
         shapes[f"{name}.weight"] = [outputs, inputs, size, size]
@@ -58,28 +65,31 @@ def write_resnet(folder: Path, bottleneck: bool = False) -> Path:
             if block.endswith(".0"):
                 conv(f"{block}.downsample.0", f"{block}.downsample.1", 1, inputs, outputs)
             inputs = outputs
-    images = {"input_size": [3, SIDE, SIDE], "crop_pct": 1.0, "mean": [0.5, 0.4, 0.3], "std": [0.2, 0.3, 0.4]}
+    images = {"input_size": [3, side, side], "crop_pct": 1.0, "mean": [0.5, 0.4, 0.3], "std": [0.2, 0.3, 0.4]}
     config = {"architecture": "resnet50" if bottleneck else "resnet18", "num_classes": 0, "pretrained_cfg": images}
     folder.mkdir(parents=True)
     (folder / "config.json").write_text(json.dumps(config | {"model_args": {"layers": blocks, "channels": channels}}))
-    write_weights(folder, shapes)
+    write_weights(folder, shapes, full_size)
     return folder
 
 
-def write_bert(folder: Path) -> Path:
-    width, inner, positions = 12, 20, 40
-    sizes = {"word": len(WORDS), "position": positions, "token_type": 2}
+def write_bert(folder: Path, full_size: bool = False) -> Path:
+    """With `full_size`, it has the shapes of BERT-base, and only zeros."""
+    depth, heads, width, inner, positions, words = 2, 3, 12, 20, 40, len(WORDS)
+    if full_size:
+        depth, heads, width, inner, positions, words = 12, 12, 768, 3_072, 512, 30_522
+    sizes = {"word": words, "position": positions, "token_type": 2}
     shapes = {f"embeddings.{name}_embeddings.weight": [size, width] for name, size in sizes.items()}
     layers = {"embeddings.LayerNorm": [width]}
-    for layer in ["encoder.layer.0", "encoder.layer.1"]:
+    for layer in (f"encoder.layer.{number}" for number in range(depth)):
         square = ["self.query", "self.key", "self.value", "output.dense"]
         layers |= {f"{layer}.attention.{name}": [width, width] for name in square}
         layers |= {f"{layer}.intermediate.dense": [inner, width], f"{layer}.output.dense": [width, inner]}
         layers |= {f"{layer}.attention.output.LayerNorm": [width], f"{layer}.output.LayerNorm": [width]}
     for name, shape in layers.items():
         shapes |= {f"{name}.weight": shape, f"{name}.bias": shape[:1]}
-    config = {"model_type": "bert", "num_hidden_layers": 2, "num_attention_heads": 3, "hidden_size": width}
-    config |= {"intermediate_size": inner, "vocab_size": len(WORDS), "max_position_embeddings": positions}
+    config = {"model_type": "bert", "num_hidden_layers": depth, "num_attention_heads": heads, "hidden_size": width}
+    config |= {"intermediate_size": inner, "vocab_size": words, "max_position_embeddings": positions}
     pieces = {"unk_token": "[UNK]", "continuing_subword_prefix": "##", "max_input_chars_per_word": 100}
     tokenizer = {
         "version": "1.0",
@@ -92,7 +102,7 @@ def write_bert(folder: Path) -> Path:
     folder.mkdir(parents=True)
     (folder / "config.json").write_text(json.dumps(config))
     (folder / "tokenizer.json").write_text(json.dumps(tokenizer))
-    write_weights(folder, shapes)
+    write_weights(folder, shapes, full_size)
     return folder
 
 

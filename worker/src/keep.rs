@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
+pub use self::choose::LargeFiles;
 use self::choose::{Choice, Rules, WrittenFile};
 use crate::executor::{has_secret, work_folder};
 use crate::fetcher::BlobFetcher;
@@ -29,6 +30,7 @@ pub struct KeepJob {
     pub spool: PathBuf,
     /// `keep` in the spec.
     pub patterns: Option<Vec<String>>,
+    pub large: LargeFiles,
     /// The start of the names of its artifacts.
     pub prefix: String,
     pub secrets: Vec<String>,
@@ -38,7 +40,11 @@ pub struct KeepJob {
 #[derive(Default)]
 pub struct KeptFiles {
     pub files: Vec<(String, BlobRef)>,
+    /// The names of those that are beyond the usual limit.
+    pub large: Vec<String>,
     pub messages: Vec<String>,
+    /// The messages about files that the user has not chosen to leave out.
+    pub lost: Vec<String>,
 }
 
 /// Must be called before the program starts.
@@ -79,11 +85,17 @@ impl KeepJob {
         for (name, blob) in blobs {
             match fetcher.upload(blob.digest, &work.join(&name)).await {
                 Ok(()) => files.push((format!("{prefix}{name}"), blob)),
-                Err(error) => choice.leave_out(name, &format!("the upload failed: {error}")),
+                Err(error) => choice.lose(name, &format!("the upload failed: {error}")),
             }
         }
         KeptFiles {
             files,
+            large: choice
+                .large
+                .iter()
+                .map(|name| format!("{prefix}{name}"))
+                .collect(),
+            lost: choice.losses(),
             messages: choice.messages(),
         }
     }
@@ -105,6 +117,7 @@ impl KeepJob {
             patterns: self.patterns.as_deref(),
             saved: saved.lines().collect(),
             prefix: &self.prefix,
+            large: self.large,
         };
         let (chosen, mut choice) = rules.choose(written.collect());
         let mut blobs = Vec::new();
@@ -115,12 +128,12 @@ impl KeepJob {
             if bytes
                 .is_some_and(|bytes| has_secret(&String::from_utf8_lossy(&bytes), &self.secrets))
             {
-                choice.leave_out(file.name, "contains a secret");
+                choice.lose(file.name, "contains a secret");
                 continue;
             }
             match blob_of(&path) {
                 Ok(blob) => blobs.push((file.name, blob)),
-                Err(error) => choice.leave_out(file.name, &format!("cannot be read: {error}")),
+                Err(error) => choice.lose(file.name, &format!("cannot be read: {error}")),
             }
         }
         Some((blobs, choice))

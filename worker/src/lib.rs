@@ -31,7 +31,7 @@ pub use config::{ConfigError, ExecutorConfig, WorkerConfig};
 pub use disk::free_bytes;
 pub use executor::executor_main;
 pub use gpus::Gpus;
-pub use gpus::check::{CheckReport, GpuReport, ModelReport, check_gpus};
+pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
 pub use machine::{cores, host_name, may_be_shared};
 pub use ports::PortRange;
 

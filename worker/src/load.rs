@@ -29,6 +29,7 @@ use crate::gpus::Gpu;
 use crate::mlflow::MlflowProxy;
 use crate::ports::PortRange;
 pub use blob_server::BlobServer;
+use pretrained::StoredPieces;
 
 /// Time between two checks whether the coordinator has accepted prepared data.
 const ACCEPTED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -147,7 +148,7 @@ impl Loader {
             }) => Some(self.load_checkpoint(*manifest, *step, &mut pins).await?),
             _ => None,
         };
-        let program = match &spec.program {
+        let mut program = match &spec.program {
             Some(program) => {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
                 self.assign_resources(&order, spec, &mut local);
@@ -156,10 +157,13 @@ impl Loader {
             None => None,
         };
         // Programs read the original files.
-        let (data, blob_server) = match order.dataset.filter(|_| program.is_none()) {
+        let (data, mut blob_server) = match order.dataset.filter(|_| program.is_none()) {
             Some(version) => self.load_rows(&order, spec, version, &mut pins).await?,
             None => (Vec::new(), None),
         };
+        if let Some(program) = program.as_mut().filter(|_| order.members.len() > 1) {
+            program.blobs = Some(blob_server.insert(self.start_blob_server()?).socket.clone());
+        }
         let spool = self.spool_of(&order);
         let member = self.member_info(&order).await;
         Ok(Loaded {
@@ -228,11 +232,13 @@ impl Loader {
         if let Some(json) = &*manifest {
             return Ok(Arc::clone(json));
         }
+        let mut pieces = StoredPieces::Use;
         let json = loop {
             if let Some(json) = self.fetch_accepted(key).await? {
                 break Arc::new(json);
             }
-            let bytes = self.prepare(preparation, slot).await?;
+            let bytes = self.prepare(preparation, slot, pieces).await?;
+            pieces = StoredPieces::Ignore;
             // If several workers prepare the same data, the coordinator accepts the first manifest. It accepts none whose files are being
             // deleted; the data is then prepared again.
             if let Some(json) = self.wait_accepted(key, bytes).await? {
@@ -264,7 +270,12 @@ impl Loader {
     }
 
     /// Prepares data in the slot's executor, uploads it, and reports it. Returns its size in bytes.
-    async fn prepare(&self, preparation: &Preparation, slot: Slot) -> Result<u64, AttemptEnd> {
+    async fn prepare(
+        &self,
+        preparation: &Preparation,
+        slot: Slot,
+        pieces: StoredPieces,
+    ) -> Result<u64, AttemptEnd> {
         let key = preparation.key();
         let (dataset, mut files) = self.dataset(preparation.version).await?;
         let valid = match preparation.valid {
@@ -275,15 +286,20 @@ impl Loader {
             }
             None => None,
         };
+        let rows = files.iter().map(|file| file.rows).sum();
         let mut pins = Vec::new();
         let files = match self.claim(&files, &mut pins).await? {
             true => self.fetch_files(files, &mut pins).await,
             false => Ok(Vec::new()),
         };
         let mut files = files.map_err(from_data_error)?;
-        let features = self
+        let mut features = self
             .load_network(preparation, slot, &mut files, &mut pins)
             .await?;
+        let computes_features = preparation.computes_features();
+        if computes_features && pieces == StoredPieces::Use {
+            features = self.stored_pieces(preparation, rows).await?;
+        }
         let server = self.start_blob_server()?;
         let preparation = serde_json::to_string(preparation).map_err(|e| failed(Failure::Io, e))?;
         let job = Box::new(PrepareJob {
@@ -292,6 +308,7 @@ impl Loader {
             dataset,
             valid,
             features,
+            gpu: self.gpu_at(slot).filter(|_| computes_features),
             files,
             threads: self.host.cores,
             socket: server.socket.clone(),

@@ -18,6 +18,9 @@ pub async fn upload(
     written: WrittenCheckpoint,
 ) -> Result<Checkpoint, FetchError> {
     let mut files: Vec<BlobRef> = written.chunks.clone();
+    if written.are_chunks_uploaded {
+        files.clear();
+    }
     files.extend(written.manifest);
     let path = |blob: &BlobRef| written.dir.join(blob.digest.hex());
     let upload = |fetcher: BlobFetcher, blob: BlobRef| {

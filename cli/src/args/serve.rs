@@ -82,12 +82,15 @@ fn parse_listen(text: &str) -> Result<(IpAddr, Option<u16>), String> {
 pub enum WorkerCommand {
     /// Test this machine's GPUs with built-in models: compare with the CPU, resume from a checkpoint, and measure the speed
     #[command(
-        after_help = "Examples:\n  bonfire worker check\n  bonfire worker check --gpus 0 -o json"
+        after_help = "Examples:\n  bonfire worker check\n  bonfire worker check --speed --gpus 0 -o json"
     )]
     Check {
         /// GPUs to test: auto, or numbers such as 0,1
         #[arg(long, value_name = "LIST", value_parser = parse_gpus, default_value = "auto")]
         gpus: Gpus,
+        /// Also measure how fast networks of the size of ResNet-50 and BERT-base train, with random weights
+        #[arg(long)]
+        speed: bool,
     },
 }
 

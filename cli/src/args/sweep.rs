@@ -41,7 +41,7 @@ pub enum SweepCommand {
     /// Show how much each parameter affects the objective
     #[command(after_help = "Example:\n  bonfire sweep importance last --pairs")]
     Importance(ImportanceArgs),
-    /// Change the priority, limits or search space of a running or paused sweep
+    /// Change the priority, limits, workers or search space of a sweep, or continue one that has ended
     ///
     /// These settings can change: resources.priority, resources.preempt, resources.preemptible, limits, search.limit, the ranges in
     /// search.parameters, and search.confirm. search.start lists configurations to try next.

@@ -85,9 +85,9 @@ pub enum ArtifactCommand {
     /// List the files that the trial's program wrote or logged through MLflow's client, and attached files
     #[command(after_help = "Example:\n  bonfire trial artifact list digits-k2f/17 -o json")]
     List(Named),
-    /// Download a file of a trial
+    /// Download a file or folder of a trial
     #[command(
-        after_help = "Example:\n  bonfire trial artifact get digits-k2f/17 confusion.png copy.png"
+        after_help = "Examples:\n  bonfire trial artifact get digits-k2f/17 confusion.png copy.png\n  bonfire trial artifact get best runs/model"
     )]
     Get(GetFile),
 }
@@ -107,9 +107,9 @@ pub struct AddFile {
 pub struct GetFile {
     /// Trial: SWEEP/NUMBER, `last` for the newest one, or `best` for the best one of the newest sweep
     pub trial: String,
-    /// Name of the artifact
+    /// Name of the artifact or of a folder of artifacts; `.` is all of them
     pub name: String,
-    /// Output file [default: the last part of the artifact's name]
+    /// Output file or folder [default: the last part of the artifact's name]
     pub file: Option<PathBuf>,
 }
 
@@ -184,6 +184,9 @@ pub struct ResumeTrial {
     /// Total number of epochs to reach; needed for a completed trial
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub epochs: Option<u32>,
+    /// Change resources.workers, resources.gpu, train.device or train.virtual_shards for the whole sweep; may be repeated
+    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
+    pub overrides: Vec<(String, String)>,
     #[command(flatten)]
     pub local: LocalArgs,
 }
@@ -192,7 +195,7 @@ pub struct ResumeTrial {
 pub struct ForkTrial {
     /// Trial to start from: SWEEP/NUMBER (latest checkpoint) or SWEEP/NUMBER@STEP
     pub trial: String,
-    /// Change a parameter; may be repeated
+    /// Change a parameter, or the workers or the device of the whole sweep; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
     pub overrides: Vec<(String, String)>,
     #[command(flatten)]

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bonfire_coordinator::Retrainer;
 use bonfire_coordinator::bodies::{DeploymentDocument, Retrain};
-use bonfire_domain::spec::{DeploymentSpec, Spec};
+use bonfire_domain::spec::{DeploymentSpec, Spec, SplitBy};
 use bonfire_domain::validate::complete;
 use bonfire_domain::view::SweepRow;
 use http::Method;
@@ -185,6 +185,10 @@ async fn submit_again(link: &Link, name: &str, retrain: &Retrain) -> Result<Stri
         .map_err(|_| Failure::failed(format!("the spec of {name} is from a later version")))?;
     let mut manifest = documents::version_manifest(&link.fleet, dataset, None).await?;
     if let Some(data) = &mut spec.data {
+        if data.split.by == SplitBy::Time {
+            // The requests for a model of an earlier version need not have the time.
+            data.dates.get_or_insert_default();
+        }
         let mut dataset = dataset.to_owned();
         if !data.join.is_empty() {
             data.valid.clone_from(&retrain.valid);

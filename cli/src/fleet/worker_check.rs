@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use bonfire_worker::{CheckReport, GpuReport, Gpus, ModelReport, check_gpus};
+use bonfire_worker::{CheckReport, GpuReport, Gpus, ModelReport, SpeedReport, check_gpus};
 
 use crate::connect::signals::Signals;
 use crate::output::errors::{Exit, Failure, Outcome};
@@ -11,14 +11,16 @@ use crate::output::{note, print_result, text};
 
 /// # Errors
 /// The machine has no such GPU, or the check was interrupted. A check that fails is part of the report, and sets the exit code.
-pub async fn check(gpus: &Gpus) -> Outcome {
+pub async fn check(gpus: &Gpus, with_speed: bool) -> Outcome {
     let mut signals = Signals::watch()?;
     let folder = tempfile::tempdir();
     let folder =
         folder.map_err(|e| Failure::failed(format!("cannot create a temporary folder: {e}")))?;
-    let progress = |device: &str, model: &str| note(&format!("training {model} on {device}"));
+    let progress = |device: &str, model: &str, precision: &str| {
+        note(&format!("training {model} in {precision} on {device}"));
+    };
     let report = tokio::select! {
-        report = check_gpus(gpus, folder.path(), progress) => report.map_err(Failure::invalid)?,
+        report = check_gpus(gpus, with_speed, folder.path(), progress) => report.map_err(Failure::invalid)?,
         () = signals.next() => return Err(Failure::failed("the check was interrupted")),
     };
     print_result(&report, || describe(&report))?;
@@ -52,30 +54,79 @@ fn describe_gpu(gpu: &GpuReport) -> String {
     ];
     let facts: Vec<String> = facts.into_iter().flatten().collect();
     let mut lines = format!("\n{} {}\n", gpu.device, facts.join(", "));
-    let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
-    let difference = |m: &ModelReport| m.loss_difference.map(|d| format!("{:.4} %", 100.0 * d));
-    let resume = |m: &ModelReport| {
-        m.exact_resume
-            .map(|is| if is { "exact" } else { "differs" })
-    };
-    let speed = |speed: Option<f64>| or_dash(speed.map(|speed| format!("{speed:.0}")));
     if !gpu.models.is_empty() {
-        lines += &table::of(
-            &gpu.models,
-            &[
-                ("model", Left, &|m| m.model.to_owned()),
-                ("loss differs by", Right, &|m| or_dash(difference(m))),
-                ("resume", Left, &|m| resume(m).unwrap_or("-").to_owned()),
-                ("samples/s", Right, &|m| speed(m.samples_per_second)),
-                ("on one core", Right, &|m| speed(m.cpu_samples_per_second)),
-            ],
-        );
+        lines += &describe_models(&gpu.models);
     }
-    let of_models = gpu.models.iter().map(|model| (model.model, &model.problem));
-    for (what, problem) in [("problem", &gpu.problem)].into_iter().chain(of_models) {
+    if !gpu.speed.is_empty() {
+        lines += "\n";
+        lines += &describe_speed(&gpu.speed);
+    }
+    let of_models = (gpu.models.iter()).map(|m| (m.model, m.precision, &m.problem));
+    let of_speed = (gpu.speed.iter()).map(|s| (s.model, s.precision, &s.problem));
+    for (model, precision, problem) in of_models.chain(of_speed) {
         if let Some(problem) = problem {
-            let _ = writeln!(lines, "{what}: {problem}");
+            let _ = writeln!(lines, "{model} in {precision}: {problem}");
         }
     }
+    if let Some(problem) = &gpu.problem {
+        let _ = writeln!(lines, "problem: {problem}");
+    }
     lines
+}
+
+fn describe_models(models: &[ModelReport]) -> String {
+    let percent =
+        |share: Option<f64>| or_dash(share.map(|share| format!("{:.4} %", 100.0 * share)));
+    let resume = |m: &ModelReport| match m.exact_resume {
+        Some(true) => "exact",
+        Some(false) => "differs",
+        None => "-",
+    };
+    table::of(
+        models,
+        &[
+            ("model", Left, &|m| m.model.to_owned()),
+            ("precision", Left, &|m| m.precision.to_owned()),
+            ("loss differs by", Right, &|m| percent(m.loss_difference)),
+            ("gradient by", Right, &|m| percent(m.gradient_difference)),
+            ("resume", Left, &|m| resume(m).to_owned()),
+            ("samples/s", Right, &|m| speed(m.samples_per_second)),
+            ("on one core", Right, &|m| speed(m.cpu_samples_per_second)),
+            ("result", Left, &|m| {
+                result(m.skipped.as_ref(), m.problem.as_ref())
+            }),
+        ],
+    )
+}
+
+fn describe_speed(networks: &[SpeedReport]) -> String {
+    table::of(
+        networks,
+        &[
+            ("network", Left, &|n| n.model.to_owned()),
+            ("precision", Left, &|n| n.precision.to_owned()),
+            ("batch", Right, &|n| n.batch.to_string()),
+            ("samples/s", Right, &|n| speed(n.samples_per_second)),
+            ("result", Left, &|n| {
+                result(n.skipped.as_ref(), n.problem.as_ref())
+            }),
+        ],
+    )
+}
+
+fn result(skipped: Option<&String>, problem: Option<&String>) -> String {
+    match (skipped, problem) {
+        (_, Some(_)) => "failed".to_owned(),
+        (Some(why), None) => format!("skipped: {why}"),
+        (None, None) => "ok".to_owned(),
+    }
+}
+
+fn speed(samples_per_second: Option<f64>) -> String {
+    let text = |speed: f64| format!("{speed:.*}", usize::from(speed < 100.0));
+    or_dash(samples_per_second.map(text))
+}
+
+fn or_dash(value: Option<String>) -> String {
+    value.unwrap_or_else(|| "-".to_owned())
 }

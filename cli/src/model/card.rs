@@ -59,11 +59,23 @@ fn input_row(encoding: &Encoding) -> Vec<String> {
             let statistics = format!("mean {}, deviation {}", json!(mean), json!(std));
             (column, "standardise", statistics)
         }
-        Encoding::OneHot { column, values } => {
+        Encoding::Number { column, .. } => (column, "number", String::new()),
+        Encoding::Date {
+            column,
+            number,
+            parts,
+            ..
+        } => {
+            let parts = parts.iter().map(|input| input.part.name());
+            let inputs = Vec::from_iter(number.iter().map(|_| "number").chain(parts));
+            (column, "date", inputs.join(", "))
+        }
+        Encoding::OneHot { column, values } | Encoding::Category { column, values } => {
+            let is_one_hot = matches!(encoding, Encoding::OneHot { .. });
             let names = values[..values.len().min(20)].join(", ");
             (
                 column,
-                "one_hot",
+                if is_one_hot { "one_hot" } else { "category" },
                 format!("{} values: {names}", values.len()),
             )
         }

@@ -26,11 +26,13 @@ pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
 
 async fn list(global: &Global, of: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let trials = match of.contains('/') {
-        true => vec![of.to_owned()],
-        false => {
-            let trials = documents::sweep(&link.fleet, of).await?.trials;
-            trials.into_iter().map(|trial| trial.trial).collect()
+    let trials = if of.contains('/') {
+        vec![of.to_owned()]
+    } else {
+        match documents::sweep(&link.fleet, of).await {
+            Ok(sweep) => sweep.trials.into_iter().map(|trial| trial.trial).collect(),
+            Err(_) if of == "best" => vec![of.to_owned()],
+            Err(failure) => return Err(failure),
         }
     };
     let mut checkpoints = Vec::new();

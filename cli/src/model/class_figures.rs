@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::classes::{ClassCounts, Positive};
+use bonfire_domain::batch::weight_of;
+use bonfire_domain::classes::{ClassTotals, Positive};
 use bonfire_domain::meaning::beginning;
 use bonfire_domain::scoring::{Counts, Metric};
 use bonfire_engine::Ranking;
@@ -72,7 +73,9 @@ impl ClassFigures {
 pub struct ClassCounter {
     rule: ClassRule,
     positive: Option<Positive>,
-    counts: Vec<ClassCounts>,
+    counts: Vec<ClassTotals>,
+    /// The number of rows of each class.
+    rows: Vec<u64>,
     ranking: Ranking,
     loss_sum: f64,
     /// The bins of the calibration have sums instead of means.
@@ -90,7 +93,8 @@ impl ClassCounter {
         ClassCounter {
             rule,
             positive,
-            counts: vec![ClassCounts::default(); count],
+            counts: vec![ClassTotals::default(); count],
+            rows: vec![0; count],
             ranking: Ranking::new(count, positive),
             loss_sum: 0.0,
             figures: ClassFigures {
@@ -104,14 +108,22 @@ impl ClassCounter {
     }
 
     /// - `probabilities`: shape `[rows, classes]`.
-    pub fn add(&mut self, probabilities: &[f64], labels: &[i32]) {
-        self.ranking.add_probabilities(probabilities, labels);
-        for (row, label) in probabilities.chunks(self.counts.len()).zip(labels) {
+    pub fn add(&mut self, probabilities: &[f64], labels: &[i32], weights: &[f32]) {
+        self.ranking
+            .add_probabilities(probabilities, labels, weights);
+        for (index, (row, label)) in probabilities
+            .chunks(self.counts.len())
+            .zip(labels)
+            .enumerate()
+        {
+            let weight = weight_of(weights, index);
             let (label, predicted) = (*label as usize, self.rule.class(row));
             // As in scikit-learn, a probability of 0 has a finite loss.
-            self.loss_sum -= row[label].clamp(f64::EPSILON, 1.0).ln();
-            self.counts[label].count(predicted == label, true);
-            self.counts[predicted].count(predicted != label, false);
+            self.loss_sum -= weight * row[label].clamp(f64::EPSILON, 1.0).ln();
+            self.rows[label] += 1;
+            self.counts[label].rows += weight;
+            self.counts[label].correct += weight * f64::from(predicted == label);
+            self.counts[predicted].predicted += weight;
             if let Some(counts) = self.figures.confusion.get_mut(label) {
                 counts[predicted] += 1;
             }
@@ -126,8 +138,8 @@ impl ClassCounter {
     /// The metrics, and the other figures.
     pub fn finish(self) -> (BTreeMap<&'static str, f64>, ClassFigures) {
         let mut figures = self.figures;
-        let rows: u64 = self.counts.iter().map(|counts| counts.rows).sum();
-        let mut metrics = BTreeMap::from([(Metric::Loss.name(), self.loss_sum / rows as f64)]);
+        let rows: f64 = self.counts.iter().map(|counts| counts.rows).sum();
+        let mut metrics = BTreeMap::from([(Metric::Loss.name(), self.loss_sum / rows)]);
         let counts = Counts::Classes {
             classes: &self.counts,
             positive: self.positive,
@@ -141,14 +153,20 @@ impl ClassCounter {
                     .insert(metric, figures.classes[class].clone());
             }
         }
-        let row = |(class, counts): (&String, &ClassCounts)| ClassRow {
+        let row = |((class, counts), rows): ((&String, &ClassTotals), u64)| ClassRow {
             class: class.clone(),
-            rows: counts.rows,
+            rows,
             precision: counts.precision(),
             recall: counts.recall(),
             f1: counts.f1(),
         };
-        figures.by_class = figures.classes.iter().zip(&self.counts).map(row).collect();
+        figures.by_class = figures
+            .classes
+            .iter()
+            .zip(&self.counts)
+            .zip(self.rows)
+            .map(row)
+            .collect();
         for bin in &mut figures.calibration {
             let rows = bin.rows.max(1) as f64;
             (bin.probability, bin.accuracy) = (bin.probability / rows, bin.accuracy / rows);

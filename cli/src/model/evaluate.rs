@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bonfire_data::{DataError, EncodedRows, ModelColumns};
+use bonfire_domain::batch::weight_of;
 use bonfire_domain::classes::with_class;
 use bonfire_domain::scoring::Metric;
 use bonfire_engine::{Batch, BatchTarget, Predictor};
@@ -166,6 +167,7 @@ fn measure(
         .iter()
         .any(|encoding| encoding.input().is_some());
     let mut kept = Vec::new();
+    let mut has_weight = false;
     let mut rows = EncodedRows::open(file, columns.clone(), true)?;
     let mut transfer = Transfer::new("evaluating", "bytes");
     while let Some(mut batch) = rows.next_block()? {
@@ -184,10 +186,11 @@ fn measure(
             mistakes.add(columns, rule, &predicted);
         }
         evaluation.rows += batch.rows as u64;
+        has_weight |= (0..batch.rows).any(|row| weight_of(&batch.weights, row) > 0.0);
         let (done, total) = rows.bytes();
         transfer.update(done, Some(total));
         if let BatchTarget::Classes(labels) = &batch.target {
-            counter.add(&predictions, labels);
+            counter.add(&predictions, labels, &batch.weights);
         } else {
             let pairs = labels.into_iter().zip(predictions);
             let room = CHART_ROWS_MAX.saturating_sub(evaluation.values.len());
@@ -196,6 +199,10 @@ fn measure(
         kept.extend((is_slow && needs_engine).then_some(batch));
     }
     drop(transfer);
+    if !has_weight {
+        let text = format!("{}: each row has a sample weight of 0", file.display());
+        return Err(Failure::invalid(text).hint("without that column, all rows count equally"));
+    }
     if needs_engine && is_slow {
         evaluation.metrics = metrics(predictor, || Ok(kept.pop()))?;
     } else if needs_engine {

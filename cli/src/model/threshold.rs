@@ -1,5 +1,6 @@
 //! Which class a model predicts: the most probable one, or the positive one of two from a threshold on.
 
+use bonfire_domain::batch::weight_of;
 use bonfire_domain::classes::{Positive, default_positive, with_class};
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::description::{ClassThreshold, ThresholdScores};
@@ -159,13 +160,13 @@ impl TrainedModel {
         ))
     }
 
-    /// For each validation row, the probability of the positive class and whether the row has it. A model that was trained again on all
-    /// rows has none, so the trial that it repeats is used.
+    /// For each validation row, the probability of the positive class, whether the row has it, and its weight. A model that was trained
+    /// again on all rows has no validation rows, so the trial that it repeats is used.
     async fn validation_scores(
         &self,
         link: Option<&Link>,
         positive: usize,
-    ) -> Result<Vec<(f32, bool)>, Failure> {
+    ) -> Result<Vec<(f32, bool, f64)>, Failure> {
         let missing = || {
             let text = format!(
                 "best-f1 needs the validation rows of {}, which are not available",
@@ -196,11 +197,15 @@ impl TrainedModel {
         let mut scores = Vec::new();
         for batch in rows.validation() {
             let labels = predictor.targets(&batch);
+            let weights = batch.weights.clone();
             let probabilities = predictor.predict_prepared(batch)?;
-            let rows = probabilities.chunks_exact(2).zip(labels);
-            scores.extend(
-                rows.map(|(row, label)| (row[positive] as f32, label as usize == positive)),
-            );
+            for (index, (row, label)) in probabilities.chunks_exact(2).zip(labels).enumerate() {
+                scores.push((
+                    row[positive] as f32,
+                    label as usize == positive,
+                    weight_of(&weights, index),
+                ));
+            }
         }
         Ok(scores)
     }
@@ -217,16 +222,16 @@ struct BestF1 {
 }
 
 /// The threshold with the highest F1 score; the highest one of equally good ones. `None` if no row is positive.
-fn best_f1(mut scores: Vec<(f32, bool)>) -> Option<BestF1> {
+fn best_f1(mut scores: Vec<(f32, bool, f64)>) -> Option<BestF1> {
     scores.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    let positives = scores
-        .iter()
-        .filter(|(_, is_positive)| *is_positive)
-        .count() as f64;
-    let (mut best, mut found): (Option<BestF1>, f64) = (None, 0.0);
-    for (i, (score, is_positive)) in scores.iter().enumerate() {
-        found += f64::from(u8::from(*is_positive));
-        let (predicted, next) = ((i + 1) as f64, scores.get(i + 1).map(|(next, _)| *next));
+    let positives = scores.iter().filter(|(_, is_positive, _)| *is_positive);
+    let positives: f64 = positives.map(|(_, _, weight)| weight).sum();
+    let mut best: Option<BestF1> = None;
+    let (mut found, mut predicted) = (0.0, 0.0);
+    for (i, (score, is_positive, weight)) in scores.iter().enumerate() {
+        found += weight * f64::from(*is_positive);
+        predicted += weight;
+        let next = scores.get(i + 1).map(|(next, _, _)| *next);
         let f1 = 2.0 * found / (predicted + positives);
         if next != Some(*score) && f1 > best.as_ref().map_or(0.0, |best| best.f1) {
             best = Some(BestF1 {
@@ -266,7 +271,7 @@ mod tests {
 
     #[test]
     fn the_best_threshold_does_not_divide_equal_scores() {
-        let scores = vec![
+        let scores = [
             (0.1, false),
             (0.4, true),
             (0.3, true),
@@ -280,8 +285,16 @@ mod tests {
             precision: 0.75,
             recall: 1.0,
         };
-        assert_eq!(best_f1(scores), Some(expected));
-        assert_eq!(best_f1(vec![(0.5, false)]), None);
+        assert_eq!(
+            best_f1(
+                scores
+                    .iter()
+                    .map(|(score, is_positive)| (*score, *is_positive, 1.0))
+                    .collect()
+            ),
+            Some(expected)
+        );
+        assert_eq!(best_f1(vec![(0.5, false, 1.0)]), None);
         let next = 0.5_f32.next_up();
         assert_eq!(short_between(0.5, next) as f32, next);
     }

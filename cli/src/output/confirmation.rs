@@ -26,9 +26,14 @@ pub fn describe(document: &SweepDocument) -> Option<String> {
     let model = document.trials.iter().find(|t| Some(&t.trial) == best);
     let model = match model.and_then(|t| Some((t.repeats.as_ref()?, &t.trial))) {
         Some((winner, repeat)) if confirmation.complete => {
-            format!(
-                "{winner} was stopped early, so the best model is that of its repeat {repeat}.\n"
-            )
+            let mut trials = document.trials.iter();
+            let why = match trials.find(|t| t.trial == *winner) {
+                Some(t) if t.state == "completed" && !t.not_kept.is_empty() => {
+                    "did not keep all its files"
+                }
+                _ => "was stopped early",
+            };
+            format!("{winner} {why}, so the best model is that of its repeat {repeat}.\n")
         }
         _ => String::new(),
     };

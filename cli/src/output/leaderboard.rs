@@ -53,6 +53,24 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
     out
 }
 
+/// Says which files the best or only trial has lost, and how many other trials have lost some.
+pub fn not_kept(document: &SweepDocument) -> Option<String> {
+    let mut trials: Vec<_> = document.trials.iter().collect();
+    trials.retain(|trial| !trial.not_kept.is_empty());
+    let best = document.best.as_ref().map(|best| &best.trial);
+    let of_best = trials.iter().find(|trial| Some(&trial.trial) == best);
+    let shown = of_best.or(trials.first())?;
+    let line = |note: &String| format!("{}: {}", shown.trial, text::visible(note));
+    let mut lines: Vec<String> = shown.not_kept.iter().map(line).collect();
+    if trials.len() > 1 {
+        let others = text::count(trials.len() as u64 - 1, "more trial");
+        lines.push(format!(
+            "{others} did not keep all files; bonfire trial show TRIAL names them"
+        ));
+    }
+    Some(lines.join("\n"))
+}
+
 /// Puts a reason on one line. If it is too long, cuts its middle, but not the error of a program, which is at the start.
 fn short_reason(reason: &str) -> String {
     let reason = text::visible(reason);
@@ -180,7 +198,7 @@ mod tests {
     #[test]
     fn errors_keep_the_advice_at_their_end() {
         let mut document = document("minimize", &[None]);
-        let reason = "out of memory (use a smaller batch or model, or give the worker fewer slots or more memory)";
+        let reason = "out of memory (use a smaller batch or model, or give the worker fewer slots or more memory; a built-in model keeps its batch with more train.virtual_shards)";
         document.trials[0].state = "failed".to_owned();
         document.trials[0].reason = Some(reason.to_owned());
         let found = leaderboard(&document, 10);

@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bonfire_coordinator::bodies::{Quality, Report};
 use bonfire_data::ModelColumns;
-use bonfire_domain::dataset::{Encoding, OutputShape};
+use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::drift::{BaselineColumn, BinCounts, Bins, PREDICTIONS};
 use bonfire_domain::meaning::{Categories, beginning, canonical, truth};
 use serde_json::{Map, Value};
@@ -70,11 +70,10 @@ impl Monitor {
         };
         let (mut columns, mut categories) = (Vec::new(), Vec::new());
         for encoding in &model.encodings {
-            let (column, values) = match encoding {
-                Encoding::Standardise { column, .. } => (column, &[][..]),
-                Encoding::OneHot { column, values } => (column, &values[..]),
-                _ => continue,
-            };
+            if encoding.width().is_none() || encoding.has_only_date_parts() {
+                continue;
+            }
+            let (column, values) = (encoding.column(), encoding.categories());
             if columns.len() < COLUMNS_MAX
                 && let Some(baseline) = find(column)
             {

@@ -6,7 +6,7 @@
 pub mod read;
 
 use bonfire_data::ModelColumns;
-use bonfire_domain::dataset::{Encoding, InputShape, OutputShape};
+use bonfire_domain::dataset::{InputShape, OutputShape};
 use bonfire_domain::meaning::{beginning, truth};
 use bonfire_domain::spec::ColumnKind;
 use serde_json::{Map, Value, json};
@@ -166,10 +166,8 @@ impl InferRequest {
 /// Whether a number can stand for one of the categories of a column.
 fn has_numbers(columns: &ModelColumns, name: &str) -> bool {
     let is_number = |text: &String| text.trim().parse::<f64>().is_ok() || truth(text).is_some();
-    columns.encodings.iter().any(|encoding| match encoding {
-        Encoding::OneHot { column, values } => column == name && values.iter().any(is_number),
-        _ => false,
-    })
+    let mut encodings = columns.encodings.iter();
+    encodings.any(|e| e.column() == name && e.categories().iter().any(is_number))
 }
 
 /// Encodes little-endian values. Texts have their length in front.

@@ -1,8 +1,8 @@
 //! The baseline of a sweep: the value of its objective if the same class, or the mean, is always predicted.
 
 use bonfire_domain::Digest;
-use bonfire_domain::batch::Target;
-use bonfire_domain::classes::{ClassCounts, Positive};
+use bonfire_domain::batch::{Target, weight_of};
+use bonfire_domain::classes::{ClassTotals, Positive};
 use bonfire_domain::dataset::{OutputShape, Preparation};
 use bonfire_domain::meaning::beginning;
 use bonfire_domain::scoring::{Counts, Errors, Formula, Metric};
@@ -30,16 +30,18 @@ impl Baseline {
     /// `None` for a metric that is not one of validation rows, or if it is undefined for these labels.
     ///
     /// - `output`: describes the training rows.
-    /// - `labels`: those of the rows to score, in blocks.
+    /// - `labels`: those of the rows to score, in blocks, with their sample weights.
     pub fn of(
         metric: &str,
         output: &OutputShape,
         positive: Option<Positive>,
-        labels: impl Iterator<Item = Target>,
+        labels: impl Iterator<Item = (Target, Vec<f32>)>,
     ) -> Option<Baseline> {
         let metric = Metric::of_valid_key(metric)?;
         let (mut ids, mut values) = (Vec::new(), Vec::new());
-        for block in labels {
+        let mut weights = Vec::new();
+        for (block, of_block) in labels {
+            weights.extend(of_block);
             match block {
                 Target::Classes(block) => ids.extend(block),
                 Target::Values(block) => values.extend(block),
@@ -63,7 +65,7 @@ impl Baseline {
                     } else {
                         format!("always predicting {:?}", name(predicted))
                     },
-                    value: of_classes(metric, counts, predicted, positive, &ids)?,
+                    value: of_classes(metric, counts, predicted, positive, &ids, &weights)?,
                     about: class.map_or_else(String::new, |class| {
                         format!(" for the class {:?}", name(class))
                     }),
@@ -71,7 +73,7 @@ impl Baseline {
             }
             OutputShape::Value { mean, std } => Baseline {
                 what: format!("always predicting the mean ({})", text::number(*mean)),
-                value: of_values(metric, *std, &values)?,
+                value: of_values(metric, *std, &values, &weights)?,
                 about: String::new(),
             },
             OutputShape::NextByte => return None,
@@ -87,17 +89,16 @@ fn of_classes(
     predicted: usize,
     positive: Option<Positive>,
     ids: &[i32],
+    weights: &[f32],
 ) -> Option<f64> {
-    let mut classes = vec![ClassCounts::default(); training.len()];
-    for id in ids {
-        classes.get_mut(usize::try_from(*id).ok()?)?.rows += 1;
+    let mut classes = vec![ClassTotals::default(); training.len()];
+    for (row, id) in ids.iter().enumerate() {
+        classes.get_mut(usize::try_from(*id).ok()?)?.rows += weight_of(weights, row);
     }
-    classes[predicted].predicted = ids.len() as u64;
+    let all: f64 = classes.iter().map(|class| class.rows).sum();
+    classes[predicted].predicted = all;
     classes[predicted].correct = classes[predicted].rows;
-    let shares: Vec<f64> = classes
-        .iter()
-        .map(|class| class.rows as f64 / ids.len() as f64)
-        .collect();
+    let shares: Vec<f64> = classes.iter().map(|class| class.rows / all).collect();
     let present = shares.iter().filter(|share| **share > 0.0).count();
     // The share of the class that is ranked, or the mean over all that have rows.
     let ranked = positive.map_or(1.0 / present as f64, |positive| shares[positive.ranked]);
@@ -123,11 +124,14 @@ fn of_classes(
 }
 
 /// - `values`: standardised, so the prediction is 0.
-fn of_values(metric: Metric, std: f64, values: &[f32]) -> Option<f64> {
-    let sum_of = |term: fn(f64) -> f64| values.iter().map(|x| term(f64::from(*x))).sum::<f64>();
+fn of_values(metric: Metric, std: f64, values: &[f32], weights: &[f32]) -> Option<f64> {
+    let sum_of = |term: fn(f64) -> f64| {
+        let weighted = |(row, x): (usize, &f32)| weight_of(weights, row) * term(f64::from(*x));
+        values.iter().enumerate().map(weighted).sum::<f64>()
+    };
     let squares = sum_of(|x| x * x);
     let errors = Errors {
-        rows: values.len() as f64,
+        rows: sum_of(|_| 1.0),
         squared_errors: squares,
         absolute_errors: sum_of(f64::abs),
         targets: sum_of(|x| x),
@@ -158,7 +162,7 @@ pub async fn describe(link: &Link, sweep: &SweepDocument) -> Option<String> {
     for fold in &folds {
         let rows = PreparedRows::fetch_for(link, fold, Parts::Validation, bytes_max);
         let rows = rows.await.ok()??;
-        let labels = rows.validation().map(|batch| batch.target);
+        let labels = rows.validation().map(|batch| (batch.target, batch.weights));
         // As for a trial, a fold in which the metric is undefined does not count.
         baselines.extend(Baseline::of(
             metric,
@@ -200,7 +204,7 @@ mod tests {
     fn check(output: &OutputShape, labels: &Target, expected: &[(&str, f64)]) {
         let positive = Some(Positive::at(1));
         for (metric, expected) in expected {
-            let labels = std::iter::once(labels.clone());
+            let labels = std::iter::once((labels.clone(), Vec::new()));
             let found = Baseline::of(&format!("valid.{metric}"), output, positive, labels).unwrap();
             assert!((found.value - expected).abs() < 1e-9, "{metric}: {found:?}");
         }
@@ -209,7 +213,7 @@ mod tests {
                 "train.loss",
                 output,
                 positive,
-                std::iter::once(labels.clone())
+                std::iter::once((labels.clone(), Vec::new()))
             ),
             None
         );

@@ -1,31 +1,58 @@
-//! `sweep edit`: changes settings of a sweep while it runs.
+//! `sweep edit`: changes settings of a sweep. One that has ended continues with them.
 
 use bonfire_coordinator::bodies::{EditBody, Edited};
 use serde_json::json;
 
 use crate::args::{EditSweep, Global};
+use crate::connect::local::Owner;
 use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::Outcome;
-use crate::output::{print_result, text};
+use crate::output::errors::{Failure, Outcome};
+use crate::output::{note, print_result, text};
 use crate::sweep::find;
 
 /// # Errors
-/// Exit 2 if a setting cannot change, a value is invalid, or the sweep has ended. Then nothing is changed.
+/// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do. Then nothing is changed.
 pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let name = find(&link, &args.sweep).await?.sweep;
-    let set = args
-        .overrides
+    let before = find(&link, &args.sweep).await?;
+    let name = &before.sweep;
+    let answer = send(&link, name, &args.overrides).await?;
+    let outcome = print_result(&answer, || describe(name, &answer));
+    if before.state != "running" && find(&link, name).await?.state == "running" {
+        note(&match link.owner() {
+            Owner::Fleet => format!("{name} continues"),
+            _ => format!(
+                "continue it with: bonfire sweep resume {name}{}",
+                link.flags()
+            ),
+        });
+    }
+    outcome
+}
+
+/// One line for each change.
+pub fn describe(name: &str, answer: &Edited) -> String {
+    if answer.changes.is_empty() {
+        return format!("{name} already has these settings");
+    }
+    let line = |change: &String| format!("{name}: changed {}", text::visible(change));
+    Vec::from_iter(answer.changes.iter().map(line)).join("\n")
+}
+
+/// Asks the coordinator to edit the sweep with this name.
+///
+/// # Errors
+/// Its refusal.
+pub async fn send(
+    link: &Link,
+    name: &str,
+    overrides: &[(String, String)],
+) -> Result<Edited, Failure> {
+    let set = overrides
         .iter()
         .map(|(path, value)| (path.clone(), json!(value)));
     let body = EditBody { set: set.collect() };
-    let path = format!("{}/edit", documents::sweep_path(&name));
+    let path = format!("{}/edit", documents::sweep_path(name));
     let answer = link.api().post(&path, &body).await;
-    let answer: Edited = answer.map_err(|failure| failure.context(&name))?;
-    let line = |change: &String| format!("{name}: changed {}", text::visible(change));
-    let lines: Vec<String> = answer.changes.iter().map(line).collect();
-    print_result(&answer, || match lines.is_empty() {
-        true => format!("{name} already has these settings"),
-        false => lines.join("\n"),
-    })
+    answer.map_err(|failure| failure.context(name))
 }

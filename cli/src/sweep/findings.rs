@@ -154,13 +154,14 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
     let metric = &spec.objective.metric;
     let mut named = spec.clone();
     name_positive(&mut named, columns);
-    let baseline = labels.and_then(|labels| {
+    // The sample has no weights.
+    let baseline = labels.filter(|_| data.weight.is_none()).and_then(|labels| {
         let positive = Positive::of(&named, &labels.output);
         Baseline::of(
             metric,
             &labels.output,
             positive,
-            std::iter::once(labels.target),
+            std::iter::once((labels.target, Vec::new())),
         )
     });
     notes.extend(baseline.map(|Baseline { what, value, about }| {

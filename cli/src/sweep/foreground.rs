@@ -1,8 +1,9 @@
 //! Runs a sweep in the foreground: starts a local fleet if none is given, shows progress, and handles Ctrl-C.
 
 mod fit;
+mod pools;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::cluster::TrialState;
@@ -36,8 +37,8 @@ pub struct Foreground {
     pub signals: Signals,
     local: LocalArgs,
     workers: Option<Workers>,
-    /// The coordinator in this process has pools, so `workers` only reserves the data directory.
-    has_pools: bool,
+    /// The file with the pools of the coordinator in this process. `workers` then only reserves the data directory.
+    pools: Option<PathBuf>,
     /// Log lines of a running trial, to be shown.
     log: Option<mpsc::Receiver<String>>,
 }
@@ -141,7 +142,7 @@ impl Foreground {
             signals,
             local,
             workers: None,
-            has_pools: pools.is_some(),
+            pools: pools.map(Path::to_owned),
             log: None,
         };
         let done = work(&mut front).await;
@@ -209,7 +210,7 @@ impl Foreground {
                     ));
                 }
             }
-            if !self.has_pools {
+            if self.pools.is_none() {
                 workers.start(fleet.address(), fleet.token(), self.local);
             }
             self.workers = Some(workers);
@@ -230,6 +231,9 @@ impl Foreground {
     ) -> Result<Ending, Failure> {
         let runs_sweep = interrupt == Interrupt::Pause;
         let _lock = runs_sweep.then(|| self.link.lock_sweep(sweep));
+        if let Some(file) = &self.pools {
+            self.link.set_pool_file(sweep, Some(file));
+        }
         let mut display = Display::new();
         let spec = documents::spec(&self.link.fleet, sweep).await.ok();
         let mut followed = FollowedSweep {
@@ -268,6 +272,9 @@ impl Foreground {
             tokio::select! {
                 () = self.signals.next() => stop_now(),
                 connected = self.link.wait_for_coordinator(sweep, runs_sweep) => connected?,
+            }
+            if runs_sweep {
+                self.use_pools_of(sweep).await?;
             }
         }
     }
@@ -366,7 +373,7 @@ impl Foreground {
 
     async fn shut_down(self) {
         drop(self.signals); // from now on, any signal ends the process at once
-        if self.has_pools {
+        if self.pools.is_some() {
             note("ending the jobs of this command");
         }
         if let Some(workers) = self.workers {

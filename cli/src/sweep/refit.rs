@@ -41,6 +41,9 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
                 best.trial
             ));
         }
+        if let Some((sweep, _)) = best.trial.rsplit_once('/') {
+            front.use_pools_of(sweep).await?;
+        }
         front.start_workers(None).await?;
         front.check_fit(&submission.spec).await?;
         let name = submit(&front.link.fleet, &submission).await?;

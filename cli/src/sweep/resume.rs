@@ -16,9 +16,9 @@ use crate::output::errors::Failure;
 use crate::output::note;
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{self, run, submit};
+use crate::sweep::{self, edit, run, submit};
 
-/// A sweep with the same spec, except for some limits.
+/// A sweep with the same spec, except for some limits, the ranges of parameters and `search.confirm`.
 struct Match {
     row: SweepRow,
     spec: Spec,
@@ -26,9 +26,12 @@ struct Match {
     dataset: Option<Digest>,
     /// The limits that are different in the file. Empty if the specs are equal.
     limits: Limits,
+    /// If more than limits differ: the edit that gives the sweep the search of the file.
+    edits: Option<Vec<(String, String)>>,
 }
 
-/// Continues the newest sweep with the same spec. If only limits were raised since, it gets the new ones first.
+/// Continues the newest sweep with the same spec. If only limits were raised since, it gets the new ones first. One that has
+/// ended also gets new ranges and `search.confirm`.
 ///
 /// # Errors
 /// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
@@ -49,7 +52,12 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
             "{name} continues with its original files; to use the changed ones, leave out --resume"
         ));
     }
-    if matched.limits.is_empty() {
+    let edits = matched.edits.unwrap_or_default();
+    let is_same = matched.limits.is_empty() && edits.is_empty();
+    if !is_same || is_open(&matched.row) {
+        front.use_pools_of(&name).await?;
+    }
+    if is_same {
         return run::continue_sweep(front, &matched.row).await;
     }
     let raised = matched.limits.raise(&matched.spec);
@@ -59,13 +67,31 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
         );
         Failure::invalid(problem).context(&name).hint(hint)
     })?;
-    let limits = matched.limits;
-    let extended = SweepAction::Extend { limits };
-    let extended = documents::control(&front.link.fleet, &name, extended).await;
-    extended.map_err(|error| Failure::from(error).context(&name))?;
-    note(&format!("{name} has the new limits"));
+    let mut limits = matched.limits;
+    if !edits.is_empty() {
+        // The edit has the other limits, so that no new trial starts with the old ranges.
+        limits = Limits {
+            epochs: limits.epochs,
+            scheduler_max: limits.scheduler_max,
+            ..Limits::default()
+        };
+    }
+    if !limits.is_empty() {
+        let extended = SweepAction::Extend { limits };
+        let extended = documents::control(&front.link.fleet, &name, extended).await;
+        extended.map_err(|error| Failure::from(error).context(&name))?;
+        note(&format!("{name} has the new limits"));
+    }
+    if !edits.is_empty() {
+        let answer = edit::send(&front.link, &name, &edits).await?;
+        note(&edit::describe(&name, &answer));
+    }
     let row = sweep::find(&front.link, &name).await?;
     run::continue_sweep(front, &row).await
+}
+
+fn is_open(row: &SweepRow) -> bool {
+    matches!(row.state.as_str(), "running" | "paused")
 }
 
 /// The newest sweep with exactly this spec.
@@ -77,7 +103,7 @@ pub async fn find_exact(
     file: &SpecFile,
 ) -> Result<Option<SweepRow>, Failure> {
     let matched = find(front, file).await?;
-    let matched = matched.filter(|matched| matched.limits.is_empty());
+    let matched = matched.filter(|matched| matched.limits.is_empty() && matched.edits.is_none());
     Ok(matched.map(|matched| matched.row))
 }
 
@@ -93,7 +119,7 @@ fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Failure> {
     Ok(current != program.archive)
 }
 
-/// The newest sweep with the same spec, or else the newest one with other limits.
+/// The newest sweep with the same spec, or else the newest one with other limits, or else with another search.
 async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Failure> {
     let rows = documents::sweeps(&front.link.fleet).await?;
     let Some(written) = file.written() else {
@@ -108,11 +134,11 @@ async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, 
     if !matches.is_empty() {
         matches = with_same_data(front, file, matches, &manifests).await?;
     }
-    let exact = matches.iter().position(|matched| matched.limits.is_empty());
-    Ok((!matches.is_empty()).then(|| matches.swap_remove(exact.unwrap_or(0))))
+    let distance = |matched: &Match| (matched.edits.is_some(), !matched.limits.is_empty());
+    Ok(matches.into_iter().min_by_key(distance))
 }
 
-/// Compares the spec of a sweep with the file; `None` if more than limits differ. Adds the manifest of its dataset to `manifests`.
+/// Compares the spec of a sweep with the file; `None` if it cannot continue with it. Adds the manifest of its dataset to `manifests`.
 async fn compare(
     front: &Foreground,
     file: &SpecFile,
@@ -130,7 +156,12 @@ async fn compare(
         (None, None) => (file.spec.clone(), None),
         (Some(name), Some((stored, version))) if name == stored => {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
-            let mut wanted = complete(&file.spec, &manifest.columns, manifest.rows);
+            // The version of trees decides which columns are left out.
+            let mut written = file.spec.clone();
+            if spec.model.is_trees() && !spec.has_own_grower() {
+                written.train.trees_version.get_or_insert(1);
+            }
+            let mut wanted = complete(&written, &manifest.columns, manifest.rows);
             bonfire_domain::validate::name_positive(&mut wanted, &manifest.columns);
             if let (Some(old), Some(new), Some(written_data)) =
                 (&spec.data, &mut wanted.data, &file.spec.data)
@@ -158,12 +189,20 @@ async fn compare(
         }
         _ => return Ok(None),
     };
-    let limits = written.continues(&text, &wanted);
-    Ok(limits.map(|limits| Match {
+    let found = match written.continues(&text, &wanted) {
+        Some(limits) => Some((limits, None)),
+        // Other ranges may be those from before an edit, which must not be undone while the sweep runs.
+        None if is_open(&row) => None,
+        None => written
+            .edits(&text, &wanted)
+            .map(|(limits, edits)| (limits, Some(edits))),
+    };
+    Ok(found.map(|(limits, edits)| Match {
         row,
         spec,
         dataset,
         limits,
+        edits,
     }))
 }
 

@@ -31,6 +31,7 @@ pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
         if failed == 0 {
             return Err(Failure::failed(format!("no trial of {name} has failed")));
         }
+        front.use_pools_of(&name).await?;
         let spec = corrected_spec(front, &name, args).await?;
         let retried =
             documents::control(&front.link.fleet, &name, SweepAction::Retry { spec }).await;
@@ -146,7 +147,7 @@ fn other_search(old: &Spec, new: &Spec) -> Option<&'static str> {
     } else if space(old) != space(new) {
         Some("search.parameters")
     } else {
-        (old.objective != new.objective).then_some("search.objective")
+        (!old.objective.is_same(&new.objective)).then_some("search.objective")
     }
 }
 
@@ -154,7 +155,14 @@ fn other_search(old: &Spec, new: &Spec) -> Option<&'static str> {
 fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
     let keys = [
         ("files", old.archive != new.archive),
-        ("command", old.command != new.command),
+        (
+            "command",
+            (&old.command, &old.groups) != (&new.command, &new.groups),
+        ),
+        (
+            "checkpoint.files",
+            old.checkpoint_files != new.checkpoint_files,
+        ),
         ("setup", old.setup != new.setup),
         ("env", old.env != new.env),
         ("secrets", old.secrets != new.secrets),

@@ -6,7 +6,7 @@ use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
 use crate::args::{Global, Run, Submit};
 use crate::connect::{IfMissing, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::leaderboard::{BEST_MAX, leaderboard};
+use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::{is_json, json, note, print, table, text};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::spec_file::SpecFile;
@@ -200,6 +200,9 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         && let Some(metrics) = last_metrics(front, name).await
     {
         print(&format!("\nlast metrics: {metrics}"));
+    }
+    if let Some(lost) = not_kept(document) {
+        print(&format!("\n{lost}"));
     }
     if let Some(hint) = unfinished::hint(document, flags) {
         print(&format!("\n{hint}"));

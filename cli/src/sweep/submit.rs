@@ -18,7 +18,7 @@ use crate::dataset::{feature, not_from_files};
 use crate::output::errors::{Exit, Failure};
 use crate::output::notices;
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, origin, pretrained, program};
+use crate::sweep::{findings, memory, origin, pretrained, program};
 
 /// A spec whose rows are in the fleet.
 #[derive(Clone, Debug)]
@@ -103,6 +103,7 @@ pub async fn prepare(
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
+    memory::check_fleet(link, file, &manifest.columns, manifest.rows).await?;
     let assumed = findings::of_columns(&spec, &manifest.columns, manifest.rows);
     notices(&assumed);
     // If the rows are damaged, the trials say so, with the remedy.

@@ -14,7 +14,7 @@ use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
 use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Failure, Outcome, cannot_write};
 use crate::output::table::{self, Left, Right};
-use crate::output::{print_result, text};
+use crate::output::{note, print_result, text};
 
 pub async fn run(global: &Global, command: &ArtifactCommand) -> Outcome {
     match command {
@@ -101,28 +101,68 @@ pub fn rows(artifacts: &[ArtifactDocument]) -> String {
 async fn get(global: &Global, args: &GetFile) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, &args.trial).await?;
-    let (trial, artifacts) = (document.row.trial, document.artifacts);
-    let found = artifacts.into_iter().find(|a| a.name == args.name);
-    let artifact = found.ok_or_else(|| {
-        Failure::not_found(format!("{trial} has no artifact {}", args.name)).hint(format!(
-            "see bonfire trial artifact list {trial}{}",
-            link.flags()
-        ))
-    })?;
+    let (row, artifacts) = (document.row, document.artifacts);
+    let name = args.name.trim_start_matches("./").trim_end_matches('/');
+    let last = name.rsplit('/').next().unwrap_or(name);
+    let to = args.file.clone().unwrap_or_else(|| last.into());
+    let file = to.display().to_string();
+    if let Some(artifact) = artifacts.iter().find(|a| a.name == name) {
+        download(&link, artifact, &to).await?;
+        let document = json!({ "name": name, "bytes": artifact.bytes, "file": file });
+        return print_result(&document, || format!("{name} is written to {file}"));
+    }
+    let found = artifacts
+        .iter()
+        .filter_map(|a| Some((below(name, &a.name)?, a)));
+    let found: Vec<(&str, &ArtifactDocument)> = found.collect();
+    for lost in &row.not_kept {
+        note(&format!("{}: {}", row.trial, text::visible(lost)));
+    }
+    if found.is_empty() {
+        let trial = &row.trial;
+        let hint = format!("see bonfire trial artifact list {trial}{}", link.flags());
+        return Err(
+            Failure::not_found(format!("{trial} has no artifact {}", args.name)).hint(hint),
+        );
+    }
+    // Without a target, all files would replace those of the project itself.
+    if args.file.is_none() && matches!(name, "" | ".") {
+        return Err(Failure::invalid("name the folder for all files")
+            .hint(format!("bonfire trial artifact get {} . FOLDER", row.trial)));
+    }
+    for (path, artifact) in &found {
+        check_artifact_name(path)
+            .map_err(|problem| Failure::failed(format!("{path:?} cannot be written: {problem}")))?;
+        let path = to.join(path);
+        let folder = path.parent().unwrap_or(&to);
+        std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
+        download(&link, artifact, &path).await?;
+    }
+    let bytes: u64 = found.iter().map(|(_, artifact)| artifact.bytes).sum();
+    let files: Vec<&str> = found.iter().map(|(path, _)| *path).collect();
+    let document = json!({ "name": name, "bytes": bytes, "file": file, "files": files });
+    let count = text::count(files.len() as u64, "file");
+    print_result(&document, || format!("{count} written to {file}"))
+}
+
+/// The path of an artifact within a folder, if it is there.
+fn below<'a>(folder: &str, name: &'a str) -> Option<&'a str> {
+    match folder {
+        "" | "." => Some(name),
+        _ => name.strip_prefix(folder)?.strip_prefix('/'),
+    }
+}
+
+async fn download(link: &Link, artifact: &ArtifactDocument, file: &Path) -> Result<(), Failure> {
     let digest = Digest::parse(&artifact.digest)
         .ok_or_else(|| Failure::failed(format!("{} is not a digest", artifact.digest)))?;
-    let last = artifact.name.rsplit('/').next().unwrap_or(&artifact.name);
-    let file = args.file.clone().unwrap_or_else(|| last.into());
-    let (target, permissions) = AtomicFile::target(&file).map_err(cannot_write(&file))?;
+    let (target, permissions) = AtomicFile::target(file).map_err(cannot_write(file))?;
     // An incomplete download has the extension `part`. Without a name of its own, it could replace another file of the user.
     let download = target.with_file_name(format!(".{}.download", digest.hex()));
     let written = link.fleet.blobs().get_file(digest, &download).await;
     written.map_err(|e| Failure::from(e).context(&artifact.name))?;
     if let Some(permissions) = permissions {
-        std::fs::set_permissions(&download, permissions).map_err(cannot_write(&file))?;
+        std::fs::set_permissions(&download, permissions).map_err(cannot_write(file))?;
     }
-    std::fs::rename(&download, &target).map_err(cannot_write(&file))?;
-    let (name, file) = (&artifact.name, file.display().to_string());
-    let document = json!({ "name": name, "bytes": artifact.bytes, "file": file });
-    print_result(&document, || format!("{name} is written to {file}"))
+    std::fs::rename(&download, &target).map_err(cannot_write(file))
 }

@@ -177,21 +177,19 @@ pub(crate) async fn edit_sweep(
         if edit.changes.is_empty() {
             return Ok((name, edit.changes));
         }
-        let what = describe_edit(&edit.changes);
-        let command = Command::EditSweep {
-            sweep: id,
-            before: edit.before,
-            spec: edit.spec,
-            what: what.chars().take(EDIT_CHARS_MAX).collect(),
-            at: context.clock.wall(),
-        };
+        let changes = edit.changes.clone();
+        let what = describe_edit(&changes)
+            .chars()
+            .take(EDIT_CHARS_MAX)
+            .collect();
+        let command = edit.command(id, what, context.clock.wall());
         // Unlike other actions, an edit is also recorded if the token has no name.
         let command = Command::By {
             who: caller().unwrap_or_else(|| "the fleet's owner".to_owned()),
             command: Box::new(command),
         };
         match context.app.propose(command).await {
-            Ok(_) => return Ok((name, edit.changes)),
+            Ok(_) => return Ok((name, changes)),
             Err(AppError::Refused(Refusal::SpecChanged)) => {}
             Err(error) => return Err(error.into()),
         }

@@ -145,8 +145,8 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
     let (first_attempt, last_attempt) = (trial.history.first(), trial.history.last());
     let ended = last_attempt.and_then(|attempt| Some(time(attempt.ended.as_ref()?.0)));
     let objective = &sweep.spec.objective.metric;
-    if let Some(value) = trial.value {
-        // A run shows the best value of the objective, not the last one.
+    if let Some(value) = sweep.value_of(trial) {
+        // A run shows the value of the trial, which need not be the last one.
         last_values.retain(|(key, _)| key != objective);
         last_values.push((objective.clone(), value));
     }

@@ -182,12 +182,6 @@ impl Group {
         streams.filter(|stream| stream.uses_shared_memory()).count()
     }
 
-    /// The virtual shards that this member computes, out of `total`.
-    pub fn shard_range(&self, total: u32) -> Range<u32> {
-        let start = |rank: usize| (u64::from(total) * rank as u64 / self.size() as u64) as u32;
-        start(self.rank)..start(self.rank + 1)
-    }
-
     /// Gathers the values of each member on all members, by rank. They may have different lengths.
     ///
     /// # Errors
@@ -207,14 +201,17 @@ impl Group {
         Ok(all)
     }
 
-    /// Gathers the sums of each member on all members, without adding them. All have `length` values and equally many scalars.
+    /// Sends each member its slice of the sums of this one, without adding them. Returns this member's slice of the sums of all, with
+    /// their scalars.
+    ///
+    /// `slices`: by rank, the range of the values that each member gets.
     ///
     /// # Errors
     /// As [`Group::all_reduce_shards`].
-    pub fn all_gather_sums(
+    pub fn scatter_sums(
         &mut self,
         tag: u64,
-        length: usize,
+        slices: &[Range<usize>],
         own_sums: Vec<(Range<u32>, Sums)>,
     ) -> Result<Vec<(Range<u32>, Sums)>, GroupError> {
         self.check_cancelled()?;
@@ -224,11 +221,13 @@ impl Group {
             header.scalars.push(sums.scalars.clone());
         }
         let header = header.encode(tag);
-        let values = own_sums
-            .iter()
-            .map(|(_, sums)| bytemuck::cast_slice(&sums.values));
-        let values: Vec<&[u8]> = values.collect();
-        let mut outgoing = self.to_others(&header, &values);
+        let message = |to: usize| {
+            let values = own_sums.iter().map(|(_, s)| &s.values[slices[to].clone()]);
+            outgoing_to(to, &header, values.map(bytemuck::cast_slice).collect())
+        };
+        let mut outgoing: Vec<Outgoing<'_>> = self.others().map(message).collect();
+        let own_slice = slices[self.rank].clone();
+        let length = own_slice.len();
         let incoming = self.others();
         let mut incoming: Vec<Incoming<'_>> = incoming
             .map(|from| Incoming::sums(from, tag, length))
@@ -236,6 +235,9 @@ impl Group {
         self.exchange(&mut outgoing, &mut incoming)?;
         drop(outgoing);
         let mut all = own_sums;
+        for (_, sums) in &mut all {
+            sums.values = sums.values[own_slice.clone()].to_vec();
+        }
         for message in incoming {
             let (header, values) = message.finish();
             let sums = header.nodes.into_iter().zip(header.scalars).enumerate();
@@ -244,6 +246,34 @@ impl Group {
                 (node, Sums { values, scalars })
             }));
         }
+        Ok(all)
+    }
+
+    /// Joins the values of all members in the order of their ranks, on all members. `lengths`: how many each has.
+    ///
+    /// # Errors
+    /// As [`Group::all_reduce_shards`].
+    pub fn all_gather_slices(
+        &mut self,
+        tag: u64,
+        values: &[f32],
+        lengths: &[usize],
+    ) -> Result<Vec<f32>, GroupError> {
+        let header = Header::single(0..1, vec![]).encode(tag);
+        let mut outgoing = self.to_others(&header, &[bytemuck::cast_slice(values)]);
+        let mut all = vec![0.0; lengths.iter().sum()];
+        let (mut remaining, mut incoming) = (&mut all[..], Vec::new());
+        for (from, length) in lengths.iter().enumerate() {
+            let (part, rest) = std::mem::take(&mut remaining).split_at_mut(*length);
+            remaining = rest;
+            if from == self.rank {
+                part.copy_from_slice(values);
+            } else {
+                incoming.push(Incoming::single(from, tag, part));
+            }
+        }
+        self.exchange(&mut outgoing, &mut incoming)?;
+        drop(incoming);
         Ok(all)
     }
 

@@ -4,6 +4,7 @@
 //! [`Tree`] defines the order, and [`Group`] exchanges the data. Each worker first adds its own gradients. Then the vector is divided into
 //! slices, and one worker for each slice sums it over all workers and sends the result to them.
 
+mod division;
 mod exchange;
 mod group;
 mod handshake;
@@ -14,6 +15,7 @@ mod stream;
 mod sum_plan;
 mod tree;
 
+pub use division::{Division, StepTimes};
 pub use exchange::GroupError;
 pub use group::{Group, Phase, Sums};
 pub use identity::{Identity, Member};

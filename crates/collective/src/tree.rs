@@ -88,6 +88,15 @@ impl<P: Part> Tree<P> {
         self.insert(node, Some(part))
     }
 
+    /// The part to which that of `shard` would be added first, if it is there. A caller that adds to it in place needs no memory for the
+    /// second part; it must then call [`Tree::add_empty`].
+    pub fn left_sibling(&mut self, shard: u32) -> Option<&mut P> {
+        let (start, end) = (shard.checked_sub(1)?, shard.checked_add(1)?);
+        let parent = ancestors(self.shards, &(shard..end)).ok()?.pop()?;
+        let sibling = self.nodes.get_mut(&(start, shard))?;
+        sibling.as_mut().filter(|_| parent == (start, end))
+    }
+
     fn insert(&mut self, node: Range<u32>, mut part: Option<P>) -> Result<(), ReduceError> {
         let (start, end) = (node.start, node.end);
         let ancestors = ancestors(self.shards, &node)?;
@@ -154,6 +163,19 @@ fn join<P: Part>(left: Option<P>, right: Option<P>) -> Result<Option<P>, ReduceE
         }
         (left, right) => Ok(left.or(right)),
     }
+}
+
+/// The fewest complete subtrees of `node` that cover `shards`, from left to right.
+pub(crate) fn subtrees(node: Range<u32>, shards: &Range<u32>) -> Vec<Range<u32>> {
+    if shards.end <= node.start || node.end <= shards.start || shards.is_empty() {
+        return Vec::new();
+    }
+    if shards.start <= node.start && node.end <= shards.end {
+        return vec![node];
+    }
+    let middle = middle(node.start, node.end);
+    let halves = [node.start..middle, middle..node.end];
+    halves.map(|half| subtrees(half, shards)).concat()
 }
 
 fn middle(start: u32, end: u32) -> u32 {
@@ -230,6 +252,23 @@ mod tests {
         check(4, &[3, 1, 0, 2], "((0+1)+(2+3))");
         check(3, &[2, 1, 0], "(0+(1+2))");
         check(5, &[0, 1, 2, 3, 4], "((0+1)+(2+(3+4)))");
+    }
+
+    #[test]
+    fn adding_to_the_left_sibling_keeps_the_order() {
+        for shards in 1..20 {
+            let [mut plain, mut in_place] = [(); 2].map(|()| Tree::<String>::new(shards).unwrap());
+            for shard in 0..shards {
+                plain.add(shard, shard.to_string()).unwrap();
+                if let Some(left) = in_place.left_sibling(shard) {
+                    left.absorb(shard.to_string()).unwrap();
+                    in_place.add_empty(shard).unwrap();
+                } else {
+                    in_place.add(shard, shard.to_string()).unwrap();
+                }
+            }
+            assert_eq!(in_place.finish(), plain.finish());
+        }
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bonfire_collective::{Group, GroupError, Identity, Member, Phase, Sums, Tree, reduce_tree};
+use bonfire_collective::{
+    Division, Group, GroupError, Identity, Member, Phase, Sums, Tree, reduce_tree,
+};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -99,7 +101,11 @@ fn check(size: usize, transport: Transport, shards: u32, length: usize) {
     let gradients = (0..shards).map(|shard| (shard, gradient(shard, length)));
     let expected = reduce_tree(gradients.collect(), shards).unwrap();
     let sums = run_group(size, transport, move |_, mut group| {
-        let own = subtree_sums(group.shard_range(shards), shards, length);
+        let own = subtree_sums(
+            Division::even(shards, group.size()).range(group.rank()),
+            shards,
+            length,
+        );
         let sum = group.all_reduce_shards(7, shards, length, own);
         // Keeps the member connected until all have the sum. A slow exchange fails if any member disconnects.
         (sum.unwrap().unwrap(), group)
@@ -192,9 +198,12 @@ fn all_collective_operations_give_the_expected_results() {
             group.broadcast(2, 1, &mut copied).unwrap();
             group.barrier(3).unwrap();
             let all = group.all_gather(4, &vec![0.5; rank]).unwrap();
-            let own = subtree_sums(group.shard_range(5), 5, 9);
-            let mut sums = group.all_gather_sums(5, 9, own).unwrap();
+            let own = subtree_sums(Division::even(5, 3).range(rank), 5, 9);
+            let mut sums = group.scatter_sums(5, &[0..4, 4..4, 4..9], own).unwrap();
             sums.sort_by_key(|(node, _)| node.start);
+            for (_, sum) in &mut sums {
+                sum.values = group.all_gather_slices(5, &sum.values, &[4, 0, 5]).unwrap();
+            }
             let own = vec![rank as f32; rank + 1];
             let gathered = group.gather(6, &own, &[1, 2, 3]).unwrap();
             // Keeps the member connected, because another one may still be at an earlier operation.

@@ -3,6 +3,7 @@
 use bonfire_spec::batch::{Batch, Input};
 use bonfire_spec::dataset::InputShape;
 use bonfire_spec::spec::Augment;
+use rayon::prelude::*;
 
 use crate::loader::BatchRequest;
 use crate::order::Order;
@@ -10,6 +11,8 @@ use crate::permute::key;
 
 /// Distinguishes these random numbers from those of the order.
 const PURPOSE: u64 = u64::from_le_bytes(*b"augment ");
+/// Fewer values are not worth waking another thread.
+const TASK_VALUES_MIN: usize = 1 << 14;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Augmenter {
@@ -32,15 +35,25 @@ impl Augmenter {
         })
     }
 
-    /// Changes the batch that was made for `request`.
+    /// Changes the batch that was made for `request`, with all threads of the process's pool.
     pub(crate) fn apply(&self, order: &Order, request: &BatchRequest, batch: &mut Batch) {
         let Input::Values(values) = &mut batch.input else {
             return;
         };
         let order = order.epoch(request.epoch);
-        let images = values.chunks_exact_mut(self.shape.iter().product());
-        for (image, position) in images.zip(request.positions.clone()) {
+        let change = |(index, image): (usize, &mut [f32])| {
+            let position = request.positions.start + index as u64;
             self.change(image, request.epoch, order.row(position));
+        };
+        let size = self.shape.iter().product();
+        // A pool's only thread is left to the training, which would otherwise wait for this work.
+        if rayon::current_num_threads() == 1 {
+            values.chunks_exact_mut(size).enumerate().for_each(change);
+        } else {
+            let images = values.par_chunks_exact_mut(size).enumerate();
+            images
+                .with_min_len(TASK_VALUES_MIN.div_ceil(size))
+                .for_each(change);
         }
     }
 
@@ -101,6 +114,36 @@ mod tests {
             image
         };
         (0..200).map(in_epoch).collect()
+    }
+
+    #[test]
+    fn the_number_of_threads_does_not_change_the_images() {
+        let settings = Augment {
+            flip: true,
+            crop: 0.3,
+        };
+        let augmenter = Augmenter::new(settings, &InputShape::Image([3, 64, 48]), 7).unwrap();
+        let (order, size) = (Order::new(100, 1, 3), 3 * 64 * 48);
+        let request = BatchRequest {
+            epoch: 2,
+            shard: 0,
+            positions: 40..59,
+        };
+        let original: Vec<f32> = (0..19 * size).map(|i| (i % 251) as f32).collect();
+        let mut expected = original.clone();
+        for (image, position) in expected.chunks_mut(size).zip(40..) {
+            augmenter.change(image, 2, order.epoch(2).row(position));
+        }
+        for threads in [1, 2, 5] {
+            let mut batch = Batch {
+                input: Input::Values(original.clone()),
+                ..Batch::default()
+            };
+            let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).build();
+            pool.unwrap()
+                .install(|| augmenter.apply(&order, &request, &mut batch));
+            assert!(batch.input == Input::Values(expected.clone()), "{threads}");
+        }
     }
 
     #[test]

@@ -46,6 +46,17 @@ impl<'a> BlockReader<'a> {
         }
     }
 
+    /// Starts with the file that has this row.
+    pub fn skip_files_before(mut self, row: u64) -> BlockReader<'a> {
+        while let Some(file) = self.dataset.files.get(self.next_file)
+            && self.rows_read + file.rows <= row
+        {
+            self.next_file += 1;
+            self.rows_read += file.rows;
+        }
+        self
+    }
+
     /// The next block, and the index of its first row.
     ///
     /// # Errors

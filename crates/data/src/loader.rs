@@ -27,7 +27,7 @@ fn prefetch_count(bytes: u64) -> usize {
     (PREFETCH_BYTES_MAX / bytes.max(1)).min(PREFETCH_MAX as u64) as usize
 }
 
-/// Says which training rows a batch has.
+/// Says which rows a batch has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRequest {
     pub epoch: u32,
@@ -66,6 +66,21 @@ impl Loader {
                 augmenter.apply(&order, request, &mut batch);
             }
             Ok(batch)
+        })
+    }
+
+    /// Like [`Loader::start`], for rows in stored order. `read`: such as [`Prepared::valid_batch`].
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start_stored(
+        prepared: Arc<Prepared>,
+        read: fn(&Prepared, Range<u64>) -> Batch,
+        requests: impl Iterator<Item = BatchRequest> + Send + 'static,
+    ) -> std::io::Result<Loader> {
+        let row_bytes = prepared.batch_row_bytes();
+        Loader::spawn(requests, row_bytes, Arc::default(), move |request| {
+            Ok(read(&prepared, request.positions.clone()))
         })
     }
 
@@ -205,6 +220,7 @@ mod tests {
                 counts: vec![1; 10],
             },
             row_bytes: 8,
+            has_weights: false,
             train: part(10),
             valid: part(1),
             test: None,
@@ -243,6 +259,16 @@ mod tests {
             assert_eq!(batch, expected);
         }
         assert!(loader.next().is_none());
+    }
+
+    #[test]
+    fn stored_rows_are_fetched_before_they_are_taken() {
+        let (prepared, (sender, requested)) = (prepared(), std::sync::mpsc::channel());
+        let plan = requests(5).inspect(move |_| sender.send(()).unwrap());
+        let loader = Loader::start_stored(prepared.clone(), Prepared::train_rows_batch, plan);
+        assert_eq!(requested.iter().take(5).count(), 5); // returns, or the test never ends
+        let expected = requests(5).map(|request| prepared.train_rows_batch(request.positions));
+        assert!(loader.unwrap().map(|(_, batch)| batch).eq(expected));
     }
 
     #[test]

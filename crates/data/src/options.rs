@@ -53,9 +53,9 @@ impl ImportOptions {
         let inputs = image.chain(data.text.iter().map(|text| &text.column));
         let mut features = data.features.clone();
         if !features.is_empty() {
-            features.extend(inputs.clone().cloned());
+            features.extend(inputs.clone().chain(&data.weight).cloned());
         }
-        let named = inputs.chain(&data.split.column);
+        let named = inputs.chain(&data.split.column).chain(&data.weight);
         let named = named.chain(&data.entity).chain(&data.time);
         ImportOptions {
             types: data.types.clone(),

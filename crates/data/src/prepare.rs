@@ -4,6 +4,7 @@
 //! depends only on the seed, its class and its rank within the class, so nothing has to be stored per row.
 
 mod columns;
+mod dates;
 mod encode;
 mod features;
 mod file;
@@ -12,9 +13,11 @@ mod fit;
 mod groups;
 mod kept;
 mod label;
+mod offset;
 mod part;
 mod request;
 mod rows;
+mod selection;
 mod split;
 #[cfg(test)]
 mod tests;
@@ -24,7 +27,7 @@ mod value_map;
 mod windows;
 mod write;
 
-pub use features::prepare_features;
+pub use features::{FeatureJob, feature_piece_keys, prepare_features};
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;

@@ -27,11 +27,13 @@ pub(crate) struct Layout {
     input: InputFormat,
     /// That of a batch without rows.
     target: Target,
+    has_weights: bool,
     pub row_bytes: usize,
 }
 
 /// Bytes of a target, unless it is text.
 pub(crate) const TARGET_BYTES: usize = 4;
+pub(crate) const WEIGHT_BYTES: usize = 4;
 
 #[derive(Debug, Default)]
 struct Rows {
@@ -127,6 +129,7 @@ impl Layout {
                     "the input and the output of the prepared data do not fit together",
                 )
             })?;
+        let bytes = bytes.saturating_add(u64::from(manifest.has_weights) * WEIGHT_BYTES as u64);
         if bytes != u64::from(manifest.row_bytes) {
             return Err(DataError::request(format!(
                 "prepared rows have {} bytes, but their shape needs {bytes}",
@@ -137,6 +140,7 @@ impl Layout {
         Ok(Layout {
             input,
             target,
+            has_weights: manifest.has_weights,
             row_bytes,
         })
     }
@@ -158,6 +162,9 @@ impl Layout {
     pub fn add_row(&self, batch: &mut Batch, row: u64, bytes: &[u8]) {
         batch.rows += 1;
         batch.marks += mark(row);
+        let (bytes, weight) =
+            bytes.split_at(bytes.len() - usize::from(self.has_weights) * WEIGHT_BYTES);
+        batch.weights.extend(floats(weight));
         match (&mut batch.input, &mut batch.target) {
             (Input::Tokens(tokens), Target::Tokens(next)) => {
                 tokens.extend(bytes[..bytes.len() - 1].iter().map(|b| i32::from(*b)));

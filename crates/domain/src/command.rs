@@ -218,6 +218,14 @@ pub enum Command {
     StopServer { trial: TrialId, at: WallMs },
     /// Deletes versions of a dataset, and the dataset with its last version. Refused if a sweep uses one of them.
     DeleteDataset { name: String, versions: Vec<Digest> },
+    /// Like `EditSweep`, for a sweep that has ended. It runs again.
+    ContinueSweep {
+        sweep: SweepId,
+        before: Digest,
+        spec: String,
+        what: String,
+        at: WallMs,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

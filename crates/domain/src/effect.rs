@@ -23,7 +23,7 @@ pub enum Effect {
     TimesShifted {
         by_ms: i64,
     },
-    /// The sweep has a new spec or continues after its end. Its sampler must be rebuilt from the state.
+    /// The sweep has a new spec, continues after its end, or has lost values. Its sampler must be rebuilt from the state.
     SweepExtended {
         sweep: SweepId,
     },
@@ -61,6 +61,10 @@ pub enum Effect {
     },
     /// The members of an attempt have changed.
     MembersChanged {
+        id: AttemptId,
+    },
+    /// A member has taken the last step of an attempt, so a new one would have nothing to do.
+    LastStepTaken {
         id: AttemptId,
     },
     WorkerChanged {

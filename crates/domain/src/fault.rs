@@ -114,8 +114,7 @@ impl Failure {
 }
 
 /// Advice for trials that need too much memory.
-pub(crate) const LESS_MEMORY: &str =
-    "use a smaller batch or model, or give the worker fewer slots or more memory";
+pub(crate) const LESS_MEMORY: &str = "use a smaller batch or model, or give the worker fewer slots or more memory; a built-in model keeps its batch with more train.virtual_shards";
 
 /// Why an attempt was lost. Never caused by the trial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -108,6 +108,7 @@ mod tests {
                 at_rungs: Vec::new(),
                 values: Vec::new(),
                 pareto: None,
+                not_kept: Vec::new(),
             }
         };
         (0..count).map(row).collect()

@@ -16,6 +16,7 @@ pub mod leader;
 pub mod metric;
 pub mod order;
 pub mod origin;
+pub mod pace;
 pub mod placement;
 pub mod pool;
 pub mod reason;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use bonfire_search::Assignment;
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,8 @@ pub struct StartOrder {
     pub dataset: Option<Digest>,
     /// All members in ascending order, if the attempt runs on several workers.
     pub members: Vec<Member>,
+    /// A program also keeps its files beyond the usual limit if it reports a value that is at least this good. Infinite: in any case.
+    pub large_files_from: Option<f64>,
 }
 
 /// One of several workers that run an attempt together.
@@ -155,6 +158,23 @@ pub enum WorkerEvent {
         id: AttemptId,
         digest: String,
     },
+    /// Like `Measured`, but first removes the trial's evaluations at `steps`: earlier ones of the same epoch, or those of a start that was
+    /// discarded.
+    Replaced {
+        id: AttemptId,
+        step: u64,
+        epoch: u64,
+        value: f64,
+        metrics: BTreeMap<String, f64>,
+        steps: RangeInclusive<u64>,
+    },
+    /// Like `Kept`, with the names of the files that are beyond the usual limit, and notes on those that were not kept.
+    KeptLarge {
+        id: AttemptId,
+        files: Vec<(String, BlobRef)>,
+        large: Vec<String>,
+        not_kept: Vec<String>,
+    },
 }
 
 impl WorkerEvent {
@@ -165,9 +185,29 @@ impl WorkerEvent {
             | WorkerEvent::Checkpointed { id, .. }
             | WorkerEvent::Ended { id, .. }
             | WorkerEvent::Measured { id, .. }
+            | WorkerEvent::Replaced { id, .. }
             | WorkerEvent::Kept { id, .. }
+            | WorkerEvent::KeptLarge { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
+        }
+    }
+
+    /// The event for the files of an attempt.
+    pub fn kept(
+        id: AttemptId,
+        files: Vec<(String, BlobRef)>,
+        large: Vec<String>,
+        not_kept: Vec<String>,
+    ) -> WorkerEvent {
+        if large.is_empty() && not_kept.is_empty() {
+            return WorkerEvent::Kept { id, files };
+        }
+        WorkerEvent::KeptLarge {
+            id,
+            files,
+            large,
+            not_kept,
         }
     }
 
@@ -177,7 +217,18 @@ impl WorkerEvent {
         (step, epoch): (u64, u64),
         value: f64,
         metrics: BTreeMap<String, f64>,
+        replaces: Option<RangeInclusive<u64>>,
     ) -> WorkerEvent {
+        if let Some(steps) = replaces {
+            return WorkerEvent::Replaced {
+                id,
+                step,
+                epoch,
+                value,
+                metrics,
+                steps,
+            };
+        }
         match metrics.is_empty() {
             true => WorkerEvent::Observed {
                 id,

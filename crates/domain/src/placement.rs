@@ -410,6 +410,9 @@ fn check_worker_info(spec: &Spec, worker: &WorkerInfo) -> Result<(), Skip> {
     if spec.positive().is_some() && worker.version == "0.1.0" {
         return Err(Skip::NoWorkerForPositiveClass);
     }
+    if spec.has_new_inputs() && worker.version == "0.1.0" {
+        return Err(Skip::NoWorkerForInputs);
+    }
     Ok(())
 }
 

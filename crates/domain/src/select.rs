@@ -34,6 +34,10 @@ pub enum SelectError {
     )]
     NothingSaved { trial: String },
     #[error(
+        "no checkpoint of {trial} was saved with an evaluation, so none is the best: choose one from bonfire checkpoint list {trial}"
+    )]
+    NoneEvaluated { trial: String },
+    #[error(
         "{trial} has no evaluated checkpoint of its own, only the one from which it was forked: let it train, or use {parent}@{step}"
     )]
     OnlyInherited {
@@ -56,6 +60,7 @@ impl SelectError {
                 | SelectError::NoTrials { .. }
                 | SelectError::NoBest
                 | SelectError::NothingSaved { .. }
+                | SelectError::NoneEvaluated { .. }
                 | SelectError::OnlyInherited { .. }
         )
     }
@@ -213,7 +218,12 @@ pub fn checkpoint(
                 step: start,
             })
         }
-        (None, _) => Err(missing()),
+        (None, _) => match sweep.filter(|sweep| step.is_none() && sweep.spec.program.is_some()) {
+            Some(sweep) => Err(SelectError::NoneEvaluated {
+                trial: sweep.label_of(id.number),
+            }),
+            None => Err(missing()),
+        },
     }
 }
 

@@ -152,7 +152,8 @@ pub(crate) fn trial_events(sweep: &Sweep, trial: &Trial) -> Vec<(LogIndex, u32, 
         parameters: trial.parameters.clone(),
     };
     let mut events = vec![(trial.created, number, created)];
-    for observation in trial.observations.iter().filter(|_| !averages) {
+    let has_curve = !averages && !sweep.learns_final_values();
+    for observation in trial.observations.iter().filter(|_| has_curve) {
         let event = sweep.event_of(number, observation);
         events.push((observation.index, number, event));
     }
@@ -163,6 +164,7 @@ pub(crate) fn trial_events(sweep: &Sweep, trial: &Trial) -> Vec<(LogIndex, u32, 
         {
             events.push((index, number, event));
         }
+        events.extend(sweep.final_event(trial).map(|event| (index, number, event)));
         events.push((index, number, Event::Ended { number, ending }));
     }
     events

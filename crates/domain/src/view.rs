@@ -22,7 +22,7 @@ use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, TrialState};
 use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs};
 use crate::leader::Leader;
 use crate::origin::Origin;
-use crate::spec::Objective;
+use crate::spec::{Objective, TrialValue};
 
 pub use crate::spec::{parameters_json, value_from_json, value_json};
 pub use artifacts::ArtifactDocument;
@@ -50,12 +50,20 @@ pub struct ObjectiveDocument {
     /// The positive class, if the metric is about it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
+    /// `search.objective.value`, unless it is `best`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<TrialValue>,
 }
 
 impl ObjectiveDocument {
-    /// The metric with its class, such as `valid.f1 of "fraud"`.
+    /// The metric with its class, such as `valid.f1 of "fraud"` or `mean loss`.
     pub fn title(&self) -> String {
-        with_class(&self.metric, self.class.as_deref())
+        let metric = with_class(&self.metric, self.class.as_deref());
+        match self.value.unwrap_or_default() {
+            TrialValue::Best => metric,
+            TrialValue::Last => format!("last {metric}"),
+            TrialValue::Mean => format!("mean {metric}"),
+        }
     }
 }
 
@@ -257,6 +265,7 @@ fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
         .filter(|_| uses_positive(&objective.metric));
     ObjectiveDocument {
         class: class.map(str::to_owned),
+        value: objective.value.filter(|value| *value != TrialValue::Best),
         metric: objective.metric.clone(),
         goal: match objective.goal {
             Goal::Minimize => "minimize".to_owned(),

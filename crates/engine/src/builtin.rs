@@ -25,7 +25,7 @@ pub fn build(config: &TrainerConfig<'_>) -> Result<AnyTrainer, TrainError> {
     };
     let (_, loss_function) = prepare(config)?;
     let inputs = feature_count(config.input).map_err(refusal(config))?;
-    let booster = Booster::new(*trees, config.spec.train.seed, inputs, loss_function);
+    let booster = Booster::new(*trees, config.spec, inputs, loss_function);
     Ok(AnyTrainer::Rounds(Box::new(booster)))
 }
 

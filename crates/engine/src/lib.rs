@@ -44,6 +44,7 @@ pub use predict::importance::{Importance, RowSample};
 pub use predict::predictor::{FastPredictor, Predictor};
 pub use speed::operations_per_second;
 pub use train::device_sums::DeviceSums;
+pub use train::int8::all_reduce_int8;
 pub use train::step;
 pub use train::trainer::{
     AnyTrainer, GradientTrainer, RoundTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot,

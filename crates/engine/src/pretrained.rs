@@ -9,7 +9,7 @@ mod resnet;
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::InputShape;
 use bonfire_spec::network::Architecture;
-use bonfire_spec::spec::{PretrainedSpec, TrainedPart};
+use bonfire_spec::spec::{DeviceSpec, PretrainedSpec, TrainedPart};
 use burn::module::{Initializer, Module, ModuleDisplay};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
 use burn::tensor::{Device, Tensor};
@@ -17,8 +17,9 @@ use burn::tensor::{Device, Tensor};
 use self::bert::Bert;
 use self::published::PublishedFile;
 pub(crate) use self::published::head_of;
-pub use self::published::{export, tokenizer_of};
+pub use self::published::{export, random_weights, tokenizer_of};
 use self::resnet::Resnet;
+use crate::device;
 use crate::device::read::read_floats;
 use crate::error::{SavedError, TrainError};
 use crate::kernels::{dropout, linear};
@@ -36,10 +37,12 @@ trait Body: Net + ModuleDisplay + Sync {
 
     /// The features of rows, for which no gradients are needed.
     ///
+    /// - `scale`: how many times as many rows as on the CPU are computed at a time.
     /// - `compute`: a forward pass over some of the rows.
     fn features(
         input: &BatchInput,
         row_width: usize,
+        scale: usize,
         compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
     ) -> Result<Vec<f32>, TrainError>;
 }
@@ -148,30 +151,44 @@ pub fn check_weights(architecture: &Architecture, weights: &[u8]) -> Result<(), 
     with_body!(architecture, |new| file.check(&new(&Device::flex())))
 }
 
+/// A GPU needs more rows at a time than the CPU to be busy.
+const GPU_SCALE: usize = 4;
+
 type Compute = dyn Fn(&BatchInput, usize) -> Result<Vec<f32>, TrainError> + Send + Sync;
 
-/// A body that is not trained. It computes features on the CPU.
+/// A body that is not trained. It computes features in f32.
 pub struct Frozen(Box<Compute>);
 
 impl Frozen {
     /// - `weights`: a published or exported file.
     ///
     /// # Errors
-    /// The weights do not fit the architecture.
+    /// The weights do not fit the architecture, or the device cannot be opened.
     pub fn open(
         architecture: &Architecture,
         input: &InputShape,
         weights: &[u8],
-    ) -> Result<Frozen, SavedError> {
+        device: &DeviceSpec,
+    ) -> Result<Frozen, TrainError> {
         let file = PublishedFile::open(weights)?;
+        let device = device::open(device)?.inner();
         with_body!(architecture, |new| {
-            let body = new(&Device::flex());
+            let body = new(&device);
             let values = file.values_for(&body)?;
-            Ok(Frozen::of(replace_floats(body, values), input.clone()))
+            Ok(Frozen::of(
+                replace_floats(body, values),
+                input.clone(),
+                device,
+            ))
         })
     }
 
-    fn of<B: Body>(body: B, shape: InputShape) -> Frozen {
+    fn of<B: Body>(body: B, shape: InputShape, device: Device) -> Frozen {
+        let scale = if device::is_cpu(&device) {
+            1
+        } else {
+            GPU_SCALE
+        };
         Frozen(Box::new(move |input, rows| {
             let invalid = |problem| TrainError::Batch { rows, problem };
             let length = match input {
@@ -179,8 +196,8 @@ impl Frozen {
                 BatchInput::Tokens(tokens) => tokens.len(),
             };
             check_length("input", length, rows, width(&shape)).map_err(invalid)?;
-            B::features(input, width(&shape), &|input, rows| {
-                let input = B::Input::on(&Device::flex(), input, rows, &shape).map_err(invalid)?;
+            B::features(input, width(&shape), scale, &|input, rows| {
+                let input = B::Input::on(&device, input, rows, &shape).map_err(invalid)?;
                 read_floats(body.forward(input, &mut Pass::default()))
             })
         }))

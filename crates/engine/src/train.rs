@@ -6,7 +6,7 @@ mod cpu;
 pub(crate) mod device_sums;
 #[cfg(feature = "gpu")]
 mod gpu;
-mod int8;
+pub(crate) mod int8;
 mod local;
 mod model_step;
 pub mod step;

@@ -1,32 +1,43 @@
-//! Gradient-boosted trees. `forust-ml` grows each tree from gradients; the rounds, the losses and the stored model are here.
+//! Gradient-boosted trees: their rounds, evaluations and checkpoints.
 //!
 //! A round depends only on the seed, its number and the earlier trees. So a checkpoint needs nothing but the trees.
 //!
 //! Source: Chen and Guestrin 2016, XGBoost, sections 2 and 3.4, <https://arxiv.org/abs/1603.02754>.
 
+mod bins;
+mod categories;
 pub(crate) mod forest;
+mod forust;
+mod grow;
+mod histogram;
+mod loss;
 mod rows;
+mod split;
+mod table;
+pub(crate) mod tree;
 
 use std::collections::HashMap;
 
+use bonfire_spec::Batch;
 use bonfire_spec::dataset::Encoding;
-use bonfire_spec::spec::TreesSpec;
-use bonfire_spec::{Batch, BatchInput, BatchTarget};
+use bonfire_spec::spec::{Spec, TreesSpec};
 
 use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::loss_function::LossFunction;
 use crate::metrics::model_info::ModelInfo;
-use crate::numbers::random::{Random, hash};
-use crate::numbers::shapes::check_length;
+use crate::numbers::random::hash;
 use crate::train::trainer::{RoundTrainer, Saved, SavedPart, Snapshot, StepReport, Trainer};
 use forest::Forest;
-use rows::Rows;
+use loss::{learned_outputs, predictions};
+use rows::{Rows, values_of};
 
 /// Trains trees, one round in each step.
 pub(crate) struct Booster {
     settings: TreesSpec,
     seed: u64,
+    /// See [`Spec::has_own_grower`].
+    has_own_grower: bool,
     info: ModelInfo,
     forest: Forest,
     /// `None` if the trees only predict.
@@ -35,8 +46,6 @@ pub(crate) struct Booster {
 
 struct Training {
     rows: Rows,
-    /// The outputs of the trees so far, shape `[rows, outputs]`.
-    scores: Vec<f32>,
     /// For each batch that was evaluated, by the digest of its input: the number of trees then, and their outputs. The next evaluation only
     /// adds the newer trees.
     evaluated: HashMap<blake3::Hash, (usize, Vec<f32>)>,
@@ -45,13 +54,14 @@ struct Training {
 impl Booster {
     pub(crate) fn new(
         settings: TreesSpec,
-        seed: u64,
+        spec: &Spec,
         inputs: usize,
         loss: LossFunction,
     ) -> Booster {
         Booster {
             settings,
-            seed,
+            seed: spec.train.seed,
+            has_own_grower: spec.has_own_grower(),
             forest: Forest::new(inputs, loss.outputs()),
             info: ModelInfo::without_tensors(loss),
             training: None,
@@ -66,64 +76,37 @@ impl RoundTrainer for Booster {
         batches: &mut dyn Iterator<Item = Batch>,
     ) -> Result<(), TrainError> {
         let loss = &self.info.loss_function;
-        let mut reader = rows::Reader::new(encodings, self.forest.inputs, loss);
-        for batch in batches {
-            let rows = batch.rows;
-            let checked = loss.check(&batch.target, rows);
-            checked.map_err(|problem| TrainError::Batch { rows, problem })?;
-            reader.add(values_of(&batch, self.forest.inputs)?, &batch);
-        }
-        let (rows, codes) = reader.finish(&learned_outputs(loss))?;
-        if self.forest.trees.is_empty() {
-            self.forest.base = base_scores(loss, &rows.target);
-            self.forest.codes = codes;
-        }
-        let mut scores = self.forest.base.repeat(rows.count);
-        for tree in &self.forest.trees {
-            rows.add_tree(tree, 0..rows.count, &mut scores);
-        }
+        let rows = Rows::read(
+            &mut self.forest,
+            loss,
+            self.has_own_grower,
+            encodings,
+            batches,
+        )?;
         self.training = Some(Training {
             rows,
-            scores,
             evaluated: HashMap::new(),
         });
         Ok(())
     }
 
     fn round(&mut self, step: u64) -> Result<StepReport, TrainError> {
-        let Some(Training { rows, scores, .. }) = &mut self.training else {
+        let Some(Training { rows, .. }) = &mut self.training else {
             return Err(TrainError::EmptyStep { step });
         };
         let loss_function = &self.info.loss_function;
-        let outputs = loss_function.outputs();
         let mut tally = self.info.empty_tally();
-        let predictions = predictions(scores, outputs, &rows.target, loss_function);
+        let (predictions, predicted) = predictions(&rows.scores, &rows.target, loss_function);
         self.info
-            .count(&mut tally, None, &predictions, &rows.target);
+            .count(&mut tally, None, &predictions, &rows.target, &rows.weights);
         let loss = self.info.metrics(&tally).first().map(|(_, loss)| *loss);
         if !loss.is_some_and(f64::is_finite) {
             return Err(TrainError::NonFinite { step, what: "loss" });
         }
-        let seed = |purpose: u64| hash(&[self.seed, step, purpose].map(u64::to_le_bytes).concat());
-        let (drawn, others) = Random(seed(u64::MAX)).draw(rows.count, self.settings.row_share);
-        let mut predicted = scores.clone();
-        if matches!(loss_function, LossFunction::Classes { .. }) {
-            predicted.chunks_exact_mut(outputs).for_each(softmax);
-        }
-        let mut squares = 0.0;
-        for output in learned_outputs(loss_function) {
-            let (first, second) = derivatives(loss_function, &predicted, output, &rows.target);
-            squares += crate::numbers::flat::sum_of_squares(&first);
-            let mut random = Random(seed(output as u64));
-            let (features, _) = random.draw(rows.features(), self.settings.column_share);
-            let sample = rows::Sample {
-                rows: &drawn,
-                other_rows: &others,
-                features: &features,
-            };
-            let tree = rows.grow(&self.settings, &sample, (&first, &second), output, scores);
-            self.forest.trees.push(tree);
-        }
+        let of_trial = self.seed;
+        let seed = |purpose: u64| hash(&[of_trial, step, purpose].map(u64::to_le_bytes).concat());
+        let (trees, squares) = rows.grow(&self.settings, loss_function, &predicted, seed);
+        self.forest.trees.extend(trees);
         Ok(StepReport {
             loss,
             grad_norm: (squares / rows.count as f64).sqrt(),
@@ -155,135 +138,7 @@ fn predict(
     };
     forest.add_trees(*trees, values, scores);
     *trees = forest.trees.len();
-    Ok(predictions(scores, loss.outputs(), &batch.target, loss))
-}
-
-fn values_of(batch: &Batch, inputs: usize) -> Result<&[f32], TrainError> {
-    let rows = batch.rows;
-    let values = match &batch.input {
-        BatchInput::Values(values) => values.as_slice(),
-        BatchInput::Tokens(_) => &[],
-    };
-    let checked = check_length("input", values.len(), rows, inputs);
-    checked.map_err(|problem| TrainError::Batch { rows, problem })?;
-    Ok(values)
-}
-
-/// The outputs that get a tree in each round. Of two classes, the first keeps a constant logit.
-fn learned_outputs(loss: &LossFunction) -> std::ops::Range<usize> {
-    match loss.outputs() {
-        2 => 1..2,
-        outputs => 0..outputs,
-    }
-}
-
-/// The outputs before the first tree: the logarithms of the classes' shares, or 0 for a standardised value.
-fn base_scores(loss: &LossFunction, target: &BatchTarget) -> Vec<f32> {
-    let (
-        LossFunction::Classes {
-            classes, weights, ..
-        },
-        BatchTarget::Classes(labels),
-    ) = (loss, target)
-    else {
-        return vec![0.0];
-    };
-    // A class may have no training rows.
-    let mut sums = vec![0.5; *classes];
-    for label in labels.iter().map(|label| *label as usize) {
-        sums[label] += weights
-            .as_ref()
-            .map_or(1.0, |weights| f64::from(weights[label]));
-    }
-    let all: f64 = sums.iter().sum();
-    sums.iter().map(|sum| libm::log(sum / all) as f32).collect()
-}
-
-/// The first and second derivative of each row's loss with respect to one output.
-///
-/// - `predicted`: probabilities or values, shape `[rows, outputs]`.
-fn derivatives(
-    loss: &LossFunction,
-    predicted: &[f32],
-    output: usize,
-    target: &BatchTarget,
-) -> (Vec<f32>, Vec<f32>) {
-    match (loss, target) {
-        (
-            LossFunction::Classes {
-                classes,
-                smoothing,
-                weights,
-                ..
-            },
-            BatchTarget::Classes(labels),
-        ) => {
-            let (own, share) = (1.0 - *smoothing as f32, *smoothing as f32 / *classes as f32);
-            // If each class gets a tree, their steps add up. Friedman 2001, algorithm 6, <https://doi.org/10.1214/aos/1013203451>.
-            let factor = match *classes {
-                ..=2 => 1.0,
-                classes => classes as f32 / (classes - 1) as f32,
-            };
-            let of_row = |(row, label): (&[f32], &i32)| {
-                let (p, label) = (row[output], *label as usize);
-                let weight = weights.as_ref().map_or(1.0, |weights| weights[label]);
-                let wanted = share + if label == output { own } else { 0.0 };
-                (
-                    weight * (p - wanted),
-                    weight * (factor * p * (1.0 - p)).max(1e-12),
-                )
-            };
-            predicted
-                .chunks_exact(*classes)
-                .zip(labels)
-                .map(of_row)
-                .unzip()
-        }
-        (_, BatchTarget::Values(values)) => {
-            let errors = predicted.iter().zip(values);
-            errors
-                .map(|(predicted, value)| (predicted - value, 1.0))
-                .unzip()
-        }
-        _ => (Vec::new(), Vec::new()),
-    }
-}
-
-/// Converts outputs into the form of [`LossFunction::read_predictions`]. Rows without a label get a log probability of 0.
-fn predictions(
-    scores: &[f32],
-    outputs: usize,
-    target: &BatchTarget,
-    loss: &LossFunction,
-) -> Vec<f32> {
-    if !matches!(loss, LossFunction::Classes { .. }) {
-        return scores.to_vec();
-    }
-    let labels = match target {
-        BatchTarget::Classes(labels) => labels.as_slice(),
-        _ => &[],
-    };
-    let log_p = scores
-        .chunks_exact(outputs)
-        .enumerate()
-        .map(|(row, logits)| {
-            let label = labels
-                .get(row)
-                .and_then(|label| logits.get(*label as usize));
-            label.map_or(0.0, |logit| {
-                let max = logits.iter().copied().fold(f32::MIN, f32::max);
-                let sum: f32 = logits.iter().map(|logit| libm::expf(logit - max)).sum();
-                logit - max - libm::logf(sum)
-            })
-        });
-    log_p.chain(scores.iter().copied()).collect()
-}
-
-fn softmax(logits: &mut [f32]) {
-    let max = logits.iter().copied().fold(f32::MIN, f32::max);
-    logits.iter_mut().for_each(|x| *x = libm::expf(*x - max));
-    let sum: f32 = logits.iter().sum();
-    logits.iter_mut().for_each(|x| *x /= sum);
+    Ok(predictions(scores, &batch.target, loss).0)
 }
 
 impl Trainer for Booster {

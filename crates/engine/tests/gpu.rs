@@ -4,13 +4,14 @@
 
 mod autocast;
 mod convolutions;
+mod long_sums;
 mod support;
 
 use autocast::check_gradients;
 use bonfire_collective::Tree;
 use bonfire_engine::step::{add_shards, train_step};
 use bonfire_engine::{GradientTrainer, values_read};
-use bonfire_spec::spec::{DeviceSpec, ModelSpec, OptimizerKind, Precision};
+use bonfire_spec::spec::{Codec, DeviceSpec, LocalUpdates, ModelSpec, OptimizerKind, Precision};
 use support::{
     Toy, check_similar, every_model, gradients, lock_training, mlp, saved, without_dropout,
 };
@@ -76,6 +77,29 @@ fn convolutions_of_all_shapes_equal_those_on_the_cpu() {
 }
 
 #[test]
+fn long_sums_equal_those_on_the_cpu() {
+    let _lock = lock_training();
+    let largest = |values: &Vec<f32>| values.iter().map(|x| x.abs()).fold(0.0, f32::max);
+    let mut wrong = Vec::new();
+    for (number, toy) in long_sums::toys().iter().enumerate() {
+        let batch = toy.batch(0, 0, 1);
+        let [cpu, gpu] =
+            [toy.build(), on_gpu(toy)].map(|mut trainer| gradients(&mut *trainer, &batch));
+        assert!(cpu.len() >= 5);
+        // Some gradients are zero except for rounding, such as that of a bias before a batch normalisation.
+        let rounding = 1e-5 * cpu.values().map(largest).fold(0.0, f32::max);
+        for (path, expected) in cpu {
+            let allowed = 1e-4 * largest(&expected) + rounding;
+            let mut pairs = expected.iter().zip(&gpu[&path]);
+            if let Some((a, b)) = pairs.find(|(a, b)| b.is_nan() || (*a - *b).abs() > allowed) {
+                wrong.push(format!("model {number}, {path}: {b} instead of {a}"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
 fn checkpoints_resume_exactly_and_load_on_the_cpu() {
     let _lock = lock_training();
     for toy in every_model().into_iter().map(with_clipping) {
@@ -137,6 +161,42 @@ fn two_workers_keep_the_weights_that_one_would_have() {
     }
     let expected = saved(&mut *alone);
     assert!(workers.iter_mut().all(|w| saved(&mut **w) == expected));
+}
+
+/// Two copies take two steps each. Returns the loss and the norm of the change.
+fn round(toy: &Toy, trainer: &mut dyn GradientTrainer, round: u64, report: bool) -> [f64; 2] {
+    let batches = [(0, 0), (0, 1), (1, 0), (1, 1)]
+        .map(|(shard, step)| (shard, toy.batch(2 * round + step, shard as usize, 2)));
+    let report = train_step(trainer, round, batches.into_iter(), 2, report).unwrap();
+    [report.loss.unwrap_or(0.0), report.grad_norm]
+}
+
+#[test]
+fn local_updates_are_similar_to_those_on_the_cpu_and_resume_exactly() {
+    let _lock = lock_training();
+    let mut toy = without_dropout(mlp()).with_optimizer(OptimizerKind::Sgd, 0.9);
+    toy.spec.train.strategy = Some(LocalUpdates {
+        inner_steps: 2,
+        codec: Codec::F32,
+        ..LocalUpdates::default()
+    });
+    let (mut cpu, mut gpu) = (toy.build(), on_gpu(&toy));
+    for number in 0..3 {
+        let expected = round(&toy, &mut *cpu, number, true);
+        let found = round(&toy, &mut *gpu, number, true);
+        let mut pairs = found.into_iter().zip(expected);
+        let is_close = pairs.all(|(found, expected)| (found / expected - 1.0).abs() < 1e-3);
+        assert!(is_close, "round {number}: {found:?}, {expected:?}");
+    }
+    let mut resumed = on_gpu(&toy);
+    resumed.load(&saved(&mut *gpu)).unwrap();
+    let before = values_read();
+    round(&toy, &mut *gpu, 3, false);
+    // Once for each copy, with padding, and not in each step.
+    let values = gpu.parameters().next_multiple_of(1_024) + gpu.statistics();
+    assert_eq!(values_read() - before, 2 * values as u64);
+    round(&toy, &mut *resumed, 3, false);
+    assert!(saved(&mut *resumed) == saved(&mut *gpu));
 }
 
 #[test]

@@ -9,23 +9,23 @@ use bonfire_spec::dataset::{Encoding, OutputShape};
 use bonfire_spec::spec::{DeviceSpec, Spec, check};
 
 const TOWNS: usize = 40;
-const INPUT: InputShape = InputShape::Features(3 + TOWNS as u32);
+const INPUT: InputShape = InputShape::Features(4);
 
 fn spec(settings: &str) -> Spec {
     let text = format!(
-        "kind: sweep\nversion: 1\nname: a\ndata: {{ dataset: a, label: y }}\ntask: classification\nmodel: {{ kind: trees, {settings} }}"
+        "kind: sweep\nversion: 1\nname: a\ndata: {{ dataset: a, label: y }}\ntask: classification\nmodel: {{ kind: trees, {settings} }}\ntrain: {{ trees_version: 2 }}"
     );
     check(text.as_bytes(), &[]).unwrap()
 }
 
 fn encodings() -> Vec<Encoding> {
-    let number = |column: &str| Encoding::Standardise {
+    let number = |column: &str| Encoding::Number {
         column: column.to_owned(),
-        mean: 0.0,
-        std: 1.0,
+        offset: 0.0,
+        scale: 1.0,
         fill: None,
     };
-    let town = Encoding::OneHot {
+    let town = Encoding::Category {
         column: "town".to_owned(),
         values: (0..TOWNS).map(|town| town.to_string()).collect(),
     };
@@ -57,7 +57,7 @@ fn rows(mut seed: u64, rows: usize, classes: usize) -> Batch {
         let (size, is_missing) = (draw(), draw() < 0.3);
         let town = (draw() * TOWNS as f32) as usize;
         values.extend([size, if is_missing { f32::NAN } else { draw() }, draw()]);
-        values.extend((0..TOWNS).map(|other| f32::from(other == town)));
+        values.push(town as f32);
         counts.push(i32::from(size > 0.5) + i32::from(is_missing) + town as i32 % 2);
     }
     Batch {
@@ -131,11 +131,15 @@ fn trees_learn_from_numbers_gaps_and_categories() {
 
 #[test]
 fn resuming_on_other_threads_gives_the_same_trees() {
-    for (classes, count, settings) in [
-        (1, 40_000, ""),
-        (4, 900, "row_share: 0.7, column_share: 0.6"),
+    for (version, classes, count, settings) in [
+        (2, 1, 40_000, ""),
+        (2, 2, 9_000, "row_share: 0.5, l2: 0"),
+        (2, 4, 900, "row_share: 0.7, column_share: 0.6"),
+        (1, 1, 40_000, ""),
+        (1, 4, 900, "row_share: 0.7, column_share: 0.6"),
     ] {
-        let spec = spec(settings);
+        let mut spec = spec(settings);
+        spec.train.trees_version = Some(version);
         let on_threads = |threads, from: Option<&Saved>, rounds| {
             let pool = rayon::ThreadPoolBuilder::new()
                 .num_threads(threads)
@@ -154,7 +158,7 @@ fn resuming_on_other_threads_gives_the_same_trees() {
 #[test]
 fn damaged_trees_are_refused_or_still_reach_a_leaf() {
     let spec = spec("depth: 2");
-    let weights = train(&spec, 2, 200, None, 0..2).save().unwrap().weights;
+    let weights = train(&spec, 2, 400, None, 0..2).save().unwrap().weights;
     let mut refused = 0;
     for (place, byte) in (0..weights.len()).flat_map(|place| [(place, 1), (place, 200)]) {
         let mut damaged = weights.clone();
@@ -172,7 +176,7 @@ fn shuffling_finds_the_columns_that_matter() {
     let spec = spec("learning_rate: 0.3");
     let weights = train(&spec, 1, 2_000, None, 0..20).save().unwrap().weights;
     let mut predictor = Predictor::open(&spec, &INPUT, &output(1), &weights).unwrap();
-    let mut sample = RowSample::new(3 + TOWNS, 600);
+    let mut sample = RowSample::new(4, 600);
     (2..5).for_each(|seed| sample.add(&rows(seed, 500, 1)));
     assert_eq!((sample.rows(), sample.seen), (600, 1_500));
     let columns = feature_ranges(&encodings()).unwrap();

@@ -224,9 +224,9 @@ pub fn monitor_report(
         labelled: quality.rows,
         accuracy: mean(quality.correct as f64).filter(|_| is_classification),
         positive,
-        precision: counts.map(ClassCounts::precision),
-        recall: counts.map(ClassCounts::recall),
-        f1: counts.map(ClassCounts::f1),
+        precision: counts.map(|counts| counts.totals().precision()),
+        recall: counts.map(|counts| counts.totals().recall()),
+        f1: counts.map(|counts| counts.totals().f1()),
         mae: mean(quality.absolute_error_sum).filter(|_| !is_classification),
         rmse: mean(quality.squared_error_sum)
             .filter(|_| !is_classification)

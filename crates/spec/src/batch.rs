@@ -9,6 +9,8 @@ pub struct Batch {
     pub marks: u64,
     pub input: Input,
     pub target: Target,
+    /// The sample weight of each row. Empty if all are 1: see [`weight_of`].
+    pub weights: Vec<f32>,
     /// The predictions for these rows, if another worker has already computed them.
     pub predictions: Option<Vec<f32>>,
 }
@@ -16,6 +18,11 @@ pub struct Batch {
 /// A fingerprint of a row's number, from 1 to 2^20. Two rows rarely have the same one.
 pub fn mark(row: u64) -> u64 {
     (row.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 44) + 1
+}
+
+/// The sample weight of a row, from [`Batch::weights`].
+pub fn weight_of(weights: &[f32], row: usize) -> f64 {
+    weights.get(row).map_or(1.0, |weight| f64::from(*weight))
 }
 
 /// The input of the model.

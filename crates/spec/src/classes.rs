@@ -75,7 +75,7 @@ pub fn with_class(metric: &str, class: Option<&str>) -> String {
     }
 }
 
-/// How often a class was predicted, and how often that was correct. A share of no rows is 0, as in scikit-learn.
+/// How often a class was predicted, and how often that was correct.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassCounts {
     /// Rows of the class that were predicted correctly.
@@ -101,16 +101,34 @@ impl ClassCounts {
         self.rows = self.rows.saturating_add(other.rows);
     }
 
+    pub fn totals(self) -> ClassTotals {
+        ClassTotals {
+            correct: self.correct as f64,
+            predicted: self.predicted as f64,
+            rows: self.rows as f64,
+        }
+    }
+}
+
+/// Like [`ClassCounts`], with the sums of the rows' sample weights. A share of no rows is 0, as in scikit-learn.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ClassTotals {
+    pub correct: f64,
+    pub predicted: f64,
+    pub rows: f64,
+}
+
+impl ClassTotals {
     pub fn precision(self) -> f64 {
-        self.correct as f64 / self.predicted.max(1) as f64
+        self.correct / self.predicted.max(f64::MIN_POSITIVE)
     }
 
     pub fn recall(self) -> f64 {
-        self.correct as f64 / self.rows.max(1) as f64
+        self.correct / self.rows.max(f64::MIN_POSITIVE)
     }
 
     pub fn f1(self) -> f64 {
-        2.0 * self.correct as f64 / self.predicted.saturating_add(self.rows).max(1) as f64
+        2.0 * self.correct / (self.predicted + self.rows).max(f64::MIN_POSITIVE)
     }
 }
 

@@ -1,5 +1,8 @@
 //! Manifests of datasets and prepared data.
 
+mod calendar;
+mod encoding;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::Digest;
 use crate::network::{ImagePreprocessing, Network, NetworkInput};
 use crate::spec::{ColumnKind, Missing, Spec, Split, SplitBy, Task, is_default};
+pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
+pub use encoding::{Encoding, UNKNOWN_CATEGORY, standardised};
 
 /// Rows in a block, the unit for addressing, shuffling and preparing.
 pub const BLOCK_ROWS: u64 = 4_096;
@@ -87,7 +92,7 @@ impl Column {
 
 /// Distinct values are counted exactly up to this number.
 pub const DISTINCT_MAX: u64 = 65_536;
-/// Maximum number of values in a categorical feature, since each becomes an input.
+/// Maximum number of values in a categorical feature of a network, since each becomes an input.
 pub const ONE_HOT_MAX: u64 = 4_096;
 /// Stands for an empty cell in a categorical column. No real value is the empty text.
 pub const MISSING_CATEGORY: &str = "";
@@ -176,6 +181,15 @@ pub struct Preparation {
     /// Whether the rows have the features that this network computes, instead of its input.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_features: bool,
+    /// Whether the columns of a table become [`Encoding::Number`] and [`Encoding::Category`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub for_trees: bool,
+    /// The columns that become [`Encoding::Date`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dates: Vec<String>,
+    /// The column with sample weights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<String>,
 }
 
 impl Preparation {
@@ -206,6 +220,9 @@ impl Preparation {
                 ..network.clone()
             }),
             has_features: spec.model.is_head(),
+            for_trees: spec.model.is_trees() && spec.has_own_grower(),
+            dates: data.date_columns().to_vec(),
+            weight: data.weight.clone(),
         })
     }
 
@@ -226,6 +243,7 @@ impl Preparation {
             valid: None,
             task: Task::Regression,
             label: None,
+            weight: None,
             split: Split {
                 train: 1.0,
                 valid: 0.0,
@@ -298,6 +316,9 @@ pub struct PreparedManifest {
     pub input: InputShape,
     pub output: OutputShape,
     pub row_bytes: u32,
+    /// Whether each row ends with its sample weight, an f32. The weights of the training rows have a mean of 1.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_weights: bool,
     pub train: PreparedPart,
     pub valid: PreparedPart,
     /// Test rows, if there are any.
@@ -315,53 +336,6 @@ pub struct PreparedPart {
     pub rows: u64,
     /// All files have complete blocks of [`BLOCK_ROWS`] rows, except for the last one.
     pub files: Vec<DatasetFile>,
-}
-
-/// How a column is converted.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "kind", rename_all = "snake_case")]
-pub enum Encoding {
-    /// `(x - mean) / std`. The std of a constant column is 1. `fill` replaces missing values; without it, they become NaN.
-    Standardise {
-        column: String,
-        mean: f64,
-        std: f64,
-        fill: Option<f64>,
-    },
-    /// One feature for each value, in this order. All features are zero for values that were not in the training rows. [`MISSING_CATEGORY`]
-    /// stands for an empty cell.
-    OneHot { column: String, values: Vec<String> },
-    /// Pixels multiplied by `scale`.
-    Image { column: String, scale: f64 },
-    /// UTF-8 bytes.
-    Bytes { column: String },
-    /// JPEG, PNG or WebP.
-    EncodedImage {
-        column: String,
-        #[serde(flatten)]
-        preprocessing: ImagePreprocessing,
-    },
-    /// The first `context` tokens that a `tokenizer.json` gives.
-    Tokens {
-        column: String,
-        context: u32,
-        tokenizer: Digest,
-    },
-}
-
-impl Encoding {
-    /// The input that this encoding gives, if it determines that alone.
-    pub fn input(&self) -> Option<InputShape> {
-        match self {
-            Encoding::EncodedImage { preprocessing, .. } => Some(InputShape::Image([
-                3,
-                preprocessing.size,
-                preprocessing.size,
-            ])),
-            Encoding::Tokens { context, .. } => Some(InputShape::Bytes { context: *context }),
-            _ => None,
-        }
-    }
 }
 
 impl PreparedManifest {

@@ -20,6 +20,7 @@ pub mod numerics;
 pub mod scoring;
 pub mod spec;
 pub mod validate;
+pub mod weights;
 
 pub use batch::{Batch, Input as BatchInput, Target as BatchTarget};
 pub use bonfire_search as search;

@@ -10,7 +10,7 @@ pub use self::formulas::{Errors, RankedClass, ScoreLevel};
 use self::formulas::{
     accuracy, average_precision, macro_f1, mae, perplexity, r2, r2_of_the_mean, rmse, roc_auc,
 };
-use crate::classes::{ClassCounts, Positive};
+use crate::classes::{ClassTotals, Positive};
 use crate::spec::Task;
 
 /// Declares the enum together with the list of its variants, so that none can be missing there.
@@ -52,9 +52,9 @@ metrics! {
     MacroF1: "macro_f1", Maximize, Formula::AllClasses(macro_f1);
     RocAuc: "roc_auc", Maximize, Formula::Ranking { value: roc_auc, baseline: |_| 0.5 };
     AveragePrecision: "average_precision", Maximize, Formula::Ranking { value: average_precision, baseline: |share| share };
-    Precision: "precision", Maximize, Formula::PositiveClass(ClassCounts::precision);
-    Recall: "recall", Maximize, Formula::PositiveClass(ClassCounts::recall);
-    F1: "f1", Maximize, Formula::PositiveClass(ClassCounts::f1);
+    Precision: "precision", Maximize, Formula::PositiveClass(ClassTotals::precision);
+    Recall: "recall", Maximize, Formula::PositiveClass(ClassTotals::recall);
+    F1: "f1", Maximize, Formula::PositiveClass(ClassTotals::f1);
     Rmse: "rmse", Minimize, Formula::Errors { value: rmse, baseline: rmse };
     Mae: "mae", Minimize, Formula::Errors { value: mae, baseline: mae };
     R2: "r2", Maximize, Formula::Errors { value: r2, baseline: r2_of_the_mean };
@@ -71,9 +71,9 @@ pub enum Formula {
     /// The mean loss, which each task defines.
     Loss,
     /// From the predicted classes.
-    AllClasses(fn(&[ClassCounts]) -> f64),
+    AllClasses(fn(&[ClassTotals]) -> f64),
     /// From the counts of the positive class. Without one, the metric does not exist.
-    PositiveClass(fn(ClassCounts) -> f64),
+    PositiveClass(fn(ClassTotals) -> f64),
     /// From the scores of all rows for the positive class. Without one, it is the mean over all classes that have rows.
     Ranking {
         value: fn(&RankedClass) -> f64,
@@ -94,7 +94,7 @@ pub enum Formula {
 #[derive(Clone, Copy)]
 pub enum Counts<'a> {
     Classes {
-        classes: &'a [ClassCounts],
+        classes: &'a [ClassTotals],
         positive: Option<Positive>,
     },
     Errors(&'a Errors),

@@ -4,10 +4,12 @@
 
 mod columns;
 mod cost;
+mod dates;
 mod features;
 mod input;
 mod label;
 mod layers;
+mod memory;
 mod notices;
 mod positive;
 mod prepared;
@@ -17,6 +19,7 @@ mod several_labels;
 mod split;
 mod unused;
 mod valid_notices;
+mod weights;
 
 #[cfg(test)]
 mod tests;
@@ -25,7 +28,8 @@ pub use columns::{Rows, complete, feature_columns, validate};
 pub use cost::{Cost, Size, cost, training_operations};
 pub(crate) use features::{ID_ROWS_MIN, identifies_rows};
 pub(crate) use input::square_shape;
-pub use layers::layer_problem;
+pub use layers::{layer_problem, outputs_of};
+pub use memory::{Memory, memory};
 pub use notices::notices;
 pub(crate) use positive::all_classes;
 pub use positive::name_positive;

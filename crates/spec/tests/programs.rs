@@ -96,6 +96,44 @@ fn typos_in_names_with_spaces_are_refused() {
 }
 
 #[test]
+fn placeholders_that_cannot_be_filled_in_are_refused() {
+    check_command("a, [-r, '{resume}'], '{resume?--go}', '--{*}'", "", &[]);
+    for (arguments, problem) in [
+        ("[--lr, '{lr}']", "command[1][1]: {lr} is not a parameter"),
+        ("'{epochs}'", "set train.epochs"),
+        ("'b --resume {resume}'", "is left out as a whole"),
+        ("'{amp?--amp}'", "amp is not a parameter"),
+        ("'{learning rate?--fast}'", "values: [true, false]"),
+        ("[b, [c]]", "command[1][1]: expected"),
+    ] {
+        check_command(&format!("a, {arguments}"), "", &[problem]);
+    }
+}
+
+#[test]
+fn groups_and_checkpoint_files_can_be_written_and_read_again() {
+    let text = |files: &str| {
+        format!(
+            "kind: sweep\nversion: 1\nname: own\ncommand: [a, [-r, '{{resume}}'], [], [b]]\ncheckpoint: {{ files: {files} }}\n"
+        )
+    };
+    for (files, count) in [("out/last.pt", 1), ("[last.pt, '**/best*']", 2)] {
+        let spec = read(text(files).as_bytes());
+        check_round_trip(&spec);
+        let program = spec.program.unwrap();
+        assert_eq!(program.items(), [0..1, 1..3, 3..4]);
+        assert_eq!(program.checkpoint_files.len(), count);
+    }
+    for files in ["/tmp/a", "[a, ../b]", "./", "'out/**'", "'{lr}.pt'"] {
+        let problems = check(text(files).as_bytes(), &[]).unwrap_err();
+        assert!(
+            problems[0].to_string().contains("checkpoint.files"),
+            "{files}"
+        );
+    }
+}
+
+#[test]
 fn options_of_torchrun_must_fit_the_spec() {
     for (options, resources, expected) in [
         ("--nproc-per-node=2", "workers: 2", None),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::cluster::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX};
+use bonfire_domain::AttemptId;
+use bonfire_domain::cluster::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::order::WorkerEvent;
@@ -29,6 +30,7 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 epoch,
                 value,
                 metrics: BTreeMap::new(),
+                replaces: None,
             }),
             WorkerEvent::Measured {
                 id,
@@ -42,6 +44,25 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 epoch,
                 value,
                 metrics,
+                replaces: None,
+            }),
+            WorkerEvent::Replaced {
+                id,
+                step,
+                epoch,
+                value,
+                metrics,
+                steps,
+            } => Event::Observed(pb::Observed {
+                attempt: Some(id.into()),
+                step,
+                epoch,
+                value,
+                metrics,
+                replaces: Some(pb::observed::Steps {
+                    first: *steps.start(),
+                    last: *steps.end(),
+                }),
             }),
             WorkerEvent::Checkpointed { id, checkpoint } => Event::Checkpointed(pb::Checkpointed {
                 attempt: Some(id.into()),
@@ -55,16 +76,13 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 key: digest_bytes(key),
                 manifest_json: manifest,
             }),
-            WorkerEvent::Kept { id, files } => {
-                let file = |(name, blob): (String, BlobRef)| pb::kept::File {
-                    name,
-                    blob: Some(blob.into()),
-                };
-                Event::Kept(pb::Kept {
-                    attempt: Some(id.into()),
-                    files: files.into_iter().map(file).collect(),
-                })
-            }
+            WorkerEvent::Kept { id, files } => kept(id, files, Vec::new(), Vec::new()),
+            WorkerEvent::KeptLarge {
+                id,
+                files,
+                large,
+                not_kept,
+            } => kept(id, files, large, not_kept),
             WorkerEvent::ImageResolved { id, digest } => Event::ImageResolved(pb::ImageResolved {
                 attempt: Some(id.into()),
                 digest,
@@ -84,7 +102,8 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             Event::Observed(m) => {
                 let id = attempt_id("observed.attempt", m.attempt)?;
                 let metrics = super::check_metrics("observed.metrics", m.metrics)?;
-                WorkerEvent::evaluation(id, (m.step, m.epoch), m.value, metrics)
+                let replaces = m.replaces.map(|steps| steps.first..=steps.last);
+                WorkerEvent::evaluation(id, (m.step, m.epoch), m.value, metrics, replaces)
             }
             Event::Checkpointed(m) => {
                 let id = attempt_id("checkpointed.attempt", m.attempt)?;
@@ -111,14 +130,19 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             },
             Event::Kept(m) => {
                 check_max("kept.files", m.files.len(), ARTIFACTS_MAX)?;
-                WorkerEvent::Kept {
-                    id: attempt_id("kept.attempt", m.attempt)?,
-                    files: m
-                        .files
-                        .into_iter()
-                        .map(kept_file)
-                        .collect::<Result<_, _>>()?,
-                }
+                check_max("kept.large", m.large.len(), ARTIFACTS_MAX)?;
+                let files = m.files.into_iter().map(kept_file);
+                let large = m
+                    .large
+                    .into_iter()
+                    .map(|name| text("kept.large", name, ARTIFACT_NAME_BYTES_MAX));
+                let notes = m.not_kept.into_iter().take(NOT_KEPT_NOTES_MAX);
+                WorkerEvent::kept(
+                    attempt_id("kept.attempt", m.attempt)?,
+                    files.collect::<Result<_, _>>()?,
+                    large.collect::<Result<_, _>>()?,
+                    notes.map(|note| cut(note, DETAIL_BYTES_MAX)).collect(),
+                )
             }
             Event::ImageResolved(m) => WorkerEvent::ImageResolved {
                 id: attempt_id("image_resolved.attempt", m.attempt)?,
@@ -127,6 +151,24 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
         };
         Ok((message.sequence, event))
     }
+}
+
+fn kept(
+    id: AttemptId,
+    files: Vec<(String, BlobRef)>,
+    large: Vec<String>,
+    not_kept: Vec<String>,
+) -> Event {
+    let file = |(name, blob): (String, BlobRef)| pb::kept::File {
+        name,
+        blob: Some(blob.into()),
+    };
+    Event::Kept(pb::Kept {
+        attempt: Some(id.into()),
+        files: files.into_iter().map(file).collect(),
+        large,
+        not_kept,
+    })
 }
 
 fn kept_file(m: pb::kept::File) -> Result<(String, BlobRef), WireError> {
@@ -288,7 +330,17 @@ mod tests {
             bytes: 3,
         };
         let files = vec![("runs/last.pt".to_owned(), blob)];
+        let (large, notes) = (vec!["runs/last.pt".to_owned()], vec!["note".to_owned()]);
+        check_round_trip(WorkerEvent::kept(ID, files.clone(), large, notes));
         check_round_trip(WorkerEvent::Kept { id: ID, files });
+        let replaces = Some(3..=u64::MAX);
+        check_round_trip(WorkerEvent::evaluation(
+            ID,
+            (4, 2),
+            0.5,
+            BTreeMap::new(),
+            replaces,
+        ));
         let digest = "sha256:1f".to_owned();
         check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
         let failures = [

@@ -55,6 +55,7 @@ impl From<StartOrder> for pb::Start {
             from: order.from.map(Into::into),
             dataset: order.dataset.map(digest_bytes).unwrap_or_default(),
             members: order.members.into_iter().map(Into::into).collect(),
+            large_files_from: order.large_files_from,
         }
     }
 }
@@ -76,6 +77,7 @@ impl TryFrom<pb::Start> for StartOrder {
             from: m.from.map(TryInto::try_into).transpose()?,
             dataset: digest_or_none("start.dataset", &m.dataset)?,
             members: members.collect::<Result<_, _>>()?,
+            large_files_from: m.large_files_from,
         })
     }
 }
@@ -422,6 +424,7 @@ mod tests {
             spec: "{}".into(),
             parameters: parameters.into_iter().collect(),
             target_epoch: 9,
+            large_files_from: Some(f64::INFINITY),
             from: None,
             dataset: Some(Digest([3; 32])),
             members: vec![Member {

@@ -1,7 +1,8 @@
 /* A stand-in for NVIDIA's driver library libcuda.so.1. It computes nothing: memory has only addresses, and reading it gives zeros.
  *
  * In the folder STAND_IN_FOLDER, it saves each kernel as HASH.ptx, and each process writes its calls to PID.calls. STAND_IN_DRIVER is the
- * driver's version of CUDA, and STAND_IN_USED_MIB the memory that other processes have taken. */
+ * driver's version of CUDA, and STAND_IN_USED_MIB the memory that other processes have taken. The calls include the parameters of each
+ * launch and the bytes of small copies, which have the shapes of the tensors. */
 #define _GNU_SOURCE
 #include <cuda.h>
 #include <dlfcn.h>
@@ -24,12 +25,23 @@ enum { ALLOCATIONS_MAX = 1 << 20, ADDRESS_BITS = 40 };
 static size_t sizes[ALLOCATIONS_MAX];
 
 static void record(const char *format, ...) {
-  char line[256];
+  char *line;
   va_list arguments;
   va_start(arguments, format);
-  int length = vsnprintf(line, sizeof line, format, arguments);
+  int length = vasprintf(&line, format, arguments);
   va_end(arguments);
-  if (write(calls, line, (size_t)length) != length) abort();
+  if (length < 0 || write(calls, line, (size_t)length) != length) abort();
+  free(line);
+}
+
+/* Writes two digits for each byte, and returns their end. */
+static char *write_hex(char *text, const unsigned char *bytes, size_t count) {
+  for (size_t i = 0; i < count; i++) {
+    *text++ = "0123456789abcdef"[bytes[i] >> 4];
+    *text++ = "0123456789abcdef"[bytes[i] & 15];
+  }
+  *text = 0;
+  return text;
 }
 
 static int is_faster(const void *one, const void *other) {
@@ -89,9 +101,11 @@ CUresult cuDeviceGetName(char *text, int length, CUdevice device) {
   return CUDA_SUCCESS;
 }
 
-/* The limits of a T4, an A100 and an H100. They decide which kernels are generated. */
-static int shared_bytes_max(int capability) { return (capability < 80 ? 64 : capability < 90 ? 163 : 227) << 10; }
-static int multiprocessors(int capability) { return capability < 80 ? 40 : capability < 90 ? 108 : 132; }
+/* The limits of a T4, an A100, an RTX 4090, an H100 and an RTX 5090. They decide which kernels are generated. */
+static int shared_bytes_max(int capability) { return (capability < 80 ? 64 : capability == 80 ? 163 : capability == 90 ? 227 : 99) << 10; }
+static int multiprocessors(int capability) {
+  return capability < 80 ? 40 : capability == 80 ? 108 : capability < 90 ? 128 : capability == 90 ? 132 : 170;
+}
 
 CUresult cuDeviceGetAttribute(int *value, CUdevice_attribute attribute, CUdevice device) {
   int capability = visible[device].capability;
@@ -175,8 +189,11 @@ CUresult cuMemAllocHost(void **address, size_t bytes) {
 CUresult cuMemFreeHost(void *address) { return free(address), CUDA_SUCCESS; }
 CUresult cuMemcpyDtoDAsync(CUdeviceptr, CUdeviceptr, size_t, CUstream) { return CUDA_SUCCESS; }
 
-CUresult cuMemcpyHtoDAsync(CUdeviceptr, const void *, size_t bytes, CUstream stream) {
-  record("upload %zu %zu\n", bytes, (size_t)stream);
+CUresult cuMemcpyHtoDAsync(CUdeviceptr to, const void *from, size_t bytes, CUstream stream) {
+  enum { SMALL = 8192 };
+  char content[2 * SMALL + 1] = "-";
+  if (from && bytes && bytes <= SMALL) write_hex(content, from, bytes);
+  record("upload %zu %zu %llx %s\n", bytes, (size_t)stream, to, content);
   return CUDA_SUCCESS;
 }
 
@@ -193,13 +210,34 @@ CUresult cuMemcpy2DAsync(const CUDA_MEMCPY2D *copy, CUstream stream) {
   return cuMemcpyHtoDAsync(0, NULL, bytes, stream);
 }
 
-/* Kernels. A module and its function are the hash of the PTX. */
+/* Kernels. A module and its function are the same. */
+
+enum { PARAMETERS_MAX = 1024 };
+
+typedef struct {
+  size_t hash; /* of the PTX */
+  int count;
+  size_t sizes[PARAMETERS_MAX]; /* of the parameters; 0 for a pointer */
+} Kernel;
+
+/* Each parameter has a line such as ".param .u64 NAME," or ".param .align 4 .b8 NAME[96]". */
+static Kernel *describe(const char *ptx, size_t hash) {
+  Kernel *kernel = calloc(1, sizeof *kernel);
+  kernel->hash = hash;
+  const char *line = strstr(ptx, ".entry"), *end = strchr(line, ')');
+  while ((line = strstr(line + 1, ".param ")) && line < end) {
+    if (kernel->count == PARAMETERS_MAX) abort();
+    const char *last = strpbrk(line, "[\n");
+    kernel->sizes[kernel->count++] = *last == '[' ? strtoul(last + 1, NULL, 10) : 0;
+  }
+  return kernel;
+}
 
 CUresult cuModuleLoadData(CUmodule *module, const void *ptx) {
   size_t hash = 5381;
   const char *paths = strstr(ptx, "\t.file"); /* those of the headers, at the end */
   for (const char *c = ptx; *c && c != paths; c++) hash = 33 * hash + (size_t)*c;
-  *module = (CUmodule)hash;
+  *module = (CUmodule)describe(ptx, hash);
   char path[4096];
   snprintf(path, sizeof path, "%s/%zx.ptx", getenv("STAND_IN_FOLDER"), hash);
   FILE *file = fopen(path, "wx");
@@ -216,13 +254,23 @@ CUresult cuModuleGetFunction(CUfunction *function, CUmodule module, const char *
 CUresult cuFuncSetAttribute(CUfunction, CUfunction_attribute, int) { return CUDA_SUCCESS; }
 
 CUresult cuLaunchKernel(CUfunction function, unsigned grid_x, unsigned grid_y, unsigned grid_z, unsigned block_x, unsigned block_y,
-                        unsigned block_z, unsigned shared_bytes, CUstream stream, void **, void **) {
+                        unsigned block_z, unsigned shared_bytes, CUstream stream, void **parameters, void **) {
   unsigned threads = block_x * block_y * block_z;
   if (!grid_x || !grid_y || !grid_z || grid_y > UINT16_MAX || grid_z > UINT16_MAX) return CUDA_ERROR_INVALID_VALUE;
   if (!threads || threads > 1024 || block_z > 64) return CUDA_ERROR_INVALID_VALUE;
   if (shared_bytes > (unsigned)shared_bytes_max(opened->capability)) return CUDA_ERROR_INVALID_VALUE;
   launches++;
   launching_thread = gettid();
-  record("launch %zx/%ux%ux%u/%u %zu\n", (size_t)function, grid_x, grid_y, grid_z, threads, (size_t)stream);
+  const Kernel *kernel = (const Kernel *)function;
+  size_t length = 1;
+  for (int i = 0; i < kernel->count; i++) length += 18 + 2 * kernel->sizes[i];
+  char values[length], *end = values;
+  *end = 0;
+  for (int i = 0; i < kernel->count; i++) {
+    *end++ = ' ';
+    if (kernel->sizes[i]) end = write_hex(end, parameters[i], kernel->sizes[i]);
+    else end += sprintf(end, "*%llx", *(CUdeviceptr *)parameters[i]);
+  }
+  record("launch %zx/%ux%ux%u/%u %zu%s\n", kernel->hash, grid_x, grid_y, grid_z, threads, (size_t)stream, values);
   return CUDA_SUCCESS;
 }

@@ -125,12 +125,8 @@ fn written_files_become_artifacts() {
         (artifacts(&fleet), log)
     };
     let (kept, notes) = run("");
-    assert_eq!(kept, ["changed.txt", "runs/last.pt"]);
-    let expected = [
-        "not kept (above the limit of 100 files and 100 MB; name it in the spec under keep): huge.pt",
-        "not kept (contains a secret): settings",
-    ];
-    assert_eq!(notes, expected);
+    assert_eq!(kept, ["changed.txt", "huge.pt", "runs/last.pt"]);
+    assert_eq!(notes, ["not kept (contains a secret): settings"]);
     fleet
         .run(["trial", "artifact", "get", "last", "runs/last.pt"])
         .exits(0);

@@ -71,6 +71,8 @@ def table(task, seed):
         "shop": np.where(sometimes(0.05), None, np.char.add("shop ", shop.astype(str)).astype(object)),
     }
     columns |= {name: values for name, values in awkward.items() if rng.random() < 0.75}
+    # Seconds since 1970, from 1995 to 2030.
+    columns["when"] = np.where(sometimes(0.05), np.nan, rng.integers(800_000_000, 1_900_000_000, count))
     return labelled(pd.DataFrame(columns), signal, task, seed)
 
 

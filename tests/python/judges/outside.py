@@ -31,36 +31,37 @@ def as_table(description, outputs):
     return frame
 
 
-def classification_figures(labels, predicted, positive):
+def classification_figures(labels, predicted, positive, weights=None):
     """scikit-learn's metrics, its figures of each class, and its confusion matrix."""
     names = [column.removeprefix("probability.") for column in predicted.columns[1:]]
     scores, chosen, labels = predicted.iloc[:, 1:].to_numpy(), predicted["prediction"].to_numpy(), labels.to_numpy()
     numbers = [names.index(label) for label in labels]
     # The probabilities have 32 bits, so their sum is not exactly 1. The loss only reads that of the label.
     of_label = scores[np.arange(len(labels)), numbers]
+    weighted = {"sample_weight": weights}
     found = {
-        "loss": metrics.log_loss(np.ones(len(labels)), of_label, labels=[0, 1]),
-        "accuracy": metrics.accuracy_score(labels, chosen),
-        "macro_f1": metrics.f1_score(labels, chosen, average="macro", zero_division=0),
+        "loss": metrics.log_loss(np.ones(len(labels)), of_label, labels=[0, 1], **weighted),
+        "accuracy": metrics.accuracy_score(labels, chosen, **weighted),
+        "macro_f1": metrics.f1_score(labels, chosen, average="macro", zero_division=0, **weighted),
     }
     ranked = [name for name in ([positive] if positive else names) if 0 < (labels == name).sum() < len(labels)]
     for name, score in [("roc_auc", metrics.roc_auc_score), ("average_precision", metrics.average_precision_score)]:
         if ranked:
-            found[name] = np.mean([score(labels == one, scores[:, names.index(one)]) for one in ranked])
-    of_classes = metrics.precision_recall_fscore_support(labels, chosen, labels=names, zero_division=0)
+            found[name] = np.mean([score(labels == one, scores[:, names.index(one)], **weighted) for one in ranked])
+    of_classes = metrics.precision_recall_fscore_support(labels, chosen, labels=names, zero_division=0, **weighted)
     by_class = pd.DataFrame(dict(zip(["precision", "recall", "f1", "rows"], of_classes, strict=True)), index=names)
     if positive:
         found |= by_class.loc[positive, ["precision", "recall", "f1"]].to_dict()
     return found, by_class, metrics.confusion_matrix(labels, chosen, labels=names).tolist()
 
 
-def regression_figures(labels, predicted, std):
+def regression_figures(labels, predicted, std, weights=None):
     values = predicted["prediction"]
     return {
-        "loss": metrics.mean_squared_error(labels / std, values / std),
-        "rmse": metrics.root_mean_squared_error(labels, values),
-        "mae": metrics.mean_absolute_error(labels, values),
-        "r2": metrics.r2_score(labels, values),
+        "loss": metrics.mean_squared_error(labels / std, values / std, sample_weight=weights),
+        "rmse": metrics.root_mean_squared_error(labels, values, sample_weight=weights),
+        "mae": metrics.mean_absolute_error(labels, values, sample_weight=weights),
+        "r2": metrics.r2_score(labels, values, sample_weight=weights),
     }
 
 
@@ -75,7 +76,7 @@ def raw_columns(description, rows):
     for encoding in description["preprocessing"]:
         column = rows[encoding["column"]]
         match encoding["kind"]:
-            case "standardise":
+            case "standardise" | "number" | "date":
                 arrays[column.name] = column.to_numpy(dtype=float)
             case "image":
                 arrays[column.name] = np.array(column.tolist(), dtype=np.float32)
@@ -92,14 +93,25 @@ def in_onnx_runtime(file, description, rows):
     return as_table(description, dict(zip(names, session.run(None, inputs), strict=True)))
 
 
+def standardised(encoding, values):
+    filled = np.where(np.isnan(values), encoding["fill"], values)
+    return ((filled - encoding["mean"]) / encoding["std"])[:, None]
+
+
 def network_input(description, rows):
     """The preprocessing that model.json describes."""
     parts = []
     for encoding, values in zip(description["preprocessing"], raw_columns(description, rows).values(), strict=True):
         match encoding["kind"]:
             case "standardise":
-                filled = np.where(np.isnan(values), encoding["fill"], values)
-                parts.append(((filled - encoding["mean"]) / encoding["std"])[:, None])
+                parts.append(standardised(encoding, values))
+            case "date":
+                parts += [standardised(encoding["number"], values)] if encoding["number"] else []
+                dates = pd.to_datetime(values * (86_400 / encoding["per_day"]), unit="s")
+                parts += [
+                    getattr(dates, one["part"].replace("weekday", "day_of_week")).to_numpy()[:, None] == one["values"]
+                    for one in encoding["parts"]
+                ]
             case "one_hot":
                 parts.append(values[:, None] == np.array(encoding["values"], dtype=object))
             case "image":

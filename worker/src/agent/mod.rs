@@ -163,6 +163,7 @@ impl Agent {
             ..SessionConfig::new(worker, count)
         });
         let (clock, lifetime) = (Clock::start(), config.lifetime());
+        let worker_name = info.name.clone();
         let link = Link::start(
             config.coordinators.clone(),
             config.address_file.clone(),
@@ -241,6 +242,7 @@ impl Agent {
                 reports.clone(),
                 result_sender,
                 gpu_monitor,
+                worker_name,
             ),
             reports,
             event_queue: EventQueue::default(),

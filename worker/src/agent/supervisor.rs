@@ -21,7 +21,7 @@ use crate::executor::frame::{Begin, ExecutorOrder};
 use crate::executor::{Limits, SlotOrder, secrets_of};
 use crate::fetcher::FetchError;
 use crate::gpus::GpuMonitor;
-use crate::keep::{KeepJob, KeptFiles};
+use crate::keep::{KeepJob, KeptFiles, LargeFiles};
 use crate::link::SharedReports;
 use crate::load::{Loaded, Loader, LoaderRequest, remove};
 use crate::publish;
@@ -63,6 +63,7 @@ pub(super) struct SlotSupervisors {
     results: mpsc::Sender<TaskResult>,
     specs: SpecCache,
     pub(super) gpus: GpuMonitor,
+    worker_name: String,
 }
 
 struct SlotSupervisor {
@@ -79,6 +80,7 @@ impl SlotSupervisors {
         reports: SharedReports,
         results: mpsc::Sender<TaskResult>,
         gpus: GpuMonitor,
+        worker_name: String,
     ) -> SlotSupervisors {
         let supervisor = |orders| SlotSupervisor {
             orders,
@@ -92,6 +94,7 @@ impl SlotSupervisors {
             results,
             specs: SpecCache::default(),
             gpus,
+            worker_name,
         }
     }
 
@@ -147,6 +150,7 @@ impl SlotSupervisors {
         attempt.keep = spec.program.as_ref().map(|program| KeepJob {
             spool: self.loader.spool_of(&order),
             patterns: program.keep.clone(),
+            large: LargeFiles::new(spec.objective.goal, order.large_files_from),
             prefix: match id.attempt.member() {
                 0 => String::new(),
                 member => format!("member-{member}/"),

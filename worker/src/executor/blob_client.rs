@@ -7,6 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::sync::Arc;
 
 use bonfire_data::{BlobReader, Output, Sink};
+use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
 use super::frame::{BlobRequest, BlobResponse, BlobSocket, encode};
@@ -40,6 +41,17 @@ impl BlobSocket {
             let upload: Box<dyn Sink> = Box::new(Upload(socket.send(BlobRequest::Write)?));
             Ok(upload)
         }))
+    }
+
+    /// Uploads a chunk of a checkpoint.
+    pub(super) fn upload_chunk(&self, bytes: &[u8]) -> io::Result<BlobRef> {
+        let mut upload = Upload(self.send(BlobRequest::WriteChunk)?);
+        upload.write_all(bytes)?;
+        upload.sync()?;
+        Ok(BlobRef {
+            digest: Digest::of(bytes),
+            bytes: bytes.len() as u64,
+        })
     }
 
     fn send(&self, request: BlobRequest) -> io::Result<UnixStream> {

@@ -12,7 +12,7 @@ use bonfire_domain::checkpoint::{
     CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart,
 };
 use bonfire_domain::dataset::BlobRef;
-use bonfire_engine::{Saved, SavedPart, Sink, Snapshot};
+use bonfire_engine::{SavedPart, Sink, Snapshot};
 use bonfire_proto::wire::CHUNKS_MAX;
 
 use super::frame::LocalCheckpoint;
@@ -193,55 +193,67 @@ fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), StorageFull | QuotaExceeded)
 }
 
-/// Reads the parts of a model, and checks each chunk. `model`: its index.
+/// Calls `load` with the weights of a model and a reader of its optimiser's state. Each chunk is checked before its bytes are passed on.
+/// `model`: its index.
 ///
 /// # Errors
-/// [`LoadError`]: the checkpoint is damaged.
-pub(super) fn read(checkpoint: &LocalCheckpoint, model: usize) -> Result<Saved, LoadError> {
+/// [`LoadError`]: the checkpoint is damaged. It replaces the result of `load`.
+pub(super) fn read<T>(
+    checkpoint: &LocalCheckpoint,
+    model: usize,
+    load: impl FnOnce(Vec<u8>, &mut dyn io::Read) -> T,
+) -> Result<T, LoadError> {
     let found = checkpoint.manifest.format;
     if found != CHECKPOINT_FORMAT {
         return Err(LoadError::Format { found });
     }
-    Ok(Saved {
-        weights: read_part(checkpoint, part_name(WEIGHTS, model))?,
-        optimizer: read_part(checkpoint, part_name(OPTIMIZER, model))?,
-    })
+    let part = find_part(checkpoint, part_name(WEIGHTS, model))?;
+    let mut weights = Vec::with_capacity(part.bytes as usize);
+    for chunk in &part.chunks {
+        weights.extend_from_slice(&read_chunk(checkpoint, chunk.digest)?);
+    }
+    let part = find_part(checkpoint, part_name(OPTIMIZER, model))?;
+    let mut damage = None;
+    let chunks = part.chunks.iter().map_while(|chunk| {
+        let bytes = read_chunk(checkpoint, chunk.digest);
+        bytes.map_err(|error| damage = Some(error)).ok()
+    });
+    let loaded = load(weights, &mut ChunkReader::new(chunks.fuse()));
+    damage.map_or(Ok(loaded), Err)
 }
 
-fn read_part(checkpoint: &LocalCheckpoint, name: String) -> Result<Vec<u8>, LoadError> {
-    let part = checkpoint
-        .manifest
-        .parts
-        .iter()
-        .find(|part| part.name == name);
-    let Some(part) = part else {
+/// Reads the bytes of several chunks, and frees each one when it has been read.
+pub(super) struct ChunkReader<I> {
+    chunks: I,
+    current: io::Cursor<Vec<u8>>,
+}
+
+impl<I: Iterator<Item = Vec<u8>>> ChunkReader<I> {
+    pub fn new(chunks: I) -> ChunkReader<I> {
+        let current = io::Cursor::default();
+        ChunkReader { chunks, current }
+    }
+}
+
+impl<I: Iterator<Item = Vec<u8>>> io::Read for ChunkReader<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.position() == self.current.get_ref().len() as u64 {
+            self.current = io::Cursor::default();
+            let Some(chunk) = self.chunks.next() else {
+                return Ok(0);
+            };
+            self.current = io::Cursor::new(chunk);
+        }
+        self.current.read(buffer)
+    }
+}
+
+fn find_part(checkpoint: &LocalCheckpoint, name: String) -> Result<&CheckpointPart, LoadError> {
+    let mut parts = checkpoint.manifest.parts.iter();
+    let Some(part) = parts.find(|part| part.name == name) else {
         return Err(LoadError::NoPart(name));
     };
-    let mut bytes = Vec::new();
-    for BlobRef {
-        digest: expected, ..
-    } in &part.chunks
-    {
-        let file = checkpoint
-            .files
-            .iter()
-            .find(|file| file.blob.digest == *expected);
-        let file = file.ok_or(LoadError::NoChunk { digest: *expected })?;
-        let chunk = fs::read(&file.path);
-        let chunk = chunk.map_err(|source| LoadError::Read {
-            digest: *expected,
-            source,
-        })?;
-        let found = Digest::of(&chunk);
-        if found != *expected {
-            return Err(LoadError::Damaged {
-                expected: *expected,
-                found,
-            });
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    let found = bytes.len() as u64;
+    let found = part.chunks.iter().map(|chunk| chunk.bytes).sum();
     if found != part.bytes {
         return Err(LoadError::Length {
             part: name,
@@ -249,12 +261,29 @@ fn read_part(checkpoint: &LocalCheckpoint, name: String) -> Result<Vec<u8>, Load
             expected: part.bytes,
         });
     }
-    Ok(bytes)
+    Ok(part)
+}
+
+fn read_chunk(checkpoint: &LocalCheckpoint, digest: Digest) -> Result<Vec<u8>, LoadError> {
+    let mut files = checkpoint.files.iter();
+    let file = files.find(|file| file.blob.digest == digest);
+    let file = file.ok_or(LoadError::NoChunk { digest })?;
+    let chunk = fs::read(&file.path).map_err(|source| LoadError::Read { digest, source })?;
+    let found = Digest::of(&chunk);
+    if found != digest {
+        return Err(LoadError::Damaged {
+            expected: digest,
+            found,
+        });
+    }
+    Ok(chunk)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use bonfire_engine::Saved;
+
     use super::super::frame::LocalBlob;
     use super::*;
 
@@ -293,7 +322,13 @@ mod tests {
             manifest: serde_json::from_slice(&json).unwrap(),
             files,
         };
-        read(&checkpoint, 0)
+        read(&checkpoint, 0, saved_of)
+    }
+
+    fn saved_of(weights: Vec<u8>, state: &mut dyn io::Read) -> Saved {
+        let mut optimizer = Vec::new();
+        state.read_to_end(&mut optimizer).unwrap();
+        Saved { weights, optimizer }
     }
 
     fn saved() -> Saved {
@@ -343,11 +378,11 @@ mod tests {
             manifest: serde_json::from_slice(&json).unwrap(),
             files: chunks.iter().map(local).collect(),
         };
-        assert_eq!(read(&checkpoint, 0).unwrap(), saved());
-        let second = read(&checkpoint, 1).unwrap();
+        assert_eq!(read(&checkpoint, 0, saved_of).unwrap(), saved());
+        let second = read(&checkpoint, 1, saved_of).unwrap();
         assert_eq!((second.weights, second.optimizer), (vec![9], vec![8]));
         assert!(
-            matches!(read(&checkpoint, 2), Err(LoadError::NoPart(name)) if name == "weights.3")
+            matches!(read(&checkpoint, 2, saved_of), Err(LoadError::NoPart(name)) if name == "weights.3")
         );
     }
 

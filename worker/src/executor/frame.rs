@@ -11,6 +11,7 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::Point;
 use bonfire_domain::order::{Peer, StartOrder};
+use bonfire_domain::pace::Pace;
 use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{AttemptId, Digest};
 use serde::de::DeserializeOwned;
@@ -98,6 +99,8 @@ pub struct LocalProgram {
     pub runtime: Option<Runtime>,
     /// The image, if it was uploaded.
     pub image: Option<LocalBlob>,
+    /// Set if it runs on several workers, each of which uploads its part of a checkpoint.
+    pub blobs: Option<BlobSocket>,
 }
 
 /// A program that runs containers.
@@ -168,6 +171,8 @@ pub enum BlobRequest {
     },
     /// Parts of the blob follow the request, each after its length as a `u32` (little-endian). An empty part ends the blob.
     Write,
+    /// Like `Write`, for a chunk of a checkpoint. It is not kept for the rest of the attempt.
+    WriteChunk,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,8 +201,10 @@ pub struct PrepareJob {
     pub dataset: String,
     /// Manifest of the version with separate validation rows, if there is one.
     pub valid: Option<String>,
-    /// The manifests of the features that the rows need, as JSON.
+    /// The manifests of the features that the rows need, as JSON. For a job that computes features, those of the pieces that are stored.
     pub features: Vec<String>,
+    /// Computes the features. The job then gets a process of its own.
+    pub gpu: Option<LocalGpu>,
     /// Files of the features, of the network, and of both versions unless these do not fit on this machine.
     pub files: Vec<LocalBlob>,
     /// The cores of this worker. Its other slots usually wait for the same data, so decoding and a network use all of them.
@@ -237,6 +244,8 @@ pub enum ExecutorMessage {
     /// The attempt waits for space on this machine's disk and tries again by itself.
     NoSpace,
     Points(Vec<Point>),
+    /// How this member of a group has spent its last steps.
+    Pace(Pace),
     /// The objective at an evaluation.
     Observed {
         step: u64,
@@ -244,6 +253,8 @@ pub enum ExecutorMessage {
         value: f64,
         /// Metrics of the same evaluation.
         metrics: Vec<(String, f64)>,
+        /// The steps of earlier evaluations that no longer count.
+        replaces: Option<std::ops::RangeInclusive<u64>>,
     },
     /// A checkpoint is complete in `dir`. Chunks and manifest are files named by their digests.
     Checkpoint(Box<WrittenCheckpoint>),
@@ -268,6 +279,11 @@ pub enum ExecutorMessage {
         key: Digest,
         manifest: Result<String, AttemptEnd>,
     },
+    /// The files of a piece of features are uploaded. The preparation goes on.
+    PreparedPiece {
+        key: Digest,
+        manifest: String,
+    },
 }
 
 /// A checkpoint that an executor has written.
@@ -282,6 +298,8 @@ pub struct WrittenCheckpoint {
     /// `None` for a trial without state.
     pub manifest: Option<BlobRef>,
     pub chunks: Vec<BlobRef>,
+    /// Whether only the manifest is in `dir`, because the workers of a program have uploaded their own files.
+    pub are_chunks_uploaded: bool,
 }
 
 /// Why a message cannot be encoded or decoded.

@@ -135,8 +135,7 @@ impl Executor {
             outbox: &self.outbox,
         };
         if let (Some(program), Some(local)) = (&trial.spec.program, &trial.begin.program) {
-            let command = program::command_of(program, &sweep_spec, &trial.begin.order.parameters);
-            return program::run(&trial, program, command, local);
+            return program::run(&trial, program, &sweep_spec, local);
         }
         match trial.spec.model {
             ModelSpec::Noop { x, sleep_ms } => noop::run(&trial, x, sleep_ms),

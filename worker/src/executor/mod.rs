@@ -36,5 +36,5 @@ pub use program::{
     has_secret, install as install_module, kill_leftovers, metrics_file, secrets_of, work_folder,
 };
 pub use slot::{Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, run_slot};
-pub use spawn::{Launch, Spawner};
+pub use spawn::{Launch, Spawner, THREADS_VARIABLE};
 pub use usage::Usage;

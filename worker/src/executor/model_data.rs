@@ -15,7 +15,7 @@ use bonfire_domain::batch::Batch;
 use bonfire_domain::dataset::{BLOCK_ROWS, PreparedManifest, PreparedPart};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::Spec;
-use bonfire_domain::validate::{batches_per_epoch, validate_prepared};
+use bonfire_domain::validate::{batches_per_epoch, outputs_of, validate_prepared};
 
 use super::batches;
 use super::frame::{LocalBlob, LocalData};
@@ -41,6 +41,8 @@ pub(super) struct ModelData {
     order: Order,
     augmenter: Option<Augmenter>,
     batch_size: u64,
+    /// Number of validation or test rows in a batch.
+    evaluated_rows: u64,
     batches_per_epoch: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
@@ -93,7 +95,10 @@ impl ModelData {
         let rows = manifest.train.rows;
         let bytes = rows.saturating_mul(manifest.row_bytes.into());
         let window = window_blocks(data_spec.shuffle, bytes, rows.div_ceil(BLOCK_ROWS));
+        let outputs = outputs_of(&manifest.output);
+        let evaluated_rows = spec.rows_per_prediction(&manifest.input, outputs);
         Ok(ModelData {
+            evaluated_rows: evaluated_rows.min(data_spec.batch.max(1).into()),
             digest: manifest.digest(),
             order: Order::new(rows, window, spec.train.seed),
             augmenter: Augmenter::new(data_spec.augment, &manifest.input, spec.train.seed),
@@ -137,7 +142,7 @@ impl ModelData {
         &self,
         from: u64,
         until: u64,
-        shards: Range<u32>,
+        shards: Vec<u32>,
     ) -> Result<Loader, AttemptEnd> {
         let (rows, batch_size, all_shards) =
             (self.order.rows(), self.batch_size, self.virtual_shards);
@@ -145,7 +150,7 @@ impl ModelData {
         let batches_per_step = self.batches_per_step;
         let plan = (from..until).flat_map(move |step| {
             let of_step = batches_of(step, steps, batches, batches_per_step);
-            shards.clone().flat_map(move |shard| {
+            shards.clone().into_iter().flat_map(move |shard| {
                 let of_step = of_step.clone();
                 of_step.map(move |batch| {
                     rows_of((rows, batches), batch_size, all_shards, batch, shard)
@@ -170,13 +175,13 @@ impl ModelData {
     /// Divides the rows of a split among workers, without dividing a batch.
     pub(super) fn divide(&self, split: EvalSplit, workers: usize) -> Vec<Range<u64>> {
         let (rows, workers) = (self.rows(split), workers as u64);
-        let batches = rows.div_ceil(self.batch_size);
-        let start = |worker: u64| rows.min(batches * worker / workers * self.batch_size);
+        let batches = rows.div_ceil(self.evaluated_rows);
+        let start = |worker: u64| rows.min(batches * worker / workers * self.evaluated_rows);
         (0..workers).map(|i| start(i)..start(i + 1)).collect()
     }
 
-    /// Some rows of a split in stored order. Training rows come in blocks, others in batches of the spec's size. No batch may be taken
-    /// after an error.
+    /// Some rows of a split in stored order, which are fetched ahead. Training rows come in blocks, others in batches that fit into memory.
+    /// No batch may be taken after an error.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -188,7 +193,7 @@ impl ModelData {
     ) -> Result<impl Iterator<Item = Result<Batch, AttemptEnd>>, AttemptEnd> {
         let size = match split {
             EvalSplit::Train => BLOCK_ROWS,
-            EvalSplit::Valid | EvalSplit::Test => self.batch_size,
+            EvalSplit::Valid | EvalSplit::Test => self.evaluated_rows,
         };
         let end = rows.end;
         let requests = rows.step_by(size as usize).map(move |start| BatchRequest {
@@ -196,18 +201,18 @@ impl ModelData {
             shard: 0,
             positions: start..end.min(start + size),
         });
-        let remote = self.remote[split as usize].clone();
-        let loader = remote.map(|part| Loader::start_remote(part, None, None, requests.clone()));
-        let mut loader = loader.transpose().map_err(cannot_start)?;
-        Ok(requests.map(move |BatchRequest { positions, .. }| {
-            let Some(loader) = &mut loader else {
-                return Ok(match split {
-                    EvalSplit::Train => self.prepared.train_rows_batch(positions),
-                    EvalSplit::Valid => self.prepared.valid_batch(positions),
-                    EvalSplit::Test => self.prepared.test_batch(positions),
-                });
-            };
-            batches::wait(loader, || trial.continue_evaluation())?;
+        let read = match split {
+            EvalSplit::Train => Prepared::train_rows_batch,
+            EvalSplit::Valid => Prepared::valid_batch,
+            EvalSplit::Test => Prepared::test_batch,
+        };
+        let loader = match self.remote[split as usize].clone() {
+            Some(part) => Loader::start_remote(part, None, None, requests.clone()),
+            None => Loader::start_stored(Arc::clone(&self.prepared), read, requests.clone()),
+        };
+        let mut loader = loader.map_err(cannot_start)?;
+        Ok(requests.map(move |_| {
+            batches::wait(&mut loader, || trial.continue_evaluation())?;
             let batch = loader.next().map(|(_, batch)| batch);
             batch.ok_or_else(|| failed(Failure::Panicked, "the loader has ended early"))
         }))

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use bonfire_collective::GroupError;
 use bonfire_data::Loader;
@@ -12,11 +12,10 @@ use bonfire_domain::Digest;
 use bonfire_domain::batch::{Batch, mark};
 use bonfire_domain::dataset::PreparedManifest;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::{Codec, DeviceSpec, Spec};
+use bonfire_domain::spec::{Codec, DeviceSpec, LocalUpdates, Spec};
 use bonfire_engine::step::{add_shards, each_shard, train_step};
 use bonfire_engine::{
-    AnyTrainer, GradientTrainer, MetricName, Saved, ShardGradient, Snapshot, StepReport,
-    TrainError, TrainerConfig, build,
+    AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig, build,
 };
 
 use super::batches;
@@ -26,16 +25,13 @@ use super::train::from_train_error;
 use super::training_group::TrainingGroup;
 use super::trial::Trial;
 
-/// Weights and optimizer state of a model.
-pub(super) type SavedModel = (Vec<u8>, Vec<u8>);
-
 pub(super) struct Models {
     models: Vec<Model>,
     virtual_shards: u32,
-    /// Whether workers exchange gradients that are quantised to int8.
-    is_quantised: bool,
-    /// The virtual shards of this worker.
-    own_shards: Range<u32>,
+    /// Set if workers exchange changes that are quantised to int8.
+    quantised: Option<LocalUpdates>,
+    /// The number of virtual shards of this worker.
+    own_shards: usize,
 }
 
 struct Model {
@@ -90,9 +86,8 @@ impl Models {
             false => Ok(Models {
                 models,
                 virtual_shards: spec.virtual_shards(),
-                is_quantised: (spec.train.strategy)
-                    .is_some_and(|strategy| strategy.codec == Codec::Int8),
-                own_shards: 0..spec.virtual_shards(),
+                quantised: (spec.train.strategy).filter(|strategy| strategy.codec == Codec::Int8),
+                own_shards: spec.virtual_shards() as usize,
             }),
         }
     }
@@ -147,8 +142,9 @@ impl Models {
         training_group: Option<&TrainingGroup>,
     ) -> Result<(), AttemptEnd> {
         let (steps, shards) = (self.steps_per_epoch(), self.virtual_shards);
-        self.own_shards = training_group.map_or(0..shards, |group| group.own_shards(shards));
-        let shards = self.own_shards.clone();
+        let shards =
+            training_group.map_or_else(|| (0..shards).collect(), TrainingGroup::own_shards);
+        self.own_shards = shards.len();
         for model in &mut self.models {
             if let AnyTrainer::Rounds(trainer) = &mut model.trainer {
                 let (data, mut downloaded) = (&model.data, Ok(()));
@@ -235,15 +231,21 @@ impl Models {
         step: u64,
         report: bool,
     ) -> Result<Result<StepReport, GroupError>, AttemptEnd> {
-        let (shards, own_shards) = (self.virtual_shards, self.own_shards.len());
-        let is_quantised = self.is_quantised;
+        let (shards, own_shards) = (self.virtual_shards, self.own_shards);
+        let quantised = self.quantised;
         let sizes = self.sizes(step);
         let (model, own_step) = self.model_of(step);
         let count = own_shards * model.data.batches_in_step(own_step);
         let mut downloaded = Ok(());
-        let batches = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
+        let mut of_step = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
+        let (started, mut for_data) = (Instant::now(), Duration::ZERO);
+        let data_time = &mut for_data;
+        let batches = std::iter::from_fn(move || {
+            let asked = Instant::now();
+            of_step.next().inspect(|_| *data_time += asked.elapsed())
+        });
         let trainer = in_group(&mut model.trainer).map_err(from_train_error)?;
-        let sum = if is_quantised {
+        let sum = if let Some(strategy) = quantised {
             let mut gradients = Vec::new();
             let added = each_shard(trainer, own_step, batches, report, |shard, gradient| {
                 gradients.extend(gradient.map(|sum| (shard, sum.into_int8_sums())));
@@ -251,12 +253,14 @@ impl Models {
             });
             downloaded?;
             added.map_err(from_train_error)?;
-            training_group.reduce_quantised(step, shards, sizes, gradients)
+            training_group.count_work(started.elapsed(), for_data);
+            training_group.reduce_quantised(step, sizes, gradients, strategy.rounds_sum)
         } else {
             let gradients = add_shards(trainer, own_step, batches, shards, report);
             downloaded?;
             let gradients = gradients.map_err(from_train_error)?;
-            let sum = training_group.reduce(step, shards, sizes, gradients);
+            training_group.count_work(started.elapsed(), for_data);
+            let sum = training_group.reduce(step, sizes, gradients);
             sum.map_err(from_train_error)?
         };
         let sum = match sum {
@@ -265,28 +269,14 @@ impl Models {
         };
         let sum = sum.map_err(from_train_error)?;
         let step_report = trainer.apply(own_step, &sum, report);
-        training_group.keep_sum(sum);
         let step_report = step_report.map_err(from_train_error)?;
+        training_group.keep_report(Some(step_report.clone()));
         training_group.check_weights(step + 1, || trainer.checksum())?;
         Ok(Ok(step_report))
     }
 
-    /// Applies the gradient sum of step `step` from another worker.
-    ///
-    /// # Errors
-    /// Those of the trainer.
-    pub(super) fn apply_sum(
-        &mut self,
-        step: u64,
-        sum: &ShardGradient,
-        report: bool,
-    ) -> Result<StepReport, TrainError> {
-        let (model, own_step) = self.model_of(step);
-        in_group(&mut model.trainer)?.apply(own_step, sum, report)
-    }
-
     /// Number of trainable parameters of the model of step `step`, and of all values in its gradient sums, including batch statistics.
-    pub(super) fn sizes(&mut self, step: u64) -> (usize, usize) {
+    fn sizes(&mut self, step: u64) -> (usize, usize) {
         let trainer = &self.model_of(step).0.trainer;
         (
             trainer.parameters(),
@@ -410,32 +400,9 @@ impl Models {
         models.map(|model| model.trainer.snapshot()).collect()
     }
 
-    /// Weights and optimizer state of each model.
-    ///
-    /// # Errors
-    /// How the attempt ends if the device cannot be read.
-    pub(super) fn saved(&mut self) -> Result<Vec<SavedModel>, AttemptEnd> {
-        let snapshots = self.snapshots().map_err(from_train_error)?.into_iter();
-        let saved = snapshots.map(|snapshot| {
-            let saved = Saved::of(snapshot).map_err(from_train_error)?;
-            Ok((saved.weights, saved.optimizer))
-        });
-        saved.collect()
-    }
-
-    /// Restores a state from [`Models::snapshots`]. `read` returns the state of a model, by its index.
-    ///
-    /// # Errors
-    /// Those of `read`, or the trainer's error converted by `convert`.
-    pub(super) fn restore(
-        &mut self,
-        read: impl Fn(usize) -> Result<Saved, AttemptEnd>,
-        convert: impl Fn(TrainError) -> AttemptEnd,
-    ) -> Result<(), AttemptEnd> {
-        for (i, model) in self.models.iter_mut().enumerate() {
-            model.trainer.load(&read(i)?).map_err(&convert)?;
-        }
-        Ok(())
+    /// The trainer of each model, to load a state into it.
+    pub(super) fn trainers(&mut self) -> impl Iterator<Item = &mut AnyTrainer> {
+        self.models.iter_mut().map(|model| &mut model.trainer)
     }
 }
 

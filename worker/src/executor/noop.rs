@@ -76,5 +76,6 @@ fn write(trial: &Trial<'_>, epoch: u64, value: Option<f64>) {
             dir: trial.begin.spool.clone(),
             manifest: None,
             chunks: Vec::new(),
+            are_chunks_uploaded: false,
         })));
 }

@@ -1,5 +1,7 @@
 //! Prepares a dataset version in an executor, and uploads the results.
 
+mod features;
+
 use std::cell::RefCell;
 use std::fs::File;
 use std::io;
@@ -7,11 +9,10 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bonfire_data::{BlobPath, DataError, Output, Progress};
+use bonfire_data::{DataError, FeatureJob, Progress, prepare_from_features};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_engine::pretrained::Frozen;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::frame::{ExecutorMessage, PrepareJob};
@@ -54,14 +55,14 @@ pub(super) fn run(job: &PrepareJob, outbox: &Outbox) -> Result<String, AttemptEn
         true
     };
     let prepared = match task.preparation.fixed_encoding() {
-        None => task.run(job, &mut progress),
+        None => task.run(job, outbox, &mut progress),
         Some(_) => {
             let pool = rayon::ThreadPoolBuilder::new()
                 .num_threads(job.threads)
                 .build();
             let pool =
                 pool.map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
-            pool.install(|| task.run(job, &mut progress))
+            pool.install(|| task.run(job, outbox, &mut progress))
         }
     };
     serde_json::to_string(&prepared?).map_err(json_error)
@@ -80,6 +81,7 @@ impl Task {
     fn run(
         &self,
         job: &PrepareJob,
+        outbox: &Outbox,
         progress: &mut dyn FnMut(Progress) -> bool,
     ) -> Result<PreparedManifest, AttemptEnd> {
         let (dataset, valid) = (&self.dataset, self.valid.as_ref());
@@ -105,56 +107,24 @@ impl Task {
                 _ => PathBuf::new(), // cannot be opened, which ends the preparation
             }
         };
-        let out = job.socket.output();
-        let prepared = match self.preparation.computes_features() {
-            true => self.compute_features(&path, out, progress),
-            false => bonfire_data::prepare_from_features(
+        let (preparation, features) = (&self.preparation, &self.features[..]);
+        let prepared = if preparation.computes_features() {
+            let wanted = FeatureJob {
                 dataset,
-                valid,
-                &self.preparation,
-                &self.features,
-                &path,
-                out,
-                progress,
-            ),
+                preparation,
+                blob: &path,
+                stored: features,
+            };
+            features::compute(job, wanted, outbox, progress)
+        } else {
+            let out = job.socket.output();
+            prepare_from_features(dataset, valid, preparation, features, &path, out, progress)
+                .map_err(from_data_error)
         };
         match downloaded.into_inner() {
-            Ok(_) => prepared.map_err(from_data_error),
+            Ok(_) => prepared,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged_dataset(error)),
             Err(error) => Err(from_data_error(DataError::Download(error))),
         }
-    }
-
-    fn compute_features(
-        &self,
-        path: BlobPath<'_>,
-        out: Output,
-        progress: &mut dyn FnMut(Progress) -> bool,
-    ) -> Result<PreparedManifest, DataError> {
-        let refused = |problem: String| DataError::Request { problem };
-        let input = self
-            .preparation
-            .fixed_encoding()
-            .and_then(|encoding| encoding.input());
-        let (network, input) = (self.preparation.network.as_ref().zip(input))
-            .ok_or_else(|| refused("the network does not fit the data".to_owned()))?;
-        let file = path(&network.weights.digest);
-        let weights =
-            std::fs::read(&file).map_err(|source| DataError::Read { path: file, source })?;
-        let body = Frozen::open(&network.architecture, &input, &weights)
-            .map_err(|e| refused(e.to_string()))?;
-        drop(weights);
-        let compute = |input, rows| {
-            body.features(&input, rows)
-                .map_err(|e| refused(e.to_string()))
-        };
-        bonfire_data::prepare_features(
-            &self.dataset,
-            &self.preparation,
-            path,
-            out,
-            &compute,
-            progress,
-        )
     }
 }

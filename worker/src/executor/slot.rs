@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::watch::RunningProgram;
 use super::cause::{Evidence, KillReason, decide_end};
-use super::frame::{Begin, ExecutorMessage, ExecutorOrder};
+use super::frame::{Begin, ExecutorMessage, ExecutorOrder, LocalGpu};
 use super::process::{Process, ProcessOutput};
 use super::program::kill_leftovers;
 use super::spawn::{Launch, Spawner};
@@ -96,8 +96,6 @@ struct CurrentAttempt {
     has_others: bool,
     usage: UsageMeter,
     program: Option<RunningProgram>,
-    /// Environment variables of its process, if it trains on a GPU.
-    gpu_variables: Option<Vec<(String, String)>>,
 }
 
 struct SlotState {
@@ -116,6 +114,8 @@ struct SlotState {
     /// Events that the agent has not taken yet. Nothing more is read from the process while there are any.
     unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
     must_replace: bool,
+    /// Environment variables for the process of the attempt or preparation, if that uses a GPU.
+    gpu_variables: Option<Vec<(String, String)>>,
     /// Whether the process was started for a model on a GPU.
     has_gpu: bool,
 }
@@ -218,13 +218,24 @@ impl SlotState {
             memory: 0,
             unsent_events: Vec::new(),
             must_replace: false,
+            gpu_variables: None,
             has_gpu: false,
         }
     }
 
-    /// The variables of the attempt that waits for a process, if it trains on a GPU.
+    /// The variables of the attempt or preparation that waits for a process, if it uses a GPU.
     fn gpu_variables(&self) -> Option<&[(String, String)]> {
-        self.current.as_ref()?.gpu_variables.as_deref()
+        let has_work = self.current.is_some() || self.preparing.is_some();
+        self.gpu_variables.as_deref().filter(|_| has_work)
+    }
+
+    /// Must be called before an attempt or a preparation begins. Work on a GPU shares its process with no other work.
+    fn select_gpu(&mut self, gpu: Option<&LocalGpu>) {
+        if gpu.is_some() || self.gpu_variables().is_some() {
+            self.must_replace = true;
+            self.end_attempt(AttemptEnd::Stopped); // ends a preparation for an earlier attempt
+        }
+        self.gpu_variables = gpu.map(|gpu| gpu.variables.clone());
     }
 
     fn launch(&self) -> Launch {
@@ -268,10 +279,7 @@ impl SlotState {
     fn handle_order(&mut self, order: SlotOrder) {
         let order = match order {
             SlotOrder::Begin { begin, limits } => {
-                if begin.gpu.is_some() {
-                    self.must_replace = true;
-                    self.end_attempt(AttemptEnd::Stopped); // ends a preparation for an earlier attempt
-                }
+                self.select_gpu(begin.gpu.as_ref());
                 let now = Instant::now();
                 self.current = Some(CurrentAttempt {
                     id: begin.order.id,
@@ -283,7 +291,6 @@ impl SlotState {
                     has_others: begin.order.members.len() > 1,
                     usage: UsageMeter::default(),
                     program: RunningProgram::of(&begin),
-                    gpu_variables: begin.gpu.as_ref().map(|gpu| gpu.variables.clone()),
                 });
                 if let Some(process) = &mut self.process {
                     process.lines.clear();
@@ -305,7 +312,10 @@ impl SlotState {
             SlotOrder::Executor(order) => order,
         };
         match (&order, &mut self.current) {
-            (ExecutorOrder::Prepare(job), _) => self.preparing = Some(job.key),
+            (ExecutorOrder::Prepare(job), _) => {
+                self.select_gpu(job.gpu.as_ref());
+                self.preparing = Some(job.key);
+            }
             (ExecutorOrder::End { save }, Some(current)) => {
                 current.requested_end = Some(current.requested_end.unwrap_or(true) && *save);
             }
@@ -395,6 +405,7 @@ impl SlotState {
             // If an attempt ends before its data is prepared, the next one may already wait for other data.
             ExecutorMessage::Prepared { key, .. } if self.preparing == Some(*key) => {
                 self.preparing = None;
+                self.must_replace |= self.has_gpu;
             }
             ExecutorMessage::Progress => return,
             _ => {}

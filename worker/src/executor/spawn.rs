@@ -17,6 +17,9 @@ use tokio::sync::oneshot;
 /// agent.
 pub const SAME_BINARY: &str = "/proc/self/exe";
 
+/// Sets the number of threads with which an executor computes.
+pub const THREADS_VARIABLE: &str = "RAYON_NUM_THREADS";
+
 /// How to start an executor.
 #[derive(Clone, Debug)]
 pub struct Launch {
@@ -57,7 +60,7 @@ impl Launch {
             .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
             .env("MALLOC_TRIM_THRESHOLD_", "1000000000000")
             .env("MALLOC_MMAP_MAX_", "0")
-            .env("RAYON_NUM_THREADS", self.threads.to_string())
+            .env(THREADS_VARIABLE, self.threads.to_string())
             // The token of the worker is not for users' code.
             .env_remove("BONFIRE_TOKEN")
             .envs(self.envs.iter().cloned())

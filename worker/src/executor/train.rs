@@ -2,13 +2,13 @@
 
 mod failure;
 mod objective;
+mod save;
 mod together;
 
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
 use bonfire_domain::numerics::{self, is_repeatable, is_same};
@@ -17,8 +17,6 @@ use bonfire_engine::{StepReport, TrainError};
 
 use super::checkpoint_files::{self, LoadError};
 use super::epoch_totals::EpochTotals;
-use super::frame::{ExecutorMessage, WrittenCheckpoint};
-use super::main::lower_priority;
 use super::model_data::EvalSplit;
 use super::models::Models;
 use super::training_group::TrainingGroup;
@@ -29,9 +27,6 @@ use objective::explain_missing;
 
 /// At the end of an epoch, the weighted mean over the steps whose results were read.
 const TRAIN_LOSS: &str = "train.loss";
-
-/// Added to the niceness of the thread that writes checkpoints.
-const WRITER_NICE: i32 = 9;
 
 /// Trains from the checkpoint or the start to `order.target_epoch` epochs.
 pub(super) fn run(trial: Trial<'_>, numerics: &str) -> AttemptEnd {
@@ -177,17 +172,20 @@ impl<'a> Training<'a> {
             return Err(failed(Failure::Unusable, detail));
         }
         let is_same_spec = manifest.spec == self.spec;
-        let read = |model| {
-            checkpoint_files::read(checkpoint, model).map_err(|error| match error {
+        for (model, trainer) in self.models.trainers().enumerate() {
+            let loaded = checkpoint_files::read(checkpoint, model, |weights, state| {
+                trainer.load_from(weights, state)
+            });
+            let loaded = loaded.map_err(|error| match error {
                 // The disk of this machine has failed. The checkpoint may be intact.
                 LoadError::Read { .. } => failed(Failure::Io, error),
                 error => damaged(error.to_string()),
-            })
-        };
-        self.models.restore(read, |error| match error {
-            TrainError::Saved(error) if is_same_spec => damaged(error.to_string()),
-            error => failed(Failure::Unusable, error),
-        })?;
+            })?;
+            loaded.map_err(|error| match error {
+                TrainError::Saved(error) if is_same_spec => damaged(error.to_string()),
+                error => failed(Failure::Unusable, error),
+            })?;
+        }
         // The spec differs if the trial is a fork or trains longer than planned. The data and the batch size are always the same.
         self.step = manifest.step;
         self.saved_step = self.step;
@@ -213,7 +211,7 @@ impl<'a> Training<'a> {
             Some(member) => {
                 self.training_group = Some(TrainingGroup::new(&self.trial, member)?);
                 let report = self.is_reported();
-                if let Some(step_report) = self.connect(None, report, until)?
+                if let Some(step_report) = self.connect(None, until)?
                     && self.complete_step(&step_report, report, until).epoch_ends
                 {
                     self.totals = EpochTotals::default();
@@ -262,8 +260,14 @@ impl<'a> Training<'a> {
     /// Trains one step. Returns the position after it, or `None` if there was no step because the workers had to connect again,
     /// or the attempt must end.
     fn step_once(&mut self, until: u64) -> Result<Option<Position>, AttemptEnd> {
+        self.balance(until)?;
+        let asked = Instant::now();
         if !self.models.wait_for_rows(&self.trial, self.step)? {
             return Ok(None);
+        }
+        if let Some(training_group) = &mut self.training_group {
+            let waited = asked.elapsed();
+            training_group.count_work(waited, waited);
         }
         self.caught_up = false;
         let report = self.is_reported();
@@ -416,78 +420,5 @@ impl<'a> Training<'a> {
             .into_iter()
             .map(|(name, value)| (format!("{TEST_PREFIX}{name}"), value))
             .collect())
-    }
-
-    /// Takes a snapshot and writes it in the background while training continues. Waits for the previous checkpoint.
-    fn write_checkpoint(&mut self, evaluation: Evaluation) -> Result<(), AttemptEnd> {
-        if !self.trial.is_reporter() {
-            self.saved_step = self.step;
-            return Ok(());
-        }
-        self.finish_writing()?;
-        let snapshots = self.models.snapshots().map_err(from_train_error)?;
-        let id = self.trial.id();
-        let (step, epoch) = (self.step, self.step / self.steps_per_epoch);
-        let mut metrics = evaluation.metrics;
-        metrics.extend(self.totals.to_manifest());
-        let manifest = CheckpointManifest {
-            format: CHECKPOINT_FORMAT,
-            step,
-            epoch,
-            best: self.best,
-            spec: self.spec,
-            prepared: Some(self.models.data_digest()),
-            numerics: self.numerics.clone(),
-            exact: self.exact,
-            threads: Some(bonfire_engine::threads()),
-            metrics,
-            parts: Vec::new(),
-        };
-        let dir = self.trial.begin.spool.join(step.to_string());
-        let outbox = self.trial.outbox.clone();
-        let mut on_full_disk = self.trial.full_disk_handler(step);
-        let value = evaluation.value;
-        let writer = std::thread::Builder::new()
-            .name("checkpoint".into())
-            .spawn(move || {
-                // Writing must not slow down the training.
-                lower_priority(WRITER_NICE);
-                let (manifest, chunks) =
-                    checkpoint_files::write(&dir, manifest, snapshots, &mut on_full_disk)?;
-                let manifest = Some(manifest);
-                let written = WrittenCheckpoint {
-                    id,
-                    step,
-                    epoch,
-                    value,
-                    dir,
-                    manifest,
-                    chunks,
-                };
-                outbox.send(&ExecutorMessage::Checkpoint(Box::new(written)));
-                Ok(())
-            });
-        self.writer = Some(writer.map_err(|e| failed(Failure::Io, e))?);
-        self.saved_step = step;
-        Ok(())
-    }
-
-    /// Waits for the checkpoint that is being written.
-    ///
-    /// # Errors
-    /// If it could not be written, the attempt ends, since it could not be resumed later.
-    fn finish_writing(&mut self) -> Result<(), AttemptEnd> {
-        match self.writer.take().map(JoinHandle::join) {
-            None | Some(Ok(Ok(()))) => Ok(()),
-            // The order to stop ends the wait for space.
-            Some(Ok(Err(_))) if self.trial.requested_end() == Some(false) => {
-                Err(AttemptEnd::Stopped)
-            }
-            Some(Ok(Err(error))) => Err(failed(
-                Failure::Io,
-                format!("cannot write a checkpoint: {error}"),
-            )),
-            Some(Err(_)) => Err(failed(Failure::Panicked, "while writing a checkpoint")),
-        }
     }
 }

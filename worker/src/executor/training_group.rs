@@ -1,21 +1,24 @@
 //! Trains one model on several workers. Each computes the gradients of some virtual shards, and all apply the same sum.
 //!
 //! When a worker is lost or added, the others get a new member list from the coordinator. They connect again, agree on the current step,
-//! and divide the shards again. Workers that train are at most one step apart, and keep the last sum for those that missed it. A new worker
-//! gets the whole state from another one.
+//! and divide the shards again. Workers that train are at most one step apart. One that is behind or new gets the state from another one.
+
+mod balance;
+mod state;
 
 use std::net::TcpListener;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use bonfire_collective::{Group, GroupError, Identity, Member, Sums, Tree};
+use bonfire_collective::{Division, Group, GroupError, Identity, Member, Sums};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
-use bonfire_engine::{DeviceSums, ShardGradient, TrainError};
+use bonfire_engine::{DeviceSums, ShardGradient, StepReport, TrainError, all_reduce_int8};
 
 use super::frame::MemberInfo;
 use super::peers;
 use super::trial::Trial;
+use balance::Measurement;
 
 /// After an error, how long to wait for a new member list from the coordinator before connecting to the same workers again.
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,9 +31,10 @@ const EVALUATION_BIT: u64 = 1 << 62;
 /// Tags of messages that do not belong to a step.
 const CHECKSUM_TAG: u64 = u64::MAX - 3;
 const COMPLETED_STEPS_TAG: u64 = u64::MAX;
-/// The scalars of a gradient sum, such as the loss, or the length of a state. Its values follow in a message with [`VALUES_TAG`].
-const SCALARS_TAG: u64 = u64::MAX - 1;
-const VALUES_TAG: u64 = u64::MAX - 2;
+/// Announces a chunk of a state. Its bytes follow in a message with [`CHUNK_TAG`].
+const ANNOUNCEMENT_TAG: u64 = u64::MAX - 1;
+const CHUNK_TAG: u64 = u64::MAX - 2;
+const TIMES_TAG: u64 = u64::MAX - 4;
 
 pub(super) struct TrainingGroup {
     /// The id of this member. Its rank among the current members may be lower.
@@ -43,8 +47,12 @@ pub(super) struct TrainingGroup {
     members: Vec<Peer>,
     /// Since when connecting has not led to a successful step. `None` if there was no error since the last one.
     failing_since: Option<Instant>,
-    /// The gradient sum of the last step.
-    last_sum: Option<ShardGradient>,
+    /// The report of the last step, for members that have missed it.
+    last_report: Option<StepReport>,
+    virtual_shards: u32,
+    /// Which member computes which shards.
+    division: Division,
+    measurement: Measurement,
 }
 
 /// The numbers of steps that the members have completed.
@@ -69,7 +77,10 @@ impl TrainingGroup {
             group: None,
             members: Vec::new(),
             failing_since: None,
-            last_sum: None,
+            last_report: None,
+            virtual_shards: trial.spec.virtual_shards(),
+            division: Division::even(0, 1),
+            measurement: Measurement::default(),
         })
     }
 
@@ -118,6 +129,8 @@ impl TrainingGroup {
             if let local @ 1.. = group.local_members() {
                 eprintln!("{} of them exchange through shared memory", local + 1);
             }
+            self.division = Division::even(self.virtual_shards, group.size());
+            self.measurement = Measurement::default();
             self.group = Some(group);
             if error.is_none() {
                 self.failing_since = None; // the first step may take long
@@ -130,10 +143,10 @@ impl TrainingGroup {
         self.group.as_mut().ok_or_else(not_connected)
     }
 
-    /// The virtual shards of this member.
-    pub fn own_shards(&self, virtual_shards: u32) -> Range<u32> {
+    /// The virtual shards of this member, in the order in which it computes them.
+    pub fn own_shards(&self) -> Vec<u32> {
         let group = self.group.as_ref();
-        group.map_or(0..0, |group| group.shard_range(virtual_shards))
+        group.map_or_else(Vec::new, |group| self.division.shards(group.rank()))
     }
 
     /// Adds the gradients of all members; `None` if nobody has any.
@@ -146,10 +159,11 @@ impl TrainingGroup {
     pub fn reduce(
         &mut self,
         step: u64,
-        virtual_shards: u32,
         (parameters, length): (usize, usize),
         mut gradients: Vec<(Range<u32>, ShardGradient)>,
     ) -> Result<Result<Option<ShardGradient>, GroupError>, TrainError> {
+        let (started, mut reading) = (Instant::now(), Duration::ZERO);
+        let virtual_shards = self.virtual_shards;
         let on_gpu = gradients.iter_mut().filter_map(|(_, g)| g.on_device.take());
         let on_gpu: Vec<DeviceSums> = on_gpu.collect();
         let sums = gradients.into_iter();
@@ -162,12 +176,18 @@ impl TrainingGroup {
             Ok(group) => {
                 let scalars = sums.map(|(node, sums)| (node, sums.scalars)).collect();
                 let read = |chunk: Range<usize>| {
+                    let asked = Instant::now();
                     let chunks = on_gpu.iter().map(|sums| sums.read(chunk.clone()));
-                    chunks.collect::<Result<_, _>>()
+                    let chunks = chunks.collect::<Result<_, _>>();
+                    reading += asked.elapsed();
+                    chunks
                 };
                 group.all_reduce_while_reading(step, virtual_shards, length, scalars, read)?
             }
         };
+        // A GPU computes until its results are read.
+        self.count_work(reading, Duration::ZERO);
+        self.count_waiting(started.elapsed().saturating_sub(reading));
         Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))
     }
 
@@ -178,19 +198,14 @@ impl TrainingGroup {
     pub fn reduce_quantised(
         &mut self,
         step: u64,
-        virtual_shards: u32,
-        (parameters, length): (usize, usize),
+        sizes: (usize, usize),
         gradients: Vec<(u32, Sums)>,
+        rounds_sum: bool,
     ) -> Result<Option<ShardGradient>, GroupError> {
-        let length = ShardGradient::int8_length(parameters) + length - parameters;
-        let sums = gradients.into_iter();
-        let sums = sums.map(|(shard, sums)| (shard..shard + 1, sums)).collect();
-        let all = self.group()?.all_gather_sums(step, length, sums)?;
-        let mut tree = Tree::new(virtual_shards)?;
-        for (tree_node, sums) in all {
-            tree.add_node(tree_node, ShardGradient::from_int8_sums(sums, parameters))?;
-        }
-        Ok(tree.finish()?)
+        let (started, shards) = (Instant::now(), self.virtual_shards);
+        let sum = all_reduce_int8(self.group()?, step, shards, sizes, gradients, rounds_sum);
+        self.count_waiting(started.elapsed());
+        sum
     }
 
     /// Current number of members.
@@ -277,10 +292,14 @@ impl TrainingGroup {
         }
     }
 
-    /// Keeps the sum of a successful step for members that missed it.
-    pub fn keep_sum(&mut self, sum: ShardGradient) {
-        self.last_sum = Some(sum);
+    /// Keeps the report of a completed step for members that have missed it.
+    pub fn keep_report(&mut self, report: Option<StepReport>) {
+        self.last_report = report;
         self.failing_since = None;
+    }
+
+    pub fn last_report(&self) -> Option<&StepReport> {
+        self.last_report.as_ref()
     }
 
     /// Finds out how many steps each member has completed. `step`: those of this member.
@@ -298,55 +317,6 @@ impl TrainingGroup {
             lowest: steps.iter().copied().min().unwrap_or(step),
             source: steps.iter().position(|step| *step == highest).unwrap_or(0),
         })
-    }
-
-    /// Returns the last gradient sum of the most advanced member, for the members that are one step behind. All members must call this.
-    ///
-    /// # Errors
-    /// The connection to another member has failed.
-    pub fn share_sum(
-        &mut self,
-        steps: &Steps,
-        (parameters, length): (usize, usize),
-    ) -> Result<ShardGradient, GroupError> {
-        let last_sum = self.last_sum.clone().unwrap_or_default().into_sums();
-        let group = self.group()?;
-        let is_source = group.rank() == steps.source;
-        let scalars: &[f64] = if is_source { &last_sum.scalars } else { &[] };
-        let mut all_scalars = group.all_gather(SCALARS_TAG, scalars)?;
-        let mut values = last_sum.values;
-        values.resize(length, 0.0);
-        group.broadcast(VALUES_TAG, steps.source, &mut values)?;
-        let scalars = std::mem::take(&mut all_scalars[steps.source]);
-        Ok(ShardGradient::from_sums(
-            Sums { values, scalars },
-            parameters,
-        ))
-    }
-
-    /// Returns the state of the most advanced member. All members must call this; `state` encodes the state and is only called there.
-    ///
-    /// # Errors
-    /// The error of `state`. The inner error: the connection to another member has failed.
-    pub fn share_state(
-        &mut self,
-        steps: &Steps,
-        state: impl FnOnce() -> Result<Vec<u8>, AttemptEnd>,
-    ) -> Result<Result<Vec<u8>, GroupError>, AttemptEnd> {
-        let is_source = self.group.as_ref().map(Group::rank) == Some(steps.source);
-        let mut bytes = if is_source { state()? } else { Vec::new() };
-        let received = self.group().and_then(|group| {
-            let lengths = group.all_gather(SCALARS_TAG, &[bytes.len() as f64])?;
-            let length = lengths[steps.source].first().map_or(0, |n| *n as usize);
-            // Messages consist of 32-bit words.
-            let mut words = vec![0f32; length.div_ceil(size_of::<f32>())];
-            let buffer: &mut [u8] = bytemuck::cast_slice_mut(&mut words);
-            buffer[..bytes.len()].copy_from_slice(&bytes);
-            group.broadcast(VALUES_TAG, steps.source, &mut words)?;
-            bytes = bytemuck::cast_slice(&words)[..length].to_vec();
-            Ok(bytes)
-        });
-        Ok(received)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
@@ -131,11 +132,17 @@ impl Trial<'_> {
     }
 
     /// Reports an evaluation: the objective, and those of `metrics` that the coordinator needs.
-    pub(super) fn report_evaluation(
+    pub(super) fn report_evaluation(&self, at: Position, value: f64, metrics: Vec<(String, f64)>) {
+        self.replace_evaluations(at, value, metrics, None);
+    }
+
+    /// Like [`Trial::report_evaluation`]. `replaces`: the steps of earlier evaluations that no longer count.
+    pub(super) fn replace_evaluations(
         &self,
         at: Position,
         value: f64,
         mut metrics: Vec<(String, f64)>,
+        replaces: Option<RangeInclusive<u64>>,
     ) {
         if !self.is_reporter() {
             return;
@@ -149,6 +156,7 @@ impl Trial<'_> {
             epoch,
             value,
             metrics,
+            replaces,
         });
     }
 }

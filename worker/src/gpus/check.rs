@@ -1,20 +1,23 @@
 //! `bonfire worker check`: whether each GPU computes the same as the CPU, whether it resumes exactly, and how fast it is.
 
+mod compare;
+mod models;
+pub(super) mod speed;
 pub(super) mod training;
 
 use std::path::Path;
 
-use bonfire_domain::spec::DeviceSpec;
+use bonfire_domain::spec::{DeviceSpec, Precision};
 use serde::Serialize;
 
-use super::job::Job;
+use super::job::{Job, JobError};
 use super::{Gpu, Gpus, find};
 use crate::executor::frame::LocalGpu;
-use training::{Model, Part, Trained, Training};
-
-/// Maximum relative difference from the CPU of a loss and of the norm of a gradient. Matrix products in TF32 have three correct digits, and
-/// the differences grow from step to step.
-const TOLERANCES: [f64; 2] = [0.01, 0.05];
+use compare::Differences;
+pub(crate) use compare::relative_difference;
+use models::{CASES, Model};
+use speed::{Speed, SpeedTest};
+use training::{Part, Trained, Training};
 
 #[derive(Clone, Debug, Serialize)]
 pub struct CheckReport {
@@ -39,52 +42,72 @@ pub struct GpuReport {
     /// What is missing, and how to install it.
     pub problem: Option<String>,
     pub models: Vec<ModelReport>,
+    /// Empty unless it was asked for.
+    pub speed: Vec<SpeedReport>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ModelReport {
     pub model: &'static str,
+    pub precision: &'static str,
     /// The largest relative difference between the losses on the GPU and on the CPU.
     pub loss_difference: Option<f64>,
+    /// The same for the gradients of the parameters in the first step.
+    pub gradient_difference: Option<f64>,
     /// Whether a new process that continued from a checkpoint ended with the same bits.
     pub exact_resume: Option<bool>,
     pub samples_per_second: Option<f64>,
     /// On one core.
     pub cpu_samples_per_second: Option<f64>,
+    /// Why the GPU cannot take this check. That is no failure.
+    pub skipped: Option<String>,
     /// Why the check has failed.
     pub problem: Option<String>,
 }
 
-/// Checks the GPUs that a worker would offer. `folder`: for temporary files. `progress` gets the device and the model of each check.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct SpeedReport {
+    pub model: &'static str,
+    pub precision: &'static str,
+    /// Rows in a step.
+    pub batch: usize,
+    pub parameters: Option<usize>,
+    pub samples_per_second: Option<f64>,
+    /// The GPU lacks this precision, or the memory. That is no failure.
+    pub skipped: Option<String>,
+    pub problem: Option<String>,
+}
+
+/// Checks the GPUs that a worker would offer.
+///
+/// - `with_speed`: also trains large networks.
+/// - `folder`: for temporary files.
+/// - `progress`: gets the device, the model and the precision of each check.
 ///
 /// # Errors
 /// `wanted` names a GPU that the machine does not have.
 pub async fn check_gpus(
     wanted: &Gpus,
+    with_speed: bool,
     folder: &Path,
-    progress: impl Fn(&str, &str),
+    progress: impl Fn(&str, &str, &str),
 ) -> Result<CheckReport, String> {
-    let gpus = find(wanted, folder).await?;
-    let mut reports: Vec<GpuReport> = gpus.iter().map(GpuReport::new).collect();
-    let usable = |gpu: &Gpu| gpu.for_models.is_some();
-    for model in Model::ALL.into_iter().filter(|_| gpus.iter().any(usable)) {
-        let on_cpu = train(model, None, Part::Compared).await;
-        for (gpu, report) in gpus.iter().zip(&mut reports) {
-            let Some(local) = &gpu.for_models else {
-                continue;
-            };
-            progress(&gpu.device, model.name());
-            let mut checked = ModelReport {
-                model: model.name(),
-                ..ModelReport::default()
-            };
-            let result = check_model(model, local, &on_cpu, folder, &mut checked).await;
-            checked.problem = result.err();
-            report.models.push(checked);
+    let mut reports = Vec::new();
+    for gpu in find(wanted, folder).await? {
+        let mut report = GpuReport::new(&gpu);
+        if let Some(local) = &gpu.for_models {
+            let progress = |model: &str, precision: &str| progress(&gpu.device, model, precision);
+            report.models = check_models(local, folder, &progress).await;
+            if with_speed {
+                report.speed = measure_networks(local, &progress).await;
+            }
         }
+        reports.push(report);
     }
     let has_passed = |gpu: &GpuReport| {
-        gpu.problem.is_none() && gpu.models.iter().all(|model| model.problem.is_none())
+        gpu.problem.is_none()
+            && gpu.models.iter().all(|model| model.problem.is_none())
+            && gpu.speed.iter().all(|speed| speed.problem.is_none())
     };
     Ok(CheckReport {
         passed: !reports.is_empty() && reports.iter().all(has_passed),
@@ -104,58 +127,126 @@ impl GpuReport {
             numerics: gpu.support.numerics.clone(),
             problem: gpu.support.problem.clone(),
             models: Vec::new(),
+            speed: Vec::new(),
         }
     }
 }
 
-/// Fills `report` as far as it gets.
+async fn check_models(
+    gpu: &LocalGpu,
+    folder: &Path,
+    progress: &impl Fn(&str, &str),
+) -> Vec<ModelReport> {
+    let mut reports = Vec::new();
+    for (model, precision) in CASES {
+        let mut report = ModelReport {
+            model: model.name(),
+            precision: name_of(precision),
+            ..ModelReport::default()
+        };
+        progress(report.model, report.precision);
+        match check_model(model, precision, gpu, folder, &mut report).await {
+            Ok(()) => {}
+            Err(error) if error.is_unsupported && precision != Precision::F32 => {
+                report.skipped = Some(format!("the GPU has no {}", report.precision));
+            }
+            Err(error) => report.problem = Some(error.text),
+        }
+        reports.push(report);
+    }
+    reports
+}
+
+/// Fills `report` as far as it gets. Each training has a new process, as a trial has.
 async fn check_model(
     model: Model,
+    precision: Precision,
     gpu: &LocalGpu,
-    on_cpu: &Result<Trained, String>,
     folder: &Path,
     report: &mut ModelReport,
-) -> Result<(), String> {
-    let on_cpu = on_cpu.as_ref().map_err(|e| format!("on the CPU: {e}"))?;
-    report.cpu_samples_per_second = Some(on_cpu.samples_per_second);
-    let on_gpu = train(model, Some(gpu), Part::Compared).await?;
-    report.samples_per_second = Some(on_gpu.samples_per_second);
-    let differences = [0, 1].map(|i| {
-        let pairs = on_cpu.steps.iter().zip(&on_gpu.steps);
-        let differences = pairs.map(|(cpu, gpu)| ((gpu[i] - cpu[i]) / cpu[i]).abs());
-        differences.fold(0.0, f64::max)
-    });
-    report.loss_difference = Some(differences[0]);
-
-    let file = folder.join("checkpoint");
-    let whole = train(model, Some(gpu), Part::Uninterrupted(file.clone())).await?;
-    let resumed = train(model, Some(gpu), Part::Resumed(file)).await?;
-    report.exact_resume = Some(whole.weights == resumed.weights);
-
-    let compared = ["losses", "gradients"].into_iter().zip(differences);
-    for ((what, difference), tolerance) in compared.zip(TOLERANCES) {
-        if difference > tolerance {
-            let percent = 100.0 * difference;
-            return Err(format!(
-                "the {what} differ from those of the CPU by {percent:.1} %"
-            ));
-        }
+) -> Result<(), JobError> {
+    let job = |precision, device: &DeviceSpec, part| {
+        Job::Train(Training {
+            model,
+            precision,
+            device: device.clone(),
+            part,
+        })
+    };
+    let train = async |part| {
+        let job = job(precision, &gpu.device, part);
+        job.run::<Trained>(&gpu.variables).await
+    };
+    let is_resumed = model.is_resumed(precision);
+    let compared = Part::Compared {
+        measures_speed: is_resumed,
+    };
+    let on_gpu = train(compared.clone()).await?;
+    report.samples_per_second = on_gpu.samples_per_second;
+    let on_cpu = job(Precision::F32, &DeviceSpec::Cpu, compared);
+    let on_cpu = on_cpu.run::<Trained>(&[]).await;
+    let on_cpu = on_cpu.map_err(|error| JobError::new(&format!("on the CPU: {}", error.text)))?;
+    report.cpu_samples_per_second = on_cpu.samples_per_second;
+    let differences = Differences::between(&on_gpu, &on_cpu);
+    report.loss_difference = Some(differences.loss);
+    report.gradient_difference = Some(differences.gradient);
+    if is_resumed {
+        let file = folder.join("checkpoint");
+        let whole = train(Part::Uninterrupted(file.clone())).await?;
+        let resumed = train(Part::Resumed(file)).await?;
+        report.exact_resume = Some(whole.weights == resumed.weights);
     }
-    match whole.weights == resumed.weights {
-        true => Ok(()),
-        false => {
-            Err("after a resume, the weights differ from those of an uninterrupted run".into())
-        }
+    if let Some(problem) = differences.problem(precision, 1.0) {
+        return Err(JobError::new(&problem));
     }
+    if report.exact_resume == Some(false) {
+        let problem = "after a resume, the weights differ from those of an uninterrupted run";
+        return Err(JobError::new(problem));
+    }
+    Ok(())
 }
 
-/// Trains in a new process, as a trial does: on the GPU, or without one on the CPU.
-async fn train(model: Model, gpu: Option<&LocalGpu>, part: Part) -> Result<Trained, String> {
-    let job = Job::Train(Training {
-        model,
-        device: gpu.map_or(DeviceSpec::Cpu, |gpu| gpu.device.clone()),
-        part,
-    });
-    let variables = gpu.map_or(&[][..], |gpu| &gpu.variables);
-    job.run(variables).await.map_err(|error| error.text)
+async fn measure_networks(gpu: &LocalGpu, progress: &impl Fn(&str, &str)) -> Vec<SpeedReport> {
+    let mut reports = Vec::new();
+    for (model, architecture, input) in speed::networks() {
+        for precision in [Precision::F32, Precision::Bf16, Precision::F16] {
+            let mut report = SpeedReport {
+                model,
+                precision: name_of(precision),
+                batch: speed::ROWS,
+                ..SpeedReport::default()
+            };
+            progress(model, report.precision);
+            let job = Job::Speed(Box::new(SpeedTest {
+                architecture: architecture.clone(),
+                input: input.clone(),
+                rows: report.batch,
+                precision,
+                device: gpu.device.clone(),
+            }));
+            match job.run::<Speed>(&gpu.variables).await {
+                Ok(speed) => {
+                    report.parameters = Some(speed.parameters);
+                    report.samples_per_second = Some(speed.samples_per_second);
+                }
+                Err(error) if error.is_unsupported && precision != Precision::F32 => {
+                    report.skipped = Some(format!("the GPU has no {}", report.precision));
+                }
+                Err(error) if error.is_out_of_memory => {
+                    report.skipped = Some(format!("out of GPU memory: {}", error.text));
+                }
+                Err(error) => report.problem = Some(error.text),
+            }
+            reports.push(report);
+        }
+    }
+    reports
+}
+
+fn name_of(precision: Precision) -> &'static str {
+    match precision {
+        Precision::F32 => "f32",
+        Precision::Bf16 => "bf16",
+        Precision::F16 => "f16",
+    }
 }

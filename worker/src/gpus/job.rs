@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::check::speed::SpeedTest;
 use super::check::training::Training;
 use crate::executor::{Launch, panic_text};
 
@@ -29,12 +30,16 @@ pub(super) enum Job {
     Test(DeviceSpec),
     /// Returns a [`super::check::training::Trained`].
     Train(Training),
+    /// Returns a [`super::check::speed::Speed`].
+    Speed(Box<SpeedTest>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct JobError {
     pub text: String,
     pub is_out_of_memory: bool,
+    /// Whether the device cannot do what the job asks for.
+    pub is_unsupported: bool,
 }
 
 impl JobError {
@@ -43,6 +48,7 @@ impl JobError {
         JobError {
             text: words.join(" ").chars().take(ERROR_CHARS_MAX).collect(),
             is_out_of_memory: false,
+            is_unsupported: false,
         }
     }
 }
@@ -59,7 +65,7 @@ impl Job {
         let mut launch = Launch::of_this_binary(1).with_variables(variables);
         let job = json!(self).to_string();
         launch.args.extend([JOB_ARGUMENT.into(), job.into()]);
-        let seconds = if matches!(self, Job::Train(_)) {
+        let seconds = if matches!(self, Job::Train(_) | Job::Speed(_)) {
             1_800
         } else {
             120
@@ -91,6 +97,7 @@ impl Job {
             Job::ListVulkan => json!(bonfire_engine::vulkan_gpus()),
             Job::Test(device) => json!(bonfire_engine::test_device(&device)?),
             Job::Train(training) => json!(training.run()?),
+            Job::Speed(test) => json!(test.run()?),
         })
     }
 }
@@ -104,6 +111,7 @@ pub fn job_main(job: &str) -> ExitCode {
     let result = result.unwrap_or_else(|panic| Err(TrainError::from_backend(panic_text(&*panic))));
     let result = result.map_err(|error| JobError {
         is_out_of_memory: matches!(error, TrainError::Device(DeviceError::OutOfMemory { .. })),
+        is_unsupported: matches!(error, TrainError::Unsupported { .. }),
         ..JobError::new(&error.to_string())
     });
     let written = writeln!(std::io::stdout(), "\n{}", json!(result));

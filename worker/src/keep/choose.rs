@@ -2,15 +2,44 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bonfire_domain::cluster::{ARTIFACTS_MAX, check_artifact_name};
+use bonfire_domain::cluster::{
+    ARTIFACTS_MAX, ONLY_FOR_THE_BEST, check_artifact_name, not_kept_note,
+};
+use bonfire_domain::search::Goal;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 const MB: u64 = 1_000_000;
-/// Maximum number of files and of their bytes, without and with `keep`.
+/// Maximum number of files and of their bytes, without and with `keep`. The best trial always has the second ones.
 const DEFAULT_LIMITS: (usize, u64) = (100, 100 * MB);
 const LIMITS: (usize, u64) = (ARTIFACTS_MAX, 10_000 * MB);
-/// Maximum number of files that a message names.
-const NAMES_MAX: usize = 10;
+const ABOVE_DEFAULT_LIMITS: &str =
+    "above the limit of 100 files and 100 MB; name it in the spec under keep";
+const ABOVE_LIMITS: &str = "above the limit of 1,000 files and 10 GB; save it as a checkpoint";
+
+/// Whether an attempt without `keep` has the higher limits, because its trial may be the best one.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum LargeFiles {
+    Never,
+    /// Only if it reports a value that is at least this good.
+    From(Goal, f64),
+    Keep,
+}
+
+impl LargeFiles {
+    pub fn new(goal: Goal, from: Option<f64>) -> LargeFiles {
+        match from {
+            None => LargeFiles::Never,
+            Some(from) if from.is_infinite() => LargeFiles::Keep,
+            Some(from) => LargeFiles::From(goal, from),
+        }
+    }
+
+    pub fn add_value(&mut self, value: f64) {
+        if matches!(*self, LargeFiles::From(goal, from) if !goal.better(from, value)) {
+            *self = LargeFiles::Keep;
+        }
+    }
+}
 
 pub(super) struct WrittenFile {
     /// Its path in the working directory.
@@ -27,14 +56,18 @@ pub(super) struct Rules<'a> {
     pub saved: BTreeSet<&'a str>,
     /// The start of the names of the artifacts.
     pub prefix: &'a str,
+    pub large: LargeFiles,
 }
 
-/// What was not kept.
+/// What was not kept, or only with the higher limits.
 #[derive(Default)]
 pub(super) struct Choice {
     invalid_patterns: Vec<String>,
     /// Names of files, by the reason.
     left_out: BTreeMap<String, Vec<String>>,
+    /// The reasons for which files were lost.
+    losses: BTreeSet<String>,
+    pub large: Vec<String>,
 }
 
 impl Rules<'_> {
@@ -44,28 +77,30 @@ impl Rules<'_> {
         let patterns = self
             .patterns
             .map(|patterns| compile(patterns, &mut choice.invalid_patterns));
-        let ((files_max, bytes_max), advice) = match patterns {
-            Some(_) => (LIMITS, "save it as a checkpoint"),
-            None => (DEFAULT_LIMITS, "name it in the spec under keep"),
-        };
-        let too_much = format!(
-            "above the limit of {files_max} files and {} MB; {advice}",
-            bytes_max / MB
-        );
         files.sort_by_key(|file| std::cmp::Reverse(file.changed));
-        let (mut kept, mut bytes) = (Vec::new(), 0);
+        let mut wanted = Vec::new();
         for file in files {
-            let is_too_much = kept.len() == files_max || file.bytes > bytes_max - bytes;
-            match self
-                .refusal(&file.name, patterns.as_ref())
-                .or(is_too_much.then_some(&too_much))
-            {
+            match self.refusal(&file.name, patterns.as_ref()) {
                 Some(reason) => choice.leave_out(file.name, reason),
-                None => {
-                    bytes += file.bytes;
-                    kept.push(file);
-                }
+                None => wanted.push(file),
             }
+        }
+        let mut kept = Vec::new();
+        let (limits, too_much) = match (&patterns, self.large) {
+            (Some(_), _) | (None, LargeFiles::Keep) => (LIMITS, ABOVE_LIMITS),
+            (None, LargeFiles::Never) => (DEFAULT_LIMITS, ABOVE_DEFAULT_LIMITS),
+            (None, LargeFiles::From(..)) => (DEFAULT_LIMITS, ONLY_FOR_THE_BEST),
+        };
+        if patterns.is_none() {
+            take_fitting(&mut wanted, &mut kept, DEFAULT_LIMITS);
+        }
+        let usual = kept.len();
+        take_fitting(&mut wanted, &mut kept, limits);
+        if patterns.is_none() {
+            choice.large = kept[usual..].iter().map(|file| file.name.clone()).collect();
+        }
+        for file in wanted {
+            choice.lose(file.name, too_much);
         }
         (kept, choice)
     }
@@ -87,6 +122,23 @@ impl Rules<'_> {
                 Some("saved as a checkpoint instead")
             }
             _ => check_artifact_name(&format!("{}{name}", self.prefix)).err(),
+        }
+    }
+}
+
+/// Moves files to `kept` as long as that stays within the limits.
+fn take_fitting(
+    files: &mut Vec<WrittenFile>,
+    kept: &mut Vec<WrittenFile>,
+    (files_max, bytes_max): (usize, u64),
+) {
+    let mut bytes: u64 = kept.iter().map(|file| file.bytes).sum();
+    for file in std::mem::take(files) {
+        if kept.len() < files_max && file.bytes <= bytes_max - bytes {
+            bytes += file.bytes;
+            kept.push(file);
+        } else {
+            files.push(file);
         }
     }
 }
@@ -115,22 +167,28 @@ impl Choice {
             .push(name);
     }
 
+    /// Leaves out a file that the user probably wants.
+    pub fn lose(&mut self, name: String, reason: &str) {
+        self.losses.insert(reason.to_owned());
+        self.leave_out(name, reason);
+    }
+
+    /// Notes on those files.
+    pub fn losses(&self) -> Vec<String> {
+        let lost = self
+            .left_out
+            .iter()
+            .filter(|(reason, _)| self.losses.contains(*reason));
+        lost.map(|(reason, names)| not_kept_note(reason, names))
+            .collect()
+    }
+
     /// Lines for the trial's log.
     pub fn messages(self) -> Vec<String> {
-        let lines = self.left_out.into_iter().map(|(reason, names)| {
-            let shown = names
-                .iter()
-                .take(NAMES_MAX)
-                .map(|name| name.escape_debug().to_string());
-            let more = match names.len().saturating_sub(NAMES_MAX) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
-            format!(
-                "not kept ({reason}): {}{more}",
-                shown.collect::<Vec<_>>().join(", ")
-            )
-        });
+        let lines = self
+            .left_out
+            .iter()
+            .map(|(reason, names)| not_kept_note(reason, names));
         self.invalid_patterns.into_iter().chain(lines).collect()
     }
 }
@@ -147,6 +205,7 @@ mod tests {
             patterns: patterns.as_deref(),
             saved: ["state"].into(),
             prefix: "",
+            large: LargeFiles::Never,
         };
         let files = (0..).zip(files).map(|(changed, (name, size))| WrittenFile {
             name: (*name).to_owned(),

@@ -125,9 +125,11 @@ impl Transfers {
         let request = postcard::from_bytes::<(u128, BlobRequest)>(&frame).ok();
         let result = match request.filter(|(secret, _)| *secret == self.secret) {
             Some((_, BlobRequest::Read { blob, range })) => self.download(blob, range).await,
-            Some((_, BlobRequest::Write)) => {
+            Some((_, request @ (BlobRequest::Write | BlobRequest::WriteChunk))) => {
                 let received = self.receive(&mut stream).await?;
-                self.upload(received).await.map(|()| Bytes::new())
+                self.upload(received, request == BlobRequest::Write)
+                    .await
+                    .map(|()| Bytes::new())
             }
             None => return Err(io::ErrorKind::InvalidData.into()),
         };
@@ -203,7 +205,8 @@ impl Transfers {
         })
     }
 
-    async fn upload(&self, received: Received) -> Result<(), FetchError> {
+    /// `is_kept`: whether the attempt needs it up to its end.
+    async fn upload(&self, received: Received, is_kept: bool) -> Result<(), FetchError> {
         let uploaded = match &received {
             Received::Memory(bytes) => {
                 let put = self
@@ -222,7 +225,9 @@ impl Transfers {
                 (blob.digest, pin.await.ok().flatten())
             }
         };
-        lock(&self.uploaded).push(uploaded);
+        if is_kept {
+            lock(&self.uploaded).push(uploaded);
+        }
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! Downloads what pretrained models need: the files of their network, and the features that it has computed.
 
+use bonfire_data::feature_piece_keys;
 use bonfire_domain::Slot;
 use bonfire_domain::dataset::{BlobRef, Preparation};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -10,7 +11,31 @@ use crate::cache::Pin;
 use crate::executor::frame::LocalBlob;
 use crate::fetcher::FetchError;
 
+/// Whether features continue after the pieces that the fleet has recorded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoredPieces {
+    Use,
+    /// Their files may be lost.
+    Ignore,
+}
+
 impl Loader {
+    /// The manifests of the first pieces of features, as far as the fleet has them. `rows`: those of the dataset.
+    pub(super) async fn stored_pieces(
+        &self,
+        preparation: &Preparation,
+        rows: u64,
+    ) -> Result<Vec<String>, AttemptEnd> {
+        let mut manifests = Vec::new();
+        for key in feature_piece_keys(preparation, rows) {
+            let Some(manifest) = self.fetch_accepted(key).await? else {
+                break;
+            };
+            manifests.push(manifest);
+        }
+        Ok(manifests)
+    }
+
     /// Adds the files that a preparation reads besides its datasets to `files`. Returns the manifests of its features, which are computed
     /// first if no worker has done so yet.
     pub(super) async fn load_network(

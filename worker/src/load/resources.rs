@@ -7,6 +7,7 @@ use bonfire_domain::spec::{Spec, Torchrun};
 use bonfire_domain::{Slot, WorkerId};
 
 use super::Loader;
+use crate::executor::THREADS_VARIABLE;
 use crate::executor::frame::{LocalGpu, LocalProgram, MemberInfo};
 use crate::{gpus, machine};
 
@@ -23,19 +24,31 @@ impl Loader {
         if !trains_on_gpu(spec) {
             return Ok(None);
         }
-        let device = self.device_of(order.slot);
-        let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
-        match gpu.and_then(|gpu| gpu.for_models.clone()) {
-            Some(local) => Ok(Some(local)),
-            None => {
-                let problem = gpu.and_then(|gpu| gpu.support.problem.clone());
-                let (device, problem) = (device.to_owned(), problem.unwrap_or_default());
-                Err(failed(
-                    Failure::Unusable,
-                    Skip::UnusableGpu { device, problem },
-                ))
-            }
+        if let Some(local) = self.gpu_at(order.slot) {
+            return Ok(Some(local));
         }
+        let device = self.device_of(order.slot).to_owned();
+        let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
+        let problem = gpu.and_then(|gpu| gpu.support.problem.clone());
+        let problem = problem.unwrap_or_default();
+        Err(failed(
+            Failure::Unusable,
+            Skip::UnusableGpu { device, problem },
+        ))
+    }
+
+    /// The GPU of a slot, if built-in models can use it. Only attempts that ask for a GPU get such a slot. They take the whole GPU, and its
+    /// share of the cores.
+    pub(super) fn gpu_at(&self, slot: Slot) -> Option<LocalGpu> {
+        let (host, device) = (&self.host, self.device_of(slot));
+        let gpu = host.gpus.iter().find(|gpu| gpu.device == device)?;
+        let mut local = gpu.for_models.clone()?;
+        let mut used = host.slots.to_vec();
+        used.retain(|slot| slot.device == device);
+        let threads = machine::threads(host.cores, &host.slots, &used);
+        let threads = (THREADS_VARIABLE.to_owned(), threads.to_string());
+        local.variables.push(threads);
+        Some(local)
     }
 
     fn device_of(&self, slot: Slot) -> &str {

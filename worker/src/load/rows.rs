@@ -9,6 +9,7 @@ use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::{Shuffle, Spec};
 use bonfire_domain::{Digest, Slot};
 
+use super::pretrained::StoredPieces;
 use super::{BlobServer, Loader, from_data_error, on_cache, read_manifest, total_bytes};
 use crate::cache::{Cache, Pin, share_for_rows};
 use crate::executor::frame::{LocalBlob, LocalData, RemoteData};
@@ -169,11 +170,21 @@ impl Loader {
                 fetched => return fetched.map_err(from_data_error),
             }
         }
-        self.prepare(fold, slot).await?;
+        self.prepare(fold, slot, StoredPieces::Ignore).await?;
         for blob in manifest.blobs() {
             gone().remove(&blob.digest);
         }
-        self.fetch_files(files, pins).await.map_err(from_data_error)
+        let fetched = self.fetch_files(files, pins).await;
+        fetched.map_err(|error| match error {
+            FetchError::Gone { .. } if fold.computes_features() => {
+                let text = format!(
+                    "{error}; it has features that another kind of processor or GPU computed: resume on such a worker, \
+                     or delete the dataset and submit the spec again"
+                );
+                failed(Failure::DamagedData, text)
+            }
+            error => from_data_error(error),
+        })
     }
 }
 

@@ -234,6 +234,7 @@ pub fn start_order(number: u32, yaml: &str, until: u64, from: Option<Checkpoint>
     let spec = spec.unwrap_or_else(|problems| panic!("{problems:?}"));
     StartOrder {
         members: Vec::new(),
+        large_files_from: None,
         id: id(number),
         label: format!("test/{number}"),
         slot: Slot(0),

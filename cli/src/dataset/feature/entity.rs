@@ -37,7 +37,8 @@ fn is_named(data: &DataSpec, name: &str) -> bool {
         .entity
         .iter()
         .chain(&data.split.column)
-        .chain(&data.label);
+        .chain(&data.label)
+        .chain(&data.weight);
     let mut names = single.chain(&data.features);
     names.any(|named| named == name) || data.drop.contains(&drop_entry(name))
 }

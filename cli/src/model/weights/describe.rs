@@ -71,18 +71,12 @@ fn input(prepared: &PreparedManifest) -> InputShape {
 
 /// What the numeric and categorical features accept.
 fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
-    let features = prepared
-        .encodings
-        .iter()
-        .filter_map(|encoding| match encoding {
-            Encoding::Standardise { column, .. } | Encoding::OneHot { column, .. } => Some(column),
-            _ => None,
-        });
-    let features: HashSet<&String> = features.collect();
+    let features = prepared.encodings.iter().filter(|e| e.width().is_some());
+    let features: HashSet<&str> = features.map(Encoding::column).collect();
     let columns = dataset
         .columns
         .iter()
-        .filter(|c| features.contains(&c.name));
+        .filter(|c| features.contains(c.name.as_str()));
     columns.map(|c| Accepted::of(c, dataset.rows)).collect()
 }
 

@@ -24,7 +24,7 @@ impl Foreground {
     /// # Errors
     /// What the workers lack.
     pub async fn check_fit(&self, spec: &Spec) -> Result<(), Failure> {
-        if self.has_pools {
+        if self.pools.is_some() {
             return self.check_own_pools(spec).await;
         }
         let resources = &spec.resources;
@@ -124,7 +124,7 @@ impl Foreground {
             return Ok(());
         }
         let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
-        if self.has_pools {
+        if self.pools.is_some() {
             return check_pools(&fleet.pools, |pool| match pool.unsuitable.get(sweep) {
                 Some(reason) => Some(reason.clone()),
                 // A cluster that refuses further jobs may take some when these have ended.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::pieces::{Chain, chain, find, is_external};
-use super::thinning::{NotFinite, thin_out};
+use super::thinning::thin_out;
 use super::{DocumentError, encode, failed, on_blocking_thread};
 use crate::api::context::Context;
 use crate::tracking::tracker::{Points, Series};
@@ -105,9 +105,7 @@ async fn read(
                 number,
                 ..Curve::default()
             };
-            let kept = thin_out(&found, points_max, NotFinite::AsPeaks, |p| {
-                (p.step, p.value)
-            });
+            let kept = thin_out(&found, points_max, |p| (p.step, p.value));
             for point in kept {
                 curve.steps.push(point.step);
                 curve.epochs.push(point.epoch);

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::pieces::{chain, find, is_external};
-use super::thinning::{NotFinite, thin_out};
+use super::thinning::thin_out;
 use super::{DocumentError, failed, on_blocking_thread, sweep_of_trial};
 use crate::api::context::Context;
 use crate::tracking::tracker::Points;
@@ -79,9 +79,7 @@ impl Curve {
         let steps = samples.chunk_by(|one, next| one.step == next.step);
         let samples: Vec<Sample> = steps.filter_map(<[Sample]>::last).copied().collect();
         let count = samples.len();
-        let kept = thin_out(&samples, points_max, NotFinite::KeepFirst, |s| {
-            (s.step, s.value)
-        });
+        let kept = thin_out(&samples, points_max, |s| (s.step, s.value));
         let times: Option<Vec<i64>> = kept.iter().map(|sample| sample.time).collect();
         Curve {
             steps: kept.iter().map(|sample| sample.step).collect(),

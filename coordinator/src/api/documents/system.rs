@@ -41,6 +41,15 @@ async fn summarize(
     trials: Vec<TrialId>,
     revision: u64,
 ) -> Result<Document, DocumentError> {
+    let json = encode(&usage(context, trials).await?)?;
+    Ok(Document { json, revision })
+}
+
+/// Mean and peak of each `system.` metric of these trials.
+pub(super) async fn usage(
+    context: &Context,
+    trials: Vec<TrialId>,
+) -> Result<BTreeMap<String, Usage>, DocumentError> {
     let found = find(context, trials).await?;
     on_blocking_thread(move || {
         let mut all: BTreeMap<String, Usage> = BTreeMap::new();
@@ -50,7 +59,7 @@ async fn summarize(
                 all.entry(key.clone()).or_default().add(*usage);
             }
         }
-        encode(&all).map(|json| Document { json, revision })
+        Ok(all)
     })
     .await
 }

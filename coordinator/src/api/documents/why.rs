@@ -6,11 +6,11 @@ use std::time::Instant;
 
 use bonfire_domain::cluster::{Sweep, SweepState};
 use bonfire_domain::view::PoolDocument;
-use bonfire_domain::{SweepId, select, view};
+use bonfire_domain::{SweepId, pace, select, view};
 use bonfire_proto::wire::Document;
 use serde_json::json;
 
-use super::{DocumentError, encode};
+use super::{DocumentError, encode, system};
 use crate::api::context::Context;
 use crate::app::View;
 
@@ -111,15 +111,27 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
             reasons.extend(conditions.notices(view));
             reasons.extend(conditions.problem);
         }
-        let document = json!({
-            "trial": document.row.trial,
-            "state": document.row.state,
-            "reasons": reasons,
-            "attempts": document.attempt_history,
-        });
-        Ok::<_, DocumentError>((document, view.cluster.applied().0))
+        let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
+        let group = is_group.then_some(id);
+        Ok::<_, DocumentError>((document, reasons, group, view.cluster.applied().0))
     });
-    let (document, revision) = read.await??;
+    let (document, mut reasons, group, revision) = read.await??;
+    // The other reasons are useful even if the metrics cannot be read.
+    let slow_member = match group {
+        Some(id) => system::usage(context, vec![id]).await.ok(),
+        None => None,
+    };
+    let slow_member = slow_member.as_ref().and_then(pace::slow_member);
+    reasons.extend(slow_member.clone());
+    let mut document = json!({
+        "trial": document.row.trial,
+        "state": document.row.state,
+        "reasons": reasons,
+        "attempts": document.attempt_history,
+    });
+    if let Some(text) = slow_member {
+        document["slow_member"] = text.into();
+    }
     Ok(Document {
         json: encode(&document)?,
         revision,

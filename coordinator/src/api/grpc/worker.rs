@@ -312,6 +312,7 @@ impl Session {
                 WorkerEvent::Checkpointed { .. }
                     | WorkerEvent::Prepared { .. }
                     | WorkerEvent::Kept { .. }
+                    | WorkerEvent::KeptLarge { .. }
             )
         };
         if !events.iter().any(has_blobs) {

@@ -99,13 +99,14 @@ export function trialPage(sweepName, wanted) {
     const about = facts([
       ["Now", mayChange() && why.reasons.join("; ")],
       ["Reason", trial.reason],
+      ["Slow member", !mayChange() && why.slow_member],
       ["Started", when(trial.attempt_history[0]?.started)],
       ["Worker", trial.worker],
       ["Experiment", related && experimentLink(related.run.experiment, related.experiment.name)],
       ["Dataset", dataset && link(`/datasets/${escaped(`${dataset}@${trial.dataset}`)}`, dataset)],
       ["Forked from", trial.parent && trialLink(trial.parent.split("@")[0], trial.parent)],
       ["Registered as", versions?.length > 0 && versions],
-      ["Exact", !trial.exact && "no: it continued on another kind of processor"],
+      ["Exact", !trial.exact && "no: the hardware, the version or the virtual shards changed after it began"],
     ]);
     const searched = Object.entries(trial.parameters).map(([name, value]) => [name, text(value)]);
     const parameters = [...new Map([...(related?.run.params ?? []), ...searched])];

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use bonfire_spec::dataset::{Column, DatasetManifest, Preparation};
 use bonfire_spec::meaning::has_truth_values;
 use bonfire_spec::spec::{ColumnKind, Task};
+use bonfire_spec::weights;
 
 use crate::convert::join_names;
 use crate::error::DataError;
@@ -161,16 +162,11 @@ fn table_columns(
             )));
         }
     }
-    let (features, drop) = (
-        Patterns::new(&preparation.features),
-        Patterns::new(&preparation.drop),
-    );
+    let is_feature = features(preparation);
     let mut columns = Vec::new();
     for (i, column) in dataset.columns.iter().enumerate() {
         let name = &column.name;
-        let is_selected = preparation.features.is_empty() || features.matches(name);
-        let is_only_for_split = preparation.split.keeps_out(name, &preparation.features);
-        if i == label || !is_selected || is_only_for_split || drop.matches(name) {
+        if i == label || !(is_feature(name) || preparation.dates.contains(name)) {
             continue;
         }
         match column.kind {
@@ -194,6 +190,19 @@ fn table_columns(
         return Err(DataError::request("no features are left beside the label"));
     }
     Ok(InputColumns::Table(columns))
+}
+
+/// Tells by its name whether a column is a feature as it is. The parts of a date may be features without that.
+pub(super) fn features(preparation: &Preparation) -> impl Fn(&str) -> bool {
+    let features = Patterns::new(&preparation.features);
+    let drop = Patterns::new(&preparation.drop);
+    move |name: &str| {
+        let is_selected = preparation.features.is_empty() || features.matches(name);
+        let is_only_for_split = preparation.split.keeps_out(name, &preparation.features);
+        let is_only_weight =
+            weights::keeps_out(preparation.weight.as_deref(), name, &preparation.features);
+        is_selected && !is_only_for_split && !is_only_weight && !drop.matches(name)
+    }
 }
 
 /// The indices of the same columns in the validation dataset.

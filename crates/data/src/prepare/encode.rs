@@ -2,11 +2,10 @@
 
 use std::collections::HashMap;
 
-use bonfire_spec::dataset::{Encoding, InputShape, MISSING_CATEGORY, PAD};
+use bonfire_spec::dataset::{Encoding, InputShape, MISSING_CATEGORY, PAD, UNKNOWN_CATEGORY};
 use bonfire_spec::meaning::{Accepted, Categories, Tally, canonical, truth};
 use rayon::prelude::*;
 
-use super::unseen::name;
 use crate::block::Values;
 use crate::block_reader::BlobPath;
 use crate::error::DataError;
@@ -40,7 +39,7 @@ struct ColumnEncoder {
     /// The first byte in a row.
     offset: usize,
     encoding: Encoding,
-    /// For one-hot encoding: the index of each category. Most values are found here, which is faster than `categories`.
+    /// The index of each category. Most values are found here, which is faster than `categories`.
     by_name: HashMap<String, usize>,
     categories: Categories,
     accepted: Accepted,
@@ -97,17 +96,13 @@ impl Encoder {
         let (mut bytes, mut width) = (0, 0);
         let column = |encoding: &Encoding| {
             let (numbers, size) = match encoding {
-                Encoding::Standardise { .. } => (1, 4),
-                Encoding::OneHot { values, .. } => (values.len(), 4),
                 Encoding::Image { .. } => (pixels, 4),
                 Encoding::Bytes { .. } => (context, 2),
                 Encoding::EncodedImage { .. } => (pixels, 1),
                 Encoding::Tokens { .. } => (context, 4),
+                _ => (encoding.width().unwrap_or(0), 4),
             };
-            let names = match encoding {
-                Encoding::OneHot { values, .. } => &values[..],
-                _ => &[],
-            };
+            let names = encoding.categories();
             let offset = bytes;
             bytes += numbers * size;
             width += numbers;
@@ -116,7 +111,7 @@ impl Encoder {
                 encoding: encoding.clone(),
                 by_name: names.iter().cloned().zip(0..).collect(),
                 categories: Categories::new(names),
-                accepted: Accepted::new(name(encoding), 0.0, None),
+                accepted: Accepted::new(encoding.column(), 0.0, None),
             }
         };
         Encoder {
@@ -137,7 +132,7 @@ impl Encoder {
         let by_name = accepted.iter().map(|one| (one.column.as_str(), one));
         let by_name: HashMap<&str, &Accepted> = by_name.collect();
         for column in &mut self.columns {
-            if let Some(accepted) = by_name.get(name(&column.encoding)) {
+            if let Some(accepted) = by_name.get(column.encoding.column()) {
                 column.accepted = (*accepted).clone();
             }
         }
@@ -227,30 +222,23 @@ impl Encoder {
     ) -> Result<(), String> {
         let column = &self.columns[index];
         match (&column.encoding, values) {
-            (
-                Encoding::Standardise {
-                    mean, std, fill, ..
-                },
-                _,
-            ) => {
+            (Encoding::Standardise { .. } | Encoding::Number { .. } | Encoding::Date { .. }, _) => {
                 let x = match values {
-                    _ if values.is_null(i) => {
-                        let Some(fill) = fill else {
-                            row[..4].copy_from_slice(&f32::NAN.to_le_bytes());
-                            return Ok(());
-                        };
-                        *fill
-                    }
+                    _ if values.is_null(i) => None,
                     Values::Numbers(numbers) if self.converts_dates => {
-                        column.accepted.number(numbers.value(i)).0
+                        Some(column.accepted.number(numbers.value(i)).0)
                     }
-                    Values::Numbers(numbers) => numbers.value(i),
+                    Values::Numbers(numbers) => Some(numbers.value(i)),
                     // A validation dataset may have truth values for 0 and 1.
-                    _ => truth(&values.text(i)).ok_or("is not a number")?.into(),
+                    _ => Some(truth(&values.text(i)).ok_or("is not a number")?.into()),
                 };
-                row[..4].copy_from_slice(&standardised(x, *mean, *std)?.to_le_bytes());
+                let mut at = 0;
+                column.encoding.encode_number(x, &mut |input| {
+                    row[at..at + 4].copy_from_slice(&input.to_le_bytes());
+                    at += 4;
+                })?;
             }
-            (Encoding::OneHot { .. }, _) => {
+            (Encoding::OneHot { .. } | Encoding::Category { .. }, _) => {
                 let category = match values {
                     _ if values.is_null(i) => Category::Missing,
                     Values::Texts(texts) => self.category(index, Some(texts.value(i))),
@@ -261,7 +249,10 @@ impl Encoder {
                     Category::Missing => column.by_name.get(MISSING_CATEGORY).copied(),
                     Category::Unknown => None,
                 };
-                if let Some(category) = category {
+                if let Encoding::Category { .. } = column.encoding {
+                    let input = category.map_or(UNKNOWN_CATEGORY, |category| category as f32);
+                    row[..4].copy_from_slice(&input.to_le_bytes());
+                } else if let Some(category) = category {
                     row[4 * category..4 * category + 4].copy_from_slice(&1_f32.to_le_bytes());
                 }
             }
@@ -315,17 +306,5 @@ fn write_tokens(text: impl Iterator<Item = u8>, row: &mut [u8]) {
     let tokens = text.map(u16::from).chain(std::iter::repeat(PAD));
     for (out, token) in row.chunks_exact_mut(2).zip(tokens) {
         out.copy_from_slice(&token.to_le_bytes());
-    }
-}
-
-/// `(x - mean) / std` as f32.
-pub(super) fn standardised(x: f64, mean: f64, std: f64) -> Result<f32, String> {
-    let y = ((x - mean) / std) as f32;
-    if y.is_finite() {
-        Ok(y)
-    } else {
-        Err(format!(
-            "{x} is too far from the mean of the training rows, {mean}"
-        ))
     }
 }

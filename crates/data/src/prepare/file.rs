@@ -1,16 +1,19 @@
 //! Encodes the rows of a file for a trained model.
 
+mod answers;
+
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use bonfire_spec::dataset::{Encoding, OutputShape};
-use bonfire_spec::meaning::{Categories, Tally, beginning, truth};
+use bonfire_spec::Batch;
+use bonfire_spec::dataset::OutputShape;
+use bonfire_spec::meaning::{Categories, Tally, truth};
 use bonfire_spec::spec::ColumnKind;
 use bonfire_spec::validate::column_list;
-use bonfire_spec::{Batch, BatchTarget};
 
-use super::encode::{Encoder, standardised};
+use super::encode::Encoder;
 use super::fingerprints::of_row;
 use super::kept::KeptColumns;
 use super::unseen::ModelColumns;
@@ -60,6 +63,10 @@ pub struct EncodedRows {
     columns: Vec<usize>,
     /// The column with the correct answers, and the classes.
     label: Option<(usize, Categories)>,
+    /// The column with the sample weights.
+    weight: Option<usize>,
+    /// What they are divided by, to be about 1 as in training: their mean in the first block that has any.
+    weight_unit: OnceCell<f64>,
     /// For each encoding, the counts of its values so far.
     tallies: Vec<Tally>,
     /// The index of the next row.
@@ -165,7 +172,7 @@ impl EncodedRows {
         if let Some(label) = &label {
             types.insert(label.clone(), label_kind(&model.output));
         }
-        let options = ImportOptions {
+        let mut options = ImportOptions {
             features: types.keys().cloned().collect(),
             types,
             reading: model.reading.clone(),
@@ -199,6 +206,14 @@ impl EncodedRows {
         }
         let mut inference = SchemaInference::new(&rows);
         inference.add(&rows, &mut block)?;
+        let weight = model
+            .weight
+            .clone()
+            .filter(|name| with_label && inference.has_column(name));
+        if let Some(name) = &weight {
+            options.features.push(name.clone());
+            options.types.insert(name.clone(), ColumnKind::Numeric);
+        }
         let mut used = options.types.keys();
         if let Some(column) = used.clone().find(|name| !inference.has_column(name)) {
             let columns = join_names(inference.names());
@@ -245,6 +260,7 @@ impl EncodedRows {
             _ => &[],
         };
         let label = label.map(|label| (indices[label.as_str()], Categories::new(classes)));
+        let weight = weight.map(|name| indices[name.as_str()]);
         for (index, column) in columns.iter().enumerate() {
             plans[*column].takes_truth_values = encoder.accepted(index).truth_values;
         }
@@ -264,6 +280,8 @@ impl EncodedRows {
             is_used,
             columns,
             label,
+            weight,
+            weight_unit: OnceCell::new(),
             first: 0,
             names: all_names,
             kept: KeptColumns::default(),
@@ -332,7 +350,11 @@ impl EncodedRows {
         let more = self.unreadable.len().saturating_sub(UNREADABLE_MAX);
         let more =
             (more > 0).then(|| format!("{more} more images cannot be read, and are left out"));
-        notes.chain(unreadable).chain(more).collect()
+        notes
+            .chain(unreadable)
+            .chain(more)
+            .chain(self.weight_note())
+            .collect()
     }
 
     /// The next rows, or `None` at the end.
@@ -358,6 +380,7 @@ impl EncodedRows {
         if let Some((column, classes)) = &self.label {
             let targets = self.targets(&batch, *column, classes);
             encoded.target = targets.map_err(in_file)?;
+            encoded.weights = self.weights(&batch).map_err(in_file)?;
         }
         self.first += batch.num_rows() as u64;
         self.block = self.rows.read_block(self.rows_max)?;
@@ -402,18 +425,20 @@ impl EncodedRows {
         let mut arrays = batch.columns().to_vec();
         for (index, column) in self.columns.iter().enumerate() {
             let (accepted, tally) = (self.encoder.accepted(index), &mut self.tallies[index]);
-            match (&self.model.encodings[index], Values::of(batch, *column, 1)) {
-                (Encoding::Standardise { std, .. }, Some(Values::Numbers(numbers))) => {
+            let encoding = &self.model.encodings[index];
+            match (encoding.kind(), Values::of(batch, *column, 1)) {
+                (ColumnKind::Numeric, Some(Values::Numbers(numbers))) => {
+                    let margin = encoding.margin(accepted);
                     let format = self.schema.plans[*column].number_format;
                     let are_dates = matches!(format, NumberFormat::Date(date) if !date.is_time());
                     let read = |x: Option<f64>| {
                         tally.add_missing(x.is_none().into());
                         let x = if are_dates { accepted.date(x?) } else { x? };
-                        Some(tally.add_number(x, accepted, *std, 1))
+                        Some(tally.add_number(x, accepted, margin, 1))
                     };
                     arrays[*column] = Arc::new(numbers.iter().map(read).collect::<Float64Array>());
                 }
-                (Encoding::OneHot { .. }, Some(Values::Texts(texts))) => {
+                (ColumnKind::Categorical, Some(Values::Texts(texts))) => {
                     for text in texts {
                         self.encoder.count_category(index, text, tally);
                     }
@@ -422,52 +447,5 @@ impl EncodedRows {
             }
         }
         RecordBatch::try_new(batch.schema(), arrays).map_err(|e| DataError::request(e.to_string()))
-    }
-
-    /// Encodes the correct answers.
-    fn targets(
-        &self,
-        batch: &RecordBatch,
-        column: usize,
-        classes: &Categories,
-    ) -> Result<BatchTarget, DataError> {
-        let name = self.model.label.as_deref().unwrap_or_default();
-        let wrong =
-            |row: usize, problem: String| DataError::value(self.first + row as u64, name, problem);
-        let values = Values::of(batch, column, 1).ok_or_else(|| {
-            DataError::request(format!(
-                "column {name} is not of the kind that the model needs"
-            ))
-        })?;
-        if let Some(row) = (0..batch.num_rows()).find(|row| values.is_null(*row)) {
-            return Err(wrong(
-                row,
-                "is empty, but the evaluation needs the correct answer".to_owned(),
-            ));
-        }
-        let rows = 0..batch.num_rows();
-        match (&self.model.output, &values) {
-            (OutputShape::Value { mean, std }, Values::Numbers(numbers)) => {
-                let value =
-                    |row| standardised(numbers.value(row), *mean, *std).map_err(|e| wrong(row, e));
-                Ok(BatchTarget::Values(
-                    rows.map(value).collect::<Result<_, _>>()?,
-                ))
-            }
-            (OutputShape::Classes { .. }, _) => {
-                let class = |row: usize| {
-                    let text = values.text(row);
-                    let class = classes.find(&text).map(|index| index as i32);
-                    class.ok_or_else(|| {
-                        let text = beginning(&text);
-                        wrong(row, format!("{text:?} is not a class of the model"))
-                    })
-                };
-                Ok(BatchTarget::Classes(
-                    rows.map(class).collect::<Result<_, _>>()?,
-                ))
-            }
-            _ => Err(wrong(0, "is not a number".to_owned())),
-        }
     }
 }

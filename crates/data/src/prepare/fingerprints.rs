@@ -7,7 +7,8 @@ use bonfire_spec::spec::{SplitBy, Task};
 
 use super::Job;
 use super::columns::{InputColumns, same_columns, text_column};
-use super::rows::{Selection, count, scan, select};
+use super::rows::{count, select};
+use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use crate::block::Values;
 use crate::block_reader::{BlobPath, BlockReader};
@@ -80,7 +81,7 @@ pub fn fingerprints(
         let label = same_columns(dataset, valid, &[label_column])?[0];
         let features = same_columns(dataset, valid, &input.columns())?;
         let is_text = matches!(input, InputColumns::Text { .. });
-        let selection = Selection::new(&job, label, &features, None, is_text);
+        let selection = Selection::new(&job, label, &features, None, is_text)?;
         let part = match preparation.split.by {
             SplitBy::None => RowPart::Train,
             _ => RowPart::Valid,

@@ -3,33 +3,51 @@
 use std::collections::BTreeMap;
 
 use bonfire_spec::dataset::{
-    Column, Encoding, FEATURES_MAX, MISSING_CATEGORY, ONE_HOT_MAX, order_classes,
+    Column, DatasetManifest, Encoding, FEATURES_MAX, MISSING_CATEGORY, ONE_HOT_MAX, Preparation,
+    order_classes,
 };
-use bonfire_spec::meaning::merge_spellings;
-use bonfire_spec::spec::ColumnKind;
+use bonfire_spec::meaning::{Accepted, merge_spellings};
+use bonfire_spec::spec::{ColumnKind, Missing};
 
-use super::columns::InputColumns;
+use super::columns::{self, InputColumns};
+use super::dates::SeenDates;
+use super::offset::NumberSample;
 use super::value_map::finite;
 use crate::block::Values;
 use crate::error::DataError;
 use crate::stats::Moments;
+
+/// For trees, the rows of this many categories of a column are counted. Further ones are unknown to the model.
+const COUNTED_CATEGORIES_MAX: usize = 1 << 21;
+/// Of these, trees keep the most frequent ones, up to this number and this length of all names.
+const CATEGORIES_MAX: usize = 250_000;
+const CATEGORY_BYTES_MAX: usize = 8 << 20;
 
 /// Collects the statistics of the training rows.
 pub(super) struct Fit {
     columns: Vec<(usize, ColumnState)>,
     /// Whether a missing value is one of the categories.
     missing_is_category: bool,
+    for_trees: bool,
 }
 
 enum ColumnState {
-    Numbers(Moments),
+    Numbers(Numbers),
     Categories(BTreeMap<String, u64>),
     Pixels { largest: f32, are_integers: bool },
     Text,
 }
 
+struct Numbers {
+    moments: Moments,
+    /// Only for trees.
+    sample: Option<NumberSample>,
+    dates: Option<Box<SeenDates>>,
+}
+
 impl Fit {
-    pub fn new(input: &InputColumns, columns: &[Column], missing_is_category: bool) -> Fit {
+    pub fn new(input: &InputColumns, dataset: &DatasetManifest, preparation: &Preparation) -> Fit {
+        let columns = &dataset.columns;
         let state = |i: usize| match (input, columns[i].kind) {
             (InputColumns::Image { .. }, _) => ColumnState::Pixels {
                 largest: 0.0,
@@ -37,13 +55,20 @@ impl Fit {
             },
             (InputColumns::Text { .. }, _) => ColumnState::Text,
             (InputColumns::Table(_), ColumnKind::Numeric) => {
-                ColumnState::Numbers(Moments::default())
+                let column = &columns[i];
+                let dates = || Box::new(SeenDates::new(&Accepted::of(column, dataset.rows)));
+                ColumnState::Numbers(Numbers {
+                    moments: Moments::default(),
+                    sample: preparation.for_trees.then(NumberSample::default),
+                    dates: preparation.dates.contains(&column.name).then(dates),
+                })
             }
             (InputColumns::Table(_), _) => ColumnState::Categories(BTreeMap::new()),
         };
         Fit {
             columns: input.columns().into_iter().map(|i| (i, state(i))).collect(),
-            missing_is_category,
+            missing_is_category: preparation.missing == Missing::Fill,
+            for_trees: preparation.for_trees,
         }
     }
 
@@ -72,21 +97,21 @@ impl Fit {
             return Ok(());
         }
         match (state, values) {
-            (ColumnState::Numbers(moments), Values::Numbers(numbers)) => {
+            (ColumnState::Numbers(state), Values::Numbers(numbers)) => {
                 let x = finite(numbers.value(row))?;
                 if is_train {
-                    moments.add(x);
+                    state.add(x);
                 }
             }
             (ColumnState::Categories(counts), Values::Texts(texts)) if is_train => {
                 let text = texts.value(row);
                 if let Some(count) = counts.get_mut(text) {
                     *count += 1;
-                } else if counts.len() as u64 == ONE_HOT_MAX {
+                } else if !self.for_trees && counts.len() as u64 == ONE_HOT_MAX {
                     return Err(format!(
                         "more than {ONE_HOT_MAX} different values, of which each would be a feature: drop the column"
                     ));
-                } else {
+                } else if counts.len() < COUNTED_CATEGORIES_MAX {
                     counts.insert(text.to_owned(), 1);
                 }
             }
@@ -121,21 +146,20 @@ impl Fit {
     pub fn finish(
         self,
         columns: &[Column],
-        keeps_missing: bool,
+        preparation: &Preparation,
     ) -> Result<Vec<Encoding>, DataError> {
         let mut encodings = Vec::with_capacity(self.columns.len());
         let mut features = 0;
+        let is_feature = columns::features(preparation);
         for (i, state) in self.columns {
             let column = columns[i].name.clone();
             let encoding = match state {
-                ColumnState::Numbers(moments) => {
-                    let (mean, std) = mean_and_std(&moments, &column)?;
-                    Encoding::Standardise {
-                        column,
-                        mean,
-                        std,
-                        fill: (!keeps_missing).then_some(mean),
-                    }
+                ColumnState::Numbers(numbers) => {
+                    numbers.finish(&column, is_feature(&column), preparation)?
+                }
+                ColumnState::Categories(counts) if preparation.for_trees => {
+                    let values = order_classes(&most_frequent(merge_spellings(&counts)));
+                    Encoding::Category { column, values }
                 }
                 ColumnState::Categories(counts) => {
                     let values = order_classes(&merge_spellings(&counts));
@@ -150,10 +174,7 @@ impl Fit {
                 },
                 ColumnState::Text => Encoding::Bytes { column },
             };
-            features += match &encoding {
-                Encoding::OneHot { values, .. } => values.len(),
-                _ => 1,
-            };
+            features += encoding.width().unwrap_or(1);
             encodings.push(encoding);
         }
         if features as u64 > FEATURES_MAX {
@@ -163,6 +184,79 @@ impl Fit {
         }
         Ok(encodings)
     }
+}
+
+impl Numbers {
+    fn add(&mut self, x: f64) {
+        self.moments.add(x);
+        if let Some(sample) = &mut self.sample {
+            sample.add(x);
+        }
+        if let Some(dates) = &mut self.dates {
+            dates.add(x);
+        }
+    }
+
+    /// - `is_feature`: false if only the parts of a date are features.
+    fn finish(
+        self,
+        name: &str,
+        is_feature: bool,
+        preparation: &Preparation,
+    ) -> Result<Encoding, DataError> {
+        let column = name.to_owned();
+        let mean_and_std = || mean_and_std(&self.moments, name);
+        let fill = if preparation.keeps_missing {
+            None
+        } else {
+            Some(mean_and_std()?.0)
+        };
+        let number = match self.sample {
+            Some(sample) => {
+                let (offset, scale) = sample.offset_and_scale();
+                Encoding::Number {
+                    column,
+                    offset,
+                    scale,
+                    fill,
+                }
+            }
+            None => {
+                let (mean, std) = mean_and_std()?;
+                Encoding::Standardise {
+                    column,
+                    mean,
+                    std,
+                    fill,
+                }
+            }
+        };
+        Ok(match self.dates {
+            Some(dates) => Encoding::Date {
+                column: name.to_owned(),
+                per_day: dates.per_day,
+                number: is_feature.then(|| Box::new(number)),
+                parts: dates.inputs(preparation.for_trees),
+            },
+            None => number,
+        })
+    }
+}
+
+/// The categories that trees keep.
+fn most_frequent(counts: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, rows)| std::cmp::Reverse(*rows));
+    let mut bytes = 0;
+    let fits = |(name, _): &(String, u64)| {
+        bytes += name.len();
+        bytes <= CATEGORY_BYTES_MAX
+    };
+    counts
+        .into_iter()
+        .take(CATEGORIES_MAX)
+        .take_while(fits)
+        .collect()
 }
 
 /// Mean and standard deviation for standardising. The latter is 1 for a constant column.

@@ -8,8 +8,8 @@ use bonfire_spec::spec::ColumnKind;
 use bonfire_spec::{Batch, BatchInput};
 use serde_json::{Map, Value};
 
-use super::encode::{Category, Encoder, standardised};
-use super::unseen::{ModelColumns, name};
+use super::encode::{Category, Encoder};
+use super::unseen::ModelColumns;
 use crate::convert::{Images, NumberFormat, Schema, json_text};
 use crate::error::DataError;
 use crate::nulls::NullValues;
@@ -43,12 +43,12 @@ impl RequestEncoder {
     pub fn read(&self, rows: &mut [Map<String, Value>]) -> Result<Vec<String>, DataError> {
         let mut notes = Vec::new();
         for (index, encoding) in self.model.encodings.iter().enumerate() {
-            let (column, accepted) = (name(encoding), self.encoder.accepted(index));
+            let (column, accepted) = (encoding.column(), self.encoder.accepted(index));
             let mut tally = Tally::default();
             let mut has_texts = false;
             for value in rows.iter_mut().filter_map(|row| row.get_mut(column)) {
-                match (encoding, &*value) {
-                    (Encoding::Standardise { .. }, Value::String(_)) => has_texts = true,
+                match (encoding.kind(), &*value) {
+                    (ColumnKind::Numeric, Value::String(_)) => has_texts = true,
                     _ => self.read_value(index, value, &mut tally),
                 }
             }
@@ -66,17 +66,12 @@ impl RequestEncoder {
     ///
     /// - `index`: that of the encoding.
     fn read_value(&self, index: usize, value: &mut Value, tally: &mut Tally) {
-        match (&self.model.encodings[index], &*value) {
-            (
-                Encoding::Image { .. }
-                | Encoding::EncodedImage { .. }
-                | Encoding::Bytes { .. }
-                | Encoding::Tokens { .. },
-                _,
-            ) => {}
+        let encoding = &self.model.encodings[index];
+        match (encoding.kind(), &*value) {
+            (ColumnKind::Image | ColumnKind::Text, _) => {}
             (_, Value::Array(_) | Value::Object(_)) => {}
             (_, Value::Null) => tally.add_missing(1),
-            (Encoding::Standardise { std, .. }, given) => {
+            (ColumnKind::Numeric, given) => {
                 let Some(x) = given.as_f64().or(given.as_bool().map(f64::from)) else {
                     return;
                 };
@@ -85,10 +80,13 @@ impl RequestEncoder {
                     *value = Value::Null;
                 } else {
                     let accepted = self.encoder.accepted(index);
-                    *value = tally.add_number(x, accepted, *std, 1).into();
+                    *value = tally
+                        .add_number(x, accepted, encoding.margin(accepted), 1)
+                        .into();
                 }
             }
-            (Encoding::OneHot { values, .. }, given) => {
+            (ColumnKind::Categorical, given) => {
+                let values = encoding.categories();
                 let text = match given {
                     Value::String(text) => text,
                     Value::Number(number) => &json_text(number),
@@ -158,10 +156,20 @@ impl RequestEncoder {
         let mut all = Vec::with_capacity(rows.len() * self.model.encodings.len());
         for row in rows {
             for (index, encoding) in self.model.encodings.iter().enumerate() {
-                let value = row.get(name(encoding))?;
+                let value = row.get(encoding.column())?;
                 match (encoding, value) {
-                    (Encoding::Standardise { mean, std, .. }, Value::Number(number)) => {
-                        all.push(standardised(number.as_f64()?, *mean, *std).ok()?);
+                    (_, Value::Number(number)) if encoding.kind() == ColumnKind::Numeric => {
+                        let x = Some(number.as_f64()?);
+                        encoding
+                            .encode_number(x, &mut |input| all.push(input))
+                            .ok()?;
+                    }
+                    (Encoding::Category { .. }, Value::String(text)) => {
+                        let Category::Known(category) = self.encoder.category(index, Some(text))
+                        else {
+                            return None;
+                        };
+                        all.push(category as f32);
                     }
                     (Encoding::OneHot { values, .. }, Value::String(text)) => {
                         let Category::Known(category) = self.encoder.category(index, Some(text))

@@ -1,6 +1,5 @@
 //! Preparation for classification and regression: each usable row becomes one prepared row.
 
-use crate::arrow::array::RecordBatch;
 use bonfire_spec::dataset::{DatasetManifest, Encoding, InputShape, OutputShape, PreparedManifest};
 use bonfire_spec::meaning::{Accepted, beginning};
 use bonfire_spec::spec::{Missing, SplitBy, Task};
@@ -10,170 +9,16 @@ use super::encode::Encoder;
 use super::fit::{Fit, mean_and_std};
 use super::label::{Counts, Label};
 use super::part::Checksums;
+use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use super::value_map::ValueMap;
 use super::write::Writer;
-use super::{Job, groups, report};
+use super::{Job, groups};
 use crate::blob::OutputDir;
 use crate::block::Values;
-use crate::block_reader::BlockReader;
 use crate::error::DataError;
 use crate::import::Progress;
 use crate::stats::Moments;
-
-/// The columns that a pass reads, and which rows it uses.
-pub(super) struct Selection {
-    /// Indices in the dataset.
-    pub columns: Vec<usize>,
-    /// The positions of the label, the features and the column to split by in `columns`.
-    pub label: usize,
-    pub features: Vec<usize>,
-    pub split: Option<usize>,
-    pub label_name: String,
-    missing: Missing,
-    /// Whether the model reads text, which may be empty but is never missing.
-    is_text: bool,
-}
-
-impl Selection {
-    pub fn new(
-        job: &Job<'_>,
-        label: usize,
-        features: &[usize],
-        split: Option<usize>,
-        is_text: bool,
-    ) -> Selection {
-        let mut columns = features.to_vec();
-        columns.push(label);
-        columns.extend(split);
-        columns.sort_unstable();
-        columns.dedup();
-        let position = |column: usize| columns.binary_search(&column).unwrap_or(0);
-        Selection {
-            label: position(label),
-            features: features.iter().copied().map(position).collect(),
-            split: split.map(position),
-            label_name: job.dataset.columns[label].name.clone(),
-            missing: job.preparation.missing,
-            is_text,
-            columns,
-        }
-    }
-
-    fn values<'a>(
-        &self,
-        job: &Job<'_>,
-        batch: &'a RecordBatch,
-    ) -> Result<Vec<Values<'a>>, DataError> {
-        let values = |(position, column): (usize, &usize)| {
-            let column = &job.dataset.columns[*column];
-            Values::of(batch, position, column.width).ok_or_else(|| {
-                DataError::request(format!(
-                    "column {} is stored in the wrong type",
-                    column.name
-                ))
-            })
-        };
-        self.columns.iter().enumerate().map(values).collect()
-    }
-
-    /// Whether a row is used. If the split is by group or time, the row needs one. `missing` decides about the other columns.
-    ///
-    /// - `first`: the index of the block's first row.
-    pub fn is_used(
-        &self,
-        job: &Job<'_>,
-        values: &[Values<'_>],
-        first: u64,
-        row: usize,
-    ) -> Result<bool, DataError> {
-        match self.split.filter(|split| values[*split].is_null(row)) {
-            None => self.is_usable(job, values, first, row),
-            Some(_) if self.missing == Missing::Drop => Ok(false),
-            Some(split) => {
-                let what = job.preparation.split.by.name();
-                let problem = format!(
-                    "no value, and each row needs a {what}: fill it in, or set data.missing: drop to leave such rows out"
-                );
-                Err(self.error(job, split, first + row as u64, problem))
-            }
-        }
-    }
-
-    /// Whether a row is used, according to `missing`.
-    fn is_usable(
-        &self,
-        job: &Job<'_>,
-        values: &[Values<'_>],
-        first: u64,
-        row: usize,
-    ) -> Result<bool, DataError> {
-        for (position, column) in values.iter().enumerate() {
-            let is_label = position == self.label;
-            let is_image = matches!(column, Values::Pixels(_) | Values::Encoded(_));
-            if !column.is_null(row) || (self.is_text && !is_label) {
-                continue;
-            }
-            let name = &job.dataset.columns[self.columns[position]].name;
-            let problem = match self.missing {
-                Missing::Drop => return Ok(false),
-                // A row is left out if its missing value cannot be filled in.
-                Missing::Fill if is_label || is_image => return Ok(false),
-                Missing::Fill => continue,
-                Missing::Error if is_label || is_image => {
-                    "no value: set data.missing: drop to leave such rows out"
-                }
-                Missing::Error => {
-                    "no value: set data.missing: mean to fill it in, or data.missing: drop to leave such rows out"
-                }
-                Missing::Mean if is_label => {
-                    "no value, and a label cannot be filled in: set data.missing: drop to leave such rows out"
-                }
-                Missing::Mean if is_image => {
-                    "no image, and an image cannot be filled in: set data.missing: drop to leave such rows out"
-                }
-                Missing::Mean => continue,
-            };
-            return Err(DataError::value(first + row as u64, name, problem));
-        }
-        Ok(true)
-    }
-
-    /// An error about a value.
-    ///
-    /// - `position`: that of the column in `columns`.
-    pub fn error(
-        &self,
-        job: &Job<'_>,
-        position: usize,
-        row: u64,
-        problem: impl Into<String>,
-    ) -> DataError {
-        let name = &job.dataset.columns[self.columns[position]].name;
-        DataError::value(row, name, problem)
-    }
-}
-
-/// How often the rows are read, for the progress display.
-const PASSES: u64 = 3;
-
-/// Reads all rows once. Calls `act` for each block with the index of its first row, its values and its number of rows.
-pub(super) fn scan(
-    job: &Job<'_>,
-    selection: &Selection,
-    pass: u64,
-    progress: &mut dyn FnMut(Progress) -> bool,
-    mut act: impl FnMut(u64, &[Values<'_>], usize) -> Result<(), DataError>,
-) -> Result<(), DataError> {
-    let mut blocks = BlockReader::new(job.dataset, job.blob, &selection.columns);
-    while let Some((first, batch)) = blocks.next()? {
-        let values = selection.values(job, &batch)?;
-        act(first, &values, batch.num_rows())?;
-        let done = pass * job.dataset.rows + first + batch.num_rows() as u64;
-        report(progress, done, PASSES * job.dataset.rows)?;
-    }
-    Ok(())
-}
 
 /// Prepares the rows in three passes: counts them, computes statistics of the training rows, and writes them.
 ///
@@ -190,12 +35,12 @@ pub(super) fn prepare(
     let split = &preparation.split;
 
     let (label, splitter) = count(job, &selection, &input_columns, label_column, progress)?;
-    let missing_is_category = preparation.missing == Missing::Fill;
     let mut statistics = Statistics {
-        fit: Fit::new(&input_columns, &dataset.columns, missing_is_category),
+        fit: Fit::new(&input_columns, dataset, preparation),
         target: Moments::default(),
         classes: vec![0; label.rows().len()],
         rows: [0; 3],
+        weights: 0.0,
     };
     statistics.add(job, &selection, &label, splitter.clone(), progress)?;
     let is_split = split.by != SplitBy::None;
@@ -215,6 +60,7 @@ pub(super) fn prepare(
             let label_column = columns::same_columns(dataset, valid, &[label_column])?[0];
             let features = columns::same_columns(dataset, valid, &features)?;
             let selection = Selection::new(&valid_job, label_column, &features, None, is_text);
+            let selection = selection.map_err(DataError::in_valid)?;
             let all = Splitter::All(valid_part);
             let added = statistics.add(&valid_job, &selection, &label, all, progress);
             added.map_err(DataError::in_valid)?;
@@ -254,9 +100,7 @@ pub(super) fn prepare(
         });
     let encodings = match fixed {
         Some(encoding) => vec![encoding],
-        None => statistics
-            .fit
-            .finish(&dataset.columns, preparation.keeps_missing)?,
+        None => statistics.fit.finish(&dataset.columns, preparation)?,
     };
     let network = preparation
         .network
@@ -288,7 +132,9 @@ pub(super) fn prepare(
 
     let input = input.filter(|_| computed.is_none());
     let input = input.unwrap_or(InputShape::Features(encoder.width));
-    let mut writer = Writer::new(encoder, &label, &output)?;
+    let has_weights = preparation.weight.is_some();
+    let mean_weight = has_weights.then(|| statistics.weights / statistics.rows[0] as f64);
+    let mut writer = Writer::new(encoder, &label, &output, mean_weight)?;
     writer.write(job, &selection, splitter, out, progress)?;
     if let Some((job, selection)) = &valid {
         writer.start_new_rows();
@@ -305,6 +151,7 @@ pub(super) fn prepare(
         input,
         output,
         row_bytes,
+        has_weights,
         train,
         valid,
         test: (split.test > 0.0).then_some(test),
@@ -333,7 +180,7 @@ pub(super) fn select(job: &Job<'_>) -> Result<(usize, InputColumns, Selection), 
         &features,
         split_column.transpose()?,
         is_text,
-    );
+    )?;
     Ok((label_column, input_columns, selection))
 }
 
@@ -351,7 +198,7 @@ pub(super) fn count(
         .iter()
         .any(|c| job.dataset.columns[*c].nulls > 0);
     let split = selection.split.map(|position| selection.columns[position]);
-    let label_only = Selection::new(job, label, &[], split, selection.is_text);
+    let label_only = Selection::new(job, label, &[], split, selection.is_text)?;
     let excludes_rows = match selection.missing {
         Missing::Drop => true,
         Missing::Fill => matches!(input_columns, InputColumns::Image { .. }),
@@ -404,6 +251,8 @@ struct Statistics {
     classes: Vec<u64>,
     /// Number of training, validation and test rows.
     rows: [u64; 3],
+    /// The sum of the sample weights of the training rows.
+    weights: f64,
 }
 
 impl Statistics {
@@ -443,6 +292,7 @@ impl Statistics {
                 if !is_train {
                     continue;
                 }
+                self.weights += selection.weight_of(job, values, first, row)?;
                 if let Some(count) = self.classes.get_mut(class) {
                     *count += 1;
                 }

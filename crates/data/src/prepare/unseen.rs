@@ -25,6 +25,8 @@ pub struct ModelColumns {
     pub output: OutputShape,
     /// The column with the correct answers.
     pub label: Option<String>,
+    /// The column with sample weights, which labelled rows may have.
+    pub weight: Option<String>,
     /// How the files of the dataset are written. New files are read in the same way.
     pub reading: Reading,
     /// The decimal separator of the dataset, `.` or `,`, if known. Ambiguous numbers in new rows are read accordingly.
@@ -47,6 +49,7 @@ impl ModelColumns {
             input,
             output,
             label: data.and_then(|data| data.label.clone()),
+            weight: data.and_then(|data| data.weight.clone()),
             reading: data.map_or_else(Reading::default, |data| data.reading.clone()),
             default_decimal: None,
             tokenizer: None,
@@ -66,16 +69,8 @@ impl ModelColumns {
 
     /// Column names and kinds, in the order of the encodings.
     pub fn columns(&self) -> Vec<(&str, ColumnKind)> {
-        let column = |encoding: &'_ Encoding| match encoding {
-            Encoding::Standardise { .. } => ColumnKind::Numeric,
-            Encoding::OneHot { .. } => ColumnKind::Categorical,
-            Encoding::Image { .. } | Encoding::EncodedImage { .. } => ColumnKind::Image,
-            Encoding::Bytes { .. } | Encoding::Tokens { .. } => ColumnKind::Text,
-        };
-        self.encodings
-            .iter()
-            .map(|e| (name(e), column(e)))
-            .collect()
+        let encodings = self.encodings.iter();
+        encodings.map(|e| (e.column(), e.kind())).collect()
     }
 
     /// The name of the column, if the model reads JPEG, PNG or WebP images.
@@ -170,7 +165,7 @@ impl ModelColumns {
                 Encoding::Image { .. } => self.pixels(),
                 _ => 1,
             };
-            let name = name(encoding);
+            let name = encoding.column();
             let values = Values::of(batch, *column, width).ok_or_else(|| {
                 DataError::request(format!(
                     "column {name} is not of the kind that the model needs"
@@ -201,17 +196,5 @@ impl ModelColumns {
             },
             ..Batch::default()
         }
-    }
-}
-
-/// The name of the column.
-pub(super) fn name(encoding: &Encoding) -> &str {
-    match encoding {
-        Encoding::Standardise { column, .. }
-        | Encoding::OneHot { column, .. }
-        | Encoding::Image { column, .. }
-        | Encoding::EncodedImage { column, .. }
-        | Encoding::Tokens { column, .. }
-        | Encoding::Bytes { column } => column,
     }
 }

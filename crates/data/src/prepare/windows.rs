@@ -86,6 +86,7 @@ pub(super) fn prepare(
         },
         output: OutputShape::NextByte,
         row_bytes,
+        has_weights: false,
         train: train.writer.finish(out, &mut checksums)?,
         valid: valid_windows.writer.finish(out, &mut checksums)?,
         test: match has_test {

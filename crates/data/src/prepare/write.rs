@@ -1,19 +1,19 @@
 //! Third pass: writes each row to its part, as the bytes that training reads.
 
-use bonfire_spec::dataset::{OutputShape, PreparedPart};
+use bonfire_spec::dataset::{OutputShape, PreparedPart, standardised};
 use bonfire_spec::meaning::truth;
 
 use super::Job;
-use super::encode::{Encoder, standardised};
+use super::encode::Encoder;
 use super::label::Label;
 use super::part::{Checksums, PartWriter};
-use super::rows::{Selection, scan};
+use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use crate::blob::OutputDir;
 use crate::block::Values;
 use crate::error::DataError;
 use crate::import::Progress;
-use crate::prepared::TARGET_BYTES;
+use crate::prepared::{TARGET_BYTES, WEIGHT_BYTES};
 
 pub(super) struct Writer<'a> {
     encoder: Encoder,
@@ -21,6 +21,8 @@ pub(super) struct Writer<'a> {
     /// Mean and standard deviation of the target; 0 and 1 for classes.
     mean: f64,
     std: f64,
+    /// The mean sample weight of the training rows, if there are weights.
+    mean_weight: Option<f64>,
     row_bytes: u32,
     /// Train, valid and test.
     parts: [PartWriter; 3],
@@ -33,8 +35,9 @@ impl<'a> Writer<'a> {
         encoder: Encoder,
         label: &'a Label,
         output: &OutputShape,
+        mean_weight: Option<f64>,
     ) -> Result<Writer<'a>, DataError> {
-        let bytes = encoder.bytes + TARGET_BYTES;
+        let bytes = encoder.bytes + TARGET_BYTES + mean_weight.map_or(0, |_| WEIGHT_BYTES);
         let row_bytes = u32::try_from(bytes).map_err(|_| {
             DataError::request(format!("a row would have {bytes} bytes, which is too many"))
         })?;
@@ -47,6 +50,7 @@ impl<'a> Writer<'a> {
             label,
             mean,
             std,
+            mean_weight,
             row_bytes,
             parts: [0; 3].map(|_| PartWriter::new(row_bytes)),
         })
@@ -88,7 +92,14 @@ impl<'a> Writer<'a> {
                         })?;
                     let group = selection.split.map(|position| &values[position]);
                     part = splitter.next(class, group, row);
-                    bytes[row_bytes - TARGET_BYTES..].copy_from_slice(&target);
+                    let (of_target, of_weight) =
+                        bytes[self.encoder.bytes..].split_at_mut(TARGET_BYTES);
+                    of_target.copy_from_slice(&target);
+                    if let Some(mean) = self.mean_weight {
+                        let weight = selection.weight_of(job, values, first, row)? / mean;
+                        of_weight
+                            .copy_from_slice(&(weight.clamp(1e-30, 1e30) as f32).to_le_bytes());
+                    }
                 }
                 parts.push(part);
             }

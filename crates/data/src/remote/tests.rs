@@ -98,6 +98,7 @@ fn stored(fault: Fault) -> (Arc<Store>, PreparedManifest) {
             std: 1.0,
         },
         row_bytes: ROW_BYTES as u32,
+        has_weights: false,
         train: PreparedPart { rows: ROWS, files },
         valid: PreparedPart {
             rows: 0,

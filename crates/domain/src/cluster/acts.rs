@@ -46,6 +46,9 @@ pub fn act_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
         }
         Command::EditSweep {
             sweep, what, at, ..
+        }
+        | Command::ContinueSweep {
+            sweep, what, at, ..
         } => (Some(*sweep), what.clone(), *at),
         Command::Fork { parent, at, .. } => {
             let what = format!("forked trial {}", parent.number);

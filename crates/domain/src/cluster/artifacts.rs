@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Library, Outcome};
 use crate::dataset::BlobRef;
 use crate::effect::Refusal;
-use crate::id::{SweepId, TrialId, WallMs};
+use crate::id::{Digest, SweepId, TrialId, WallMs};
 
 /// Maximum number of artifacts of a trial.
 pub const ARTIFACTS_MAX: usize = 1_000;
@@ -74,6 +74,19 @@ impl Library {
         Ok(vec![])
     }
 
+    /// Removes an artifact, unless other content has replaced it. Returns whether it was removed.
+    pub(super) fn detach(&mut self, trial: TrialId, name: &str, digest: Digest) -> bool {
+        let Some(artifacts) = self.artifacts.get_mut(&trial) else {
+            return false;
+        };
+        let is_same = artifacts.get(name).is_some_and(|a| a.blob.digest == digest);
+        if is_same {
+            artifacts.remove(name);
+            self.blobs.release(&[digest]);
+        }
+        is_same
+    }
+
     /// Removes the artifacts of a deleted sweep.
     pub(super) fn remove_artifacts(&mut self, sweep: SweepId) {
         let mut removed = Vec::new();
@@ -95,7 +108,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, SweepAction};
     use crate::effect::Effect;
-    use crate::id::{Digest, LogIndex};
+    use crate::id::LogIndex;
     use crate::invariant::check_all;
 
     #[track_caller]

@@ -30,6 +30,7 @@ impl Cluster {
         for slot in slots {
             self.check_free(id, *slot, slots)?;
         }
+        self.check_slots_fit(id.sweep, slots)?;
         let worker = self.fleet.workers.get(&first.worker);
         let worker = worker.ok_or(Refusal::NoSuchWorker)?;
         let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);
@@ -77,6 +78,7 @@ impl Cluster {
             ended: None,
         });
         sweep.set_state(id.number, TrialState::Running);
+        sweep.kept.notes.remove(&id.number);
         let id = AttemptId { trial: id, attempt };
         let members = (0..).zip(slots);
         let start = |(member, slot): (u16, &SlotId)| self.fleet.occupy(*slot, id.of_member(member));
@@ -287,6 +289,13 @@ impl Cluster {
                 let mean = sweep.learn_mean(id.number, next);
                 let value = mean.as_ref().map(|(_, value)| *value);
                 effects.extend(mean.map(|(effect, _)| effect));
+                let last = sweep
+                    .live_trial(id.number)
+                    .and_then(|t| sweep.final_event(t));
+                effects.extend(last.map(|event| Effect::SamplerEvent {
+                    sweep: id.sweep,
+                    event,
+                }));
                 sweep.scheduler.observe(&event);
                 effects.push(Effect::SamplerEvent {
                     sweep: id.sweep,
@@ -305,6 +314,7 @@ impl Cluster {
             }
             None => {}
         }
+        self.free_overtaken(id.sweep);
         effects
     }
 

@@ -30,7 +30,8 @@ impl Sweep {
             .then(|| self.compare(&self.steering.candidates))?
     }
 
-    /// The mean of the winner, and the trial with its model: the winner itself, or its first repeat if it was stopped early.
+    /// The mean of the winner, and the trial with its model: the winner itself, or its first repeat if it was stopped early or
+    /// has lost its large files.
     pub(super) fn confirmed_best(&self) -> Option<(f64, u32)> {
         let (mean, winner) = self.comparison()?.winner()?;
         let repeats = self
@@ -45,20 +46,21 @@ impl Sweep {
                     && self.feasible_value(&trial).is_some()
             })
         };
-        let mut numbers = [winner]
+        let numbers = [winner]
             .into_iter()
             .chain(repeats.map(|(number, _)| *number));
-        Some((mean, numbers.find(is_complete).unwrap_or(winner)))
+        let complete = numbers.filter(is_complete);
+        let model = complete.min_by_key(|number| !self.not_kept(*number).is_empty());
+        Some((mean, model.unwrap_or(winner)))
     }
 
     /// The command for the next round, for a sweep that would otherwise be complete now.
     pub fn next_repeats(&self) -> Option<Command> {
         let is_reopened = self.exhausted == Some(Reason::Reopened);
-        let confirm = self.spec.confirm().filter(|_| !is_reopened)?;
-        let candidates = match self.is_confirming() {
-            true => self.steering.candidates.clone(),
-            false => self.best_numbers(confirm.trials as usize),
-        };
+        let confirm = self.spec.confirm();
+        let confirm = confirm.filter(|_| !is_reopened || self.is_confirming())?;
+        // A trial that was retried or resumed since the last round may be among them now.
+        let candidates = self.best_numbers(confirm.trials as usize);
         let missing = self.compare(&candidates)?.missing.into_iter();
         let repeats = missing.map(|(of, round)| Repeat {
             of,
@@ -96,13 +98,12 @@ impl Sweep {
         let is_feasible = self
             .metrics_of(trial.number)
             .and_then(TrialMetrics::is_feasible);
-        trial
-            .value
+        self.value_of(trial)
             .filter(|value| value.is_finite() && is_feasible != Some(false))
     }
 
     /// All candidates get the same seeds: those after the seed of the search.
-    fn seed_of(&self, round: usize) -> u64 {
+    pub(super) fn seed_of(&self, round: usize) -> u64 {
         self.spec.train.seed.wrapping_add(1 + round as u64) & i64::MAX.unsigned_abs()
     }
 

@@ -328,6 +328,7 @@ impl Cluster {
             SweepEnding::Cancelled => SweepState::Cancelled,
             SweepEnding::Failed => SweepState::Failed,
         };
+        self.free_overtaken(id);
         effects.push(Effect::SweepEnded { sweep: id });
         Ok(effects)
     }

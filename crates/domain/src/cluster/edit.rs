@@ -6,19 +6,46 @@
 use bonfire_search::Assignment;
 
 use super::{Cluster, Outcome, StopRequest, Sweep, SweepState, Trial, TrialState};
+use crate::command::Command;
 use crate::effect::{Effect, Refusal};
 use crate::id::{Digest, LogIndex, SweepId, WallMs};
 use crate::placement::is_server;
 use crate::reason::Reason;
 use crate::spec::{Edit, Spec};
 
-/// An edit that is ready for [`Command::EditSweep`](crate::command::Command::EditSweep).
+/// An edit that is ready for the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedEdit {
     pub before: Digest,
     pub spec: String,
     /// One line for each change. Empty if the sweep already has these settings.
     pub changes: Vec<String>,
+    /// Whether it changes the search of a sweep that has ended.
+    pub reopens: bool,
+}
+
+impl PlannedEdit {
+    /// `what`: the changes in words, for the history of the sweep.
+    pub fn command(self, sweep: SweepId, what: String, at: WallMs) -> Command {
+        let PlannedEdit { before, spec, .. } = self;
+        if self.reopens {
+            Command::ContinueSweep {
+                sweep,
+                before,
+                spec,
+                what,
+                at,
+            }
+        } else {
+            Command::EditSweep {
+                sweep,
+                before,
+                spec,
+                what,
+                at,
+            }
+        }
+    }
 }
 
 /// Applies `--set path=value` to the spec of a sweep.
@@ -76,6 +103,7 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
         before: Digest::of(sweep.spec_text.as_bytes()),
         spec: spec.canonical(),
         changes,
+        reopens: sweep.state.is_terminal() && spec.search != sweep.spec.search,
     })
 }
 
@@ -86,6 +114,13 @@ fn is_same(a: &Assignment, b: &Assignment) -> bool {
 impl Cluster {
     pub(super) fn edit(&mut self, id: SweepId, before: Digest, text: &str, at: WallMs) -> Outcome {
         let sweep = self.sweep(id).ok_or(Refusal::NoSuchSweep)?;
+        if sweep.state.is_terminal()
+            && let Some(spec) = sweep.with_other_placement(before, text)
+        {
+            let (index, sweep) = (self.applied, self.sweep_mut(id)?);
+            sweep.take_edited_spec(spec, index);
+            return Ok(vec![]);
+        }
         if !matches!(sweep.state, SweepState::Running | SweepState::Paused) {
             let state = match sweep.state.is_terminal() {
                 true => sweep.state.name(),
@@ -99,6 +134,7 @@ impl Cluster {
         let spec = Spec::from_canonical(text).map_err(|error| Refusal::SpecUnreadable {
             problem: error.to_string(),
         })?;
+        self.check_placement_edit(sweep, &spec)?;
         let withdrawn = self.decide_withdrawals(sweep, &spec)?;
 
         let index = self.applied;
@@ -203,7 +239,7 @@ impl Cluster {
 }
 
 impl Sweep {
-    fn take_edited_spec(&mut self, spec: Spec, index: LogIndex) {
+    pub(super) fn take_edited_spec(&mut self, spec: Spec, index: LogIndex) {
         if let (Some(old), Some(new)) = (&self.spec.search, &spec.search) {
             let has_other_points = old.limit.trials != new.limit.trials
                 || old.space != new.space
@@ -215,6 +251,7 @@ impl Sweep {
                 self.steering.candidates.clear();
             }
         }
+        self.record_shards_of(&spec);
         self.set_spec(spec);
         self.steering.edited = Some(index);
         self.last_event = index;

@@ -167,7 +167,7 @@ impl Sweep {
         Ok(())
     }
 
-    fn has_open_trials(&self) -> bool {
+    pub(super) fn has_open_trials(&self) -> bool {
         let open = [TrialState::Pending, TrialState::Running];
         open.iter().any(|state| self.count(*state) > 0) || self.next_move().is_some()
     }

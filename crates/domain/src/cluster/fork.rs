@@ -8,7 +8,10 @@ use crate::spec::{Spec, nearest};
 ///
 /// A checkpoint contains weights, the optimizer's state and a position in the data. So the data and its order, the shape of the model and
 /// the kind of optimizer must stay the same.
-pub(super) fn check(
+///
+/// # Errors
+/// The fork cannot continue from a checkpoint of this epoch.
+pub fn check(
     spec: &Spec,
     parent: &Assignment,
     fork: &Assignment,

@@ -39,6 +39,9 @@ impl Sweep {
         let candidate = |trial: &Trial| {
             let metrics = self.metrics_of(trial.number);
             let feasible = metrics.and_then(TrialMetrics::is_feasible);
+            // A failed trial may have lost the model of this evaluation.
+            self.value_of(trial)
+                .filter(|value| Some(*value) == trial.value)?;
             let values = self.objective_values(trial)?;
             (!requires || feasible == Some(true)).then_some((trial.number, values))
         };
@@ -61,6 +64,6 @@ impl Sweep {
         let values = front.filter_map(|number| Some((self.trial(number)?.value?, number)));
         let goal = self.spec.objective.goal;
         let best = values.min_by(|(a, _), (b, _)| goal.order(*a, *b));
-        best.or(self.best)
+        best.or_else(|| self.best_of_search())
     }
 }

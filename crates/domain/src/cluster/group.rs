@@ -2,8 +2,8 @@
 //!
 //! The members are not stored: there is one for each slot that has the attempt.
 
-use super::sweep::SweepState;
-use super::trial::StopRequest;
+use super::sweep::{Sweep, SweepState};
+use super::trial::{StopRequest, Trial};
 use super::{Cluster, Fleet, Outcome};
 use crate::effect::{Effect, Refusal};
 use crate::fault::{AttemptEnd, Failure, Retry};
@@ -46,6 +46,15 @@ impl Cluster {
     fn is_group(&self, trial: TrialId) -> bool {
         let sweep = self.sweeps.all.get(&trial.sweep);
         sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1)
+    }
+
+    /// Whether the member that reports results has finished an attempt whose members can change. One that has joined too late would else
+    /// train again, alone and from the checkpoint with which it started.
+    pub(crate) fn has_only_idle_members(&self, id: AttemptId) -> bool {
+        let record = self.current(id).and_then(|trial| trial.history.last());
+        let end = record.and_then(|record| record.ended.as_ref());
+        self.sweep(id.trial.sweep).is_some_and(is_elastic_model)
+            && matches!(end, Some((_, AttemptEnd::Reached)))
     }
 
     /// Adds a worker to an attempt that can use more.
@@ -135,6 +144,7 @@ impl Cluster {
             return vec![];
         };
         let last_target = sweep.last_target();
+        let is_elastic = is_elastic_model(sweep);
         let Ok(trial) = sweep.live_mut(id.trial.number) else {
             return vec![];
         };
@@ -172,8 +182,28 @@ impl Cluster {
         if !has_others {
             // The end of the first member, if it is recorded, decides how the attempt ended.
             let first_end = record.and_then(|record| record.ended.take());
-            let end = first_end.map_or(end, |(_, end)| end);
+            let end = match first_end {
+                Some((_, end)) => end,
+                // The member that reports was lost after the last step, and this one has only helped it.
+                None if is_elastic && end == AttemptEnd::Reached && id.attempt.member() > 0 => {
+                    if is_saved_at_target(trial) {
+                        end
+                    } else {
+                        AttemptEnd::Yielded
+                    }
+                }
+                None => end,
+            };
             return self.end_attempt(worker, id, end, at);
+        }
+        if is_elastic && end == AttemptEnd::Reached {
+            // The member with the lowest number reports the results.
+            let has_reported = members.iter().all(|(other, _)| *other > id);
+            if has_reported && (id.attempt.member() == 0 || is_saved_at_target(trial)) {
+                trial.record_end(at, end);
+                return vec![stop(false)];
+            }
+            return vec![Effect::LastStepTaken { id: attempt }];
         }
         // Only the first member reports values, so only its end says whether the trial pauses at a rung.
         let mut pauses = false;
@@ -210,4 +240,15 @@ impl Cluster {
         }
         expanded
     }
+}
+
+/// Whether the trials of a sweep are built-in models whose members may change while they train.
+fn is_elastic_model(sweep: &Sweep) -> bool {
+    let resources = &sweep.spec.resources;
+    sweep.spec.program.is_none() && resources.min_workers() < resources.workers
+}
+
+fn is_saved_at_target(trial: &Trial) -> bool {
+    let last = trial.last_checkpoint();
+    last.is_some_and(|checkpoint| checkpoint.epoch >= trial.target_epoch)
 }

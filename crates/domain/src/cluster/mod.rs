@@ -21,11 +21,14 @@ mod fork;
 mod front;
 mod group;
 mod history;
+mod kept;
 mod library;
 mod population;
 mod preempt;
 mod program;
+mod reopen;
 mod report;
+mod resources;
 mod retry;
 mod servers;
 mod snapshot;
@@ -36,6 +39,7 @@ mod sweeps;
 mod trial;
 mod trial_metrics;
 mod uses;
+mod value;
 
 use serde::{Deserialize, Serialize};
 
@@ -45,8 +49,9 @@ pub use blobs::Blobs;
 pub use edit::{PlannedEdit, plan_edit};
 pub use external::INTERMEDIATE_VALUES_MAX;
 pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
-pub use fork::check_program_parameters;
+pub use fork::{check as check_fork, check_program_parameters};
 pub use group::MEMBERS_MAX;
+pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, not_kept_note};
 pub use library::Library;
 pub use population::Move;
 pub use snapshot::SnapshotError;
@@ -140,6 +145,13 @@ impl Cluster {
                 at,
                 ..
             } => self.edit(sweep, before, &spec, at),
+            Command::ContinueSweep {
+                sweep,
+                before,
+                spec,
+                at,
+                ..
+            } => self.continue_sweep(sweep, before, &spec, at),
             Command::Preempt { id, by } => self.preempt(id, by),
             Command::Confirm {
                 sweep,

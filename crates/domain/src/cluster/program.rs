@@ -13,15 +13,22 @@ const WITHOUT_OBJECTIVE_MAX: usize = 3;
 
 impl Cluster {
     /// Attaches the files of an attempt to its trial. They also count if the attempt has just ended with the failure of another member.
-    pub(super) fn keep_files(&mut self, id: AttemptId, files: Vec<(String, BlobRef)>, at: WallMs) {
+    /// Returns false if there is a later attempt.
+    pub(super) fn keep_files(
+        &mut self,
+        id: AttemptId,
+        files: Vec<(String, BlobRef)>,
+        at: WallMs,
+    ) -> bool {
         let latest = self.trial(id.trial).map(|trial| trial.attempt);
         if latest != Some(id.attempt.without_member()) {
-            return;
+            return false;
         }
         for (name, blob) in files {
             // A refused file must not hold up the others, or the end of the attempt.
             let _ = self.library.attach(id.trial, name, blob, at);
         }
+        true
     }
 
     /// Writes the first digest that is reported into the spec, so that all later attempts of the sweep run in the same image.

@@ -1,6 +1,8 @@
 //! Applies events from workers: evaluations, checkpoints and ends of attempts. Events that are repeated or belong to an old attempt change
 //! nothing.
 
+use std::ops::RangeInclusive;
+
 use bonfire_search::Verdict;
 
 use super::trial::{Observation, StopRequest};
@@ -56,6 +58,28 @@ impl Cluster {
                 value,
                 metrics,
             } => self.add_evaluation(id, observation(step, epoch, value), &metrics, at),
+            WorkerEvent::Replaced {
+                id,
+                step,
+                epoch,
+                value,
+                metrics,
+                steps,
+            } => {
+                let mut effects = Vec::from_iter(self.discard_evaluations(id, &steps, step));
+                let observation = observation(step, epoch, value);
+                effects.extend(self.add_evaluation(id, observation, &metrics, at));
+                effects
+            }
+            WorkerEvent::KeptLarge {
+                id,
+                files,
+                large,
+                not_kept,
+            } => {
+                self.keep_large_files(id, files, (large, not_kept), at);
+                vec![]
+            }
             WorkerEvent::Checkpointed { id, checkpoint } => {
                 match self.add_checkpoint(id, *checkpoint) {
                     Ok(()) => vec![],
@@ -81,6 +105,24 @@ impl Cluster {
         }
         effects.push(acknowledgement);
         effects
+    }
+
+    /// Removes the evaluations that the one at `step` replaces. The sampler must then be rebuilt; the scheduler keeps what it has seen.
+    fn discard_evaluations(
+        &mut self,
+        id: AttemptId,
+        steps: &RangeInclusive<u64>,
+        step: u64,
+    ) -> Option<Effect> {
+        self.current(id)?;
+        let index = self.applied;
+        let sweep = self.sweep_mut(id.trial.sweep).ok()?;
+        // Each result on an instance counts.
+        if sweep.spec.is_mean_over_instances() || !sweep.discard(id.trial.number, steps, step) {
+            return None;
+        }
+        sweep.last_event = index;
+        Some(Effect::SweepExtended { sweep: sweep.id })
     }
 
     fn add_evaluation(
@@ -119,7 +161,7 @@ impl Cluster {
         if let Some(value) = best_candidate {
             sweep.update_best(id.number, value);
         }
-        if !averages {
+        if !averages && !sweep.learns_final_values() {
             effects.push(Effect::SamplerEvent {
                 sweep: id.sweep,
                 event,

@@ -1,12 +1,13 @@
 //! Encodes and decodes the whole state: a `u16` format number, then postcard.
 //!
 //! The stored types never change; `tests/released` has their bytes. New data is a `#[serde(skip)]` field with a section of its own: format 9
-//! is format 8 without the shifts of trials, followed by a list of tags with their bytes. It is to be written only if a section has data
+//! is format 8 without the shifts of trials, followed by a list of tags with their bytes. It is written only if a section has data
 //! that earlier formats cannot hold, so that earlier versions can read snapshots during an upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::kept::Kept;
 use super::steering::Steering;
 use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
 use crate::WallMs;
@@ -16,6 +17,8 @@ use crate::id::{SweepId, TrialId};
 const WITH_SECTIONS: u16 = 9;
 /// Tag of the section with the shifts of trials. Formats 7 and 8 have them at their end, if there are any.
 const SHIFTS: u16 = 1;
+/// Tag of the section with the large files of trials, and the notes on files that were not kept.
+const KEPT: u16 = 2;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -66,14 +69,19 @@ impl Cluster {
         let all = (self, later, &self.library.newest, &self.sweeps.acts);
         let steered = self.sweeps().filter(|s| s.steering != Steering::default());
         let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
-        let format = match steering.is_empty() {
-            true => WITHOUT_STEERING,
-            false => WITH_STEERING,
+        let kept = self.sweeps().filter(|s| s.kept != Kept::default());
+        let kept: Vec<(SweepId, &Kept)> = kept.map(|s| (s.id, &s.kept)).collect();
+        let format = if !kept.is_empty() {
+            WITH_SECTIONS
+        } else if steering.is_empty() {
+            WITHOUT_STEERING
+        } else {
+            WITH_STEERING
         };
         let mut bytes = format.to_le_bytes().to_vec();
         // Writing plain data to a vector cannot fail.
         bytes.extend(postcard::to_stdvec(&all).unwrap_or_default());
-        if format == WITH_STEERING {
+        if format >= WITH_STEERING {
             bytes.extend(postcard::to_stdvec(&steering).unwrap_or_default());
         }
         let shifts = self.sweeps().flat_map(|sweep| {
@@ -81,7 +89,13 @@ impl Cluster {
             shifted.map(move |trial| (sweep.id_of(trial.number), trial.shifted_ms))
         });
         let shifts: Vec<(TrialId, i64)> = shifts.collect();
-        if !shifts.is_empty() {
+        if format == WITH_SECTIONS {
+            let sections = [
+                (SHIFTS, postcard::to_stdvec(&shifts).unwrap_or_default()),
+                (KEPT, postcard::to_stdvec(&kept).unwrap_or_default()),
+            ];
+            bytes.extend(postcard::to_stdvec(&sections[..]).unwrap_or_default());
+        } else if !shifts.is_empty() {
             bytes.extend(postcard::to_stdvec(&shifts).unwrap_or_default());
         }
         bytes
@@ -124,6 +138,7 @@ impl Cluster {
             for (tag, bytes) in sections {
                 match tag {
                     SHIFTS => cluster.set_shifts(decode_whole(bytes)?),
+                    KEPT => cluster.set_kept(decode_whole(bytes)?),
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }
@@ -142,6 +157,14 @@ impl Cluster {
             }
         }
         Ok(cluster)
+    }
+
+    fn set_kept(&mut self, kept: Vec<(SweepId, Kept)>) {
+        for (id, kept) in kept {
+            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
+                sweep.kept = kept;
+            }
+        }
     }
 
     fn set_shifts(&mut self, shifts: Vec<(TrialId, i64)>) {

@@ -100,12 +100,16 @@ fn usable_trials(spec: &Spec, sweep: &Sweep) -> Vec<PriorTrial> {
             _ => return None,
         })
     };
+    let value = |trial: &Trial| match trial.state {
+        TrialState::Failed => trial.value,
+        _ => sweep.value_of(trial),
+    };
     let mut ranked = Vec::new();
     for trial in sweep.trials() {
         if let Some(rank) = rank(&trial).filter(|_| sweep.is_searched(&trial)) {
             ranked.push((
                 rank,
-                trial.value.unwrap_or(f64::NAN),
+                value(&trial).unwrap_or(f64::NAN),
                 trial.number,
                 trial.parameters.clone(),
             ));

@@ -8,6 +8,7 @@ use bonfire_search::{Scheduler, SchedulerKind};
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, PACKED_TRIALS, PackedTrials};
+use super::kept::Kept;
 use super::source::EarlierSweep;
 use super::steering::Steering;
 use super::trial::{Trial, TrialState};
@@ -80,7 +81,7 @@ pub struct Sweep {
     pub sampled: u32,
     /// Why the sampler creates no more trials.
     pub exhausted: Option<Reason>,
-    /// The best value of the first objective, and the number of its trial. [`Sweep::best_trial`] also considers further objectives.
+    /// The best value of the first objective, and the number of its trial, as reported. Users get [`Sweep::best_trial`].
     pub best: Option<(f64, u32)>,
     pub(crate) scheduler: Scheduler,
     /// Copies of the state share these trials. A trial is copied when it changes.
@@ -114,6 +115,9 @@ pub struct Sweep {
     /// Stored in the same way.
     #[serde(skip)]
     pub(crate) steering: Steering,
+    /// Stored in the same way.
+    #[serde(skip)]
+    pub(crate) kept: Kept,
 }
 
 impl Sweep {
@@ -307,32 +311,6 @@ impl Sweep {
         self.live.insert(trial.number, Arc::new(trial));
     }
 
-    /// Updates the best value of the sweep. Of equal values the earlier one stays.
-    pub(crate) fn update_best(&mut self, number: u32, value: f64) {
-        let goal = self.spec.objective.goal;
-        let is_better = |(best, best_number): (f64, u32)| {
-            goal.better(value, best) || (value == best && number < best_number)
-        };
-        if !value.is_nan() && self.best.is_none_or(is_better) {
-            self.best = Some((value, number));
-        }
-    }
-
-    /// For trials whose values are results on instances: the sampler learns the mean at the end. A complete trial may be the best one.
-    pub(crate) fn learn_mean(&mut self, number: u32, next: TrialState) -> Option<(Effect, f64)> {
-        if !self.spec.is_mean_over_instances()
-            || !matches!(next, TrialState::Completed | TrialState::Pruned)
-        {
-            return None;
-        }
-        let (event, value) = self.live_trial(number)?.mean_event()?;
-        if next == TrialState::Completed {
-            self.update_best(number, value);
-        }
-        let sweep = self.id;
-        Some((Effect::SamplerEvent { sweep, event }, value))
-    }
-
     /// Packs the finished trials with the lowest numbers when there are enough of them, or when the sweep has ended. Returns whether it
     /// has packed any; then more may be left.
     pub(crate) fn pack_finished_trials(&mut self) -> bool {
@@ -430,6 +408,7 @@ impl Cluster {
             promoted_early: BTreeSet::new(),
             report_times: BTreeMap::new(),
             steering: Steering::default(),
+            kept: Kept::default(),
         };
         self.sweeps.insert(sweep, self.applied);
         Ok(vec![Effect::SweepCreated { sweep: id }])

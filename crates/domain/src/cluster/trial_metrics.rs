@@ -13,6 +13,7 @@ use super::sweep::Sweep;
 use super::trial::Observation;
 use crate::effect::Refusal;
 use crate::metric::TEST_PREFIX;
+use crate::spec::TrialValue;
 
 /// Metrics by name.
 pub type Metrics = BTreeMap<String, f64>;
@@ -71,6 +72,17 @@ impl TrialMetrics {
         let is_infeasible = |first: &u64| step < *first && self.violations.contains_key(first);
         let first = self.first_checked_step.as_ref();
         !self.violations.contains_key(&step) && !first.is_some_and(is_infeasible)
+    }
+
+    /// Forgets the evaluations at all other steps.
+    pub(super) fn keep_only(&mut self, steps: &BTreeSet<u64>) {
+        self.violations.retain(|step, _| steps.contains(step));
+        self.further_objectives
+            .retain(|step, _| steps.contains(step));
+        let checked = self.first_checked_step.map(|first| steps.range(first..));
+        let mut checked = checked.into_iter().flatten();
+        self.first_checked_step = checked.clone().next().copied();
+        self.is_feasible = checked.any(|step| !self.violations.contains_key(step));
     }
 
     /// The event for schedulers and samplers.
@@ -170,7 +182,8 @@ impl Sweep {
             Feasibility::Feasible { .. } => trial.value,
             Feasibility::Infeasible => None,
         };
-        if trial.value == Some(value) && trial.value != previous_value {
+        let is_best = trial.value == Some(value) && trial.value != previous_value;
+        if is_best || self.spec.objective.trial_value() != TrialValue::Best {
             self.store_test_metrics(number, metrics);
         }
         (event, best_candidate)
@@ -210,7 +223,7 @@ impl Sweep {
     }
 
     /// The requirements for metrics, if there are any.
-    fn metric_requirements(&self) -> Option<Requirements> {
+    pub(super) fn metric_requirements(&self) -> Option<Requirements> {
         let search = self.spec.search.as_ref()?;
         let has_any = !search.require.metrics().is_empty();
         has_any.then(|| search.require.clone())
@@ -306,7 +319,7 @@ impl Sweep {
     }
 
     /// The step of a trial's best checkpoint. Those that violate `search.require` come last. The one from which a fork began does not
-    /// count, because its value is that of the parent.
+    /// count, because its value is that of the parent. If the last or mean value counts, it is the last one.
     pub(crate) fn best_checkpoint(&self, number: u32) -> Option<u64> {
         let trial = self.trial(number)?;
         let (goal, metrics) = (self.spec.objective.goal, self.metrics_of(number));
@@ -316,6 +329,9 @@ impl Sweep {
             .checkpoints
             .iter()
             .filter(|c| !trial.has_inherited(c.step));
+        if self.spec.objective.trial_value() != TrialValue::Best {
+            return checkpoints.map(|c| c.step).max();
+        }
         let evaluated = checkpoints.filter_map(|c| Some((c.step, c.value?)));
         let best = evaluated.min_by(|(a, a_value), (b, b_value)| {
             let by_feasibility = is_infeasible(*a).cmp(&is_infeasible(*b));

@@ -15,7 +15,9 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     // Programs without an objective report no value.
     let has_objective = !sweep.spec.objective.metric.is_empty();
     let is_done = !has_objective && sweep.count(TrialState::Completed) > 0;
-    let ending = if sweep.best.is_some() || is_done {
+    let failed = sweep.count(TrialState::Failed);
+    let has_winner = failed < sweep.next && sweep.best_of_search().is_some();
+    let ending = if has_winner || is_done {
         SweepEnding::Completed
     } else {
         SweepEnding::Failed
@@ -46,6 +48,9 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
             true => "no trial meets search.require".to_owned(),
             false => "no trial has a value".to_owned(),
         },
+        Some(_) if failed == 1 && sweep.next == 1 => "its only trial failed".to_owned(),
+        Some(_) if failed == sweep.next => format!("all {failed} trials failed"),
+        Some(_) if !has_winner => "no trial ended with a value".to_owned(),
         Some(_) => match (&sweep.exhausted, sweep.next) {
             (Some(reason), _) => reason.to_string(),
             (None, 1) => "its one trial ended".to_owned(),

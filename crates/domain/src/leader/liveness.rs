@@ -248,6 +248,7 @@ impl Leader {
         let mut commands = Vec::with_capacity(events.len());
         let is_ending_job = |contact: &Contact| contact.is_job && contact.status.leaving;
         for (sequence, mut event) in events {
+            self.check_progress(time, cluster, worker, &mut event);
             if let WorkerEvent::Ended {
                 end: AttemptEnd::Lost(cause),
                 ..

@@ -21,6 +21,7 @@ mod place;
 mod preempt;
 mod servers;
 mod slots;
+mod stalls;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -121,6 +122,7 @@ pub struct Leader {
     reserved: BTreeMap<SlotId, SweepId>,
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
     not_before: BTreeMap<TrialId, Now>,
+    stalls: BTreeMap<TrialId, stalls::Stall>,
     /// Whether blobs are being deleted.
     deleting: bool,
     /// Deleted blobs whose report the log did not accept. Until it does, nobody can upload them again.
@@ -134,6 +136,8 @@ pub struct Leader {
     taken_back: BTreeMap<AttemptId, Now>,
     /// Attempts that are ended because they wait for a disk, and so cannot save a checkpoint.
     moving: BTreeSet<AttemptId>,
+    /// Attempts on several workers that only have to evaluate and save.
+    finishing: BTreeSet<AttemptId>,
 }
 
 impl Leader {
@@ -150,6 +154,8 @@ impl Leader {
             agenda: Agenda::default(),
             reserved: BTreeMap::new(),
             not_before: BTreeMap::new(),
+            finishing: BTreeSet::new(),
+            stalls: BTreeMap::new(),
             deleting: false,
             unreported: Vec::new(),
             asks: Vec::new(),
@@ -290,11 +296,17 @@ impl Leader {
                 self.delay_joins(time, cluster, id);
                 self.connect_members(cluster, id)
             }
+            Effect::LastStepTaken { id } => {
+                self.finishing.retain(|id| cluster.current(*id).is_some());
+                self.finishing.insert(id);
+                vec![]
+            }
             Effect::TrialReady { trial, tries } => {
                 self.back_off(time, cluster, trial, tries);
                 vec![]
             }
             Effect::TrialEnded { trial } => {
+                self.stalls.remove(&trial);
                 self.not_before.remove(&trial);
                 vec![]
             }

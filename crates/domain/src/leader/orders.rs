@@ -31,6 +31,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         from: trial.last_checkpoint().cloned(),
         dataset: sweep.dataset,
         members: members(cluster, sweep, id),
+        large_files_from: sweep.large_files_from(trial),
     };
     Some(Action::Order {
         worker: slot.worker,
@@ -61,6 +62,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             }
             let is_draining = state.admission == Admission::Draining;
             let save = match cluster.current(id) {
+                Some(_) if cluster.has_only_idle_members(id) => Some(false),
                 Some(trial) => trial
                     .stop_request
                     .as_ref()

@@ -47,6 +47,9 @@ pub struct TrialRow {
     /// With several objectives, if all trials are shown: whether it is on the Pareto front.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pareto: Option<bool>,
+    /// Files of its program that were too large or could not be kept, with the reasons.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_kept: Vec<String>,
 }
 
 impl TrialRow {
@@ -104,7 +107,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
         number: trial.number,
         state: trial.state.name().to_owned(),
         attempts: trial.attempt.0,
-        value: trial.value,
+        value: sweep.value_of(trial),
         epochs: epochs(sweep, trial),
         parameters: parameters_json(&trial.parameters),
         worker: worker.filter(|name| !name.is_empty()),
@@ -122,6 +125,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
             .filter(|values| values.iter().all(|value| value.is_finite()))
             .unwrap_or_default(),
         pareto: None,
+        not_kept: sweep.not_kept(trial.number).to_vec(),
     }
 }
 

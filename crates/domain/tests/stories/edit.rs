@@ -22,20 +22,15 @@ fn start(slots: usize, sampler: &str, limit: &str, range: &str) -> Story {
     story
 }
 
-fn command(story: &Story, set: &str) -> Result<Command, String> {
+pub fn command(story: &Story, set: &str) -> Result<Command, String> {
     let (path, value) = set.split_once('=').unwrap();
     let edit = plan_edit(sweep(story), &[(path.to_owned(), value.to_owned())])?;
-    Ok(Command::EditSweep {
-        sweep: SweepId(0),
-        before: edit.before,
-        spec: edit.spec,
-        what: edit.changes.join("; "),
-        at: story.time().wall,
-    })
+    let what = edit.changes.join("; ");
+    Ok(edit.command(SweepId(0), what, story.time().wall))
 }
 
 #[track_caller]
-fn edit(story: &mut Story, set: &str) {
+pub fn edit(story: &mut Story, set: &str) {
     story.apply(None, vec![command(story, set).unwrap()]);
     assert_eq!(
         Cluster::decode(&story.cluster.encode()).unwrap(),
@@ -43,7 +38,7 @@ fn edit(story: &mut Story, set: &str) {
     );
 }
 
-fn refusal(story: &Story, command: Command) -> Refusal {
+pub fn refusal(story: &Story, command: Command) -> Refusal {
     let effects = story
         .cluster
         .clone()
@@ -182,4 +177,31 @@ fn what_was_prepared_before_an_edit_is_refused() {
     for command in [other_edit, suggestion] {
         assert_eq!(refusal(&story, command), Refusal::SpecChanged);
     }
+}
+
+#[test]
+fn an_ended_sweep_continues_with_more_values_or_trials() {
+    let mut story = start(2, "grid", "", "values: [0.1, 0.2]");
+    finish(&mut story);
+    edit(
+        &mut story,
+        "search.parameters.model.x.values=[0.1, 0.2, 0.3]",
+    );
+    assert_eq!(finish(&mut story).len(), 3);
+    assert_eq!(x(&story, 2), 0.3);
+
+    let mut story = start(2, "random", "trials: 2", "min: 0.0, max: 0.1");
+    finish(&mut story);
+    for (set, advice) in [
+        (
+            "search.parameters.model.x.max=1.0",
+            "also set search.limit.trials to more than 2",
+        ),
+        ("search.limit.trials=1", "cannot be lower"),
+    ] {
+        let refused = refusal(&story, command(&story, set).unwrap()).to_string();
+        assert!(refused.contains(advice), "{refused}");
+    }
+    edit(&mut story, "search.limit.trials=5");
+    assert_eq!(finish(&mut story).len(), 5);
 }

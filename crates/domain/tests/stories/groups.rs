@@ -6,6 +6,7 @@ use bonfire_domain::leader::Input;
 use bonfire_domain::order::{Listening, WorkerEvent, WorkerStatus};
 use bonfire_domain::{SlotId, SweepId, WorkerId, view};
 
+use super::edit::{command, edit, refusal};
 use super::story::{Story, worker_info};
 use super::{SOBOL, noop};
 
@@ -354,4 +355,57 @@ fn a_sweep_with_higher_priority_takes_workers_back() {
     check(&story, "running", 1, 1);
     let running = story.cluster.sweep(SweepId(1)).unwrap().running().len();
     assert_eq!(running, 1, "{}", story.text);
+}
+
+/// The first member may need long for the test rows and the checkpoint.
+#[test]
+fn no_member_is_added_after_the_last_step() {
+    let mut story = elastic();
+    end(&mut story, 2, 1, AttemptEnd::Reached);
+    story.pass(1_000);
+    check(&story, "running", 1, 1);
+    story.observe(1, 0, 10, 0.5);
+    story.save(1, 0, 10, 0.5);
+    end(&mut story, 1, 0, AttemptEnd::Reached);
+    check(&story, "completed", 1, 0);
+}
+
+#[test]
+fn a_member_that_has_joined_too_late_is_stopped() {
+    let mut story = elastic();
+    story.join(3, 1);
+    story.observe(1, 0, 10, 0.5);
+    story.save(1, 0, 10, 0.5);
+    end(&mut story, 2, 1, AttemptEnd::Reached);
+    assert!(!story.text.contains("to w3: Stop"), "{}", story.text);
+    end(&mut story, 1, 0, AttemptEnd::Reached);
+    assert!(story.text.contains("to w3: Stop"), "{}", story.text);
+    end(&mut story, 3, 2, AttemptEnd::Stopped);
+    check(&story, "completed", 1, 0);
+}
+
+#[test]
+fn a_trial_is_not_complete_if_its_first_member_is_lost_before_the_last_checkpoint() {
+    let mut story = elastic();
+    let (worker, at) = (WorkerId(1), story.time().wall);
+    story.apply(None, vec![Command::Lose { worker, at }]);
+    end(&mut story, 2, 1, AttemptEnd::Reached);
+    story.pass(1_000);
+    check(&story, "running", 2, 1);
+}
+
+#[test]
+fn a_trial_continues_with_fewer_workers_after_an_edit() {
+    let mut story = pair();
+    let fewer = command(&story, "resources.workers=1").unwrap();
+    let refused = refusal(&story, fewer).to_string();
+    assert!(refused.contains("pause the sweep"), "{refused}");
+    let (worker, at) = (WorkerId(2), story.time().wall);
+    story.apply(None, vec![Command::Lose { worker, at }]);
+    end(&mut story, 1, 0, AttemptEnd::Stopped);
+    story.pass(1_000);
+    check(&story, "pending", 1, 0);
+    edit(&mut story, "resources.workers=1");
+    story.pass(1_000);
+    check(&story, "running", 2, 1);
 }

@@ -15,6 +15,7 @@ mod population;
 mod preempt;
 mod programs;
 mod story;
+mod values;
 mod waiting;
 mod workers;
 

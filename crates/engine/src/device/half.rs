@@ -14,6 +14,7 @@ use burn::module::{Module, ModuleMapper, ModuleVisitor, Param};
 use burn::optim::GradientsParams;
 use burn::tensor::{DType, Device, FloatDType, Tensor};
 
+use crate::device::ordered;
 use crate::device::read::read;
 use crate::error::TrainError;
 
@@ -139,14 +140,14 @@ pub(crate) fn divide<M: Module>(
         from: gradients,
         to: GradientsParams::new(),
         factor,
-        means: Vec::new(),
+        sums: Vec::new(),
     };
     model.visit(&mut divide);
-    if divide.means.is_empty() {
+    if divide.sums.is_empty() {
         return Ok(Some(divide.to));
     }
-    let means = read(Tensor::cat(divide.means, 0))?;
-    let is_finite = means.iter::<f32>().all(f32::is_finite);
+    let sums = read(Tensor::cat(divide.sums, 0))?;
+    let is_finite = sums.iter::<f32>().all(f32::is_finite);
     Ok(is_finite.then_some(divide.to))
 }
 
@@ -154,14 +155,16 @@ struct Divide {
     from: GradientsParams,
     to: GradientsParams,
     factor: f32,
-    /// The mean absolute value of each gradient, which is not finite if one of its values is not.
-    means: Vec<Tensor<1>>,
+    /// The sum of the absolute values of each gradient, which is not finite if one of its values is not.
+    sums: Vec<Tensor<1>>,
 }
 
 impl ModuleVisitor for Divide {
     fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
         if let Some(gradient) = self.from.remove::<D>(param.id) {
-            self.means.push(gradient.clone().abs().mean());
+            let columns = gradient.dims()[D - 1] as i32;
+            let rows = gradient.clone().reshape([-1, columns]);
+            self.sums.push(ordered::sum(rows.abs()));
             let gradient = gradient.div_scalar(self.factor);
             self.to.register(param.id, gradient);
         }

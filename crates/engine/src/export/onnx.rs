@@ -1,5 +1,6 @@
 //! Converts a built-in model with its preprocessing into an ONNX file, from raw columns to predictions.
 
+mod calendar;
 mod format;
 mod graph;
 mod trees;
@@ -97,8 +98,12 @@ fn prepare(
     let mut parts = Vec::new();
     for encoding in encodings {
         let (column, kind, shape) = match encoding {
-            Encoding::Standardise { column, .. } => (column, DOUBLE, vec![0]),
-            Encoding::OneHot { column, .. } => (column, STRING, vec![0]),
+            Encoding::Standardise { column, .. }
+            | Encoding::Number { column, .. }
+            | Encoding::Date { column, .. } => (column, DOUBLE, vec![0]),
+            Encoding::OneHot { column, .. } | Encoding::Category { column, .. } => {
+                (column, STRING, vec![0])
+            }
             Encoding::Image { column, .. } | Encoding::EncodedImage { column, .. } => {
                 let pixels = match input {
                     InputShape::Image(sides) => sides.iter().map(|side| i64::from(*side)).product(),
@@ -118,26 +123,22 @@ fn prepare(
             .graph
             .input
             .push(ValueInfo::new(column, kind, &shape));
-        parts.push(match encoding {
-            Encoding::Standardise {
-                mean, std, fill, ..
-            } => {
+        let part = match encoding {
+            Encoding::Standardise { .. } | Encoding::Number { .. } | Encoding::Date { .. } => {
                 let accepted = accepted.iter().find(|accepted| accepted.column == *column);
                 let x =
                     accepted.map_or_else(|| column.clone(), |one| values::numbers(builder, one));
-                let is_missing = builder.op("IsNaN", &[column], &[]);
-                let (fill, mean, std) = (
-                    builder.double(fill.unwrap_or(f64::NAN)),
-                    builder.double(*mean),
-                    builder.double(*std),
-                );
-                let filled = builder.op("Where", &[&is_missing, &fill, &x], &[]);
-                let centred = builder.op("Sub", &[&filled, &mean], &[]);
-                let scaled = builder.op("Div", &[&centred, &std], &[]);
-                let scaled = cast(builder, &scaled, FLOAT);
-                builder.reshape(&scaled, &[-1, 1])
+                parts.extend(values::of_number(builder, encoding, &x));
+                continue;
             }
-            Encoding::OneHot { values, .. } => values::one_hot(builder, column, values, null_texts),
+            Encoding::OneHot { values, .. } => {
+                let index = values::category(builder, column, values, null_texts);
+                values::one_hot(builder, &index, &Vec::from_iter(0..values.len() as i64))
+            }
+            Encoding::Category { values, .. } => {
+                let index = values::category(builder, column, values, null_texts);
+                values::as_input(builder, &index)
+            }
             Encoding::Image { scale, .. } => {
                 let exact = cast(builder, column, DOUBLE);
                 let scale = builder.double(*scale);
@@ -145,7 +146,8 @@ fn prepare(
                 cast(builder, &scaled, FLOAT)
             }
             _ => column.clone(),
-        });
+        };
+        parts.push(part);
     }
     match parts.as_slice() {
         [one] => one.clone(),

@@ -2,6 +2,8 @@
 
 use burn::tensor::{Tensor, TensorData, module};
 
+#[cfg(feature = "gpu")]
+use super::gpu::{self, norm::Over};
 use super::operation::{channels_first, channels_last, has_kernels, operation};
 use super::vector::{chunk_of_rows, column_sums, generate, map_tasks};
 
@@ -15,6 +17,15 @@ pub(crate) fn batch_norm_train<const D: usize>(
     beta: Tensor<1>,
     epsilon: f64,
 ) -> (Tensor<D>, [Tensor<1>; 2]) {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        let (y, statistics) =
+            gpu::norm::normalize(channels_last(x), Over::Batch, [gamma, beta], epsilon);
+        return (
+            channels_first(y),
+            statistics.map(|values| values.flatten(0, 1)),
+        );
+    }
     if !has_kernels(&x) {
         let result = module::batch_norm_train(x, gamma, beta, epsilon);
         let statistics = [result.mean, result.variance].map(Tensor::inner);

@@ -2,12 +2,18 @@
 
 use burn::tensor::{Tensor, activation};
 
+#[cfg(feature = "gpu")]
+use super::gpu;
 use super::operation::{has_kernels, operation};
 use super::vector::{CHUNK, exp, generate};
 use crate::device::half::in_f32;
 
 /// `burn::tensor::activation::gelu(x)`.
 pub fn gelu<const D: usize>(x: Tensor<D>) -> Tensor<D> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::gelu::gelu(x);
+    }
     if !has_kernels(&x) {
         return in_f32(x, activation::gelu);
     }

@@ -4,6 +4,8 @@ use burn::module::Param;
 use burn::nn::GroupNorm;
 use burn::tensor::{Tensor, module};
 
+#[cfg(feature = "gpu")]
+use super::gpu::{self, norm::Over};
 use super::operation::{channels_first, channels_last, has_kernels, operation};
 use super::vector::{chunk_of_rows, column_sums, dot, generate, generate_with, sum};
 use crate::device::half::{in_f32, layer_in_f32};
@@ -16,7 +18,7 @@ pub fn layer_norm<const D: usize>(
     epsilon: f64,
 ) -> Tensor<D> {
     let [width] = gamma.dims();
-    if has_kernels(&x) && x.dims()[D - 1] == width {
+    if can_normalize(&x) && x.dims()[D - 1] == width {
         let beta = beta.unwrap_or_else(|| gamma.zeros_like());
         return normalize(x, width, [gamma, beta], epsilon);
     }
@@ -30,7 +32,8 @@ pub fn layer_norm<const D: usize>(
 /// `layer.forward(x)`. burn computes it unless the layer has one group and parameters.
 pub fn group_norm<const D: usize>(layer: &GroupNorm, x: Tensor<D>) -> Tensor<D> {
     let shape = x.dims();
-    let fits = D > 2 && shape[1] == layer.num_channels && layer.num_groups == 1 && has_kernels(&x);
+    let fits =
+        D > 2 && shape[1] == layer.num_channels && layer.num_groups == 1 && can_normalize(&x);
     let (Some(gamma), Some(beta), true) = (&layer.gamma, &layer.beta, fits) else {
         return layer_in_f32(layer, x, GroupNorm::forward);
     };
@@ -43,6 +46,14 @@ pub fn group_norm<const D: usize>(layer: &GroupNorm, x: Tensor<D>) -> Tensor<D> 
     ))
 }
 
+fn can_normalize<const D: usize>(x: &Tensor<D>) -> bool {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(x) {
+        return true;
+    }
+    has_kernels(x)
+}
+
 /// Normalises each run of `width` values. Gamma and beta are repeated to that length.
 fn normalize<const D: usize>(
     x: Tensor<D>,
@@ -50,6 +61,10 @@ fn normalize<const D: usize>(
     parameters: [Tensor<1>; 2],
     epsilon: f64,
 ) -> Tensor<D> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::norm::normalize(x, Over::Runs(width), parameters, epsilon).0;
+    }
     let (shape, [channels]) = (x.dims(), parameters[0].dims());
     let [gamma, beta] = parameters.map(Tensor::into_dispatch);
     operation(

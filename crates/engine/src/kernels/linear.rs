@@ -3,11 +3,12 @@
 use burn::nn::Linear;
 use burn::tensor::Tensor;
 
+#[cfg(feature = "gpu")]
+use super::gpu;
 use super::matmul::{Matrix, offsets, product};
 use super::operation::{bias_or_zeros, has_kernels, operation};
 use super::panels::Panels;
 use crate::device::half::{is_half, layer_in_f32};
-use crate::device::is_cpu;
 
 /// With fewer rows, packing the weights takes longer than burn's product.
 const ROWS_MIN: usize = 8;
@@ -20,10 +21,12 @@ pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     } else {
         x
     };
-    if !is_cpu(&x.device()) {
-        return layer.forward(x);
-    }
     let ([inputs, outputs], mut shape) = (weight.dims(), x.dims());
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) && shape[D - 1] == inputs && x.dtype() == weight.dtype() {
+        let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).cast(x.dtype());
+        return gpu::dense::linear(x, weight, bias);
+    }
     let rows: usize = shape[..D - 1].iter().product();
     if !has_kernels(&x) || !has_kernels(&weight) || shape[D - 1] != inputs || rows < ROWS_MIN {
         return layer_in_f32(layer, x, Linear::forward);
@@ -46,6 +49,15 @@ pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
         };
         (y, backward)
     })
+}
+
+/// Multiplies each column by its factor.
+pub(crate) fn scale_columns(x: Tensor<2>, factors: Tensor<1>) -> Tensor<2> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::dense::scale_columns(x, factors);
+    }
+    x * factors.unsqueeze()
 }
 
 /// Calls `work` with the row-major matrix that has `width` columns.

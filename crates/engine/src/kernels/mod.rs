@@ -1,6 +1,6 @@
-//! Fast layers for the CPU, each with its own backward pass.
+//! Fast layers, each with its own backward pass.
 //!
-//! Each function computes what burn's layer of the same name does. It uses burn's operations where it has no kernel: on a GPU, on a
+//! Each function computes what burn's layer of the same name does. On a GPU, it combines burn's operations. It calls burn's layer on a
 //! processor without AVX2 or NEON, and with the options that the function names. Results do not depend on the number of threads: each sum
 //! has an order that only the shapes determine. In half precision, sums are made in f32.
 //!
@@ -11,7 +11,10 @@ mod attention;
 mod batch_norm;
 mod conv;
 mod dropout;
+mod embedding;
 mod gelu;
+#[cfg(feature = "gpu")]
+mod gpu;
 mod layer_norm;
 mod linear;
 mod matmul;
@@ -30,12 +33,15 @@ pub(crate) use batch_norm::batch_norm_train;
 pub use conv::conv2d;
 pub(crate) use conv::padded_conv2d;
 pub use dropout::dropout;
+pub(crate) use embedding::byte_embedding;
 pub use gelu::gelu;
 pub use layer_norm::{group_norm, layer_norm};
 pub use linear::linear;
+pub(crate) use linear::scale_columns;
 pub(crate) use operation::has_kernels;
 pub(crate) use plain_attention::plain_attention;
 pub use pool::max_pool2d;
 pub(crate) use relu::relu_of_sum;
 pub use softmax::log_softmax;
+pub(crate) use softmax::softmax;
 pub(crate) use vector::vectorized;

@@ -2,10 +2,11 @@
 //! f32, and takes an input in f32 also if the weights have 16 bits.
 
 use burn::nn::attention::MultiHeadAttention;
-use burn::tensor::activation::{quiet_softmax, softmax};
+use burn::tensor::activation::quiet_softmax;
 use burn::tensor::{Bool, Tensor};
 
 use super::linear::linear;
+use super::softmax::softmax;
 use crate::device::half::in_f32;
 
 /// - `x`: shape `[rows, positions, width]`.
@@ -28,7 +29,7 @@ pub(crate) fn plain_attention(
         let weights = if layer.quiet_softmax {
             quiet_softmax(scores, 3)
         } else {
-            softmax(scores, 3)
+            softmax(scores)
         };
         layer.dropout.forward(weights)
     });

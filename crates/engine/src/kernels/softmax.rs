@@ -1,13 +1,28 @@
-//! The logarithm of the softmax, for cross-entropy losses.
+//! The softmax, and its logarithm for cross-entropy losses.
 
 use burn::tensor::{Tensor, activation};
 
+#[cfg(feature = "gpu")]
+use super::gpu;
 use super::operation::{has_kernels, operation};
 use super::vector::{chunk_of_rows, exp, generate, generate_with, maximum, sum};
 use crate::device::half::in_f32;
 
+/// `burn::tensor::activation::softmax` over the last dimension of a tensor in f32.
+pub(crate) fn softmax<const D: usize>(x: Tensor<D>) -> Tensor<D> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return gpu::softmax::softmax(x);
+    }
+    activation::softmax(x, D - 1)
+}
+
 /// `burn::tensor::activation::log_softmax` over the last dimension.
 pub fn log_softmax<const D: usize>(x: Tensor<D>) -> Tensor<D> {
+    #[cfg(feature = "gpu")]
+    if gpu::fits(&x) {
+        return in_f32(x, gpu::softmax::log_softmax);
+    }
     if !has_kernels(&x) {
         return in_f32(x, |x| activation::log_softmax(x, D - 1));
     }

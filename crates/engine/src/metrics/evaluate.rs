@@ -35,7 +35,13 @@ impl ModelInfo {
                 None => predict(&mut batch)?,
             };
             let ranking = ranking.as_mut();
-            self.count(&mut tally, ranking, &predictions, &batch.target);
+            self.count(
+                &mut tally,
+                ranking,
+                &predictions,
+                &batch.target,
+                &batch.weights,
+            );
         }
         let mut metrics = self.metrics(&tally);
         metrics.extend(ranking.iter().flat_map(Ranking::metrics));

@@ -4,11 +4,10 @@ use bonfire_spec::BatchTarget;
 use bonfire_spec::classes::Positive;
 use bonfire_spec::dataset::{InputShape, OutputShape, VOCABULARY};
 use bonfire_spec::spec::{ClassWeights, LossSpec};
-use burn::tensor::activation::softmax;
 use burn::tensor::{Device, Int, Tensor, TensorData};
 
 use crate::device::ordered::sum;
-use crate::kernels::log_softmax;
+use crate::kernels::{log_softmax, softmax};
 use crate::numbers::shapes::{check_ids, check_length};
 
 /// The loss to minimise.
@@ -105,7 +104,8 @@ impl LossFunction {
         }
     }
 
-    /// The sum of the targets' weights, by which the sum of losses is divided in the end.
+    /// The sum of the targets' class weights, by which the sum of losses is divided in the end. Sample weights have a mean of 1, and are
+    /// not part of it: else a batch with only light rows would count as much as any other.
     pub fn weight(&self, target: &BatchTarget) -> f64 {
         match (self, target) {
             (
@@ -126,15 +126,22 @@ impl LossFunction {
     ///
     /// - `output`: shape `[targets, outputs]`.
     /// - `batch_target`: the same targets as `target`, as they are in the batch. They select the class weights.
+    /// - `of_rows`: the sample weights.
     ///
     /// Source: Szegedy et al. 2016, section 7, <https://arxiv.org/abs/1512.00567>; weighted as in PyTorch's `CrossEntropyLoss`.
-    pub fn loss(&self, output: Tensor<2>, target: Target, batch_target: &BatchTarget) -> Tensor<1> {
+    pub fn loss(
+        &self,
+        output: Tensor<2>,
+        target: Target,
+        batch_target: &BatchTarget,
+        of_rows: &[f32],
+    ) -> Tensor<1> {
         let device = output.device();
         let ids = match target {
-            Target::Values(values) => return sum((output - values).square()),
+            Target::Values(values) => return sum(weighted((output - values).square(), of_rows)),
             Target::Ids(ids) => ids,
         };
-        let log_p = log_softmax(output);
+        let log_p = weighted(log_softmax(output), of_rows);
         let LossFunction::Classes {
             classes,
             smoothing,
@@ -159,7 +166,7 @@ impl LossFunction {
         loss * (1.0 - smoothing) - sum(all_log_p) * (smoothing / *classes as f64)
     }
 
-    /// The gradient of [`LossFunction::loss`] with respect to `output`. On a GPU, autodiff would need several times as many kernels for it,
+    /// The gradient of [`LossFunction::loss`] with respect to `output`, without sample weights. On a GPU, autodiff would need several times as many kernels for it,
     /// and atomic additions.
     ///
     /// A cross-entropy is `sum over c of q[c] * -ln p[c]`, so its gradient is `p * sum(q) - q`.
@@ -183,7 +190,7 @@ impl LossFunction {
             _ => (0.0, None),
         };
         let (own, share) = (1.0 - smoothing, smoothing / classes as f64);
-        let weighted = match (weights, batch_target) {
+        let by_class = match (weights, batch_target) {
             (Some(weights), BatchTarget::Classes(ids)) => {
                 let shared = share as f32 * weights.iter().sum::<f32>();
                 let totals = weights_of(weights, ids).map(|weight| own as f32 * weight + shared);
@@ -191,9 +198,9 @@ impl LossFunction {
             }
             _ => None,
         };
-        let p = softmax(output, 1);
+        let p = softmax(output);
         let q = p.full_like(share).mask_fill(ids.equal(all), own + share);
-        match weighted {
+        match by_class {
             Some([totals, weights]) => p * totals - q * weights.transpose(),
             None => p - q,
         }
@@ -237,6 +244,24 @@ pub(crate) fn target_count(target: &BatchTarget) -> usize {
 fn weights_of<'a>(weights: &'a [f32], ids: &'a [i32]) -> impl Iterator<Item = f32> + 'a {
     let weight = |id: &i32| usize::try_from(*id).ok().and_then(|id| weights.get(id));
     ids.iter().map(move |id| weight(id).copied().unwrap_or(1.0))
+}
+
+/// Multiplies each row by its sample weight.
+pub(crate) fn weighted(rows: Tensor<2>, weights: &[f32]) -> Tensor<2> {
+    if weights.is_empty() {
+        return rows;
+    }
+    let weights = column(weights.to_vec(), &rows.device());
+    rows * weights
+}
+
+/// The same values. In the backward pass, the gradient of each row is multiplied by its sample weight.
+pub(crate) fn with_weighted_gradient(output: Tensor<2>, weights: &[f32]) -> Tensor<2> {
+    if weights.is_empty() {
+        return output;
+    }
+    let constant = Tensor::from_inner(output.clone().inner());
+    weighted(output - constant.clone(), weights) + constant
 }
 
 fn column(values: Vec<f32>, device: &Device) -> Tensor<2> {
@@ -307,7 +332,12 @@ mod tests {
         let logits = TensorData::new(vec![3f32.ln(), 0.0, 0.0, 0.0], [2, 2]);
         let batch_target = BatchTarget::Classes(vec![0, 1]);
         let target = Target::on(&device, &batch_target);
-        let sum = loss_function.loss(Tensor::from_data(logits, &device), target, &batch_target);
+        let sum = loss_function.loss(
+            Tensor::from_data(logits, &device),
+            target,
+            &batch_target,
+            &[],
+        );
         let sum = f64::from(sum.into_scalar::<f32>());
         assert!((sum - loss).abs() < 1e-6, "loss {sum}, expected {loss}");
         assert!((loss_function.weight(&batch_target) - weight).abs() < 1e-6);
@@ -339,6 +369,7 @@ mod tests {
     fn gradients_are_those_of_autodiff() {
         let device = Device::flex().autodiff();
         let labels = || BatchTarget::Classes(vec![0, 1, 1]);
+        let weights = [1.0, 0.25, 2.0];
         for (loss_function, batch_target) in [
             (classes(0.0, ClassWeights::None), labels()),
             (classes(0.2, ClassWeights::None), labels()),
@@ -358,12 +389,21 @@ mod tests {
             let output = Tensor::<2>::from_data(TensorData::new(values, shape), &device);
             let output = output.require_grad();
             let target = Target::on(&device, &batch_target);
-            let loss = loss_function.loss(output.clone(), target, &batch_target);
+            let loss = loss_function.loss(output.clone(), target, &batch_target, &weights);
             let expected = output.grad(&loss.backward()).unwrap();
             let target = Target::on(&Device::flex(), &batch_target);
-            let found = loss_function.gradient(output.inner(), target, &batch_target);
-            let difference = (found - expected).abs().max().into_scalar::<f32>();
-            assert!(difference < 1e-6, "{loss_function:?}: {difference}");
+            let found = loss_function.gradient(output.clone().inner(), target, &batch_target);
+            // As for a model with a loss of its own.
+            let target = Target::on(&device, &batch_target);
+            let same = with_weighted_gradient(output.clone(), &weights);
+            let loss = loss_function.loss(same, target, &batch_target, &[]);
+            for found in [
+                weighted(found, &weights),
+                output.grad(&loss.backward()).unwrap(),
+            ] {
+                let difference = (found - expected.clone()).abs().max().into_scalar::<f32>();
+                assert!(difference < 1e-6, "{loss_function:?}: {difference}");
+            }
         }
     }
 

@@ -1,6 +1,9 @@
 //! What is known about a model without its tensors: their layout, its loss function, and how its metrics are counted.
 
+use std::ops::Range;
+
 use bonfire_spec::BatchTarget;
+use bonfire_spec::batch::weight_of;
 use bonfire_spec::scoring::Metric;
 
 use crate::metrics::loss_function::LossFunction;
@@ -28,6 +31,12 @@ impl ModelInfo {
         }
     }
 
+    /// The path of each parameter, and its position in a flat gradient.
+    pub fn parameter_ranges(&self) -> impl Iterator<Item = (&str, Range<usize>)> {
+        let entries = self.layout.parameters.iter();
+        entries.map(|entry| (entry.path.as_str(), entry.range.clone()))
+    }
+
     /// A tally without observations: that of the task, followed by the sums of the model's custom metrics and their number of rows.
     pub(crate) fn empty_tally(&self) -> Vec<f64> {
         let mut tally = self.loss_function.empty_tally();
@@ -44,17 +53,20 @@ impl ModelInfo {
         ranking: Option<&mut Ranking>,
         predictions: &[f32],
         batch_target: &BatchTarget,
+        weights: &[f32],
     ) {
         let (task, custom) = tally.split_at_mut(self.loss_function.empty_tally().len());
         self.loss_function
-            .count(task, ranking, predictions, batch_target);
+            .count(task, ranking, predictions, batch_target, weights);
         let Some((rows, sums)) = custom.split_last_mut() else {
             return;
         };
+        let mut weights = (0..).map(|row| weight_of(weights, row));
         let mut add_row = |output: &[f32], target: f32| {
-            *rows += 1.0;
+            let weight = weights.next().unwrap_or(1.0);
+            *rows += weight;
             for (sum, (_, metric)) in sums.iter_mut().zip(self.custom_metrics) {
-                *sum += metric(output, target);
+                *sum += weight * metric(output, target);
             }
         };
         match batch_target {

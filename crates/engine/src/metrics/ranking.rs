@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use bonfire_spec::batch::weight_of;
 use bonfire_spec::classes::Positive;
 use bonfire_spec::scoring::{Formula, Metric, RankedClass, ScoreLevel};
 
@@ -21,6 +22,8 @@ pub struct Ranking {
     /// Shape `[rows, ranked]`. A higher score means a higher probability.
     scores: Vec<f32>,
     labels: Vec<usize>,
+    /// The sample weights. Empty if all are 1.
+    weights: Vec<f32>,
     /// Whether there were more than [`SCORES_MAX`] scores.
     is_full: bool,
 }
@@ -32,14 +35,15 @@ impl Ranking {
             ranked: positive.map_or(0..classes, |positive| positive.ranked..positive.ranked + 1),
             scores: Vec::new(),
             labels: Vec::new(),
+            weights: Vec::new(),
             is_full: false,
         }
     }
 
     /// - `logits`: shape `[rows, classes]`.
     /// - `labels`: the class of each row.
-    pub(crate) fn add(&mut self, logits: &[f32], labels: &[i32]) {
-        if !self.add_labels(labels) {
+    pub(crate) fn add(&mut self, logits: &[f32], labels: &[i32], weights: &[f32]) {
+        if !self.add_labels(labels, weights) {
             return;
         }
         for row in logits.chunks_exact(self.classes.max(1)) {
@@ -58,8 +62,8 @@ impl Ranking {
     }
 
     /// Adds rows with the probabilities from `Predictor::predict`. Rows whose probabilities were rounded to the same number tie.
-    pub fn add_probabilities(&mut self, probabilities: &[f64], labels: &[i32]) {
-        if self.add_labels(labels) {
+    pub fn add_probabilities(&mut self, probabilities: &[f64], labels: &[i32], weights: &[f32]) {
+        if self.add_labels(labels, weights) {
             let rows = probabilities.chunks_exact(self.classes.max(1));
             let scores = rows.flat_map(|row| &row[self.ranked.clone()]);
             self.scores.extend(scores.map(|score| *score as f32));
@@ -67,7 +71,7 @@ impl Ranking {
     }
 
     /// Returns false if there is no room for the scores of these rows.
-    fn add_labels(&mut self, labels: &[i32]) -> bool {
+    fn add_labels(&mut self, labels: &[i32], weights: &[f32]) -> bool {
         if self.is_full || self.scores.len() + labels.len() * self.ranked.len() > SCORES_MAX {
             self.is_full = true;
             self.scores = Vec::new();
@@ -77,16 +81,18 @@ impl Ranking {
             .iter()
             .map(|label| usize::try_from(*label).unwrap_or(usize::MAX));
         self.labels.extend(labels);
+        self.weights.extend_from_slice(weights);
         true
     }
 
     /// Empty if no ranked class has both rows of its own and others, or if there were too many scores.
     pub fn metrics(&self) -> Vec<(MetricName, f64)> {
-        let mut positives: Vec<Vec<f32>> = vec![Vec::new(); self.classes];
+        let mut positives: Vec<Vec<(f32, f64)>> = vec![Vec::new(); self.classes];
         if !self.is_full {
             for (row, label) in self.labels.iter().enumerate() {
-                if self.ranked.contains(label) {
-                    positives[*label].push(self.score(row, *label));
+                let weight = weight_of(&self.weights, row);
+                if self.ranked.contains(label) && weight > 0.0 {
+                    positives[*label].push((self.score(row, *label), weight));
                 }
             }
         }
@@ -100,11 +106,11 @@ impl Ranking {
         let mut classes = 0_u32;
         for class in self.ranked.clone() {
             let positives = std::mem::take(&mut positives[class]);
-            if (1..self.labels.len()).contains(&positives.len()) {
-                let ranked = RankedClass {
-                    levels: self.levels(class, positives),
-                    rows: self.labels.len() as u64,
-                };
+            if positives.is_empty() {
+                continue;
+            }
+            let ranked = self.rank(class, positives);
+            if ranked.negatives > 0.0 {
                 for (_, value, sum) in &mut sums {
                     *sum += value(&ranked);
                 }
@@ -123,38 +129,42 @@ impl Ranking {
         self.scores[row * self.ranked.len() + class - self.ranked.start]
     }
 
-    /// The levels of a class, with ascending scores. Only the scores of positive rows are sorted, so that the time for a class with few
+    /// Orders the rows by their scores for a class. Only the scores of positive rows are sorted, so that the time for a class with few
     /// rows is linear in the number of all rows.
     ///
-    /// - `positives`: the scores of the rows with this class.
-    fn levels(&self, class: usize, mut positives: Vec<f32>) -> Vec<ScoreLevel> {
-        positives.sort_unstable_by(f32::total_cmp);
+    /// - `positives`: the scores and weights of the rows with this class.
+    fn rank(&self, class: usize, mut positives: Vec<(f32, f64)>) -> RankedClass {
+        positives.sort_by(|a, b| a.0.total_cmp(&b.0));
         let mut levels: Vec<ScoreLevel> = Vec::with_capacity(positives.len());
-        for score in positives {
+        for (score, weight) in positives {
             match levels.last_mut() {
-                Some(last) if last.score == score => last.positives += 1,
+                Some(last) if last.score == score => last.positives += weight,
                 _ => levels.push(ScoreLevel {
                     score,
-                    positives: 1,
+                    positives: weight,
                     ..ScoreLevel::default()
                 }),
             }
         }
+        let mut negatives = 0.0;
         for (row, label) in self.labels.iter().enumerate() {
             if *label == class {
                 continue;
             }
+            let weight = weight_of(&self.weights, row);
+            negatives += weight;
             let score = self.score(row, class);
             let not_above = levels.partition_point(|level| level.score <= score);
             // A negative row below all levels is ranked below every positive row, which is correct.
             if let Some(level) = not_above.checked_sub(1).map(|i| &mut levels[i]) {
-                match level.score == score {
-                    true => level.negatives += 1,
-                    false => level.negatives_above += 1,
+                if level.score == score {
+                    level.negatives += weight;
+                } else {
+                    level.negatives_above += weight;
                 }
             }
         }
-        levels
+        RankedClass { levels, negatives }
     }
 }
 
@@ -189,7 +199,7 @@ mod tests {
         let mut ranking = Ranking::new(classes, (classes == 2).then_some(Positive::at(1)));
         // Rows are added in batches.
         for (logits, labels) in logits.chunks(7 * classes).zip(labels.chunks(7)) {
-            ranking.add(logits, labels);
+            ranking.add(logits, labels, &[]);
         }
         let found = ranking.metrics();
         let names: Vec<&str> = found.iter().map(|(name, _)| *name).collect();
@@ -214,7 +224,7 @@ mod tests {
         for classes in [2, 3] {
             let mut ranking = Ranking::new(classes, None);
             assert_eq!(ranking.metrics(), vec![]);
-            ranking.add(&vec![0.5; 4 * classes], &[1; 4]);
+            ranking.add(&vec![0.5; 4 * classes], &[1; 4], &[]);
             assert_eq!(ranking.metrics(), vec![]);
         }
     }
@@ -222,7 +232,7 @@ mod tests {
     #[test]
     fn classes_without_rows_are_ignored() {
         let mut ranking = Ranking::new(3, None);
-        ranking.add(&[5.0, 0.0, 0.0, 0.0, 5.0, 0.0], &[0, 1]);
+        ranking.add(&[5.0, 0.0, 0.0, 0.0, 5.0, 0.0], &[0, 1], &[]);
         let expected = vec![("roc_auc", 1.0), ("average_precision", 1.0)];
         assert_eq!(ranking.metrics(), expected);
     }

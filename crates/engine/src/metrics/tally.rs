@@ -1,7 +1,8 @@
 //! The counts from which metrics are computed. A tally is a flat f64 vector, so that it can be summed over batches and virtual shards.
 
 use bonfire_spec::BatchTarget;
-use bonfire_spec::classes::ClassCounts;
+use bonfire_spec::batch::weight_of;
+use bonfire_spec::classes::ClassTotals;
 use bonfire_spec::scoring::{Counts, Errors, Metric};
 use burn::tensor::Tensor;
 
@@ -67,24 +68,25 @@ impl LossFunction {
         Ok(predictions)
     }
 
-    /// Adds the predictions for a batch to `tally`, and their scores to `ranking`.
+    /// Adds the predictions for a batch to `tally`, and their scores to `ranking`. A row counts as much as its sample weight.
     pub fn count(
         &self,
         tally: &mut [f64],
         ranking: Option<&mut Ranking>,
         predictions: &[f32],
         batch_target: &BatchTarget,
+        weights: &[f32],
     ) {
         match (self, batch_target) {
             (LossFunction::Classes { classes, .. }, BatchTarget::Classes(labels)) => {
                 let (log_p, logits) = predictions.split_at(labels.len().min(predictions.len()));
-                count_classes(tally, *classes, log_p, logits, labels);
+                count_classes(tally, *classes, log_p, logits, labels, weights);
                 if let Some(ranking) = ranking {
-                    ranking.add(logits, labels);
+                    ranking.add(logits, labels, weights);
                 }
             }
             (LossFunction::Value { .. }, BatchTarget::Values(values)) => {
-                count_values(tally, predictions, values);
+                count_values(tally, predictions, values, weights);
             }
             _ => {
                 if let [loss, count, ..] = tally {
@@ -105,12 +107,12 @@ impl LossFunction {
         };
         match (self, tally) {
             (LossFunction::Classes { positive, .. }, [loss, rows, counts @ ..]) if *rows > 0.0 => {
-                let class = |&[correct, predicted, rows]: &[f64; 3]| ClassCounts {
-                    correct: correct as u64,
-                    predicted: predicted as u64,
-                    rows: rows as u64,
+                let class = |&[correct, predicted, rows]: &[f64; 3]| ClassTotals {
+                    correct,
+                    predicted,
+                    rows,
                 };
-                let classes: Vec<ClassCounts> = counts.as_chunks().0.iter().map(class).collect();
+                let classes: Vec<ClassTotals> = counts.as_chunks().0.iter().map(class).collect();
                 let counts = Counts::Classes {
                     classes: &classes,
                     positive: *positive,
@@ -150,22 +152,31 @@ impl LossFunction {
 ///
 /// - `log_p`: log probabilities of the labels, shape `[rows]`.
 /// - `logits`: shape `[rows, classes]`.
-fn count_classes(tally: &mut [f64], classes: usize, log_p: &[f32], logits: &[f32], labels: &[i32]) {
+fn count_classes(
+    tally: &mut [f64],
+    classes: usize,
+    log_p: &[f32],
+    logits: &[f32],
+    labels: &[i32],
+    weights: &[f32],
+) {
     let (totals, counts) = tally.split_at_mut(CLASSES_START);
-    totals[0] -= log_p.iter().map(|log_p| f64::from(*log_p)).sum::<f64>();
-    totals[1] += labels.len() as f64;
-    for (logits, label) in logits.chunks_exact(classes.max(1)).zip(labels) {
+    let weighted = |(row, log_p): (usize, &f32)| weight_of(weights, row) * f64::from(*log_p);
+    totals[0] -= log_p.iter().enumerate().map(weighted).sum::<f64>();
+    for (row, (logits, label)) in logits.chunks_exact(classes.max(1)).zip(labels).enumerate() {
+        let weight = weight_of(weights, row);
+        totals[1] += weight;
         let predicted = argmax(logits);
         let label = usize::try_from(*label).unwrap_or(usize::MAX);
         let correct = f64::from(predicted == label);
         for (position, count) in [(3 * predicted, correct), (3 * predicted + 1, 1.0)] {
-            counts[position] += count;
+            counts[position] += weight * count;
         }
         if let Some(count) = label
             .checked_mul(3)
             .and_then(|start| counts.get_mut(start + 2))
         {
-            *count += 1.0;
+            *count += weight;
         }
     }
 }
@@ -182,13 +193,14 @@ pub(crate) fn argmax(values: &[f32]) -> usize {
 }
 
 /// Adds the predictions of a regression to its tally.
-fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32]) {
-    for (output, target) in outputs.iter().zip(targets) {
+fn count_values(tally: &mut [f64], outputs: &[f32], targets: &[f32], weights: &[f32]) {
+    for (row, (output, target)) in outputs.iter().zip(targets).enumerate() {
         let (output, target) = (f64::from(*output), f64::from(*target));
         let error = output - target;
         let parts = [error * error, error.abs(), 1.0, target, target * target];
+        let weight = weight_of(weights, row);
         for (sum, part) in tally.iter_mut().zip(parts) {
-            *sum += part;
+            *sum += weight * part;
         }
     }
 }
@@ -229,7 +241,7 @@ mod tests {
             predictions.len(),
             rows * loss_function.predictions_per_row()
         );
-        loss_function.count(&mut tally, None, &predictions, batch_target);
+        loss_function.count(&mut tally, None, &predictions, batch_target, &[]);
         let metrics = loss_function.metrics(&tally);
         assert_eq!(metrics.len(), expected.len(), "{metrics:?}");
         for ((name, found), (expected_name, value)) in metrics.iter().zip(expected) {

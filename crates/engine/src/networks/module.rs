@@ -128,10 +128,36 @@ impl ModuleVisitor for AddGradients<'_> {
                 Err(error) => self.error = Some(backend_error(error)),
             },
             (Ok(None), true) => self.sum.resize(self.offset, 0.0),
-            (Ok(None), false) => {}
+            // Adding zeros changes -0, and the bits must be those of adding a flat gradient.
+            (Ok(None), false) => self.sum[start..self.offset]
+                .iter_mut()
+                .for_each(|sum| *sum += 0.0),
             (Err(error), _) => self.error = Some(error),
         }
     }
+}
+
+/// The gradient of each parameter, in the layout's order. On the CPU, the values stay in the memory of their tensors.
+///
+/// # Errors
+/// See [`add_gradients`].
+pub(crate) fn take_gradients<M: Module>(
+    module: &M,
+    gradients: GradientsParams,
+) -> Result<Vec<Vec<f32>>, TrainError> {
+    struct Take(GradientsParams, Vec<Result<Vec<f32>, TrainError>>);
+    impl ModuleVisitor for Take {
+        fn visit_float<const D: usize>(&mut self, param: &Param<Tensor<D>>) {
+            if param.is_require_grad() {
+                let zeros = || Ok(vec![0.0; param.lazy_shape().num_elements()]);
+                let gradient = self.0.remove::<D>(param.id);
+                self.1.push(gradient.map_or_else(zeros, read_floats));
+            }
+        }
+    }
+    let mut take = Take(gradients, Vec::new());
+    module.visit(&mut take);
+    take.1.into_iter().collect()
 }
 
 /// Moves the values of the parameters out of their tensors into blocks. The tensors then read the memory of these blocks.

@@ -58,6 +58,31 @@ pub(crate) fn sum_of_squares(values: &[f32]) -> f64 {
     }
 }
 
+/// [`sum_of_squares`] of the values of all pieces, with the same bits as if they were one vector.
+pub(crate) fn sum_of_squares_of_pieces(pieces: &[Vec<f32>]) -> f64 {
+    let mut squares: Vec<f64> = Vec::new();
+    // A chunk that has begun in an earlier piece.
+    let mut open: Vec<f32> = Vec::new();
+    for piece in pieces {
+        let missing = (CHUNK - open.len()) % CHUNK;
+        let (start, rest) = piece.split_at(missing.min(piece.len()));
+        open.extend_from_slice(start);
+        if open.len() == CHUNK {
+            squares.push(chunk_squares(&open));
+            open.clear();
+        }
+        let (whole, end) = rest.split_at(rest.len() / CHUNK * CHUNK);
+        if is_worth_threads(whole.len()) {
+            squares.par_extend(whole.par_chunks(CHUNK).map(chunk_squares));
+        } else {
+            squares.extend(whole.chunks(CHUNK).map(chunk_squares));
+        }
+        open.extend_from_slice(end);
+    }
+    squares.extend(open.chunks(CHUNK).map(chunk_squares));
+    squares.iter().sum()
+}
+
 fn chunk_squares(chunk: &[f32]) -> f64 {
     const LANES: usize = 16;
     let mut lanes = [0f64; LANES];
@@ -90,6 +115,15 @@ mod tests {
         check(&[3.0, 4.0], 25.0);
         check(&[0.5; 100_000], 25_000.0);
         assert!(sum_of_squares(&[1.0, f32::NAN]).is_nan());
+    }
+
+    #[test]
+    fn pieces_do_not_change_bits() {
+        let values: Vec<f32> = (0..200_001).map(|i| (i as f32 * 0.37).sin()).collect();
+        for length in [7, CHUNK - 1, CHUNK, CHUNK + 1, 90_000, 300_000] {
+            let pieces: Vec<Vec<f32>> = values.chunks(length).map(<[f32]>::to_vec).collect();
+            assert_eq!(sum_of_squares_of_pieces(&pieces), sum_of_squares(&values));
+        }
     }
 
     #[test]

@@ -17,6 +17,9 @@ impl Random {
     /// Draws a share of `0..count`, rounded up. Returns those numbers and the others, both in ascending order.
     pub fn draw(&mut self, count: usize, share: f64) -> (Vec<usize>, Vec<usize>) {
         let wanted = (share * count as f64).ceil() as usize;
+        if wanted >= count {
+            return ((0..count).collect(), Vec::new());
+        }
         let (mut drawn, mut others) = (Vec::with_capacity(wanted), Vec::new());
         for number in 0..count {
             match self.below(count - number) < wanted - drawn.len() {

@@ -18,11 +18,7 @@ pub fn feature_ranges(encodings: &[Encoding]) -> Option<Vec<Range<usize>>> {
     let mut end = 0;
     let range = |encoding: &Encoding| {
         let start = end;
-        end += match encoding {
-            Encoding::Standardise { .. } => 1,
-            Encoding::OneHot { values, .. } => values.len(),
-            _ => return None,
-        };
+        end += encoding.width()?;
         Some(start..end)
     };
     encodings.iter().map(range).collect()

@@ -79,6 +79,13 @@ impl Optimizer {
         }
     }
 
+    /// Goes back to the state before the first step, in the same memory.
+    pub fn reset(&mut self) {
+        self.steps_taken = 0;
+        let blocks = self.first.iter_mut().chain(&mut self.second).flatten();
+        blocks.for_each(|block| block.in_place().fill(0.0));
+    }
+
     /// The names of `first` and `second` in a saved file, or `None` if the optimiser does not have them.
     pub fn state_names(&self) -> [Option<&'static str>; 2] {
         state_names(&self.spec)

@@ -25,6 +25,7 @@ pub struct RowSample {
     /// Shape `[rows, inputs]`.
     values: Vec<f32>,
     target: BatchTarget,
+    weights: Vec<f32>,
 }
 
 /// The result for all columns.
@@ -47,6 +48,7 @@ impl RowSample {
             seen: 0,
             values: Vec::new(),
             target: BatchTarget::default(),
+            weights: Vec::new(),
         }
     }
 
@@ -78,6 +80,9 @@ impl RowSample {
                 continue;
             }
             put(&mut self.values, place, values);
+            if let Some(weight) = batch.weights.get(row..=row) {
+                put(&mut self.weights, place, weight);
+            }
             match (&mut self.target, &batch.target) {
                 (BatchTarget::Classes(all), BatchTarget::Classes(new)) => {
                     put(all, place, &new[row..=row])
@@ -112,6 +117,7 @@ impl RowSample {
                 rows: self.rows(),
                 input: BatchInput::Values(values),
                 target: self.target.clone(),
+                weights: self.weights.clone(),
                 ..Batch::default()
             });
             let metrics = predictor

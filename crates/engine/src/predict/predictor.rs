@@ -55,7 +55,12 @@ impl Predictor {
         if let ModelSpec::Pretrained(model) = &mut spec.model
             && let Some(network) = &model.network
         {
-            body = Some(Frozen::open(&network.architecture, input, &weights)?);
+            body = Some(Frozen::open(
+                &network.architecture,
+                input,
+                &weights,
+                &DeviceSpec::Cpu,
+            )?);
             weights = head_of(&network.architecture, &weights)?.into();
             trained_input = InputShape::Features(network.architecture.features());
             model.train = TrainedPart::Head;

@@ -168,6 +168,7 @@ impl Body for Bert {
     fn features(
         input: &BatchInput,
         context: usize,
+        scale: usize,
         compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
     ) -> Result<Vec<f32>, TrainError> {
         let BatchInput::Tokens(tokens) = input else {
@@ -177,7 +178,7 @@ impl Body for Bert {
         texts.sort_by_key(|(_, text)| std::cmp::Reverse(length(text)));
         let (mut rest, mut features) = (&texts[..], vec![Vec::new(); texts.len()]);
         while let Some((_, longest)) = rest.first() {
-            let rows = TOKENS_AT_ONCE
+            let rows = (scale * TOKENS_AT_ONCE)
                 .div_ceil(length(longest).max(1))
                 .min(rest.len());
             let (part, others) = rest.split_at(rows);

@@ -12,6 +12,7 @@ use serde_json::{Map, json};
 
 use super::{BODY, Bert, Body, Resnet, with_body};
 use crate::error::SavedError;
+use crate::numbers::random::Random;
 
 const PART: &str = "model.safetensors";
 /// The key for `tokenizer.json` in the metadata of an exported file.
@@ -241,6 +242,26 @@ pub(crate) fn head_of(architecture: &Architecture, exported: &[u8]) -> Result<Ve
         tensors.insert(path, (Dtype::F32, shape, permuted(&tensor, &axes).into()));
     }
     Ok(write(tensors, None))
+}
+
+/// A file like a published one, with random weights that keep the size of the values about the same from layer to layer.
+pub fn random_weights(architecture: &Architecture) -> Vec<u8> {
+    const LEVELS: usize = 1 << 16;
+    let tensors = with_body!(architecture, |new| tensors_of(&new(&Device::flex())));
+    let mut random = Random(1);
+    let written = tensors.iter().map(|(_, name, shape)| {
+        let shape = permuted_shape(shape, &published_axes(name, shape.len()));
+        let inputs: usize = shape[1..].iter().product();
+        let bound = (3.0 / inputs as f32).sqrt();
+        let is_factor = name.ends_with("weight") || name.ends_with("running_var");
+        let values = (0..shape[0] * inputs).map(|_| match shape.len() {
+            1 => f32::from(is_factor),
+            _ => bound * (2.0 * random.below(LEVELS) as f32 / LEVELS as f32 - 1.0),
+        });
+        let bytes = Vec::from_iter(values.map(f32::to_le_bytes)).into_flattened();
+        (name.as_str(), (Dtype::F32, shape, bytes.into()))
+    });
+    write(written.collect(), None)
 }
 
 /// The content of `tokenizer.json` in an exported file, if it has one.

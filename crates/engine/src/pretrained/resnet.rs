@@ -15,7 +15,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 
 use super::Body;
 use crate::error::TrainError;
-use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum};
+use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
 use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
@@ -109,7 +109,7 @@ impl Conv {
         let scale = self.weight.val() / (self.running_var.val() + EPSILON).sqrt();
         let bias = self.bias.val() - self.running_mean.val() * scale.clone();
         let shape = self.kernel.val().dims();
-        let kernel = self.kernel.val().reshape([-1, shape[3] as i32]) * scale.unsqueeze();
+        let kernel = scale_columns(self.kernel.val().reshape([-1, shape[3] as i32]), scale);
         let kernel = kernel.cast(x.dtype()).reshape(shape);
         padded_conv2d(x, kernel, bias, self.stride)
     }
@@ -208,13 +208,14 @@ impl Body for Resnet {
     fn features(
         input: &BatchInput,
         row_width: usize,
+        scale: usize,
         compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
     ) -> Result<Vec<f32>, TrainError> {
         let BatchInput::Values(values) = input else {
             return compute(input.clone(), 0); // which says what is wrong
         };
         let mut features = Vec::new();
-        for images in values.chunks(row_width * VALUES_AT_ONCE.div_ceil(row_width)) {
+        for images in values.chunks(row_width * scale * VALUES_AT_ONCE.div_ceil(row_width)) {
             features.extend(compute(
                 BatchInput::Values(images.to_vec()),
                 images.len() / row_width,

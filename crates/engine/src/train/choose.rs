@@ -10,7 +10,7 @@ use crate::error::TrainError;
 use crate::metrics::loss_function::LossFunction;
 use crate::networks::net::Net;
 use crate::train::cpu::CpuTrainer;
-use crate::train::local::LocalTrainer;
+use crate::train::local::{InnerTrainer, LocalTrainer};
 use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
 /// Builds the model with `init`, and the trainer that fits the device and the spec.
@@ -22,14 +22,8 @@ pub(crate) fn build_trainer<N: Net + 'static>(
 ) -> Result<Box<dyn GradientTrainer>, TrainError> {
     #[cfg(feature = "gpu")]
     if matches!(config.device, DeviceSpec::Gpu(_) | DeviceSpec::Cuda(_)) {
-        if config.spec.train.strategy.is_some() {
-            return Err(TrainError::Unsupported {
-                model: config.spec.model.kind(),
-                problem: "local updates run on CPUs".to_owned(),
-            });
-        }
         let trainer = crate::train::gpu::GpuTrainer::new(config, loss_function, device, init)?;
-        return Ok(Box::new(trainer));
+        return with_strategy(trainer, config);
     }
     let trainer = CpuTrainer::new(config, loss_function, device, init)?;
     #[cfg(feature = "torch")]
@@ -38,6 +32,13 @@ pub(crate) fn build_trainer<N: Net + 'static>(
             trainer, config,
         )));
     }
+    with_strategy(trainer, config)
+}
+
+fn with_strategy(
+    trainer: impl InnerTrainer + 'static,
+    config: &TrainerConfig<'_>,
+) -> Result<Box<dyn GradientTrainer>, TrainError> {
     Ok(match config.spec.train.strategy {
         Some(updates) => Box::new(LocalTrainer::new(trainer, updates, config.steps_per_epoch)?),
         None => Box::new(trainer),

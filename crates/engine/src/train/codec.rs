@@ -9,7 +9,7 @@ use safetensors::tensor::{Metadata, TensorInfo, TensorView};
 use safetensors::{Dtype, SafeTensors};
 
 use crate::error::SavedError;
-use crate::numbers::blocks::{SharedValues, blocks};
+use crate::numbers::blocks::{Block, SharedValues};
 use crate::numbers::flat::{CHUNK, Entry, Layout};
 use crate::optimise::optimizer::{Optimizer, SharedState};
 use crate::train::trainer::{SavedPart, Sink, Snapshot};
@@ -20,6 +20,8 @@ const OPTIMIZER: &str = "optimizer";
 const STEPS_TAKEN: &str = "time";
 /// The length of the header is a multiple of this.
 const ALIGNMENT: usize = 8;
+/// The limit of the format.
+const HEADER_BYTES_MAX: u64 = 100_000_000;
 
 /// Writes the bytes of a tensor.
 type Write = Box<dyn FnOnce(&mut dyn Sink) -> io::Result<()>>;
@@ -111,18 +113,31 @@ pub(crate) fn snapshot(
 ///
 /// # Errors
 /// [`SavedError`] with the tensor and the problem.
+#[cfg(feature = "gpu")]
 pub(crate) fn decode_weights(
     bytes: &[u8],
     layout: &Layout,
 ) -> Result<BTreeMap<String, Vec<u8>>, SavedError> {
+    let entries = layout.parameters.iter().chain(&layout.buffers);
+    let tensors = entries.zip(find_weights(bytes, layout)?);
+    let copy = |(entry, values): (&Entry, &[u8])| (entry.path.clone(), values.to_vec());
+    Ok(tensors.map(copy).collect())
+}
+
+/// The bytes of each parameter and then of each buffer, in the layout's order. The file must have exactly these tensors.
+///
+/// # Errors
+/// [`SavedError`] with the tensor and the problem.
+pub(crate) fn find_weights<'a>(
+    bytes: &'a [u8],
+    layout: &Layout,
+) -> Result<Vec<&'a [u8]>, SavedError> {
     let mut file = Reader::open(WEIGHTS, bytes)?;
-    let mut weights = BTreeMap::new();
-    for entry in layout.parameters.iter().chain(&layout.buffers) {
-        let values = file.take(&entry.path, Dtype::F32, &entry.shape)?;
-        weights.insert(entry.path.clone(), values.to_vec());
-    }
+    let entries = layout.parameters.iter().chain(&layout.buffers);
+    let tensors = entries.map(|entry| file.take(&entry.path, Dtype::F32, &entry.shape));
+    let tensors = tensors.collect::<Result<_, _>>()?;
     file.finish()?;
-    Ok(weights)
+    Ok(tensors)
 }
 
 /// Writes the state of the optimiser: `path.moment_1` and so on for each parameter, and the number of steps taken.
@@ -151,29 +166,100 @@ fn write_optimizer(state: SharedState, layout: &Layout, sink: &mut dyn Sink) -> 
 /// # Errors
 /// [`SavedError`] with the tensor and the problem.
 pub(crate) fn decode_optimizer(
-    bytes: &[u8],
+    mut bytes: &[u8],
     layout: &Layout,
     mut optimizer: Optimizer,
 ) -> Result<Optimizer, SavedError> {
-    let mut file = Reader::open(OPTIMIZER, bytes)?;
+    read_optimizer(&mut bytes, layout, &mut optimizer)?;
+    Ok(optimizer)
+}
+
+/// Like [`decode_optimizer`], from a stream into the memory that `optimizer` already has.
+///
+/// # Errors
+/// See there. A part of the state may have changed then.
+pub(crate) fn read_optimizer(
+    file: &mut dyn io::Read,
+    layout: &Layout,
+    optimizer: &mut Optimizer,
+) -> Result<(), SavedError> {
+    let part = OPTIMIZER;
+    let header = read_header(file).map_err(unreadable_optimizer)?;
+    let mut found: BTreeMap<String, &TensorInfo> = header.tensors().into_iter().collect();
+    // For each tensor, its position in the file and the memory for its bytes.
+    let mut targets = Vec::new();
+    let mut position_of = |name: String, dtype: Dtype, shape: &[usize]| {
+        let Some(info) = found.remove(&name) else {
+            return Err(SavedError::Missing { part, name });
+        };
+        check_shape(part, name, (info.dtype, &info.shape), (dtype, shape))?;
+        Ok(info.data_offsets.0)
+    };
     let mut steps_taken = [0; 8];
-    steps_taken.copy_from_slice(file.take(STEPS_TAKEN, Dtype::U64, &[])?);
-    optimizer.steps_taken = u64::from_le_bytes(steps_taken);
-    let [first, second] = optimizer.state_names();
-    let states = [
-        (first, &mut optimizer.first),
-        (second, &mut optimizer.second),
-    ];
-    for (name, state) in states {
-        state.clear();
-        for entry in name.iter().flat_map(|_| &layout.parameters) {
+    let position = position_of(STEPS_TAKEN.to_owned(), Dtype::U64, &[])?;
+    targets.push((position, vec![&mut steps_taken[..]]));
+    let names = optimizer.state_names();
+    let states = [&mut optimizer.first, &mut optimizer.second];
+    for (name, state) in names.into_iter().zip(states) {
+        for (entry, blocks) in layout.parameters.iter().zip(state) {
             let name = state_tensor(entry, name.unwrap_or_default());
-            let values = file.take(&name, Dtype::F32, &entry.shape)?;
-            state.push(blocks(&floats(values)));
+            let position = position_of(name, Dtype::F32, &entry.shape)?;
+            let blocks = blocks.iter_mut().map(Block::in_place);
+            targets.push((position, blocks.map(bytemuck::cast_slice_mut).collect()));
         }
     }
-    file.finish()?;
-    Ok(optimizer)
+    if let Some(name) = found.into_keys().next() {
+        return Err(SavedError::Unexpected { part, name });
+    }
+    // The library has checked that the tensors follow each other without gaps.
+    targets.sort_by_key(|(position, _)| *position);
+    for memory in targets.into_iter().flat_map(|(_, memory)| memory) {
+        file.read_exact(memory).map_err(unreadable_optimizer)?;
+    }
+    if file.read(&mut [0]).map_err(unreadable_optimizer)? > 0 {
+        return Err(unreadable_optimizer(
+            "there are bytes after the last tensor",
+        ));
+    }
+    optimizer.steps_taken = u64::from_le_bytes(steps_taken);
+    Ok(())
+}
+
+fn read_header(file: &mut dyn io::Read) -> io::Result<Metadata> {
+    let mut length = [0; 8];
+    file.read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    if length > HEADER_BYTES_MAX {
+        return Err(io::Error::other("header too large"));
+    }
+    let mut header = vec![0; length as usize];
+    file.read_exact(&mut header)?;
+    Ok(serde_json::from_slice(&header)?)
+}
+
+pub(crate) fn unreadable_optimizer(problem: impl ToString) -> SavedError {
+    SavedError::Format {
+        part: OPTIMIZER,
+        problem: problem.to_string(),
+    }
+}
+
+fn check_shape(
+    part: &'static str,
+    name: String,
+    found: (Dtype, &[usize]),
+    expected: (Dtype, &[usize]),
+) -> Result<(), SavedError> {
+    if found == expected {
+        return Ok(());
+    }
+    let [found, expected] = [found, expected].map(|(dtype, shape)| format!("{dtype:?} {shape:?}"));
+    Err(SavedError::Shape {
+        part,
+        name,
+        found,
+        expected,
+    })
 }
 
 /// The only tensor in the file of an optimiser if the trial uses local updates.
@@ -245,14 +331,7 @@ impl<'a> Reader<'a> {
         let Some(tensor) = self.tensors.remove(&name) else {
             return Err(SavedError::Missing { part, name });
         };
-        if tensor.dtype() != dtype || tensor.shape() != shape {
-            return Err(SavedError::Shape {
-                part,
-                name,
-                found: format!("{:?} {:?}", tensor.dtype(), tensor.shape()),
-                expected: format!("{dtype:?} {shape:?}"),
-            });
-        }
+        check_shape(part, name, (tensor.dtype(), tensor.shape()), (dtype, shape))?;
         Ok(tensor.data())
     }
 

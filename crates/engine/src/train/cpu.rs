@@ -1,8 +1,11 @@
 //! Trains a burn model on the CPU: gradients are flat vectors, and this crate's optimiser updates the parameters in place.
 
-use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
 
+use bonfire_collective::Part;
 use bonfire_spec::{Batch, BatchInput};
+use burn::optim::GradientsParams;
 use burn::tensor::{Device, Tensor};
 
 use crate::device::read::read_floats;
@@ -12,10 +15,11 @@ use crate::metrics::loss_function::LossFunction;
 use crate::metrics::model_info::ModelInfo;
 use crate::networks::module;
 use crate::networks::net::Net;
-use crate::numbers::blocks::{Block, SharedValues};
-use crate::numbers::flat::sum_of_squares;
+use crate::numbers::blocks::{Block, SharedValues, ValuesMut};
+use crate::numbers::flat::{Entry, sum_of_squares, sum_of_squares_of_pieces};
 use crate::optimise::optimizer::Optimizer;
 use crate::train::codec;
+use crate::train::local::InnerTrainer;
 use crate::train::model_step::ModelStep;
 use crate::train::trainer::{
     GradientTrainer, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
@@ -34,6 +38,8 @@ pub(crate) struct CpuTrainer<N> {
     optimizer: Optimizer,
     /// What was accumulated since the last [`GradientTrainer::take_shard`].
     accumulated: ShardGradient,
+    /// The gradients of the last pass, which are not yet in `accumulated`. They are only copied to a flat vector if one is needed.
+    last_pass: Option<GradientsParams>,
 }
 
 impl<N: Net> CpuTrainer<N> {
@@ -55,12 +61,8 @@ impl<N: Net> CpuTrainer<N> {
             model_step,
             weights,
             accumulated: ShardGradient::default(),
+            last_pass: None,
         })
-    }
-
-    /// The learning rate of a step.
-    pub fn learning_rate(&self, step: u64) -> f64 {
-        self.model_step.learning_rate(step)
     }
 
     #[cfg(feature = "torch")]
@@ -90,47 +92,85 @@ impl<N: Net> CpuTrainer<N> {
         Ok(parameters.chain(buffers.into_iter().flatten()).collect())
     }
 
-    /// Copies [`CpuTrainer::values`] into one flat vector.
-    ///
-    /// # Errors
-    /// See [`CpuTrainer::values`].
-    pub fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
-        let values = self.values()?;
-        let values: Vec<&[f32]> = values.iter().map(|values| values.as_slice()).collect();
-        Ok(values.concat())
-    }
-
-    /// Restores values that [`CpuTrainer::flat_values`] returned, and starts with a new optimiser.
-    ///
-    /// # Errors
-    /// [`TrainError::Backend`] if the model was lost.
-    pub fn restart(&mut self, values: &[f32]) -> Result<(), TrainError> {
-        let (parameters, buffers) = values.split_at(self.parameters());
-        let net = self.model_step.take_net()?;
-        let net = module::update_parameters(net, &mut self.weights, |range, values| {
-            values.replace(&parameters[range]);
-        });
-        let net = module::update_buffers(net, |range, values| {
-            values.copy_from_slice(&buffers[range]);
+    /// Copies saved weights into the memory of the model.
+    fn set_weights(&mut self, saved: &[u8]) -> Result<(), TrainError> {
+        let layout = &self.model_step.info.layout;
+        let mut tensors = codec::find_weights(saved, layout)?;
+        let buffers = tensors.split_off(layout.parameters.len());
+        let copy = |(entry, bytes): (&Entry, &[u8])| (entry.path.clone(), bytes.to_vec());
+        let buffers = layout.buffers.iter().zip(buffers).map(copy).collect();
+        let net = module::replace_floats(self.model_step.take_net()?, buffers);
+        let mut parameters = tensors.into_iter();
+        let net = module::update_parameters(net, &mut self.weights, |_, values| {
+            let (ValuesMut::InPlace(values) | ValuesMut::OutOfPlace { to: values, .. }) = values;
+            bytemuck::cast_slice_mut(values).copy_from_slice(parameters.next().unwrap_or_default());
         });
         self.model_step.put_net(net);
-        self.optimizer = self.model_step.new_optimizer();
-        self.accumulated = ShardGradient::default();
+        self.discard_gradients();
         Ok(())
     }
 
-    fn replace(
+    fn discard_gradients(&mut self) {
+        self.accumulated = ShardGradient::default();
+        self.last_pass = None;
+    }
+
+    /// Adds the gradients of the last pass to the accumulated ones.
+    fn add_last_pass(&mut self) -> Result<(), TrainError> {
+        let Some(gradients) = self.last_pass.take() else {
+            return Ok(());
+        };
+        let (net, layout) = (self.model_step.net()?, &self.model_step.info.layout);
+        module::add_gradients(net, gradients, layout, &mut self.accumulated.sum)
+    }
+
+    /// See [`GradientTrainer::apply`].
+    ///
+    /// - `squares`: the sum of the squares of the gradient.
+    /// - `gradient`: returns that of each parameter in turn, given its position in the flat vector.
+    fn update<'a>(
         &mut self,
-        weights: BTreeMap<String, Vec<u8>>,
-        optimizer: Optimizer,
-    ) -> Result<(), TrainError> {
+        step: u64,
+        reduced: &ShardGradient,
+        report: bool,
+        squares: f64,
+        mut gradient: impl FnMut(Range<usize>) -> &'a [f32],
+    ) -> Result<StepReport, TrainError> {
+        let not_finite = |what| TrainError::NonFinite { step, what };
+        if report && !reduced.loss.is_finite() {
+            return Err(not_finite("loss"));
+        }
+        let grad_norm = squares.sqrt() / reduced.weight;
+        if !grad_norm.is_finite() {
+            return Err(not_finite("gradient"));
+        }
+        let clip = match self.model_step.spec.optimizer.clip_norm {
+            Some(max) => (max / (grad_norm + CLIP_EPSILON)).min(1.0),
+            None => 1.0,
+        };
+        let scale = (clip / reduced.weight) as f32;
+        let lr = self.model_step.learning_rate(step);
+
+        let (body_end, body_share) = self.model_step.body().unwrap_or((0, 1.0));
+        let mut update = self.optimizer.begin(lr * body_share);
         let net = self.model_step.take_net()?;
-        let (net, weights) = module::take_parameters(module::replace_floats(net, weights))?;
+        let mut net = module::update_parameters(net, &mut self.weights, |range, values| {
+            if range.start == body_end {
+                update.set_lr(lr);
+            }
+            update.apply(values, gradient(range), scale);
+        });
+        if !reduced.statistics.is_empty() {
+            let keep = 1.0 - STATISTICS_MOMENTUM;
+            let share = STATISTICS_MOMENTUM / reduced.samples as f32;
+            net = module::update_buffers(net, |range, values| {
+                for (value, sum) in values.iter_mut().zip(&reduced.statistics[range]) {
+                    *value = *value * keep + sum * share;
+                }
+            });
+        }
         self.model_step.put_net(net);
-        self.weights = weights;
-        self.optimizer = optimizer;
-        self.accumulated = ShardGradient::default();
-        Ok(())
+        Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
     }
 
     /// Adds the batch statistics of a pass, multiplied by its rows, to the accumulated ones.
@@ -146,6 +186,33 @@ impl<N: Net> CpuTrainer<N> {
         for (sum, value) in sums.iter_mut().zip(values) {
             *sum += value * rows as f32;
         }
+        Ok(())
+    }
+}
+
+impl<N: Net> InnerTrainer for CpuTrainer<N> {
+    fn learning_rate(&self, step: u64) -> f64 {
+        self.model_step.learning_rate(step)
+    }
+
+    fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
+        let values = self.values()?;
+        let values: Vec<&[f32]> = values.iter().map(|values| values.as_slice()).collect();
+        Ok(values.concat())
+    }
+
+    fn restart(&mut self, values: &[f32]) -> Result<(), TrainError> {
+        let (parameters, buffers) = values.split_at(self.parameters());
+        let net = self.model_step.take_net()?;
+        let net = module::update_parameters(net, &mut self.weights, |range, values| {
+            values.replace(&parameters[range]);
+        });
+        let net = module::update_buffers(net, |range, values| {
+            values.copy_from_slice(&buffers[range]);
+        });
+        self.model_step.put_net(net);
+        self.optimizer.reset();
+        self.discard_gradients();
         Ok(())
     }
 }
@@ -170,21 +237,32 @@ impl<N: Net> GradientTrainer for CpuTrainer<N> {
         want_loss: bool,
     ) -> Result<(), TrainError> {
         let rows = batch.rows;
+        self.add_last_pass()?;
         let (model_step, accumulated) = (&mut self.model_step, &mut self.accumulated);
         let pass = model_step.backward(step, shard, batch, want_loss, accumulated)?;
-        let net = model_step.net()?;
-        module::add_gradients(
-            net,
-            pass.gradients,
-            &model_step.info.layout,
-            &mut accumulated.sum,
-        )?;
+        self.last_pass = Some(pass.gradients);
         self.add_statistics(pass.statistics, rows)
     }
 
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError> {
+        self.add_last_pass()?;
         *into = std::mem::take(&mut self.accumulated);
         Ok(())
+    }
+
+    fn add_shard_to(&mut self, left: &mut ShardGradient) -> Result<(), TrainError> {
+        let mut part = ShardGradient::default();
+        if self.accumulated.sum.is_empty() {
+            // The only pass of this shard is added to that sum directly.
+            self.accumulated.sum = std::mem::take(&mut left.sum);
+            self.take_shard(&mut part)?;
+            let sum = std::mem::take(&mut part.sum);
+            left.absorb(part)?;
+            left.sum = sum;
+            return Ok(());
+        }
+        self.take_shard(&mut part)?;
+        Ok(left.absorb(part)?)
     }
 
     fn apply(
@@ -194,41 +272,23 @@ impl<N: Net> GradientTrainer for CpuTrainer<N> {
         report: bool,
     ) -> Result<StepReport, TrainError> {
         reduced.check(step, &self.model_step.info)?;
-        let not_finite = |what| TrainError::NonFinite { step, what };
-        if report && !reduced.loss.is_finite() {
-            return Err(not_finite("loss"));
-        }
-        let grad_norm = sum_of_squares(&reduced.sum).sqrt() / reduced.weight;
-        if !grad_norm.is_finite() {
-            return Err(not_finite("gradient"));
-        }
-        let clip = match self.model_step.spec.optimizer.clip_norm {
-            Some(max) => (max / (grad_norm + CLIP_EPSILON)).min(1.0),
-            None => 1.0,
-        };
-        let scale = (clip / reduced.weight) as f32;
-        let lr = self.model_step.learning_rate(step);
+        let squares = sum_of_squares(&reduced.sum);
+        self.update(step, reduced, report, squares, |range| &reduced.sum[range])
+    }
 
-        let (body_end, body_share) = self.model_step.body().unwrap_or((0, 1.0));
-        let mut update = self.optimizer.begin(lr * body_share);
-        let net = self.model_step.take_net()?;
-        let mut net = module::update_parameters(net, &mut self.weights, |range, values| {
-            if range.start == body_end {
-                update.set_lr(lr);
-            }
-            update.apply(values, &reduced.sum[range], scale);
-        });
-        if !reduced.statistics.is_empty() {
-            let keep = 1.0 - STATISTICS_MOMENTUM;
-            let share = STATISTICS_MOMENTUM / reduced.samples as f32;
-            net = module::update_buffers(net, |range, values| {
-                for (value, sum) in values.iter_mut().zip(&reduced.statistics[range]) {
-                    *value = *value * keep + sum * share;
-                }
-            });
-        }
-        self.model_step.put_net(net);
-        Ok(reduced.report(&self.model_step.info, report, grad_norm, lr))
+    fn apply_shard(&mut self, step: u64, report: bool) -> Result<StepReport, TrainError> {
+        let is_only_pass = self.accumulated.sum.is_empty() && self.accumulated.weight > 0.0;
+        let Some(gradients) = self.last_pass.take_if(|_| is_only_pass) else {
+            let mut sum = ShardGradient::default();
+            self.take_shard(&mut sum)?;
+            return self.apply(step, &sum, report);
+        };
+        let counts = std::mem::take(&mut self.accumulated);
+        let gradients = module::take_gradients(self.model_step.net()?, gradients)?;
+        let squares = sum_of_squares_of_pieces(&gradients);
+        let mut gradients = gradients.iter().map(Vec::as_slice);
+        let next = |_| gradients.next().unwrap_or_default();
+        self.update(step, &counts, report, squares, next)
     }
 
     fn outputs(&mut self, input: BatchInput, rows: usize) -> Result<Vec<f32>, TrainError> {
@@ -271,17 +331,23 @@ impl<N: Net> Trainer for CpuTrainer<N> {
 
     /// Loads weights and starts with a new optimiser.
     fn load_weights(&mut self, saved: &[u8]) -> Result<(), TrainError> {
-        let weights = codec::decode_weights(saved, &self.model_step.info.layout)?;
-        self.replace(weights, self.model_step.new_optimizer())
+        self.set_weights(saved)?;
+        self.optimizer.reset();
+        Ok(())
     }
 
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
-        let (layout, optimizer) = (
-            &self.model_step.info.layout,
-            self.model_step.new_optimizer(),
-        );
-        let weights = codec::decode_weights(&saved.weights, layout)?;
-        let optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
-        self.replace(weights, optimizer)
+        let layout = &self.model_step.info.layout;
+        codec::find_weights(&saved.weights, layout)?;
+        let optimizer = self.model_step.new_optimizer();
+        self.optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
+        self.set_weights(&saved.weights)
+    }
+
+    fn load_from(&mut self, weights: Vec<u8>, state: &mut dyn io::Read) -> Result<(), TrainError> {
+        self.set_weights(&weights)?;
+        drop(weights);
+        let layout = &self.model_step.info.layout;
+        Ok(codec::read_optimizer(state, layout, &mut self.optimizer)?)
     }
 }

@@ -4,6 +4,7 @@
 mod flat;
 mod rule;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bonfire_spec::Batch;
@@ -24,6 +25,7 @@ use crate::optimise::optimizer::{Rule, SharedState, state_names};
 use crate::train::codec;
 use crate::train::cpu::{CLIP_EPSILON, STATISTICS_MOMENTUM};
 use crate::train::device_sums::DeviceSums;
+use crate::train::local::InnerTrainer;
 use crate::train::model_step::ModelStep;
 use crate::train::trainer::{
     GradientTrainer, Saved, ShardGradient, Snapshot, StepReport, Trainer, TrainerConfig,
@@ -109,6 +111,32 @@ impl<N: Net> GpuTrainer<N> {
             statistics: (!reduced.statistics.is_empty())
                 .then(|| flat::upload(reduced.statistics.clone(), &self.device)),
         })
+    }
+}
+
+impl<N: Net> InnerTrainer for GpuTrainer<N> {
+    fn learning_rate(&self, step: u64) -> f64 {
+        self.model_step.learning_rate(step)
+    }
+
+    fn flat_values(&self) -> Result<Vec<f32>, TrainError> {
+        let mut values = read_floats(self.weights.clone())?;
+        values.truncate(self.parameters());
+        if let Some(buffers) = &self.buffers {
+            values.append(&mut read_floats(buffers.clone())?);
+        }
+        Ok(values)
+    }
+
+    fn restart(&mut self, values: &[f32]) -> Result<(), TrainError> {
+        let (weights, buffers) = values.split_at(self.parameters());
+        self.buffers = (!buffers.is_empty()).then(|| flat::upload(buffers.to_vec(), &self.device));
+        for state in self.states.iter_mut().flatten() {
+            *state = state.zeros_like();
+        }
+        self.steps_taken = 0;
+        self.accumulated = ShardGradient::default();
+        self.set_weights(flat::upload_padded(weights.to_vec(), &self.device))
     }
 }
 
@@ -241,6 +269,15 @@ impl<N: Net> Trainer for GpuTrainer<N> {
         Ok(codec::snapshot(layout, weights, buffers, state))
     }
 
+    /// Loads weights and starts with a new optimiser.
+    fn load_weights(&mut self, saved: &[u8]) -> Result<(), TrainError> {
+        let layout = &self.model_step.info.layout;
+        let tensors = codec::decode_weights(saved, layout)?;
+        let mut values = values_of(&tensors, &layout.parameters);
+        values.append(&mut values_of(&tensors, &layout.buffers));
+        self.restart(&values)
+    }
+
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError> {
         let (layout, optimizer) = (
             &self.model_step.info.layout,
@@ -248,12 +285,8 @@ impl<N: Net> Trainer for GpuTrainer<N> {
         );
         let tensors = codec::decode_weights(&saved.weights, layout)?;
         let optimizer = codec::decode_optimizer(&saved.optimizer, layout, optimizer)?;
-        let values_of = |entries: &[Entry]| -> Vec<f32> {
-            let tensors = entries.iter().filter_map(|entry| tensors.get(&entry.path));
-            let words = tensors.flat_map(|bytes| bytes.as_chunks().0);
-            words.map(|word| f32::from_le_bytes(*word)).collect()
-        };
-        let (weights, buffers) = (values_of(&layout.parameters), values_of(&layout.buffers));
+        let weights = values_of(&tensors, &layout.parameters);
+        let buffers = values_of(&tensors, &layout.buffers);
         self.buffers = (!buffers.is_empty()).then(|| flat::upload(buffers, &self.device));
         self.states = [&optimizer.first, &optimizer.second].map(|state| {
             let values = concat(state.iter().flatten());
@@ -272,6 +305,13 @@ impl<N: Net> Trainer for GpuTrainer<N> {
 fn end_fusion(device: &Device) {
     // Each pass sets its own seed. Unlike `flush`, this does not wait for earlier work.
     device.seed(0);
+}
+
+/// The values of some decoded tensors as one flat vector.
+fn values_of(tensors: &BTreeMap<String, Vec<u8>>, entries: &[Entry]) -> Vec<f32> {
+    let tensors = entries.iter().filter_map(|entry| tensors.get(&entry.path));
+    let words = tensors.flat_map(|bytes| bytes.as_chunks().0);
+    words.map(|word| f32::from_le_bytes(*word)).collect()
 }
 
 fn concat<'a>(blocks: impl IntoIterator<Item = &'a Block>) -> Vec<f32> {

@@ -1,12 +1,16 @@
 //! Compresses values to one byte each, for slow networks. The values of a block are multiples of the same power of two. So values that were
 //! rounded once do not change when they are rounded or packed again.
 
-use bonfire_collective::Sums;
+use std::ops::Range;
+
+use bonfire_collective::{Group, GroupError, Sums, Tree};
 
 use crate::train::trainer::ShardGradient;
 
 /// Number of values that share a power of two.
 const BLOCK: usize = 1_024;
+/// The slice of a member begins at a multiple of this, since four packed blocks fill whole 32-bit words.
+const SLICE_UNIT: usize = 4 * BLOCK;
 /// The smallest exponent of a normal f32.
 const EXPONENT_MIN: i32 = -126;
 /// The largest exponent for which 127 times the power of two is finite.
@@ -85,6 +89,58 @@ impl ShardGradient {
         part.sum = unpack(&bytes[..packed_length(parameters).min(bytes.len())]);
         part
     }
+}
+
+/// Sums the changes of local updates over a group; `None` if nobody has any. Each member unpacks and adds one slice of all changes, and
+/// sends the result to the others. So it sends about two bytes for each parameter, however many members there are.
+///
+/// - `parameters`, `length`: the number of trainable parameters, and of all values including batch statistics.
+/// - `changes`: this member's shards, each with the result of [`ShardGradient::into_int8_sums`].
+/// - `rounds_sum`: whether the result is rounded, and sent with one byte for each parameter instead of four.
+///
+/// # Errors
+/// The connection to another member has failed.
+pub fn all_reduce_int8(
+    group: &mut Group,
+    tag: u64,
+    shards: u32,
+    (parameters, length): (usize, usize),
+    changes: Vec<(u32, Sums)>,
+    rounds_sum: bool,
+) -> Result<Option<ShardGradient>, GroupError> {
+    let (members, rank) = (group.size(), group.rank());
+    let units = parameters.div_ceil(SLICE_UNIT);
+    let start = |member: usize| parameters.min(units * member / members * SLICE_UNIT);
+    // The statistics follow the parameters, so they belong to the last member.
+    let slices = |words: fn(usize) -> usize| -> Vec<Range<usize>> {
+        let statistics = |member| (length - parameters) * usize::from(member == members);
+        let first = |member| words(start(member)) + statistics(member);
+        (0..members).map(|i| first(i)..first(i + 1)).collect()
+    };
+    let packed = slices(ShardGradient::int8_length);
+    let changes = changes.into_iter();
+    let changes = changes.map(|(shard, sums)| (shard..shard + 1, sums));
+    let mut tree = Tree::new(shards)?;
+    for (node, sums) in group.scatter_sums(tag, &packed, changes.collect())? {
+        let slice = ShardGradient::from_int8_sums(sums, start(rank + 1) - start(rank));
+        tree.add_node(node, slice)?;
+    }
+    let Some(mut slice) = tree.finish()? else {
+        return Ok(None);
+    };
+    let (mut sums, slices) = if rounds_sum {
+        round(&mut slice.sum);
+        (slice.into_int8_sums(), packed)
+    } else {
+        (slice.into_sums(), slices(|values| values))
+    };
+    let lengths: Vec<usize> = slices.iter().map(Range::len).collect();
+    sums.values = group.all_gather_slices(tag, &sums.values, &lengths)?;
+    Ok(Some(if rounds_sum {
+        ShardGradient::from_int8_sums(sums, parameters)
+    } else {
+        ShardGradient::from_sums(sums, parameters)
+    }))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! So all workers have the same state between two rounds, which fits into one checkpoint, and the weights do not depend on the number of
 //! workers.
 
+use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -15,19 +16,35 @@ use bonfire_spec::spec::{Codec, LocalUpdates};
 use crate::error::TrainError;
 use crate::metrics::MetricName;
 use crate::metrics::model_info::ModelInfo;
-use crate::networks::net::Net;
 use crate::numbers::blocks::SharedValues;
 use crate::numbers::flat::sum_of_squares;
-use crate::train::cpu::CpuTrainer;
 use crate::train::trainer::{
     GradientTrainer, Saved, SavedPart, ShardGradient, Sink, Snapshot, StepReport, Trainer,
 };
 use crate::train::{codec, int8};
 
+/// Trains a copy of the model, on any device. The values only pass through main memory at the start and at the end of a round.
+pub(crate) trait InnerTrainer: GradientTrainer {
+    /// The learning rate of a step.
+    fn learning_rate(&self, step: u64) -> f64;
+
+    /// The values of all parameters, then those of all buffers.
+    ///
+    /// # Errors
+    /// [`TrainError::Backend`] if the device cannot be read.
+    fn flat_values(&self) -> Result<Vec<f32>, TrainError>;
+
+    /// Restores values that [`InnerTrainer::flat_values`] returned, and starts with a new optimiser.
+    ///
+    /// # Errors
+    /// [`TrainError::Backend`] if the model was lost.
+    fn restart(&mut self, values: &[f32]) -> Result<(), TrainError>;
+}
+
 /// A trainer for which a round is one step.
-pub(crate) struct LocalTrainer<N> {
+pub(crate) struct LocalTrainer<T> {
     /// Trains the copies of the model, one after the other.
-    trainer: CpuTrainer<N>,
+    trainer: T,
     config: LocalUpdates,
     /// Steps of a copy per epoch.
     steps_per_epoch: u64,
@@ -41,14 +58,14 @@ pub(crate) struct LocalTrainer<N> {
     inner_steps: Option<u64>,
 }
 
-impl<N: Net> LocalTrainer<N> {
+impl<T: InnerTrainer> LocalTrainer<T> {
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
     pub fn new(
-        trainer: CpuTrainer<N>,
+        trainer: T,
         config: LocalUpdates,
         steps_per_epoch: u64,
-    ) -> Result<LocalTrainer<N>, TrainError> {
+    ) -> Result<LocalTrainer<T>, TrainError> {
         Ok(LocalTrainer {
             config,
             steps_per_epoch: steps_per_epoch.max(1),
@@ -78,7 +95,7 @@ impl<N: Net> LocalTrainer<N> {
     }
 }
 
-impl<N: Net> GradientTrainer for LocalTrainer<N> {
+impl<T: InnerTrainer> GradientTrainer for LocalTrainer<T> {
     fn checksum(&self) -> u64 {
         self.trainer.checksum()
     }
@@ -103,6 +120,7 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
         self.inner_steps = Some(inner_steps + 1);
         part.sum.clear();
         part.statistics.clear();
+        part.on_device = None;
         match self.counts.samples {
             0 => self.counts = part,
             _ => self.counts.absorb(part)?,
@@ -136,7 +154,12 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
         report: bool,
     ) -> Result<StepReport, TrainError> {
         reduced.check(step, self.info())?;
-        let change_norm = sum_of_squares(&reduced.sum).sqrt() / reduced.weight;
+        // A group has already rounded the sum, and then this changes nothing.
+        let mut changes = Cow::Borrowed(&reduced.sum);
+        if self.config.rounds_sum && sum_of_squares(&changes).is_finite() {
+            int8::round(changes.to_mut());
+        }
+        let change_norm = sum_of_squares(&changes).sqrt() / reduced.weight;
         if !change_norm.is_finite() {
             let what = "change of a round";
             return Err(TrainError::NonFinite { step, what });
@@ -148,7 +171,7 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
         );
         let (parameters, buffers) = self.start.split_at_mut(reduced.sum.len());
         let velocity: &mut Vec<f32> = Arc::make_mut(&mut self.velocity);
-        for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&reduced.sum) {
+        for ((value, velocity), sum) in parameters.iter_mut().zip(velocity).zip(&*changes) {
             let change = sum * scale;
             *velocity = *velocity * momentum + change;
             *value -= lr * (change + momentum * *velocity);
@@ -163,7 +186,7 @@ impl<N: Net> GradientTrainer for LocalTrainer<N> {
     }
 }
 
-impl<N: Net> Trainer for LocalTrainer<N> {
+impl<T: InnerTrainer> Trainer for LocalTrainer<T> {
     fn info(&self) -> &ModelInfo {
         self.trainer.info()
     }

@@ -10,7 +10,7 @@ use crate::device;
 use crate::device::half;
 use crate::error::TrainError;
 use crate::metrics::MetricName;
-use crate::metrics::loss_function::{LossFunction, Target};
+use crate::metrics::loss_function::{LossFunction, Target, weighted, with_weighted_gradient};
 use crate::metrics::model_info::ModelInfo;
 use crate::networks::module;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
@@ -47,6 +47,7 @@ struct DeviceBatch<'a, I> {
     input: I,
     target: Target,
     batch_target: &'a BatchTarget,
+    weights: &'a [f32],
 }
 
 /// Maximum size of the attention matrices that a head computes at a time for predictions, in values. A text has one of context * context.
@@ -189,6 +190,7 @@ impl<N: Net> ModelStep<N> {
             marks,
             input,
             target: batch_target,
+            weights,
             ..
         } = batch;
         let batch_error = batch_error(rows);
@@ -207,6 +209,7 @@ impl<N: Net> ModelStep<N> {
             input,
             target,
             batch_target: &batch_target,
+            weights: &weights,
         };
         let pass = match self.half_format {
             None => {
@@ -238,27 +241,30 @@ impl<N: Net> ModelStep<N> {
             input,
             target,
             batch_target,
+            weights,
         } = batch;
         let mut pass = Pass::default();
         let output = self.forward(net, input, &mut pass)?;
         let function = &self.info.loss_function;
         let (inner_output, inner_target) = (output.clone().inner(), target.clone().inner());
-        let loss = net.custom_loss(&output, &target).or_else(|| {
-            let loss = || function.loss(output.clone(), target, batch_target);
+        let for_custom_loss = with_weighted_gradient(output.clone(), weights);
+        let loss = net.custom_loss(&for_custom_loss, &target).or_else(|| {
+            let loss = || function.loss(output.clone(), target, batch_target, weights);
             device::is_cpu(&self.device).then(loss)
         });
         if let Some(counts) = counts {
             let (output, target) = (inner_output.clone(), inner_target.clone());
             let value = match &loss {
                 Some(loss) => loss.clone().inner(),
-                None => function.loss(output.clone(), target.clone(), batch_target),
+                None => function.loss(output.clone(), target.clone(), batch_target, weights),
             };
             let tally = &mut counts.tally;
             if tally.is_empty() {
                 *tally = self.info.empty_tally();
             }
             let predictions = function.read_predictions(output, target)?;
-            self.info.count(tally, None, &predictions, batch_target);
+            self.info
+                .count(tally, None, &predictions, batch_target, weights);
             let value = device::read::read(value)?;
             counts.loss += value.iter::<f32>().next().map_or(0.0, f64::from);
         }
@@ -267,6 +273,7 @@ impl<N: Net> ModelStep<N> {
             Some(loss) => loss.mul_scalar(factor).backward(),
             None => {
                 let gradient = function.gradient(inner_output, inner_target, batch_target);
+                let gradient = weighted(gradient, weights);
                 // `backward` differentiates the sum of these products, which has the same gradient as the loss.
                 (output * Tensor::from_inner(gradient.mul_scalar(factor))).backward()
             }
@@ -295,6 +302,7 @@ impl<N: Net> ModelStep<N> {
                 input: batch.input.clone().cast(format),
                 target: batch.target.clone(),
                 batch_target: batch.batch_target,
+                weights: batch.weights,
             };
             let mut pass = self.pass(&net, batch, counts.take(), factor)?;
             if format != FloatDType::F16 {
@@ -347,15 +355,14 @@ impl<N: Net> ModelStep<N> {
     /// # Errors
     /// See there.
     pub fn outputs(&self, input: BatchInput, rows: usize) -> Result<Tensor<2>, TrainError> {
-        if let (InputShape::Bytes { context }, BatchInput::Tokens(tokens)) = (&self.input, &input) {
-            let context = *context as usize;
-            let rows_max = (ATTENTION_VALUES_MAX / context.pow(2)).max(1);
-            if rows > rows_max {
-                let parts = tokens.chunks(rows_max * context).map(|part| {
-                    self.outputs(BatchInput::Tokens(part.to_vec()), part.len() / context)
-                });
-                return Ok(Tensor::cat(parts.collect::<Result<_, _>>()?, 0));
-            }
+        let outputs = self.info.loss_function.outputs() as u64;
+        let rows_max = self.spec.rows_per_prediction(&self.input, outputs);
+        let mut rows_max = usize::try_from(rows_max).unwrap_or(usize::MAX);
+        if let InputShape::Bytes { context } = &self.input {
+            rows_max = rows_max.min((ATTENTION_VALUES_MAX / (*context as usize).pow(2)).max(1));
+        }
+        if rows > rows_max {
+            return self.outputs_in_parts(&input, rows, rows_max);
         }
         let device = self.device.clone().inner();
         let input = N::Input::on(&device, input, rows, &self.input).map_err(batch_error(rows))?;
@@ -368,6 +375,31 @@ impl<N: Net> ModelStep<N> {
             ),
         };
         self.forward(&net, input, &mut Pass::default())
+    }
+
+    fn outputs_in_parts(
+        &self,
+        input: &BatchInput,
+        rows: usize,
+        rows_max: usize,
+    ) -> Result<Tensor<2>, TrainError> {
+        let width = crate::numbers::shapes::width(&self.input);
+        let length = match input {
+            BatchInput::Values(values) => values.len(),
+            BatchInput::Tokens(tokens) => tokens.len(),
+        };
+        crate::numbers::shapes::check_length("input", length, rows, width)
+            .map_err(batch_error(rows))?;
+        let parts = (0..rows).step_by(rows_max).map(|start| {
+            let count = rows_max.min(rows - start);
+            let range = start * width..(start + count) * width;
+            let part = match input {
+                BatchInput::Values(values) => BatchInput::Values(values[range].to_vec()),
+                BatchInput::Tokens(tokens) => BatchInput::Tokens(tokens[range].to_vec()),
+            };
+            self.outputs(part, count)
+        });
+        Ok(Tensor::cat(parts.collect::<Result<_, _>>()?, 0))
     }
 
     /// The outputs of the model in f32.

@@ -23,6 +23,22 @@ pub fn train_step(
     virtual_shards: u32,
     report: bool,
 ) -> Result<StepReport, TrainError> {
+    if virtual_shards == 1 {
+        let (mut tree, mut has_rows) = (Tree::<ShardGradient>::new(1)?, false);
+        accumulate_shards(trainer, step, shards, report, |trainer, shard, rows| {
+            has_rows |= rows;
+            // The tree only checks the number of the shard.
+            let checked = tree.add_empty(shard);
+            if checked.is_err() && has_rows {
+                trainer.take_shard(&mut ShardGradient::default())?;
+            }
+            Ok(checked?)
+        })?;
+        if !has_rows {
+            return Err(TrainError::EmptyStep { step });
+        }
+        return trainer.apply_shard(step, report);
+    }
     let tree = build_tree(trainer, step, shards, virtual_shards, report)?;
     let reduced = tree.finish()?.ok_or(TrainError::EmptyStep { step })?;
     trainer.apply(step, &reduced, report)
@@ -50,12 +66,17 @@ fn build_tree(
     report: bool,
 ) -> Result<Tree<ShardGradient>, TrainError> {
     let mut tree = Tree::new(virtual_shards)?;
-    each_shard(trainer, step, shards, report, |shard, part| {
-        let added = match part {
-            Some(part) => tree.add(shard, part),
-            None => tree.add_empty(shard),
-        };
-        Ok(added?)
+    accumulate_shards(trainer, step, shards, report, |trainer, shard, has_rows| {
+        if !has_rows {
+            return Ok(tree.add_empty(shard)?);
+        }
+        if let Some(left) = tree.left_sibling(shard) {
+            trainer.add_shard_to(left)?;
+            return Ok(tree.add_empty(shard)?);
+        }
+        let mut part = ShardGradient::default();
+        trainer.take_shard(&mut part)?;
+        Ok(tree.add(shard, part)?)
     })?;
     Ok(tree)
 }
@@ -71,6 +92,23 @@ pub fn each_shard(
     report: bool,
     mut add: impl FnMut(u32, Option<ShardGradient>) -> Result<(), TrainError>,
 ) -> Result<(), TrainError> {
+    accumulate_shards(trainer, step, shards, report, |trainer, shard, has_rows| {
+        let mut part = ShardGradient::default();
+        if has_rows {
+            trainer.take_shard(&mut part)?;
+        }
+        add(shard, has_rows.then_some(part))
+    })
+}
+
+/// Accumulates the batches. After the last one of each shard, calls `finish` with its number and whether it had rows.
+fn accumulate_shards(
+    trainer: &mut dyn GradientTrainer,
+    step: u64,
+    shards: impl Iterator<Item = (u32, Batch)>,
+    report: bool,
+    mut finish: impl FnMut(&mut dyn GradientTrainer, u32, bool) -> Result<(), TrainError>,
+) -> Result<(), TrainError> {
     let mut shards = shards.peekable();
     let mut has_rows = false;
     while let Some((shard, batch)) = shards.next() {
@@ -79,11 +117,7 @@ pub fn each_shard(
             has_rows = true;
         }
         if shards.peek().is_none_or(|(next, _)| *next != shard) {
-            let mut part = ShardGradient::default();
-            if has_rows {
-                trainer.take_shard(&mut part)?;
-            }
-            add(shard, has_rows.then_some(part))?;
+            finish(trainer, shard, has_rows)?;
             has_rows = false;
         }
     }

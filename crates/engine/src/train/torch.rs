@@ -73,7 +73,7 @@ impl<N: Net> GradientTrainer for TorchTrainer<N> {
                 tch::no_grad(|| read_predictions(loss_function, &output, batch_target));
             model_step
                 .info
-                .count(&mut counts.tally, None, &predictions, batch_target);
+                .count(&mut counts.tally, None, &predictions, batch_target, &[]);
             counts.loss = loss.double_value(&[]);
         }
         loss.backward();

@@ -127,6 +127,17 @@ pub trait Trainer: Send {
     /// # Errors
     /// [`TrainError::Saved`] if a tensor is missing, unexpected, or has another shape.
     fn load(&mut self, saved: &Saved) -> Result<(), TrainError>;
+
+    /// Like [`Trainer::load`], in less memory: the optimiser's state may be read straight into its place.
+    ///
+    /// # Errors
+    /// As [`Trainer::load`]; also if reading fails. The trainer must not be used afterwards.
+    fn load_from(&mut self, weights: Vec<u8>, state: &mut dyn io::Read) -> Result<(), TrainError> {
+        let mut optimizer = Vec::new();
+        let read = state.read_to_end(&mut optimizer);
+        read.map_err(crate::train::codec::unreadable_optimizer)?;
+        self.load(&Saved { weights, optimizer })
+    }
 }
 
 /// Trains a network. A step consists of [`GradientTrainer::accumulate`] and [`GradientTrainer::take_shard`] for each virtual shard, their
@@ -156,6 +167,26 @@ pub trait GradientTrainer: Trainer {
     /// # Errors
     /// [`TrainError::Backend`] if the device cannot be read.
     fn take_shard(&mut self, into: &mut ShardGradient) -> Result<(), TrainError>;
+
+    /// Like [`GradientTrainer::take_shard`], but adds to the sum of the shard before. This may need no memory.
+    ///
+    /// # Errors
+    /// See there.
+    fn add_shard_to(&mut self, left: &mut ShardGradient) -> Result<(), TrainError> {
+        let mut part = ShardGradient::default();
+        self.take_shard(&mut part)?;
+        Ok(left.absorb(part)?)
+    }
+
+    /// [`GradientTrainer::take_shard`] and [`GradientTrainer::apply`] for a step with a single shard. This may need no flat gradient.
+    ///
+    /// # Errors
+    /// See there.
+    fn apply_shard(&mut self, step: u64, report: bool) -> Result<StepReport, TrainError> {
+        let mut sum = ShardGradient::default();
+        self.take_shard(&mut sum)?;
+        self.apply(step, &sum, report)
+    }
 
     /// Divides the sum of a step by its weight, clips it by the global norm, and takes a step with the optimiser.
     ///

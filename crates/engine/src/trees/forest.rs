@@ -1,11 +1,11 @@
 //! Trained trees: their outputs, and their file of weights.
 
 use std::io;
-use std::sync::Arc;
 
 use safetensors::Dtype;
 use safetensors::tensor::TensorView;
 
+use super::tree::{Code, Node, Tree};
 use crate::error::SavedError;
 use crate::train::codec::{Reader, WEIGHTS, floats};
 
@@ -20,44 +20,6 @@ pub(crate) struct Forest {
     pub base: Vec<f32>,
     pub codes: Vec<Code>,
     pub trees: Vec<Tree>,
-}
-
-/// Converts a column with many categories into one number: the sum of its one-hot inputs times `values`. An unknown category gets 0.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Code {
-    pub first_input: usize,
-    pub values: Vec<f32>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Tree {
-    /// The output to which its leaves are added.
-    pub output: usize,
-    /// The root is first, and children come after their parent.
-    pub nodes: Arc<[Node]>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Node {
-    pub feature: u32,
-    /// The value of a leaf, or the threshold: smaller values go left.
-    pub value: f32,
-    /// Index of the left child, which the right child follows. 0 for a leaf.
-    pub left: u32,
-    pub missing_goes_left: bool,
-}
-
-impl Tree {
-    /// The value of the leaf that a row reaches. `feature` returns NaN for a missing value.
-    pub fn leaf(&self, feature: impl Fn(usize) -> f32) -> f32 {
-        let mut node = self.nodes[0];
-        while node.left != 0 {
-            let x = feature(node.feature as usize);
-            let goes_left = (x < node.value) | (x.is_nan() & node.missing_goes_left);
-            node = self.nodes[node.left as usize + usize::from(!goes_left)];
-        }
-        node.value
-    }
 }
 
 impl Forest {
@@ -82,10 +44,7 @@ impl Forest {
             features.clear();
             for row in values.chunks_exact(self.inputs) {
                 features.extend_from_slice(row);
-                features.extend(self.codes.iter().map(|code| {
-                    let products = row[code.first_input..].iter().zip(&code.values);
-                    products.map(|(x, value)| x * value).sum::<f32>()
-                }));
+                features.extend(self.codes.iter().map(|code| code.of(row)));
             }
             for tree in &self.trees[first..] {
                 for (row, scores) in features
@@ -108,7 +67,7 @@ impl Forest {
         let (codes, trees) = (|| self.codes.iter(), || self.trees.iter());
         let nodes = || trees().flat_map(|tree| tree.nodes.iter());
         let (real, whole) = (Dtype::F32, Dtype::U32);
-        file(&[
+        let mut vectors = vec![
             ("base", real, bytes(self.base.iter().map(|x| x.to_bits()))),
             (
                 "codes.first_input",
@@ -151,7 +110,23 @@ impl Forest {
                 Dtype::BOOL,
                 nodes().map(|node| node.missing_goes_left.into()).collect(),
             ),
-        ])
+        ];
+        // Earlier versions do not know these, and refuse a file that has them.
+        if codes().any(|code| !code.is_one_hot) {
+            let one_hot = codes().map(|code| code.is_one_hot.into());
+            vectors.push(("codes.is_one_hot", Dtype::BOOL, one_hot.collect()));
+        }
+        if trees().any(|tree| !tree.categories.is_empty()) {
+            let counts = nodes().map(|node| node.category_count);
+            vectors.push(("nodes.category_count", Dtype::U8, counts.collect()));
+            let categories = trees().flat_map(|tree| tree.categories.iter());
+            vectors.push((
+                "nodes.categories",
+                real,
+                bytes(categories.map(|x| x.to_bits())),
+            ));
+        }
+        file(&vectors)
     }
 
     /// Reads what [`Forest::encode`] wrote, and checks that each row reaches a leaf.
@@ -171,6 +146,20 @@ impl Forest {
         let code_values = floats(file.take("codes.values", Dtype::F32, &[value_count])?);
         let values = floats(file.take("nodes.value", Dtype::F32, &[node_count])?);
         let missing = file.take("nodes.missing_goes_left", Dtype::BOOL, &[node_count])?;
+        let mut one_hot = vec![1; code_count];
+        if file.length("codes.is_one_hot") > 0 {
+            one_hot = file
+                .take("codes.is_one_hot", Dtype::BOOL, &[code_count])?
+                .to_vec();
+        }
+        let (mut counts, mut categories) = (vec![0; node_count], Vec::new());
+        if file.length("nodes.category_count") > 0 {
+            counts = file
+                .take("nodes.category_count", Dtype::U8, &[node_count])?
+                .to_vec();
+            let all = counts.iter().copied().map(usize::from).sum();
+            categories = floats(file.take("nodes.categories", Dtype::F32, &[all])?);
+        }
         let mut words = |name: &str, count: usize| -> Result<Vec<u32>, SavedError> {
             let words = file.take(name, Dtype::U32, &[count])?.as_chunks().0.iter();
             Ok(words.map(|bytes| u32::from_le_bytes(*bytes)).collect())
@@ -185,6 +174,8 @@ impl Forest {
                 value: values[i],
                 left: left[i],
                 missing_goes_left: missing[i] != 0,
+                first_category: 0,
+                category_count: counts[i],
             })
             .collect();
         let codes = words("codes.first_input", code_count)?.into_iter();
@@ -192,18 +183,33 @@ impl Forest {
         let trees = words("trees.output", tree_count)?.into_iter();
         let trees = trees.zip(divide(&nodes, &words("trees.length", tree_count)?)?);
         file.finish()?;
-        let code = |(first_input, values): (u32, &[f32])| Code {
+        let code = |((first_input, values), one_hot): ((u32, &[f32]), u8)| Code {
+            is_one_hot: one_hot != 0,
             first_input: first_input as usize,
             values: values.to_vec(),
         };
-        let tree = |(output, nodes): (u32, &[Node])| Tree {
-            output: output as usize,
-            nodes: nodes.into(),
+        let mut rest = &categories[..];
+        let tree = |(output, nodes): (u32, &[Node])| {
+            let mut count = 0;
+            let place = |node: &Node| {
+                let first_category = count as u32;
+                count += usize::from(node.category_count);
+                Node {
+                    first_category,
+                    ..*node
+                }
+            };
+            let nodes = nodes.iter().map(place).collect();
+            Tree {
+                output: output as usize,
+                nodes,
+                categories: rest.split_off(..count).unwrap_or_default().into(),
+            }
         };
         let forest = Forest {
             inputs,
             base,
-            codes: codes.map(code).collect(),
+            codes: codes.zip(one_hot).map(code).collect(),
             trees: trees.map(tree).collect(),
         };
         forest.is_valid().then_some(forest).ok_or(SavedError::Trees)
@@ -221,7 +227,7 @@ impl Forest {
                 && !tree.nodes.is_empty()
                 && tree.nodes.iter().enumerate().all(is_valid_node)
         };
-        let is_valid_code = |code: &Code| code.first_input + code.values.len() <= self.inputs;
+        let is_valid_code = |code: &Code| code.first_input + code.inputs() <= self.inputs;
         self.trees.iter().all(is_valid_tree) && self.codes.iter().all(is_valid_code)
     }
 }

@@ -1,322 +1,250 @@
-//! The training rows of trees, sorted into bins. The only use of `forust-ml`.
-
-use std::ops::Range;
+//! Reads the training rows of trees, and adds the trees of a round to their scores.
 
 use bonfire_spec::dataset::Encoding;
 use bonfire_spec::spec::TreesSpec;
-use bonfire_spec::{Batch, BatchTarget};
-use forust_ml::Matrix;
-use forust_ml::binning::{TiledBins, bin_matrix};
-use forust_ml::constraints::ConstraintMap;
-use forust_ml::data::JaggedMatrix;
-use forust_ml::gradientbooster::GrowPolicy;
-use forust_ml::sampler::SampleMethod;
-use forust_ml::splitter::MissingImputerSplitter;
+use bonfire_spec::{Batch, BatchInput, BatchTarget};
+use rayon::prelude::*;
 
-use super::forest::{Code, Node, Tree};
-use crate::error::TrainError;
+use super::forest::Forest;
+use super::grow::{Sample, grow};
+use super::table::{Features, Input, Table};
+use super::tree::Tree;
+use super::{forust, loss};
+use crate::error::{SavedError, TrainError};
 use crate::metrics::loss_function::LossFunction;
-use crate::numbers::shapes::feature_ranges;
-
-/// A column with more categories becomes a [`Code`] for each output, unless that would give more features.
-const ONE_HOT_MAX: usize = 16;
-/// The code of a category is its mean target, as if it had this many further rows with the overall mean.
-const CODE_SMOOTHING_ROWS: f64 = 10.0;
-/// With fewer values (rows times features), a tree grows on one thread. The result is the same.
-const PARALLEL_VALUES_MIN: usize = 1 << 17;
-
-/// Collects the rows by column.
-pub(super) struct Reader {
-    inputs: usize,
-    /// The inputs that are features as they are, with their values.
-    numbers: Vec<(usize, Vec<f32>)>,
-    /// The inputs of each column that gets codes, and the category of each row.
-    categories: Vec<(Range<usize>, Vec<Option<u16>>)>,
-    target: BatchTarget,
-    count: usize,
-    marks: u64,
-}
-
-impl Reader {
-    pub fn new(encodings: &[Encoding], inputs: usize, loss: &LossFunction) -> Reader {
-        let ranges = feature_ranges(encodings).unwrap_or_default().into_iter();
-        let gets_codes = |range: &Range<usize>| {
-            range.len() > ONE_HOT_MAX.max(loss.outputs()) && range.end <= inputs
-        };
-        let coded: Vec<Range<usize>> = ranges.filter(gets_codes).collect();
-        let is_plain = |input: &usize| !coded.iter().any(|range| range.contains(input));
-        Reader {
-            inputs,
-            numbers: (0..inputs)
-                .filter(is_plain)
-                .map(|input| (input, Vec::new()))
-                .collect(),
-            categories: coded.into_iter().map(|range| (range, Vec::new())).collect(),
-            target: match loss {
-                LossFunction::Classes { .. } => BatchTarget::Classes(Vec::new()),
-                _ => BatchTarget::Values(Vec::new()),
-            },
-            count: 0,
-            marks: 0,
-        }
-    }
-
-    /// - `values`: the input of `batch`.
-    pub fn add(&mut self, values: &[f32], batch: &Batch) {
-        let rows = || values.chunks_exact(self.inputs);
-        for (input, column) in &mut self.numbers {
-            column.extend(rows().map(|row| row[*input]));
-        }
-        for (range, column) in &mut self.categories {
-            let category = |row: &[f32]| row[range.clone()].iter().position(|x| *x != 0.0);
-            column.extend(rows().map(|row| category(row).map(|index| index as u16)));
-        }
-        match (&mut self.target, &batch.target) {
-            (BatchTarget::Classes(all), BatchTarget::Classes(new)) => all.extend(new),
-            (BatchTarget::Values(all), BatchTarget::Values(new)) => all.extend(new),
-            _ => {}
-        }
-        self.count += batch.rows;
-        self.marks += batch.marks;
-    }
-
-    /// - `outputs`: those that get trees.
-    pub fn finish(self, outputs: &Range<usize>) -> Result<(Rows, Vec<Code>), TrainError> {
-        if self.count == 0 {
-            return Err(TrainError::EmptyStep { step: 0 });
-        }
-        let mut rows = Rows {
-            count: self.count,
-            marks: self.marks,
-            target: self.target,
-            features: Vec::new(),
-            columns: vec![0; self.inputs],
-            bins: Vec::new(),
-            cuts: JaggedMatrix::new(),
-            thresholds: Vec::new(),
-            tiles: None,
-        };
-        for (input, values) in self.numbers {
-            rows.add_feature(input, values.into_iter())?;
-        }
-        let mut codes = Vec::new();
-        for (range, categories) in self.categories {
-            for output in outputs.clone() {
-                let values = mean_targets(&categories, range.len(), &rows.target, output);
-                let code =
-                    |category: &Option<u16>| category.map_or(0.0, |c| values[usize::from(c)]);
-                rows.columns.push(0);
-                rows.add_feature(self.inputs + codes.len(), categories.iter().map(code))?;
-                let first_input = range.start;
-                codes.push(Code {
-                    first_input,
-                    values,
-                });
-            }
-        }
-        let bins = Matrix::new(&rows.bins, rows.count, rows.features());
-        rows.tiles = Some(TiledBins::new(&bins, &rows.cuts, false));
-        Ok((rows, codes))
-    }
-}
-
-/// For each category, how much its smoothed mean target differs from that of all rows. The target of a class is 1 in its rows, otherwise 0.
-fn mean_targets(
-    categories: &[Option<u16>],
-    count: usize,
-    target: &BatchTarget,
-    output: usize,
-) -> Vec<f32> {
-    let target = |row: usize| match target {
-        BatchTarget::Values(values) => f64::from(values[row]),
-        BatchTarget::Classes(ids) | BatchTarget::Tokens(ids) => {
-            f64::from(ids[row] as usize == output)
-        }
-    };
-    let mean = (0..categories.len()).map(target).sum::<f64>() / categories.len() as f64;
-    let mut sums = vec![(0.0, CODE_SMOOTHING_ROWS); count];
-    for (row, category) in categories.iter().enumerate() {
-        if let Some(category) = category {
-            let (sum, rows) = &mut sums[usize::from(*category)];
-            (*sum, *rows) = (*sum + target(row) - mean, *rows + 1.0);
-        }
-    }
-    sums.iter().map(|(sum, rows)| (sum / rows) as f32).collect()
-}
+use crate::numbers::flat::sum_of_squares;
+use crate::numbers::random::Random;
+use crate::numbers::shapes::{check_length, feature_ranges};
 
 pub(super) struct Rows {
     pub count: usize,
     /// See [`Batch::marks`].
     pub marks: u64,
     pub target: BatchTarget,
-    /// The forest's feature for each column of `bins`, and the column of each feature that has one.
-    features: Vec<usize>,
-    columns: Vec<usize>,
-    /// Shape `[columns, count]`. 0 is a missing value; bin b + 1 begins at cut b.
-    bins: Vec<u16>,
-    cuts: JaggedMatrix<f64>,
-    /// For each column, a threshold for each cut: halfway between the cut and the next smaller value in these rows.
-    thresholds: Vec<Vec<f32>>,
-    tiles: Option<TiledBins>,
+    /// See [`Batch::weights`].
+    pub weights: Vec<f32>,
+    /// The outputs of the trees so far, shape `[count, outputs]`.
+    pub scores: Vec<f32>,
+    binned: Binned,
 }
 
-/// What a tree learns from. All numbers are in ascending order.
-pub(super) struct Sample<'a> {
-    pub rows: &'a [usize],
-    pub other_rows: &'a [usize],
-    /// From 0 to [`Rows::features`].
-    pub features: &'a [usize],
+enum Binned {
+    Own(Table),
+    Forust(Box<forust::Rows>),
 }
 
 impl Rows {
-    /// Number of features that trees can split.
-    pub fn features(&self) -> usize {
-        self.features.len()
-    }
-
-    fn add_feature(
-        &mut self,
-        feature: usize,
-        values: impl Iterator<Item = f32>,
-    ) -> Result<(), TrainError> {
-        let values: Vec<f64> = values.map(f64::from).collect();
-        // For few rows, the search for splits takes most of the time, and it tries each bin.
-        let bins = (self.count / 8).clamp(32, 255) as u16;
-        let column = Matrix::new(&values, self.count, 1);
-        let binned = bin_matrix(&column, &vec![1.0; self.count], bins, f64::NAN, false);
-        let binned = binned.map_err(|error| TrainError::Backend(error.to_string()))?;
-        let cuts = binned.cuts.data;
-        let mut largest = vec![f64::MIN; cuts.len()];
-        for (bin, value) in binned.binned_data.iter().zip(&values) {
-            largest[usize::from(*bin)] = largest[usize::from(*bin)].max(*value);
-        }
-        let threshold = |(bin, cut): (usize, &f64)| match f64::midpoint(largest[bin], *cut) as f32 {
-            // Only missing values are below the first cut.
-            _ if bin == 0 => f32::MIN,
-            middle if f64::from(middle) > largest[bin] => middle,
-            _ => *cut as f32,
-        };
-        self.thresholds
-            .push(cuts.iter().enumerate().map(threshold).collect());
-        self.columns[feature] = self.features.len();
-        self.features.push(feature);
-        self.bins.extend(binned.binned_data);
-        self.cuts.data.extend(cuts);
-        self.cuts.ends.push(self.cuts.data.len());
-        (self.cuts.cols, self.cuts.n_records) = (self.cuts.ends.len(), self.cuts.data.len());
-        Ok(())
-    }
-
-    /// Grows a tree for one output, and adds it to the `scores` of all rows.
+    /// A forest without trees gets its base scores and its codes from these rows.
     ///
-    /// - `first`, `second`: the derivatives of each row's loss.
+    /// # Errors
+    /// There are no rows or too many, or they do not fit the loss or the forest.
+    pub fn read(
+        forest: &mut Forest,
+        loss: &LossFunction,
+        has_own_grower: bool,
+        encodings: &[Encoding],
+        batches: &mut dyn Iterator<Item = Batch>,
+    ) -> Result<Rows, TrainError> {
+        let width = forest.inputs;
+        let learned = loss::learned_outputs(loss);
+        let mut inputs = empty_inputs(encodings, width);
+        let mut for_forust = (!has_own_grower).then(|| forust::Reader::new(encodings, width, loss));
+        let Batch {
+            target,
+            rows: count,
+            marks,
+            weights,
+            ..
+        } = read_all(batches, loss, width, |values| match &mut for_forust {
+            Some(reader) => reader.add(values),
+            None => {
+                for (index, input) in inputs.iter_mut().enumerate() {
+                    input
+                        .values
+                        .extend(values.chunks_exact(width).map(|row| row[index]));
+                }
+            }
+        })?;
+        if forest.trees.is_empty() {
+            forest.base = loss::base_scores(loss, &target, &weights);
+        }
+        let mut scores = forest.base.repeat(count);
+        let wanted = |row, output| loss::wanted(&target, row, output);
+        let binned = if let Some(reader) = for_forust {
+            let (rows, codes) = reader.finish(count, &learned, wanted)?;
+            if forest.trees.is_empty() {
+                forest.codes = codes;
+            }
+            forest
+                .trees
+                .iter()
+                .for_each(|tree| rows.add_tree(tree, 0..count, &mut scores));
+            Binned::Forust(Box::new(rows))
+        } else {
+            let features = Features::new(inputs, &learned, wanted);
+            if forest.trees.is_empty() {
+                forest.codes.clone_from(&features.codes);
+            } else if forest.codes != features.codes {
+                return Err(SavedError::Trees.into());
+            }
+            forest
+                .trees
+                .iter()
+                .for_each(|tree| features.add_tree(tree, loss.outputs(), &mut scores));
+            Binned::Own(features.into_table(count))
+        };
+        Ok(Rows {
+            count,
+            marks,
+            target,
+            weights,
+            scores,
+            binned,
+        })
+    }
+
+    /// Grows a tree for each output that gets one, and adds them to the scores. Also returns the sum of the squared first derivatives.
+    ///
+    /// - `predicted`: probabilities or values, shape `[count, outputs]`.
+    /// - `seed`: a seed of this round for each number.
     pub fn grow(
-        &self,
+        &mut self,
         settings: &TreesSpec,
-        sample: &Sample<'_>,
-        (first, second): (&[f32], &[f32]),
-        output: usize,
-        scores: &mut [f32],
-    ) -> Tree {
-        let splitter = MissingImputerSplitter {
-            l1: 0.0,
-            l2: settings.l2 as f32,
-            max_delta_step: 0.0,
-            gamma: 0.0,
-            min_leaf_weight: settings.min_leaf_weight as f32,
-            learning_rate: settings.learning_rate as f32,
-            allow_missing_splits: true,
-            constraints_map: ConstraintMap::new(),
+        loss: &LossFunction,
+        predicted: &[f32],
+        seed: impl Fn(u64) -> u64 + Sync,
+    ) -> (Vec<Tree>, f64) {
+        let (rows, other_rows) = &Random(seed(u64::MAX)).draw(self.count, settings.row_share);
+        let features = |output: usize, count| {
+            Random(seed(output as u64))
+                .draw(count, settings.column_share)
+                .0
         };
-        let is_large = sample.rows.len() * sample.features.len() >= PARALLEL_VALUES_MIN;
-        let mut grown = forust_ml::tree::Tree::new();
-        let leaves = grown.fit_with_tiles(
-            &Matrix::new(&self.bins, self.count, self.features()),
-            sample.rows.to_vec(),
-            sample.features,
-            &self.cuts,
-            first,
-            second,
-            &splitter,
-            usize::MAX,
-            settings.depth as usize,
-            is_large && rayon::current_num_threads() > 1,
-            match sample.other_rows {
-                [] => &SampleMethod::None,
-                _ => &SampleMethod::Random,
-            },
-            &GrowPolicy::DepthWise,
-            self.tiles.as_ref(),
-        );
-        let nodes = grown.nodes.iter().map(|node| match node.is_leaf {
-            true => Node {
-                feature: 0,
-                value: node.weight_value,
-                left: 0,
-                missing_goes_left: false,
-            },
-            false => {
-                let cuts = self.cuts.get_col(node.split_feature);
-                let cut = cuts.partition_point(|cut| *cut < node.split_value);
-                Node {
-                    feature: self.features[node.split_feature] as u32,
-                    value: self.thresholds[node.split_feature][cut],
-                    left: node.left_child as u32,
-                    missing_goes_left: node.missing_node == node.left_child,
+        let learned = loss::learned_outputs(loss);
+        let derivatives = |output: usize| {
+            let (mut first, mut second) = loss::derivatives(loss, predicted, output, &self.target);
+            for ((first, second), weight) in first.iter_mut().zip(&mut second).zip(&self.weights) {
+                *first *= weight;
+                *second *= weight;
+            }
+            (first, second)
+        };
+        let (mut trees, mut squares) = (Vec::new(), 0.0);
+        match &self.binned {
+            Binned::Own(table) => {
+                let of_output = |output: usize| {
+                    let (first, second) = derivatives(output);
+                    let features = &features(output, table.sources);
+                    let sample = Sample {
+                        rows,
+                        other_rows,
+                        features,
+                    };
+                    (
+                        grow(table, settings, &sample, (&first, &second), output),
+                        sum_of_squares(&first),
+                    )
+                };
+                let grown: Vec<_> = if learned.len() > 1 && rayon::current_num_threads() > 1 {
+                    learned.into_par_iter().map(of_output).collect()
+                } else {
+                    learned.map(of_output).collect()
+                };
+                for ((tree, leaves), of_tree) in grown {
+                    let scores = self.scores.chunks_exact_mut(loss.outputs());
+                    scores
+                        .zip(leaves)
+                        .for_each(|(scores, leaf)| scores[tree.output] += leaf);
+                    trees.push(tree);
+                    squares += of_tree;
                 }
             }
-        });
-        let tree = Tree {
-            output,
-            nodes: nodes.collect(),
-        };
-        match leaves {
-            // The library knows the leaf of each row that it has used.
-            Some(leaves) => {
-                let outputs = scores.len() / self.count;
-                for (rows, value) in leaves.leaves(&grown) {
-                    rows.iter()
-                        .for_each(|row| scores[row * outputs + output] += value as f32);
+            Binned::Forust(binned) => {
+                for output in learned {
+                    let (first, second) = derivatives(output);
+                    let features = &features(output, binned.features());
+                    let sample = Sample {
+                        rows,
+                        other_rows,
+                        features,
+                    };
+                    trees.push(binned.grow(
+                        settings,
+                        &sample,
+                        (&first, &second),
+                        output,
+                        &mut self.scores,
+                    ));
+                    squares += sum_of_squares(&first);
                 }
             }
-            None => self.add_tree(&tree, sample.rows.iter().copied(), scores),
         }
-        self.add_tree(&tree, sample.other_rows.iter().copied(), scores);
-        tree
+        (trees, squares)
     }
+}
 
-    /// Adds a tree to the scores of some rows.
-    ///
-    /// - `scores`: shape `[count, outputs]`.
-    pub fn add_tree(&self, tree: &Tree, rows: impl Iterator<Item = usize>, scores: &mut [f32]) {
-        // The same tree for bins instead of values.
-        let for_bins = |node: &Node| {
-            if node.left == 0 {
-                return *node;
-            }
-            let column = self
-                .columns
-                .get(node.feature as usize)
-                .copied()
-                .unwrap_or(0);
-            let cut = self.thresholds[column].partition_point(|threshold| *threshold < node.value);
-            Node {
-                feature: column as u32,
-                value: cut as f32 + 0.5,
-                ..*node
-            }
-        };
-        let tree = Tree {
-            output: tree.output,
-            nodes: tree.nodes.iter().map(for_bins).collect(),
-        };
-        let outputs = scores.len() / self.count;
-        for row in rows {
-            let bin = |column: usize| match self.bins[column * self.count + row] {
-                0 => f32::NAN,
-                bin => f32::from(bin),
-            };
-            scores[row * outputs + tree.output] += tree.leaf(bin);
+fn empty_inputs(encodings: &[Encoding], width: usize) -> Vec<Input> {
+    let mut inputs = Vec::from_iter((0..width).map(|_| Input::default()));
+    for (encoding, range) in encodings
+        .iter()
+        .zip(feature_ranges(encodings).unwrap_or_default())
+    {
+        if let (Encoding::Category { values, .. }, Some(input)) =
+            (encoding, inputs.get_mut(range.start))
+        {
+            input.categories = Some(values.len());
         }
     }
+    inputs
+}
+
+/// Passes the input of each batch to `add`. Returns a batch of all rows, without the input.
+fn read_all(
+    batches: &mut dyn Iterator<Item = Batch>,
+    loss: &LossFunction,
+    width: usize,
+    mut add: impl FnMut(&[f32]),
+) -> Result<Batch, TrainError> {
+    let (mut target, mut count, mut marks) = (None, 0, 0);
+    let mut weights = Vec::new();
+    for batch in batches {
+        let rows = batch.rows;
+        let checked = loss.check(&batch.target, rows);
+        checked.map_err(|problem| TrainError::Batch { rows, problem })?;
+        add(values_of(&batch, width)?);
+        count += rows;
+        marks += batch.marks;
+        weights.extend(batch.weights);
+        match (&mut target, batch.target) {
+            (Some(BatchTarget::Classes(all)), BatchTarget::Classes(new)) => all.extend(new),
+            (Some(BatchTarget::Values(all)), BatchTarget::Values(new)) => all.extend(new),
+            (all, first) => *all = Some(first),
+        }
+    }
+    if u32::try_from(count).is_err() {
+        let problem = format!("trees can read at most {} rows", u32::MAX);
+        return Err(TrainError::Batch {
+            rows: count,
+            problem,
+        });
+    }
+    let target = target.filter(|_| count > 0);
+    Ok(Batch {
+        target: target.ok_or(TrainError::EmptyStep { step: 0 })?,
+        rows: count,
+        marks,
+        weights,
+        ..Batch::default()
+    })
+}
+
+pub(super) fn values_of(batch: &Batch, inputs: usize) -> Result<&[f32], TrainError> {
+    let rows = batch.rows;
+    let values = match &batch.input {
+        BatchInput::Values(values) => values.as_slice(),
+        BatchInput::Tokens(_) => &[],
+    };
+    let checked = check_length("input", values.len(), rows, inputs);
+    checked.map_err(|problem| TrainError::Batch { rows, problem })?;
+    Ok(values)
 }

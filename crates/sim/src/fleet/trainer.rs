@@ -201,7 +201,13 @@ impl Trainer {
             }
             last = Some(value);
             let metrics = self.metrics(run, value);
-            events.push(WorkerEvent::evaluation(id, (unit, unit), value, metrics));
+            events.push(WorkerEvent::evaluation(
+                id,
+                (unit, unit),
+                value,
+                metrics,
+                None,
+            ));
         }
         run.reported = run.next;
         let is_over = run.reported >= run.target;

@@ -12,8 +12,13 @@ const LABELS: [&str; 9] = [
 ];
 /// A column with more distinct whole numbers is a quantity and not classes.
 const NUMERIC_CLASSES_MAX: u64 = 20;
-/// A column with more distinct texts is left out.
+/// A column with more distinct texts may have names or sentences instead of categories.
 const CATEGORIES_MAX: u64 = 256;
+/// Phrases are categories if they have at most this many bytes on average, and each is in at least this many rows.
+const PHRASE_BYTES_MAX: u64 = 40;
+const PHRASE_ROWS_MIN: u64 = 3;
+/// Thousands of categories hardly repeat in the first rows of a table. There, phrases up to this mean length count, such as `store 12345`.
+const NAME_BYTES_MAX: u64 = 20;
 /// Phrases without blanks, as in Chinese, have at least this many characters.
 const PHRASE_CHARS_MIN: usize = 5;
 
@@ -74,11 +79,18 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
             && why_unusable(column, table.rows).is_none()
     };
     let dates = others.iter().filter(is_date).count();
+    let is_for_trees = |column: &Column| has_many_categories(column, table.rows);
     let input = match (images, longest) {
         (Some(images), _) => Input::Image(images),
-        (None, Some(text)) if dropped.len() + dates == others.len() => Input::Text(text),
+        (None, Some(text))
+            if dropped.len() + dates == others.len()
+                && (task == Task::Classification || !is_for_trees(text)) =>
+        {
+            Input::Text(text)
+        }
         _ => Input::Table,
     };
+    dropped.retain(|(column, _)| !is_for_trees(column));
     if !matches!(input, Input::Table) {
         dropped.clear(); // no other column is used anyway
     }
@@ -103,6 +115,25 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         input,
         dropped,
     })
+}
+
+/// Whether a column has more than [`CATEGORIES_MAX`] values that repeat, such as shops or postcodes.
+fn has_many_categories(column: &Column, seen: Rows) -> bool {
+    let rows = seen.count();
+    let may_repeat_later =
+        matches!(seen, Rows::First(_)) && column.bytes.unwrap_or(0) <= NAME_BYTES_MAX * rows;
+    let are_short = column.bytes.unwrap_or(0) <= PHRASE_BYTES_MAX * rows;
+    let repeat = column
+        .distinct
+        .is_none_or(|distinct| PHRASE_ROWS_MIN * distinct <= rows);
+    column.kind == ColumnKind::Categorical
+        && column
+            .distinct
+            .is_none_or(|distinct| distinct > CATEGORIES_MAX)
+        && column.distinct != Some(rows.saturating_sub(column.nulls))
+        && !identifies_rows(column, rows)
+        && !has_image_names(column)
+        && (!has_phrases(column) || may_repeat_later || (are_short && repeat))
 }
 
 /// Whether most of the common values of a column have several words.
@@ -251,7 +282,7 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
             _ if all_differ && has_image_names(column) => Some(
                 "has names of image files that are not read; write their paths relative to the table, such as images/1.jpg".into(),
             ),
-            _ if all_differ || identifies_rows(column, rows) => {
+            _ if all_differ || (column.distinct.is_some() && identifies_rows(column, rows)) => {
                 Some("has a different text in every row".into())
             }
             Some(distinct) if distinct <= CATEGORIES_MAX => None,

@@ -114,7 +114,22 @@ impl Accepted {
     /// For a column of a dataset with this number of rows.
     pub fn of(column: &Column, rows: u64) -> Accepted {
         let missing = column.nulls as f64 / rows.max(1) as f64;
-        Accepted::new(&column.name, missing, column.min.zip(column.max))
+        let mut accepted = Accepted::new(&column.name, missing, column.min.zip(column.max));
+        accepted.dates = accepted.dates.or_else(|| unit_beside_placeholders(column));
+        accepted
+    }
+
+    /// Whether the numbers can be read as dates if the user says that they are.
+    pub fn may_be_dates(&self) -> bool {
+        let may_be_seconds =
+            |(low, high): (f64, f64)| (YEAR_1973..=YEAR_10000).contains(&low.abs().max(high.abs()));
+        self.dates.is_some() || self.may_be_days() || self.range.is_none_or(may_be_seconds)
+    }
+
+    fn may_be_days(&self) -> bool {
+        self.range.is_some_and(|(low, high)| {
+            low * DAY_SECONDS >= YEAR_1990 && high * DAY_SECONDS <= YEAR_2050
+        })
     }
 
     /// The number that `x` stands for, and its unit if it is a date in another unit than the column's.
@@ -132,11 +147,7 @@ impl Accepted {
     ///
     /// - `seconds`: since 1970.
     pub fn date(&self, seconds: f64) -> f64 {
-        let may_be_days = |(low, high): (f64, f64)| {
-            low * DAY_SECONDS >= YEAR_1990 && high * DAY_SECONDS <= YEAR_2050
-        };
-        let days = self.range.is_some_and(may_be_days);
-        let unit = self.dates.or(days.then_some(TimeUnit::Days));
+        let unit = self.dates.or(self.may_be_days().then_some(TimeUnit::Days));
         unit.map_or(seconds, |unit| TimeUnit::Seconds.convert(seconds, unit))
     }
 
@@ -178,6 +189,34 @@ pub fn units_per_second(columns: &[Column], name: &str) -> f64 {
     let mut divisors = [1.0, 1e3, 1e6].into_iter();
     let divisor = divisors.find(|divisor| latest / divisor <= YEAR_10000);
     divisor.unwrap_or(1e9)
+}
+
+/// The unit of a column whose dates are between 1990 and 2050, except for placeholders as its lowest or highest value. A placeholder is
+/// the first or last second of a day, like 1970-01-01 00:00:00 and 9999-12-31 23:59:59.
+fn unit_beside_placeholders(column: &Column) -> Option<TimeUnit> {
+    let (min, max) = column.min.zip(column.max)?;
+    let quantiles = column.distribution.iter().map(|(value, _)| *value);
+    let frequent = column
+        .top
+        .iter()
+        .filter_map(|(value, _)| value.parse().ok());
+    let inner: Vec<f64> = quantiles
+        .chain(frequent)
+        .filter(|x| min < *x && *x < max)
+        .collect();
+    let fits = |unit: &TimeUnit| {
+        let seconds = |x: f64| unit.convert(x, TimeUnit::Seconds);
+        let is_usual = |x: &f64| (YEAR_1990..=YEAR_2050).contains(&seconds(*x));
+        let is_placeholder =
+            |x: f64| x.abs() <= YEAR_10000 && (x + 1.0).rem_euclid(DAY_SECONDS) <= 1.0;
+        !inner.is_empty()
+            && inner.iter().all(is_usual)
+            && [min, max]
+                .iter()
+                .all(|x| is_usual(x) || is_placeholder(seconds(*x)))
+    };
+    let units = TimeUnit::ALL.into_iter();
+    units.filter(|unit| *unit != TimeUnit::Days).find(fits)
 }
 
 /// The unit in which the numbers of a range are dates: all are between 1990 and 2050, or the first and the last one are at midnight.

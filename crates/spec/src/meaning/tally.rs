@@ -2,7 +2,7 @@
 
 use super::{Accepted, TimeUnit, beginning};
 
-/// There is a note if at least this share of the values are unknown categories, or if this share of the expected values is missing.
+/// There is a note if at least this share of the expected values is missing, or any value of a column that was complete in training.
 const NOTED_SHARE_MIN: f64 = 0.25;
 /// Missing values are put down to chance unless they are this many standard deviations above their expected number.
 const CHANCE_DEVIATIONS_MAX: f64 = 4.0;
@@ -34,14 +34,14 @@ impl Tally {
     }
 
     /// Counts a number, and returns the one that it stands for. It is far out if its distance from the range of the training data is more
-    /// than `std`, their standard deviation.
-    pub fn add_number(&mut self, x: f64, accepted: &Accepted, std: f64, rows: u64) -> f64 {
+    /// than `margin`.
+    pub fn add_number(&mut self, x: f64, accepted: &Accepted, margin: f64, rows: u64) -> f64 {
         self.rows += rows;
         let (meant, unit) = accepted.number(x);
         if let Some(unit) = unit {
             self.converted_example.get_or_insert((x, unit));
         }
-        let is_far = |(low, high): (f64, f64)| meant < low - std || meant > high + std;
+        let is_far = |(low, high): (f64, f64)| meant < low - margin || meant > high + margin;
         if accepted.range.is_some_and(is_far) {
             self.far += rows;
             self.far_example.get_or_insert(meant);
@@ -53,9 +53,7 @@ impl Tally {
     pub fn notes(&self, accepted: &Accepted) -> Vec<String> {
         let (rows, values) = (self.rows, self.rows - self.missing);
         let mut notes = Vec::new();
-        if let Some(example) = &self.unknown_example
-            && self.unknown as f64 >= NOTED_SHARE_MIN * values as f64
-        {
+        if let Some(example) = &self.unknown_example {
             notes.push(format!(
                 "unknown to the model in {} of {rows} rows, such as {example:?}",
                 self.unknown
@@ -92,6 +90,9 @@ impl Tally {
 
     /// - `before`: the share of missing values in the training data.
     fn has_gone_missing(&self, before: f64) -> bool {
+        if before == 0.0 {
+            return self.missing > 0;
+        }
         let rows = self.rows as f64;
         let excess = self.missing as f64 - rows * before;
         excess >= NOTED_SHARE_MIN * rows * (1.0 - before)

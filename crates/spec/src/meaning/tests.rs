@@ -161,22 +161,22 @@ fn check_notes(missing_before: f64, values: &[(&str, u64)], expected: &[&str]) {
 
 #[test]
 fn unknown_far_and_missing_values_are_noted() {
-    let note = "unknown to the model in 5 of 5 rows, such as \"new\"";
-    check_notes(0.0, &[("new", 5)], &[note]);
+    let note = "unknown to the model in 5 of 100 rows, such as \"new\"";
+    check_notes(0.0, &[("known", 95), ("new", 5)], &[note]);
     let note =
         "far outside the range of the training data (10 to 20) in 6 of 10 rows, such as 0.015";
     check_notes(0.0, &[("15", 4), ("0.015", 6)], &[note]);
     let note = "missing in 50 of 100 rows, but in 10.0 % of the training rows";
     check_notes(0.1, &[("15", 50), ("", 50)], &[note]);
-    let note = "missing in 1 of 1 rows, but in 0.0 % of the training rows";
-    check_notes(0.0, &[("", 1)], &[note]);
+    let note = "missing in 1 of 60 rows, but in 0.0 % of the training rows";
+    check_notes(0.0, &[("15", 59), ("", 1)], &[note]);
 }
 
 #[test]
 fn ordinary_values_are_not_noted() {
     check_notes(0.0, &[], &[]);
-    check_notes(0.0, &[("known", 95), ("new", 5)], &[]);
-    check_notes(0.0, &[("22", 90), ("1000", 5), ("", 5)], &[]);
+    check_notes(0.0, &[("known", 95)], &[]);
+    check_notes(0.01, &[("22", 90), ("1000", 5), ("", 5)], &[]);
     check_notes(0.3, &[("", 1)], &[]);
     check_notes(0.9, &[("15", 9), ("", 91)], &[]);
 }

@@ -1,9 +1,9 @@
-//! How the built-in metrics are computed.
+//! How the built-in metrics are computed. A row counts as much as its sample weight.
 //!
 //! Source of the ranking metrics: Fawcett 2006, <https://doi.org/10.1016/j.patrec.2005.10.010>; average precision as in scikit-learn,
 //! without interpolation.
 
-use crate::classes::ClassCounts;
+use crate::classes::ClassTotals;
 
 /// Sums over the rows of a regression. Errors and targets are standardised.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct Errors {
 pub struct RankedClass {
     /// With ascending scores.
     pub levels: Vec<ScoreLevel>,
-    pub rows: u64,
+    pub negatives: f64,
 }
 
 /// A score that at least one positive row has.
@@ -30,11 +30,11 @@ pub struct RankedClass {
 pub struct ScoreLevel {
     pub score: f32,
     /// Positive rows with this score.
-    pub positives: u64,
+    pub positives: f64,
     /// Negative rows with this score.
-    pub negatives: u64,
+    pub negatives: f64,
     /// Negative rows with a score between this one and the next higher level.
-    pub negatives_above: u64,
+    pub negatives_above: f64,
 }
 
 impl Errors {
@@ -44,40 +44,42 @@ impl Errors {
     }
 }
 
-pub(super) fn accuracy(classes: &[ClassCounts]) -> f64 {
-    let mut all = ClassCounts::default();
-    classes.iter().for_each(|class| all.add(*class));
+pub(super) fn accuracy(classes: &[ClassTotals]) -> f64 {
+    let all = ClassTotals {
+        correct: classes.iter().map(|class| class.correct).sum(),
+        rows: classes.iter().map(|class| class.rows).sum(),
+        ..ClassTotals::default()
+    };
     all.recall()
 }
 
 /// The mean over the classes that have rows or were predicted.
-pub(super) fn macro_f1(classes: &[ClassCounts]) -> f64 {
-    let present = || classes.iter().filter(|c| c.predicted > 0 || c.rows > 0);
+pub(super) fn macro_f1(classes: &[ClassTotals]) -> f64 {
+    let present = || classes.iter().filter(|c| c.predicted > 0.0 || c.rows > 0.0);
     present().map(|c| c.f1()).sum::<f64>() / present().count().max(1) as f64
 }
 
 /// The share of all pairs of a positive and a negative row in which the positive one has the higher score. A tie counts half.
 pub(super) fn roc_auc(class: &RankedClass) -> f64 {
-    let positives: u64 = class.levels.iter().map(|level| level.positives).sum();
-    let negatives = class.rows - positives;
-    let (mut above, mut wrong_pairs) = (0, 0.0);
+    let positives: f64 = class.levels.iter().map(|level| level.positives).sum();
+    let (mut above, mut wrong_pairs) = (0.0, 0.0);
     for level in class.levels.iter().rev() {
         above += level.negatives_above;
-        wrong_pairs += level.positives as f64 * (above as f64 + level.negatives as f64 / 2.0);
+        wrong_pairs += level.positives * (above + level.negatives / 2.0);
         above += level.negatives;
     }
-    1.0 - wrong_pairs / (positives as f64 * negatives as f64)
+    1.0 - wrong_pairs / (positives * class.negatives)
 }
 
 /// The mean precision over all positive rows: the share of positive rows among all rows with at least the same score.
 pub(super) fn average_precision(class: &RankedClass) -> f64 {
-    let (mut positives, mut negatives, mut sum) = (0, 0, 0.0);
+    let (mut positives, mut negatives, mut sum) = (0.0, 0.0, 0.0);
     for level in class.levels.iter().rev() {
         positives += level.positives;
         negatives += level.negatives_above + level.negatives;
-        sum += level.positives as f64 * positives as f64 / (positives + negatives) as f64;
+        sum += level.positives * positives / (positives + negatives);
     }
-    sum / positives as f64
+    sum / positives
 }
 
 pub(super) fn rmse(errors: &Errors) -> f64 {

@@ -93,7 +93,9 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         layers::set_max_layers(root, &mut spec, sink);
         space::read(root, &mut spec, sink);
     }
+    super::shards::choose(&mut spec);
     super::trees::check_written(root, &spec, sink);
+    super::trial_value::complete(&mut spec);
     program::check_placeholders(root, &spec, sink);
     super::torchrun::check(root, &spec, sink);
     for clash in clash::find(&spec) {
@@ -310,6 +312,12 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             pause,
             "is only for your own programs; other trials always pause at rungs",
         );
+    }
+    let files = "checkpoint.files";
+    if is_set(files) {
+        let message =
+            "is only for your own programs; built-in models save their checkpoints by themselves";
+        sink.push(root.position_of(files), files, message);
     }
     if spec.is_external() {
         return external::complete(root, spec, sink);

@@ -5,6 +5,7 @@ mod split;
 use super::{
     Augment, ClassWeights, DataSpec, DeviceSpec, EngineSpec, ImageColumn, ModelInput, ModelSpec,
     Precision, SchedulerKind, SearchSpec, Spec, Task, defaults, field, objectives, suggest,
+    trial_value,
 };
 
 /// Fields with an invalid combination.
@@ -62,6 +63,8 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
         let message = "has no effect with trials: external, where each of your clients runs one trial; remove it";
         found.push(Clash::new(&["search.limit.parallel"], message));
     }
+    let unsupported = trial_value::unsupported(spec);
+    found.extend(unsupported.map(|message| Clash::new(&[trial_value::PATH], message)));
     let unsupported = super::confirm::unsupported(spec);
     found.extend(unsupported.map(|message| Clash::new(&["search.confirm"], message)));
     found
@@ -191,6 +194,13 @@ fn find_in_input(model: &ModelSpec, data: &DataSpec, task: Task, found: &mut Vec
 }
 
 fn find_in_loss(spec: &Spec, task: Task, found: &mut Vec<Clash>) {
+    let weighted = spec.data.as_ref().filter(|data| data.weight.is_some());
+    let problem = weighted.and_then(|data| match task {
+        Task::LanguageModel => Some("is for classification and regression only"),
+        _ if data.weight == data.label => Some("is the label; name another column"),
+        _ => (spec.train.engine == EngineSpec::Torch).then_some("needs train.engine: burn"),
+    });
+    found.extend(problem.map(|problem| Clash::new(&["data.weight"], problem)));
     if task == Task::Classification {
         return;
     }
@@ -280,12 +290,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             push(&["train.virtual_shards", "train.strategy"], message);
         }
     }
-    let on_cpu = matches!(spec.train.device, DeviceSpec::Auto | DeviceSpec::Cpu);
-    if spec.train.strategy.is_some() && !on_cpu {
-        let message =
-            "local updates are only supported on the CPU; use train.strategy: sync".to_owned();
-        push(&["train.device", "train.strategy"], message);
-    }
+    let on_cpu = gpu == 0.0 && matches!(spec.train.device, DeviceSpec::Auto | DeviceSpec::Cpu);
     let is_custom = matches!(spec.model, ModelSpec::Custom { .. });
     if spec.train.engine == EngineSpec::Torch
         && (!on_cpu
@@ -298,6 +303,7 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
             "train.engine",
             "train.precision",
             "train.device",
+            "resources.gpu",
             "train.strategy",
             "model.kind",
         ];

@@ -4,8 +4,9 @@ use serde_json::Value as Json;
 
 use super::fields::SWEEP;
 use super::problem::Sink;
+use super::resolved::parameter_json;
 use super::tree::{self, Node};
-use super::{Limits, ModelSpec, Spec, dots, field, hidden_address, overrides};
+use super::{Limits, ModelSpec, Spec, dots, field, hidden_address, overrides, parameter_names};
 
 /// Defaults of earlier releases that have changed since, in the form of canonical specs.
 const OLD_DEFAULTS: [(&str, &str); 1] = [("data.missing", "error")];
@@ -35,6 +36,10 @@ impl SpecText {
     pub fn continues(&self, sweep: &str, spec: &Spec) -> Option<Limits> {
         let stored = Spec::from_canonical(sweep).ok()?;
         let mut wanted = spec.clone();
+        wanted.keep_old_defaults(&stored, |path| {
+            let content = self.root.find(path).map(|node| &node.content);
+            content.is_some_and(|c| !matches!(c, tree::Content::Scalar(_, word) if word == "auto"))
+        });
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
             let is_old_default = old.limit.failed() == Some(OLD_FAILED_TRIALS);
             if is_old_default && !self.contains("search.limit.failed_trials") {
@@ -42,6 +47,10 @@ impl SpecText {
             }
             new.limit.forgiven = old.limit.forgiven;
         }
+        if !wanted.objective.is_same(&stored.objective) {
+            return None;
+        }
+        wanted.objective.value = stored.objective.value;
         let limits = Limits::between(&stored, &wanted);
         wanted.train.epochs = stored.train.epochs;
         if let (Some(old), Some(new)) = (&stored.search, &mut wanted.search) {
@@ -80,6 +89,50 @@ impl SpecText {
             self.is_same(&old, &new, "")
         };
         is_same.then_some(limits)
+    }
+
+    /// Like [`SpecText::continues`], but the ranges of parameters and `search.confirm` may differ too. Also returns the edit that gives the
+    /// sweep those of the text, with its new `search.limit`; it is empty if they are the same.
+    pub fn edits(&self, sweep: &str, spec: &Spec) -> Option<(Limits, Vec<(String, String)>)> {
+        let stored = Spec::from_canonical(sweep).ok()?;
+        if parameter_names(&stored) != parameter_names(spec) {
+            return None;
+        }
+        let (mut wanted, mut edits) = (spec.clone(), Vec::new());
+        let (old, new) = (stored.search.as_ref()?, wanted.search.as_mut()?);
+        for parameter in new.space.parameters() {
+            if !old.space.parameters().contains(parameter) {
+                let path = format!("search.parameters.{}", parameter.name);
+                edits.push((path, parameter_json(parameter).to_string()));
+            }
+        }
+        // One that was added later stays.
+        if let Some(confirm) = new.confirm.filter(|_| new.confirm != old.confirm) {
+            edits.push((
+                "search.confirm".to_owned(),
+                field::get(&confirm)?.to_string(),
+            ));
+        }
+        new.space = old.space.clone();
+        new.confirm = old.confirm;
+        let limits = self.continues(sweep, &wanted)?;
+        let changed = [
+            ("trials", limits.trials.is_some()),
+            ("time", limits.time_ms.is_some()),
+            ("failed_trials", limits.failed_trials.is_some()),
+        ];
+        let resolved = spec.resolved();
+        for (key, has_changed) in changed {
+            if has_changed && !edits.is_empty() {
+                let value = match &resolved["search"]["limit"][key] {
+                    Json::Null => "none".to_owned(),
+                    Json::String(text) => text.clone(),
+                    value => value.to_string(),
+                };
+                edits.push((format!("search.limit.{key}"), value));
+            }
+        }
+        Some((limits, edits))
     }
 
     /// Whether the text sets a field.
@@ -178,6 +231,19 @@ mod tests {
         let text = TEXT.replace("label: y", "label: y, batch: 64");
         let written = SpecText::of(text.as_bytes(), &[]).unwrap();
         assert!(!written.is_same(&old, &new, ""));
+    }
+
+    #[test]
+    fn other_ranges_become_an_edit_that_leads_to_the_search_of_the_file() {
+        let stored = check(TEXT.as_bytes(), &[]).unwrap();
+        let text = TEXT.replace("max: 0.1", "max: 0.5, log: true");
+        let text = text.replace("trials: 6 }", "trials: 9 }\n  confirm: { seeds: 2 }");
+        let spec = check(text.as_bytes(), &[]).unwrap();
+        let written = SpecText::of(text.as_bytes(), &[]).unwrap();
+        let (_, edits) = written.edits(&stored.canonical(), &spec).unwrap();
+        assert_eq!(stored.edit(&edits).unwrap().spec, spec);
+        let other = check(text.replace("linear", "mlp").as_bytes(), &[]).unwrap();
+        assert_eq!(written.edits(&stored.canonical(), &other), None);
     }
 
     #[test]

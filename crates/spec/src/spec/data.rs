@@ -17,6 +17,9 @@ pub struct DataSpec {
     /// The positive class. The command that submits the spec sets it if there are two classes; earlier versions did not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub positive: Option<String>,
+    /// The column with sample weights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<String>,
     pub split: Split,
     /// Samples in a batch.
     pub batch: u32,
@@ -41,9 +44,18 @@ pub struct DataSpec {
     /// The column with the time of a row, for `join`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
+    /// The columns whose weekday, month and so on are features. The command that submits the spec sets it if there are dates; earlier
+    /// versions did not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dates: Option<Vec<String>>,
 }
 
 impl DataSpec {
+    /// `data.dates`
+    pub fn date_columns(&self) -> &[String] {
+        self.dates.as_deref().unwrap_or_default()
+    }
+
     /// The entity and time columns that are only used for `join`. Models learn from them if they are in `features`.
     pub fn join_only_columns(&self) -> impl Iterator<Item = &String> {
         let is_join_only = |name: &&String| {

@@ -35,6 +35,7 @@ pub(super) fn objective(task: Option<Task>) -> Objective {
         metric,
         goal,
         stop_at: None,
+        value: None,
     }
 }
 
@@ -67,6 +68,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             evaluate: Period::Epochs(period),
             log_every: 10,
             strategy: None,
+            trees_version: None,
         },
         objective: objective(task),
         search: None,
@@ -134,6 +136,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         valid: None,
         label: None,
         positive: None,
+        weight: None,
         split: Split {
             train: 0.8,
             valid: 0.2,
@@ -156,6 +159,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         join: Vec::new(),
         entity: None,
         time: None,
+        dates: None,
     }
 }
 

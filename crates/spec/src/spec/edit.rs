@@ -1,5 +1,7 @@
 //! `sweep edit`: which settings of a running sweep can change, and to what.
 
+mod resources;
+
 use bonfire_search::Assignment;
 use serde_json::Value as Json;
 
@@ -7,9 +9,10 @@ use super::fields::SWEEP;
 use super::resolved::parameter_json;
 use super::{Problem, Spec, check, external, field, parameter_names};
 use crate::excerpt::shorten;
+pub use resources::is_placement_key;
 
 /// The keys and groups that can change.
-const KEYS: [&str; 8] = [
+const KEYS: [&str; 12] = [
     "resources.priority",
     "resources.preempt",
     "resources.preemptible",
@@ -18,6 +21,10 @@ const KEYS: [&str; 8] = [
     PARAMETERS,
     START,
     "search.confirm",
+    "resources.workers",
+    "resources.gpu",
+    "train.device",
+    "train.virtual_shards",
 ];
 const PARAMETERS: &str = "search.parameters";
 const START: &str = "search.start";
@@ -60,6 +67,7 @@ impl Spec {
         spec.resources.preempt = checked.resources.preempt;
         spec.resources.preemptible = checked.resources.preemptible;
         spec.limits = checked.limits;
+        resources::take(&mut spec, &checked, overrides).map_err(|problem| vec![problem])?;
         let mut next = Vec::new();
         if let (Some(search), Some(checked)) = (&mut spec.search, checked.search) {
             let forgiven = search.limit.forgiven;
@@ -113,6 +121,7 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
 /// The spec as a file, without what the edit determines anew.
 fn editable_text(spec: &Spec, overrides: &[(String, String)]) -> String {
     let mut root = spec.resolved();
+    resources::remove_dependent(&mut root, overrides);
     if let Some(search) = root.get_mut("search").and_then(Json::as_object_mut) {
         search.remove("start");
     }

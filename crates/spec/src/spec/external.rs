@@ -60,6 +60,7 @@ pub(super) fn defaults() -> Spec {
         metric: "value".into(),
         goal: Goal::Minimize,
         stop_at: None,
+        value: None,
     };
     spec
 }

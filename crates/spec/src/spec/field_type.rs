@@ -60,6 +60,8 @@ pub(super) enum FieldType {
         min: usize,
         max: usize,
     },
+    /// A value, or a list of such values.
+    OneOrList(&'static FieldType),
     Map {
         of: &'static FieldType,
     },
@@ -208,7 +210,7 @@ impl FieldType {
                 let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
                 format!("a map of {}", keys.join(", "))
             }
-            FieldType::Required(inner) => inner.expected(),
+            FieldType::Required(inner) | FieldType::OneOrList(inner) => inner.expected(),
             FieldType::OneKeyOf(fields) => {
                 let keys: Vec<&str> = fields.iter().map(|field| field.0).collect();
                 format!("a map with one of {}", keys.join(", "))
@@ -233,6 +235,9 @@ impl FieldType {
                 Err(format!("expected {expected}, found a list of {found}"))
             }
             (FieldType::List { of, .. }, Content::List(items)) => {
+                return read_items(of, items, path, sink);
+            }
+            (FieldType::OneOrList(of), Content::List(items)) if items.len() <= ITEMS_MAX => {
                 return read_items(of, items, path, sink);
             }
             (FieldType::Any, Content::List(items)) if items.len() <= ITEMS_MAX => {
@@ -261,7 +266,7 @@ impl FieldType {
             (FieldType::OneKeyOf(_), Content::Map(entries)) => {
                 Err(self.mismatch(&format!("{} keys", entries.len())))
             }
-            (FieldType::Required(inner), _)
+            (FieldType::Required(inner) | FieldType::OneOrList(inner), _)
             | (FieldType::ScalarOrMap { map: inner, .. }, Content::Map(_)) => {
                 return inner.read(node, path, sink);
             }

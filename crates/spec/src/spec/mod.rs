@@ -38,6 +38,7 @@ mod reference;
 mod require;
 mod resolved;
 mod schema;
+mod shards;
 mod similarity;
 mod space;
 mod split;
@@ -47,6 +48,7 @@ mod torchrun;
 mod train;
 mod tree;
 mod trees;
+mod trial_value;
 mod units;
 mod values;
 
@@ -68,7 +70,7 @@ pub use defaults::{MODEL_PARAMETERS, metrics};
 pub use deployment::{
     AlertAddress, DEPLOYMENT_TAG, DeploymentSpec, Monitor, OnDrift, StoredDeploymentSpec,
 };
-pub use edit::Edit;
+pub use edit::{Edit, is_placement_key};
 pub use file::{BrokenRule, FileKind, check_file};
 pub use limits::{Limits, SearchLimit};
 pub use locate::place;
@@ -81,8 +83,11 @@ pub use optimizer::{
 pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
-pub use program::{Piece, PrintedMetrics, Program, parameter_names, pieces};
+pub use program::{
+    EPOCHS, Piece, PrintedMetrics, Program, RESUME, parameter_names, pieces, prefix_of_all,
+};
 pub use schema::json_schema;
+pub use shards::LARGE_MODEL_PARAMETERS;
 pub(crate) use space::value_text;
 pub use split::{Shares, Split, SplitBy};
 pub use suggest::nearest;
@@ -90,6 +95,7 @@ pub use torchrun::Torchrun;
 pub use train::{Codec, DeviceSpec, EngineSpec, LocalUpdates, Period, Precision, TrainSpec};
 pub use tree::{DEPTH_MAX, NODES_MAX, TEXT_BYTES_MAX};
 pub use trees::TreesSpec;
+pub use trial_value::TrialValue;
 pub use units::{bytes as parse_bytes, duration as parse_duration_ms};
 pub use values::{parameters_json, value_from_json, value_json};
 
@@ -228,6 +234,9 @@ pub struct Objective {
     pub goal: Goal,
     /// The sweep ends when a trial reaches this value.
     pub stop_at: Option<f64>,
+    /// `None` is the best value. Also see [`Spec::replaces_values`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub value: Option<TrialValue>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -424,16 +433,5 @@ impl Spec {
         let sampler = sampler.with_scheduler(&scheduler).ok()?;
         let sampler = sampler.requiring(search.require.clone()).ok()?;
         Some(sampler.starting(search.start.clone()))
-    }
-
-    /// Number of virtual shards in a batch.
-    pub fn virtual_shards(&self) -> u32 {
-        match (self.train.virtual_shards, self.resources.workers) {
-            (0, 1) => 1,
-            (0, _) if self.data.is_none() => 1,
-            (0, workers) if self.train.strategy.is_some() => workers.into(),
-            (0, workers) => u32::from(workers).next_power_of_two().max(8),
-            (shards, _) => shards,
-        }
     }
 }

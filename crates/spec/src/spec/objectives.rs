@@ -50,7 +50,8 @@ pub fn warnings(spec: &Spec) -> Vec<Problem> {
         Some(Problem::at_path(path, message))
     };
     let goals = spec.objectives().enumerate().filter_map(warning);
-    goals.chain(super::confirm::warning(spec)).collect()
+    let others = [super::confirm::warning(spec), super::shards::warning(spec)];
+    goals.chain(others.into_iter().flatten()).collect()
 }
 
 /// Reads the objectives. The first one is stored as the main objective.
@@ -134,6 +135,7 @@ fn read_one(item: &Node, path: &str, spec: &Spec, sink: &mut Sink) -> Option<Obj
         metric,
         goal: goal.unwrap_or(Goal::Minimize), // the unknown metric was already reported
         stop_at: None,
+        value: None,
     })
 }
 

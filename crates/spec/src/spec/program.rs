@@ -1,17 +1,21 @@
 //! `command`: trials run a user's program. Keys for built-in models are refused, and parameters may have any names.
 
+mod arguments;
 mod env;
 mod printed;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
 use super::problem::Sink;
-use super::tree::{Content, Node};
-use super::{Spec, defaults, external, suggest};
+use super::tree::Node;
+use super::{Spec, defaults, external};
 use crate::dataset::BlobRef;
 
+pub use arguments::{EPOCHS, Piece, RESUME, pieces, prefix_of_all};
+pub(super) use arguments::{check_placeholders, places};
 pub use printed::PrintedMetrics;
 
 /// The program of a trial.
@@ -52,6 +56,12 @@ pub struct Program {
     /// The digest of the image in which the first trial ran. All later attempts use the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image_digest: Option<String>,
+    /// Ranges of `command` whose arguments are left out together.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<Range<usize>>,
+    /// Patterns for the checkpoints that the program writes. It continues from the newest match of the first one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checkpoint_files: Vec<String>,
 }
 
 impl Program {
@@ -77,7 +87,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 23] = [
+pub(super) const KEYS: [&str; 24] = [
     "kind",
     "version",
     "name",
@@ -96,6 +106,7 @@ pub(super) const KEYS: [&str; 23] = [
     "train.seed",
     "resources",
     "limits",
+    "checkpoint.files",
     "checkpoint.keep",
     "retry",
     "tracking",
@@ -155,6 +166,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
     printed::check(root, sink);
     if let Some(program) = &spec.program {
         check_keep(root, program, sink);
+        check_checkpoint_files(root, program, sink);
         check_image(root, program, sink);
     }
     let mut secrets = spec.program.iter().flat_map(|program| &program.secrets);
@@ -167,13 +179,39 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
 /// Reports patterns for files outside the working directory.
 fn check_keep(root: &Node, program: &Program, sink: &mut Sink) {
     for pattern in program.keep.iter().flatten() {
-        if pattern.starts_with(['/', '~']) || pattern.split('/').any(|part| part == "..") {
+        if is_outside(pattern) {
             let message = format!(
                 "{pattern:?} is outside the working directory of the program; only files in it can be kept"
             );
             sink.push(root.position_of("keep"), "keep", message);
         }
     }
+}
+
+/// Reports patterns that cannot name a checkpoint.
+fn check_checkpoint_files(root: &Node, program: &Program, sink: &mut Sink) {
+    let path = "checkpoint.files";
+    for pattern in &program.checkpoint_files {
+        let name = pattern.split('/').rfind(|part| !["", "."].contains(part));
+        let problem = if is_outside(pattern) {
+            "is outside the working directory of the program, where trials would overwrite each other's files; let the program write to a relative path"
+        } else if name.is_none_or(|name| name == "**") {
+            "names no file or folder; write a pattern such as out/last.pt or out/checkpoint-*"
+        } else if pattern.contains(['{', '}']) {
+            "cannot have placeholders or braces; write * for a part that varies"
+        } else {
+            continue;
+        };
+        sink.push(
+            root.position_of(path),
+            path,
+            format!("{pattern:?} {problem}"),
+        );
+    }
+}
+
+fn is_outside(pattern: &str) -> bool {
+    pattern.starts_with(['/', '~']) || pattern.split('/').any(|part| part == "..")
 }
 
 /// Reports an image that cannot be used.
@@ -193,37 +231,6 @@ fn check_image(root: &Node, program: &Program, sink: &mut Sink) {
     }
 }
 
-/// Reports placeholders without a parameter.
-pub(super) fn check_placeholders(root: &Node, spec: &Spec, sink: &mut Sink) {
-    let (Some(program), Some(node)) = (&spec.program, root.find("command")) else {
-        return;
-    };
-    let names = parameter_names(spec);
-    let Content::List(items) = &node.content else {
-        return;
-    };
-    // Other text in braces may be JSON or code, so it is only a typo if it resembles a name with spaces or the like.
-    let unusual = || names.iter().copied().filter(|name| !is_plain_name(name));
-    let is_meant = |text: &str| names.contains(text) || suggest::nearest(text, unusual()).is_some();
-    for (i, (argument, item)) in program.command.iter().zip(items).enumerate() {
-        let unknown = pieces(argument, is_meant)
-            .into_iter()
-            .filter_map(|piece| match piece {
-                Piece::Parameter(name) if !names.contains(name) && name != super::SEED => {
-                    Some(name)
-                }
-                _ => None,
-            });
-        for name in unknown {
-            let hint = suggest::hint(name, names.iter().copied());
-            let message = format!(
-                "{{{name}}} is not a parameter of this search; write {{{{{name}}}}} for the literal text{hint}"
-            );
-            sink.push(item.at, format!("command[{i}]"), message);
-        }
-    }
-}
-
 /// The names of all parameters of the search.
 pub fn parameter_names(spec: &Spec) -> BTreeSet<&str> {
     let parameters = spec
@@ -233,85 +240,4 @@ pub fn parameter_names(spec: &Spec) -> BTreeSet<&str> {
     parameters
         .map(|parameter| parameter.name.as_str())
         .collect()
-}
-
-/// A part of an argument.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Piece<'a> {
-    Text(&'a str),
-    /// The value of this parameter.
-    Parameter(&'a str),
-}
-
-/// Splits an argument: `{name}` is a parameter, `{{` and a later `}}` are braces. Other braces are kept, so that JSON can be written.
-///
-/// - `is_parameter`: whether a text with other characters than letters, digits and `_-.[]`, such as `learning rate`, is a name.
-pub fn pieces(argument: &str, is_parameter: impl Fn(&str) -> bool) -> Vec<Piece<'_>> {
-    let is_name = |text: &str| is_plain_name(text) || is_parameter(text);
-    let mut pieces = Vec::new();
-    let (mut start, mut at) = (0, 0);
-    let mut open = 0; // `{{` without their `}}`
-    let bytes = argument.as_bytes();
-    while at < bytes.len() {
-        let rest = &argument[at..];
-        let opens = rest.starts_with("{{");
-        if opens || (open > 0 && rest.starts_with("}}")) {
-            open += if opens { 1 } else { -1 };
-            pieces.push(Piece::Text(&argument[start..=at]));
-            at += 2;
-            start = at;
-            continue;
-        }
-        let name = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-        if let Some((name, _)) = name.filter(|(name, _)| is_name(name)) {
-            pieces.push(Piece::Text(&argument[start..at]));
-            pieces.push(Piece::Parameter(name));
-            at += name.len() + 2;
-            start = at;
-            continue;
-        }
-        at += rest.chars().next().map_or(1, char::len_utf8);
-    }
-    pieces.push(Piece::Text(&argument[start..]));
-    pieces.retain(|piece| *piece != Piece::Text(""));
-    pieces
-}
-
-fn is_plain_name(text: &str) -> bool {
-    !text.is_empty()
-        && text
-            .chars()
-            .all(|c| c.is_alphanumeric() || "_-.[]".contains(c))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[track_caller]
-    fn check(argument: &str, expected: &str) {
-        let is_parameter = |name: &str| ["learning rate", "opt/β:1"].contains(&name);
-        let shown = pieces(argument, is_parameter)
-            .into_iter()
-            .map(|piece| match piece {
-                Piece::Text(text) => text.to_owned(),
-                Piece::Parameter(name) => format!("<{name}>"),
-            });
-        assert_eq!(shown.collect::<String>(), expected, "{argument}");
-    }
-
-    #[test]
-    fn placeholders_are_parameters_and_other_braces_are_text() {
-        check("--lr={lr}", "--lr=<lr>");
-        check("{a}{b.c[0]}é", "<a><b.c[0]>é");
-        check("{{lr}}", "{lr}");
-        check("{\"a\": 1}", "{\"a\": 1}");
-        check("{\"a\": {\"b\": {lr}}}", "{\"a\": {\"b\": <lr>}}");
-        check("{{\"a\": {{{lr}}}}}", "{\"a\": {<lr>}}");
-        check("{}{ a }{", "{}{ a }{");
-        check("", "");
-        check("--lr={learning rate}", "--lr=<learning rate>");
-        check("{opt/β:1} {{learning rate}}", "<opt/β:1> {learning rate}");
-        check("{print $1}", "{print $1}");
-    }
 }

@@ -38,7 +38,8 @@ impl Spec {
             Some(_) => !external::is_in(&program::KEYS, field.path),
             None => self.is_external() && !external::supports(field.path),
         };
-        if has_no_effect || matches!(field.ty, FieldType::Unsupported) {
+        let is_hidden = super::trial_value::is_hidden(self, field.path);
+        if has_no_effect || is_hidden || matches!(field.ty, FieldType::Unsupported) {
             return false;
         }
         if field.kinds.is_empty() || field.exists_for(&field::kind_in(self, field.group())) {

@@ -197,6 +197,9 @@ fn type_json(ty: &FieldType) -> Json {
             json!({ "type": "array", "items": type_json(of), "minItems": min, "maxItems": max })
         }
         FieldType::Map { of } => json!({ "type": "object", "additionalProperties": type_json(of) }),
+        FieldType::OneOrList(of) => {
+            json!({ "anyOf": [type_json(of), { "type": "array", "items": type_json(of) }] })
+        }
         FieldType::MapOrList { values, list } => {
             json!({ "anyOf": [type_json(&FieldType::Map { of: values }), type_json(list)] })
         }

@@ -80,6 +80,7 @@ impl Spec {
             metric: TRAIN_LOSS.to_owned(),
             goal: Goal::Minimize,
             stop_at: None,
+            value: None,
         };
     }
 }

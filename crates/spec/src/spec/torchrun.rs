@@ -6,7 +6,8 @@ use std::ops::Range;
 
 use super::Spec;
 use super::problem::Sink;
-use super::tree::{Content, Node};
+use super::program::places;
+use super::tree::Node;
 
 /// The program, and the Python modules that do the same.
 const LAUNCHERS: [&str; 3] = [
@@ -187,9 +188,7 @@ pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         .program
         .as_ref()
         .and_then(|program| Torchrun::find(&program.command));
-    let (Some(torchrun), Some(Content::List(items))) =
-        (torchrun, root.find("command").map(|node| &node.content))
-    else {
+    let Some(torchrun) = torchrun else {
         return;
     };
     // Invalid fields have their default values here.
@@ -197,9 +196,8 @@ pub(super) fn check(root: &Node, spec: &Spec, sink: &mut Sink) {
         return;
     }
     for (option, message) in torchrun.conflicts(spec) {
-        let i = option.arguments.start;
-        if let Some(item) = items.get(i) {
-            sink.push(item.at, format!("command[{i}]"), message);
+        if let Some((at, path)) = places(root).into_iter().nth(option.arguments.start) {
+            sink.push(at, path, message);
         }
     }
 }

@@ -21,6 +21,9 @@ pub struct TrainSpec {
     /// `None`: synchronous training, which adds up the gradients in each step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<LocalUpdates>,
+    /// See [`super::Spec::has_own_grower`]. The command that submits the spec sets it; earlier versions did not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trees_version: Option<u32>,
 }
 
 /// Each virtual shard trains its own copy of the model for some steps. Then the weight changes of all copies are combined.
@@ -34,16 +37,21 @@ pub struct LocalUpdates {
     pub outer_lr: f64,
     /// Momentum with which the mean weight change is applied.
     pub outer_momentum: f64,
+    /// Whether the sum of the changes is rounded to `int8`, too. Sweeps of earlier releases send it as f32.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rounds_sum: bool,
 }
 
-/// The values of the paper that docs/fleet.md refers to.
+/// The paper that docs/fleet.md refers to has a momentum of 0.9. That goes on applying the large changes of the first rounds for another
+/// ten, and overshoots if there are not many more.
 impl Default for LocalUpdates {
     fn default() -> LocalUpdates {
         LocalUpdates {
             inner_steps: 100,
             codec: Codec::F32,
             outer_lr: 0.7,
-            outer_momentum: 0.9,
+            outer_momentum: 0.5,
+            rounds_sum: false,
         }
     }
 }

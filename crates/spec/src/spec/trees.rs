@@ -9,6 +9,8 @@ use super::tree::Node;
 use super::{EngineSpec, ModelSpec, Precision, Spec, defaults, field};
 
 const KIND: &str = "model.kind";
+/// The `train.trees_version` of new sweeps.
+const VERSION: u32 = 2;
 /// The kinds that one search can compare. They read the same columns.
 const COMPARABLE: [&str; 3] = ["trees", "mlp", "linear"];
 
@@ -43,6 +45,41 @@ impl Default for TreesSpec {
 impl ModelSpec {
     pub fn is_trees(&self) -> bool {
         matches!(self, ModelSpec::Trees(_))
+    }
+}
+
+impl Spec {
+    /// Whether trees get their columns as they are, and are grown by bonfire. In version 1, they get the inputs of a network, and forust
+    /// grows them.
+    pub fn has_own_grower(&self) -> bool {
+        self.train.trees_version == Some(VERSION)
+    }
+
+    /// Whether workers of version 0.1.0 would prepare other inputs than the spec asks for.
+    pub fn has_new_inputs(&self) -> bool {
+        let mut data = self.data.iter();
+        self.has_own_grower()
+            || data.any(|data| !data.date_columns().is_empty() || data.weight.is_some())
+    }
+
+    /// Sets the newest `train.trees_version` if there is none, and trials may train trees.
+    pub(crate) fn name_trees_version(&mut self) {
+        if self.model.is_trees() || !self.kinds_of_search().is_empty() {
+            self.train.trees_version.get_or_insert(VERSION);
+        }
+    }
+
+    /// Whether all trials can read a column with any number of categories.
+    pub(crate) fn takes_many_categories(&self) -> bool {
+        let is_trees = |kind: &Value| super::value_text(kind) == "trees";
+        self.has_own_grower()
+            && self.model.is_trees()
+            && self.kinds_of_search().iter().all(is_trees)
+    }
+
+    fn kinds_of_search(&self) -> &[Value] {
+        let search = self.search.as_ref();
+        searched_kinds(search.map_or(&[][..], |search| search.space.parameters()))
     }
 }
 
@@ -138,7 +175,12 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
     let mut refuse = |path, is_set: bool, message: &str| {
         found.extend(is_set.then(|| Clash::new(&[path, KIND], message)));
     };
-    refuse("resources.gpu", spec.resources.gpu > 0.0, on_one_worker);
+    // `train.device: gpu` also sets `resources.gpu`, which the user then has not written.
+    let asks_for_gpu = match train.device {
+        super::DeviceSpec::Gpu(_) | super::DeviceSpec::Cuda(_) => "train.device",
+        super::DeviceSpec::Auto | super::DeviceSpec::Cpu => "resources.gpu",
+    };
+    refuse(asks_for_gpu, spec.resources.gpu > 0.0, on_one_worker);
     refuse(
         "resources.workers",
         spec.resources.workers > 1,

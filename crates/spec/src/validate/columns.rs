@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::dates::name_dates;
 use super::input::complete_input;
 use super::layers::{expected_shape, layer_problem};
 use super::notices::{drop_unusable, literal};
@@ -12,6 +13,7 @@ use crate::glob::{self, Patterns};
 use crate::spec::{
     ColumnKind, DataSpec, Missing, ModelInput, Problem, Spec, SplitBy, Task, nearest,
 };
+use crate::weights;
 
 /// The number of rows from which the statistics of the columns were computed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
         return checker.problems;
     }
     checker.check_names(data);
+    checker.check_dates(data);
+    checker.check_weights(data);
     checker.check_split(data, task, rows);
     if let Some(label) = &data.label {
         checker.check_label(spec, data, task, label, rows);
@@ -68,11 +72,12 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     match (&data.image, &data.text) {
         (Some(image), _) => checker.check_image(&spec.model, data, image),
         (None, Some(text)) => checker.check_text(&spec.model, data, task, text, rows),
-        (None, None) => checker.check_features(data, rows),
+        (None, None) => checker.check_features(data, rows, spec.takes_many_categories()),
     }
     if checker.problems.is_empty() {
         let (input, outputs) = expected_shape(data, task, columns);
-        let large = layer_problem(&spec.model, &input, outputs);
+        let large = layer_problem(&spec.model, &input, outputs)
+            .or_else(|| super::memory::size_problem(spec, &input, outputs));
         let batch = train_rows(spec, columns, rows).and_then(|train| batch_problem(spec, train));
         let problems = large.into_iter().chain(batch);
         checker.problems.extend(problems);
@@ -80,11 +85,15 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     checker.problems
 }
 
-/// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, and the
-/// columns of a table that cannot be features. Must be called before a dataset is prepared.
+/// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, the
+/// columns of a table that cannot be features, and its dates. Also sets the version of trees. Must be called before a dataset is prepared.
 pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = spec.clone();
     let is_program = spec.program.is_some();
+    if !is_program {
+        spec.name_trees_version();
+    }
+    let many_categories = spec.takes_many_categories();
     let Some(data) = spec.data.as_mut().filter(|_| !is_program) else {
         return spec;
     };
@@ -93,9 +102,12 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     data.drop.extend(dropped);
     complete_input(&spec.model, data, columns);
     match spec.model.input() {
-        ModelInput::Numbers => drop_unusable(data, columns, rows),
+        ModelInput::Numbers => {
+            drop_unusable(data, columns, rows, many_categories);
+            name_dates(data, columns, rows);
+        }
         ModelInput::Any if data.image.is_none() && data.text.is_none() => {
-            drop_unusable(data, columns, rows);
+            drop_unusable(data, columns, rows, false);
         }
         _ => {}
     }
@@ -118,7 +130,10 @@ pub fn feature_columns<'a>(data: &DataSpec, columns: &'a [Column]) -> Vec<&'a Co
             let is_listed = data.features.is_empty() || features.matches(name);
             let is_label = data.label.as_deref() == Some(name);
             let is_split_only = data.split.keeps_out(name, &data.features);
-            is_listed && !is_label && !is_split_only && !drop.matches(name)
+            let is_weight_only = weights::keeps_out(data.weight.as_deref(), name, &data.features);
+            let is_date = data.date_columns().contains(&column.name);
+            let is_left_out = is_split_only || is_weight_only || drop.matches(name);
+            !is_label && (is_date || (is_listed && !is_left_out))
         }
     };
     columns.iter().filter(is_feature).collect()

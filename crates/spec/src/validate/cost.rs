@@ -96,7 +96,7 @@ pub fn cost(
 }
 
 /// Random trials of a sweep.
-fn random_trials(spec: &Spec) -> Vec<Spec> {
+pub(super) fn random_trials(spec: &Spec) -> Vec<Spec> {
     let Some(search) = &spec.search else {
         return vec![spec.clone()];
     };
@@ -161,7 +161,7 @@ impl Epoch {
     }
 }
 
-fn weights(layer: &Layer) -> f64 {
+pub(super) fn weights(layer: &Layer) -> f64 {
     if !layer.has_weights {
         return 0.0;
     }

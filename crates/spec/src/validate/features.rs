@@ -8,7 +8,8 @@ use crate::spec::{ColumnKind, DataSpec};
 pub(crate) const ID_ROWS_MIN: u64 = 20;
 
 impl<'a> Checker<'a> {
-    pub(super) fn check_features(&mut self, data: &DataSpec, rows: Rows) {
+    /// - `many_categories`: whether a category is not an input of its own.
+    pub(super) fn check_features(&mut self, data: &DataSpec, rows: Rows, many_categories: bool) {
         let features: Vec<&'a Column> = feature_columns(data, self.columns);
         if features.is_empty() {
             let message = "no column is left to learn from; check data.features and data.drop";
@@ -23,7 +24,9 @@ impl<'a> Checker<'a> {
                     self.push("data.features", message);
                 }
                 ColumnKind::Numeric => width += 1,
-                ColumnKind::Categorical if column.distinct.is_none_or(|d| d > ONE_HOT_MAX) => {
+                ColumnKind::Categorical
+                    if !many_categories && column.distinct.is_none_or(|d| d > ONE_HOT_MAX) =>
+                {
                     let count = column
                         .distinct
                         .map_or_else(|| format!("more than {DISTINCT_MAX}"), |d| d.to_string());
@@ -33,7 +36,11 @@ impl<'a> Checker<'a> {
                     self.push("data.features", message);
                 }
                 ColumnKind::Categorical => {
-                    width += column.distinct.unwrap_or(0);
+                    width += if many_categories {
+                        1
+                    } else {
+                        column.distinct.unwrap_or(0)
+                    };
                     let all_differ =
                         rows.count() >= ID_ROWS_MIN && column.distinct == Some(rows.count());
                     if all_differ && !data.types.contains_key(name) {
@@ -77,6 +84,10 @@ impl<'a> Checker<'a> {
 /// Whether all values are different, as in a column with ids or names. Up to half of them may be missing: empty, or the same text, such as
 /// `unknown`.
 pub(crate) fn identifies_rows(column: &Column, rows: u64) -> bool {
+    if column.distinct.is_none() {
+        // There are too many values to count them, but the most frequent ones are known.
+        return column.top.last().is_none_or(|(_, count)| *count == 1);
+    }
     let repetitions = column
         .top
         .first()

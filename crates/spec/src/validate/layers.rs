@@ -49,7 +49,7 @@ pub(super) fn expected_shape(data: &DataSpec, task: Task, columns: &[Column]) ->
 }
 
 /// Number of output values.
-pub(super) fn outputs_of(output: &OutputShape) -> u64 {
+pub fn outputs_of(output: &OutputShape) -> u64 {
     match output {
         OutputShape::Classes { names, .. } => names.len() as u64,
         OutputShape::Value { .. } => 1,

@@ -11,12 +11,20 @@ use crate::spec::{ColumnKind, DataSpec, Missing, Spec, Task};
 const TOKEN_BYTES: u64 = 4;
 
 /// Drops columns from which no model can learn, if `data.features` is not set.
-pub(super) fn drop_unusable(data: &mut DataSpec, columns: &[Column], rows: u64) {
+///
+/// - `many_categories`: whether the models can read any number of categories.
+pub(super) fn drop_unusable(
+    data: &mut DataSpec,
+    columns: &[Column],
+    rows: u64,
+    many_categories: bool,
+) {
     if !data.features.is_empty() || data.image.is_some() || data.text.is_some() {
         return;
     }
     let features = feature_columns(data, columns);
-    let is_unusable = |column: &&&Column| why_unusable(data, column, rows).is_some();
+    let is_unusable =
+        |column: &&&Column| why_unusable(data, column, rows, many_categories).is_some();
     let dropped: Vec<&&Column> = features.iter().filter(is_unusable).collect();
     // Before a join, some features are not among the columns yet.
     if dropped.len() < features.len() || !data.join.is_empty() {
@@ -34,7 +42,12 @@ pub(super) fn literal(name: &str) -> String {
 }
 
 /// Why a column cannot be a feature; `None` if it can, or if the user has set its kind.
-fn why_unusable(data: &DataSpec, column: &Column, rows: u64) -> Option<&'static str> {
+fn why_unusable(
+    data: &DataSpec,
+    column: &Column,
+    rows: u64,
+    many_categories: bool,
+) -> Option<&'static str> {
     if data.types.contains_key(&column.name) {
         return None;
     }
@@ -42,12 +55,13 @@ fn why_unusable(data: &DataSpec, column: &Column, rows: u64) -> Option<&'static 
         _ if column.nulls == rows => Some("is empty"),
         ColumnKind::Text => Some("is text; set data.text to use it"),
         ColumnKind::Image => Some("has images or lists; set data.image to use them"),
-        ColumnKind::Categorical if identifies_rows(column, rows) => {
+        ColumnKind::Categorical if column.distinct.is_some() && identifies_rows(column, rows) => {
             Some(match column.distinct == Some(rows) {
                 true => "has a different value in every row",
                 false => "has a different value in every row in which it is not missing",
             })
         }
+        ColumnKind::Categorical if many_categories && !identifies_rows(column, rows) => None,
         ColumnKind::Categorical if column.distinct.is_none_or(|d| d > ONE_HOT_MAX) => {
             Some("has too many different values to be categories")
         }
@@ -74,7 +88,7 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
         .filter_map(|column| {
             Some((
                 column.name.as_str(),
-                why_unusable(data, column, rows)?.to_owned(),
+                why_unusable(data, column, rows, complete.takes_many_categories())?.to_owned(),
             ))
         });
     found.extend(not_used(unusable));

@@ -355,6 +355,7 @@ fn prepared(input: InputShape, train: u64, valid: u64, classes: usize) -> Prepar
             counts: vec![train; classes],
         },
         row_bytes: 12,
+        has_weights: false,
         train: part(train),
         valid: part(valid),
         test: None,

@@ -20,7 +20,10 @@ pub fn unused_notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String>
         return Vec::new();
     };
     let features = feature_columns(data, columns).into_iter().map(|c| &c.name);
-    let used = features.chain(&data.label).chain(&data.split.column);
+    let used = features
+        .chain(&data.label)
+        .chain(&data.split.column)
+        .chain(&data.weight);
     let used: BTreeSet<&String> = used.chain(data.join_only_columns()).collect();
     let image = data
         .image

@@ -100,6 +100,9 @@ impl SlotSupervisors {
                     attempt.preparing = None;
                 }
             }
+            (ExecutorMessage::PreparedPiece { key, manifest }, _) => {
+                return vec![event_input(slot, WorkerEvent::Prepared { key, manifest })];
+            }
             (ExecutorMessage::Started { step }, Some(id)) => {
                 self.reports.with(|reports| reports.begin(id, step));
             }
@@ -112,6 +115,7 @@ impl SlotSupervisors {
             (ExecutorMessage::ImageResolved { digest }, Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::ImageResolved { id, digest })];
             }
+            (ExecutorMessage::Pace(pace), Some(id)) => self.report_pace(slot, id, pace),
             (ExecutorMessage::Points(points), Some(id)) => {
                 if let Some((attempt, last)) = self.attempt(slot, id).zip(points.last()) {
                     attempt.epoch = last.epoch;
@@ -124,11 +128,15 @@ impl SlotSupervisors {
                     epoch,
                     value,
                     metrics,
+                    replaces,
                 },
                 Some(id),
             ) => {
                 let metrics = metrics.into_iter().collect();
-                let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics);
+                if let Some(keep) = self.attempt(slot, id).and_then(|a| a.keep.as_mut()) {
+                    keep.large.add_value(value);
+                }
+                let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics, replaces);
                 return vec![event_input(slot, event)];
             }
             (ExecutorMessage::Checkpoint(written), Some(id)) => {

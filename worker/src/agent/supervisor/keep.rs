@@ -46,13 +46,15 @@ impl SlotSupervisors {
             return vec![];
         };
         attempt.keeping = None;
-        let (KeptFiles { files, messages }, prefix) = (kept, attempt.log_prefix.clone());
-        for message in messages {
+        let prefix = attempt.log_prefix.clone();
+        for message in kept.messages {
             let (time, text) = (clock::wall(), format!("{prefix}{message}"));
             self.reports
                 .with(|reports| reports.add_log(id, LogLine { time, text }));
         }
-        let event = (!files.is_empty()).then(|| event_input(slot, WorkerEvent::Kept { id, files }));
+        let is_empty = kept.files.is_empty() && kept.lost.is_empty();
+        let event = WorkerEvent::kept(id, kept.files, kept.large, kept.lost);
+        let event = (!is_empty).then(|| event_input(slot, event));
         event.into_iter().chain(self.advance(slot)).collect()
     }
 }

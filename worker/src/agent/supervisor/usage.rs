@@ -1,6 +1,7 @@
 //! What attempts use and where they are: the metrics `system.*`, and stacks.
 
 use bonfire_domain::metric::{Point, SYSTEM_PREFIX};
+use bonfire_domain::pace::Pace;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Slot};
 use tokio::sync::oneshot;
@@ -15,8 +16,20 @@ impl SlotSupervisors {
         let Some(attempt) = self.attempt(slot, id) else {
             return;
         };
-        let (epoch, devices) = (attempt.epoch, attempt.devices.clone());
+        let devices = attempt.devices.clone();
         let gpus: Vec<Reading> = devices.iter().map(|gpu| self.gpus.reading(gpu)).collect();
+        self.report_system(slot, id, values(id.attempt.member(), usage, &gpus));
+    }
+
+    pub(super) fn report_pace(&mut self, slot: Slot, id: AttemptId, pace: Pace) {
+        let metrics = pace.metrics(id.attempt.member(), &self.worker_name);
+        self.report_system(slot, id, metrics);
+    }
+
+    fn report_system(&mut self, slot: Slot, id: AttemptId, values: Vec<(String, f64)>) {
+        let Some(epoch) = self.attempt(slot, id).map(|attempt| attempt.epoch) else {
+            return;
+        };
         let time = clock::wall();
         let point = |(key, value)| Point {
             key,
@@ -25,11 +38,8 @@ impl SlotSupervisors {
             value,
             time,
         };
-        let points = values(id.attempt.member(), usage, &gpus)
-            .into_iter()
-            .map(point);
-        self.reports
-            .with(|reports| reports.add_points(id, points.collect()));
+        let points = values.into_iter().map(point).collect();
+        self.reports.with(|reports| reports.add_points(id, points));
     }
 
     /// Asks a slot for the stacks of its attempt. The channel is closed if it is gone.

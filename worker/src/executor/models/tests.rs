@@ -59,6 +59,7 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
             from: None,
             dataset: None,
             members: Vec::new(),
+            large_files_from: None,
         },
         data: Vec::new(),
         resume: None,

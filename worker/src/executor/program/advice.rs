@@ -2,6 +2,8 @@
 
 use bonfire_domain::spec::nearest;
 
+use super::exception::reason_line;
+
 /// Number of lines at the end of the output in which a traceback is looked for. Launchers print their own report after it.
 const TRACEBACK_LINES: usize = 200;
 /// What shells and scripts say about a variable that they need, in lower case.
@@ -28,7 +30,7 @@ pub(super) fn missing_variable(
     if let Some(name) = key_errors.find(|name| !is_passed(name)) {
         return Some(name);
     }
-    let last = output.last()?;
+    let last = &output[reason_line(output)?];
     let says_so = MISSING.iter().any(|t| last.to_lowercase().contains(t));
     let words = last.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let names = words.filter(|word| {
@@ -98,6 +100,10 @@ mod tests {
         );
         check("ERROR: the seed is not set", None);
         check("the environment variable HOME is invalid", None);
+        check(
+            "ValueError: odd\nSet the environment variable HYDRA_FULL_ERROR=1 for a complete stack trace.",
+            None,
+        );
         check("", None);
     }
 

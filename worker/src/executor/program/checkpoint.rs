@@ -4,10 +4,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bonfire_domain::AttemptId;
-use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
-use bonfire_engine::{SavedPart, Sink};
+use bonfire_domain::checkpoint::{
+    CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart,
+};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::{AttemptId, Digest};
+use bonfire_engine::{SavedPart, Sink, Snapshot};
+use bonfire_proto::wire::CHUNKS_MAX;
 
+use super::FILES_PART;
 use crate::executor::checkpoint_files;
 use crate::executor::frame::{ExecutorMessage, WrittenCheckpoint};
 use crate::executor::outbox::Outbox;
@@ -53,40 +58,118 @@ impl PendingCheckpoint {
         }
     }
 
-    /// Writes files and folders into the checkpoint, and reports it to the agent.
+    /// Writes files and folders into the checkpoint, and reports it to the agent. `beside`: see [`super::folder::BESIDE`]; it need not exist.
     ///
     /// # Errors
     /// A file cannot be read, or the disk cannot be written.
-    pub fn write(mut self, paths: Vec<PathBuf>) -> io::Result<()> {
-        let snapshot = Box::new(move |sink: &mut dyn Sink| {
-            sink.begin(SavedPart::Files)?;
-            let mut archive = tar::Builder::new(SinkWriter(sink));
-            archive.follow_symlinks(true);
-            for path in &paths {
-                append(&mut archive, path)?;
-            }
-            archive.finish()
-        });
-        let (step, epoch, value) = (self.manifest.step, self.manifest.epoch, self.manifest.best);
-        let written = checkpoint_files::write(
+    pub fn write(mut self, paths: Vec<PathBuf>, beside: Option<&Path>) -> io::Result<()> {
+        let mut parts = vec![part(move |archive| {
+            paths.iter().try_for_each(|path| append(archive, path))
+        })];
+        if let Some(beside) = beside.filter(|beside| beside.exists()) {
+            parts.extend(parts_beside(beside)?);
+        }
+        let (manifest, chunks) = checkpoint_files::write(
             &self.dir,
-            self.manifest,
-            vec![snapshot],
+            self.manifest.clone(),
+            parts,
             &mut self.on_full_disk,
-        );
-        let (manifest, chunks) = written?;
-        self.outbox
-            .send(&ExecutorMessage::Checkpoint(Box::new(WrittenCheckpoint {
-                id: self.id,
-                step,
-                epoch,
-                value,
-                dir: self.dir,
-                manifest: Some(manifest),
-                chunks,
-            })));
+        )?;
+        self.report(manifest, chunks, false);
         Ok(())
     }
+
+    /// Reports a checkpoint whose chunks are uploaded: those of the saved files, and of the files beside them.
+    ///
+    /// # Errors
+    /// It is too large, or the disk cannot be written.
+    pub fn report_uploaded(mut self, saved: Vec<BlobRef>, beside: Vec<BlobRef>) -> io::Result<()> {
+        for (name, chunks) in [
+            (FILES_PART.to_owned(), saved),
+            (format!("{FILES_PART}.2"), beside),
+        ] {
+            let bytes = chunks.iter().map(|chunk| chunk.bytes).sum();
+            if bytes > 0 {
+                self.manifest.parts.push(CheckpointPart {
+                    name,
+                    bytes,
+                    chunks,
+                });
+            }
+        }
+        let chunks: Vec<BlobRef> = self.manifest.chunks().into_iter().collect();
+        if chunks.len() > CHUNKS_MAX {
+            return Err(io::Error::other("it has more than 256 GiB, the maximum"));
+        }
+        let json = serde_json::to_vec(&self.manifest)?;
+        let manifest = BlobRef {
+            digest: Digest::of(&json),
+            bytes: json.len() as u64,
+        };
+        fs::create_dir_all(&self.dir)?;
+        fs::write(self.dir.join(manifest.digest.hex()), json)?;
+        self.report(manifest, chunks, true);
+        Ok(())
+    }
+
+    fn report(self, manifest: BlobRef, chunks: Vec<BlobRef>, are_chunks_uploaded: bool) {
+        let written = WrittenCheckpoint {
+            id: self.id,
+            step: self.manifest.step,
+            epoch: self.manifest.epoch,
+            value: self.manifest.best,
+            dir: self.dir,
+            manifest: Some(manifest),
+            chunks,
+            are_chunks_uploaded,
+        };
+        self.outbox
+            .send(&ExecutorMessage::Checkpoint(Box::new(written)));
+    }
+}
+
+/// A part of a checkpoint that is an archive.
+fn part(
+    fill: impl FnOnce(&mut tar::Builder<SinkWriter<'_>>) -> io::Result<()> + Send + 'static,
+) -> Snapshot {
+    Box::new(move |sink: &mut dyn Sink| {
+        sink.begin(SavedPart::Files)?;
+        let mut archive = tar::Builder::new(SinkWriter(sink));
+        archive.follow_symlinks(true);
+        fill(&mut archive)?;
+        archive.finish()
+    })
+}
+
+/// One part for all small files, and one for each large file. That has the same chunks in each checkpoint, so it is stored only once.
+fn parts_beside(beside: &Path) -> io::Result<Vec<Snapshot>> {
+    let mut groups = vec![Vec::new()];
+    let mut walk = ignore::WalkBuilder::new(beside);
+    for entry in walk
+        .standard_filters(false)
+        .sort_by_file_name(Ord::cmp)
+        .build()
+    {
+        let path = entry.map_err(io::Error::other)?.into_path();
+        let file = fs::metadata(&path)?;
+        let name = path
+            .strip_prefix(beside)
+            .map_err(io::Error::other)?
+            .to_owned();
+        if file.is_file() && file.len() < CHUNK_BYTES as u64 {
+            groups[0].push((path, name));
+        } else if file.is_file() {
+            groups.push(vec![(path, name)]);
+        }
+    }
+    let part_of = |files: Vec<(PathBuf, PathBuf)>| {
+        part(move |archive| {
+            files
+                .iter()
+                .try_for_each(|(path, name)| archive.append_path_with_name(path, name))
+        })
+    };
+    Ok(groups.into_iter().map(part_of).collect())
 }
 
 /// Adds a file or folder under its own name.

@@ -12,12 +12,16 @@ use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
+use super::exception::reason_line;
 use super::log::Log;
 use super::tree;
 use crate::executor::cause::LAST_LINES;
 use crate::executor::memory::{has_new_oom_kill, kernel_oom_kills};
 use crate::executor::trial::Trial;
 use crate::slurm::SlurmJob;
+
+/// Number of lines after an exception that the reason of a failure quotes. Its message may have several.
+const LATER_LINES: usize = 3;
 
 pub(super) struct Child {
     process: std::process::Child,
@@ -115,14 +119,22 @@ pub(super) fn decide_end(
     kernel_oom: bool,
     output: &[String],
 ) -> AttemptEnd {
-    let lines = output[output.len().saturating_sub(LAST_LINES)..].join("\n");
-    let failed = |failure, reason: String| {
-        // The last line comes first, because a traceback ends with the error.
-        let detail = match lines.trim_end().rsplit_once('\n') {
-            Some((before, last)) => format!("{reason}: {last}\n{EARLIER_LINES}{before})"),
-            None if lines.trim().is_empty() => reason,
-            None => format!("{reason}: {}", lines.trim_end()),
-        };
+    let failed = |failure, mut detail: String| {
+        if let Some(at) = reason_line(output) {
+            let before = output[at.saturating_sub(LAST_LINES - 1)..at].join("\n");
+            let after: Vec<&str> = output[at + 1..]
+                .iter()
+                .take(LATER_LINES)
+                .map(String::as_str)
+                .collect();
+            detail += &format!(": {}", output[at]);
+            if !before.is_empty() {
+                detail += &format!("\n{EARLIER_LINES}{before})");
+            }
+            if !after.is_empty() {
+                detail += &format!("\n(after that: {})", after.join("\n"));
+            }
+        }
         AttemptEnd::Failed { failure, detail }
     };
     let status = match status {

@@ -1,4 +1,4 @@
-//! Runs `setup` once for each version of a program's files on this machine, and shares the result among all slots.
+//! Runs `setup` once for each version of a program's files and variables on this machine, and shares the result among all slots.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,14 +15,7 @@ use crate::executor::frame::LocalBlob;
 /// Maximum number of environments. The least recently used ones are deleted.
 const ENVIRONMENTS_MAX: usize = 20;
 
-/// If the worker itself runs in a virtual environment, this script adds the packages from there to a new one, whose folder is the argument.
-/// `--system-site-packages` only adds those of the system.
-const ADD_PACKAGES: &str = r#"
-import site, sys, sysconfig
-if sys.prefix != sys.base_prefix:
-    with open(sysconfig.get_path("purelib", vars={"base": sys.argv[1]}) + "/worker.pth", "w") as file:
-        file.writelines(f"import site; site.addsitedir({path!r})\n" for path in site.getsitepackages())
-"#;
+const ADD_PACKAGES: &str = include_str!("environment/add_packages.py");
 
 /// A folder in which `setup` was run.
 pub(super) struct Environment {
@@ -35,6 +28,7 @@ impl Environment {
     /// Finds or creates the environment for a setup and an archive. Other slots that need it wait until it is complete.
     ///
     /// - `parent`: the folder of all environments.
+    /// - `seen`: the variables for whose values the environment is valid.
     /// - `variables`: the environment variables of the program. Those that activate the environment are added.
     /// - `run`: runs a command and writes its output to the trial's log.
     ///
@@ -44,12 +38,13 @@ impl Environment {
         parent: &Path,
         setup: &str,
         archive: Option<&LocalBlob>,
+        seen: &Variables,
         variables: &mut Variables,
         run: &mut dyn FnMut(Command) -> Result<(), String>,
     ) -> Result<Environment, String> {
         let failed = |what: &str, e: &io::Error| format!("cannot {what}: {e}");
         let digest = archive.map_or_else(String::new, |archive| archive.blob.digest.hex());
-        let key = Digest::of(format!("{digest}\n{setup}").as_bytes()).short();
+        let key = Digest::of(format!("{digest}\n{:?}\n{setup}", seen.0).as_bytes()).short();
         let folder = parent.join(&key);
         fs::create_dir_all(parent).map_err(|e| failed("make a folder for environments", &e))?;
         let open = |extension: &str| File::create(parent.join(format!("{key}.{extension}")));

@@ -3,15 +3,56 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::CheckpointPart;
+use serde::{Deserialize, Serialize};
 
 use super::super::frame::{LocalBlob, LocalCheckpoint};
 
 /// Name of the part of a checkpoint that contains an archive of a program's files.
 pub const FILES_PART: &str = "files";
+
+/// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
+/// to the same paths in the working directory.
+pub(super) const BESIDE: &str = ".beside";
+/// Name of the file among them that contains an [`Origin`].
+const ORIGIN: &str = ".bonfire-checkpoint.json";
+
+/// Where a program has written a checkpoint that `checkpoint.files` names. Paths are relative to the working directory.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub path: PathBuf,
+    /// The best checkpoint so far, and its value.
+    pub best: Option<(PathBuf, f64)>,
+}
+
+impl Origin {
+    pub fn write(&self, beside: &Path) -> io::Result<()> {
+        fs::create_dir_all(beside)?;
+        fs::write(beside.join(ORIGIN), serde_json::to_vec(self)?)
+    }
+
+    /// Reads and deletes the restored file, if there is one.
+    fn take(work: &Path) -> io::Result<Option<Origin>> {
+        let Ok(json) = fs::read(work.join(ORIGIN)) else {
+            return Ok(None);
+        };
+        fs::remove_file(work.join(ORIGIN))?;
+        let is_inside = |origin: &Origin| {
+            origin.path.file_name().is_some()
+                && origin
+                    .path
+                    .components()
+                    .all(|part| matches!(part, Component::Normal(_)))
+        };
+        let origin = serde_json::from_slice(&json).ok().filter(is_inside);
+        origin
+            .map(Some)
+            .ok_or_else(|| io::Error::other("its path is invalid"))
+    }
+}
 
 /// Paths of an attempt inside its spool folder.
 pub(super) struct Folder {
@@ -75,8 +116,33 @@ impl Folder {
         Ok(())
     }
 
-    /// Restores the files of a checkpoint. Returns the saved file or folder, or the folder with all of them if there are several.
-    pub fn restore(&self, checkpoint: &LocalCheckpoint) -> io::Result<PathBuf> {
+    /// Restores the files of a checkpoint. Returns the saved file or folder, or the folder with all of them if there are several. One that
+    /// has an origin is put back there.
+    pub fn restore(&self, checkpoint: &LocalCheckpoint) -> io::Result<(PathBuf, Option<Origin>)> {
+        for part in &checkpoint.manifest.parts {
+            if part
+                .name
+                .strip_prefix(FILES_PART)
+                .is_some_and(|rest| rest.starts_with('.'))
+            {
+                tar::Archive::new(ChunkReader::new(part, &checkpoint.files)?).unpack(&self.work)?;
+            }
+        }
+        let saved = self.restore_saved(checkpoint)?;
+        let Some(origin) = Origin::take(&self.work)? else {
+            return Ok((saved, None));
+        };
+        let path = self.work.join(&origin.path);
+        // The uploaded files may contain one from an earlier training.
+        if path.is_dir() {
+            remove(&path)?;
+        }
+        path.parent().map(fs::create_dir_all).transpose()?;
+        fs::rename(saved, &path)?;
+        Ok((path, Some(origin)))
+    }
+
+    fn restore_saved(&self, checkpoint: &LocalCheckpoint) -> io::Result<PathBuf> {
         let parts = &checkpoint.manifest.parts;
         let part = parts.iter().find(|part| part.name == FILES_PART);
         let part = part.ok_or_else(|| io::Error::other("it has no files"))?;

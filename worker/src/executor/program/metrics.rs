@@ -36,11 +36,14 @@ impl MetricsLine {
         let has_position = self.epoch.is_some() || self.step.is_some();
         let is_same = (self.epoch, self.step) == (other.epoch, other.step);
         let has_checkpoint = self.checkpoint.is_some() || other.checkpoint.is_some();
-        let is_reported = |name: &String| self.metrics.iter().any(|(reported, _)| reported == name);
-        has_position
-            && is_same
-            && !has_checkpoint
-            && !other.metrics.iter().any(|(name, _)| is_reported(name))
+        let is_reported = |name: &String| self.names().any(|reported| reported == name);
+        has_position && is_same && !has_checkpoint && !other.names().any(is_reported)
+    }
+
+    /// The metrics that are numbers, finite or not.
+    fn names(&self) -> impl Iterator<Item = &String> {
+        let finite = self.metrics.iter().map(|(name, _)| name);
+        finite.chain(&self.not_finite)
     }
 }
 

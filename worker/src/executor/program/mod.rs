@@ -7,11 +7,14 @@ mod checkpoint;
 mod child;
 mod container;
 mod environment;
+mod evaluations;
+mod exception;
 mod folder;
 mod group;
 mod log;
 mod metrics;
 mod module;
+mod objective;
 mod objective_values;
 mod position;
 mod printed;
@@ -22,6 +25,8 @@ mod start;
 mod torchrun;
 mod tree;
 mod variables;
+mod watch;
+mod watched;
 
 use std::error::Error;
 use std::fs::File;
@@ -32,12 +37,13 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::Point;
-use bonfire_domain::spec::Program;
+use bonfire_domain::spec::{Program, Spec};
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
 use self::checkpoint::PendingCheckpoint;
 use self::child::{decide_end, signal_delay};
+use self::evaluations::Evaluations;
 use self::log::redact;
 use self::metrics::{MetricsFile, MetricsLine, Shard};
 use self::objective_values::ObjectiveValues;
@@ -50,7 +56,6 @@ use super::sigterm;
 use super::trial::{Position, Trial};
 use crate::{clock, keep};
 
-pub use self::arguments::command_of;
 pub use self::folder::{FILES_PART, metrics_file, work_folder};
 pub use self::log::has_secret;
 pub use self::stacks::collect as collect_stacks;
@@ -69,18 +74,18 @@ const SECOND_SIGNAL_DELAY: Duration = Duration::from_secs(20);
 /// Maximum number of invalid lines that are logged.
 const LOGGED_PROBLEMS_MAX: u32 = 10;
 
-/// Runs the program until it ends, or until the attempt must end. `command`: the result of [`command_of`].
+/// Runs the program until it ends, or until the attempt must end. `sweep`: the spec with the search.
 pub(super) fn run(
     trial: &Trial<'_>,
     program: &Program,
-    command: Vec<String>,
+    sweep: &Spec,
     local: &LocalProgram,
 ) -> AttemptEnd {
     // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills the
     // program, too.
     let _ = set_pdeathsig(None);
     let _ = set_child_subreaper(true);
-    let end = Run::start(trial, program, command, local).map_or_else(|end| end, Run::wait);
+    let end = Run::start(trial, program, sweep, local).map_or_else(|end| end, Run::wait);
     kill_descendants();
     let _ = set_pdeathsig(Signal::SIGKILL);
     // Further lines repeat those that are already in the log.
@@ -134,6 +139,7 @@ struct Run<'a> {
     reported: Reported,
     position: ReportedPosition,
     objective_values: ObjectiveValues,
+    evaluations: Evaluations,
     /// Whether the program has reached the rung at which the trial pauses.
     is_at_rung: bool,
     /// Whether the program has also saved a checkpoint at or after the rung. The trial will continue from it, and later ones are not kept.
@@ -148,10 +154,10 @@ impl<'a> Run<'a> {
     fn start(
         trial: &'a Trial<'a>,
         program: &'a Program,
-        command: Vec<String>,
+        sweep: &Spec,
         local: &LocalProgram,
     ) -> Result<Run<'a>, AttemptEnd> {
-        let started = start::start(trial, program, &command, local)?;
+        let started = start::start(trial, program, sweep, local)?;
         let from = trial.begin.order.from.as_ref();
         trial.report_started(from.map_or(0, |from| from.step));
         trial.outbox.flush();
@@ -165,6 +171,7 @@ impl<'a> Run<'a> {
             reported: Reported::default(),
             position: from.map(ReportedPosition::after).unwrap_or_default(),
             objective_values: from.map(ObjectiveValues::after).unwrap_or_default(),
+            evaluations: objective::evaluations(trial, program),
             is_at_rung: false,
             is_saved_at_rung: false,
             is_after_rung: false,
@@ -179,6 +186,7 @@ impl<'a> Run<'a> {
         let mut is_signalled = false;
         while !self.started.child.has_ended() {
             self.read_metrics(false);
+            self.save_watched(None);
             let requested = self.trial.requested_end();
             // Many programs evaluate first and then save. At a rung, the signal would end them before they have saved.
             if requested.is_some() || self.is_at_rung {
@@ -198,9 +206,15 @@ impl<'a> Run<'a> {
                 (None, None) => {}
             }
             // For programs that do not check whether the file exists.
-            if !is_signalled && ending.is_some_and(|(_, since)| may_signal(since)) {
+            let is_due = |(save, since)| {
+                may_signal(since) && !(save && !is_past_rung && self.waits_for_checkpoint(since))
+            };
+            if !is_signalled && ending.is_some_and(is_due) {
                 is_signalled = true;
+                self.note_signal();
                 self.started.child.signal(Signal::SIGTERM);
+            } else if sigterm::is_received() {
+                self.note_signal();
             }
             self.started
                 .child
@@ -229,14 +243,19 @@ impl<'a> Run<'a> {
         // The last lines may contain metrics.
         let lines = self.started.child.finish_log();
         self.read_metrics(true);
+        if sigterm::is_received() {
+            self.note_signal();
+        }
+        self.save_watched(Some(status.as_ref().is_ok_and(ExitStatus::success)));
         self.started.shards.finish();
-        match ending {
+        let end = match ending {
             Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
                 AttemptEnd::Reached
             }
             Some((save, _)) => AttemptEnd::on_order(save),
             None => self.decide_end(&status, kernel_oom, &lines),
-        }
+        };
+        self.fail_if_diverged(end)
     }
 
     /// How the attempt ends if the program was not told to end.
@@ -282,7 +301,22 @@ impl<'a> Run<'a> {
         let has_lines = !lines.is_empty();
         for line in lines {
             match line {
-                Ok(line) => self.handle_line(line),
+                Ok(line) => {
+                    let metric = &self.trial.spec.objective.metric;
+                    let value = line
+                        .metrics
+                        .iter()
+                        .find(|(name, _)| name == metric)
+                        .map(|(_, value)| *value);
+                    let is_evaluation = value.is_some() || line.not_finite.contains(metric);
+                    let is_only_position = line == MetricsLine::default();
+                    self.handle_line(line);
+                    if is_evaluation {
+                        self.note_evaluation(value);
+                    } else if is_only_position {
+                        self.note_move();
+                    }
+                }
                 Err(problem) => {
                     self.problems += 1;
                     if self.problems <= LOGGED_PROBLEMS_MAX {
@@ -291,6 +325,16 @@ impl<'a> Run<'a> {
                 }
             }
         }
+        if has_ended {
+            self.evaluations.close();
+            if self.problems > LOGGED_PROBLEMS_MAX {
+                eprintln!(
+                    "BONFIRE_METRICS: {} invalid lines were skipped",
+                    self.problems
+                );
+            }
+        }
+        self.report_values();
         let objective = &self.trial.spec.objective.metric;
         if has_lines
             && !has_ended
@@ -304,11 +348,15 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn handle_line(&mut self, line: MetricsLine) {
+    fn handle_line(&mut self, mut line: MetricsLine) {
         for message in self.reported.add(&line) {
             eprintln!("{message}");
         }
         let metric = &self.trial.spec.objective.metric;
+        if self.trial.spec.replaces_values() {
+            self.position.continue_steps(&mut line, metric);
+        }
+        self.evaluations.begin_line(&line);
         self.position.advance(&line, metric);
         let ReportedPosition { step, epoch, .. } = self.position;
         let at = Position {
@@ -348,11 +396,15 @@ impl<'a> Run<'a> {
                 self.is_at_rung && is_saved && self.started.shards.is_complete();
             // Trials are compared by their values at the rung.
             if !self.is_after_rung {
-                let metrics = self.reported.last_values.clone().into_iter().collect();
-                self.trial.report_evaluation(at, *value, metrics);
+                self.add_value(&line, at, Some(*value));
             }
+        } else if line.not_finite.contains(metric) {
+            self.objective_values.diverged_at = Some(step);
+            self.add_value(&line, at, None);
         }
         if let Some(path) = line.checkpoint {
+            self.evaluations.close();
+            self.report_values();
             self.trial.outbox.flush();
             let epoch = line.epoch.filter(|_| line.step.is_none());
             if let Err(error) = self.save(&path, line.shard, at, epoch) {

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use super::variables::Variables;
 
 /// Names and contents of the files in `python/bonfire`.
-const FILES: [(&str, &str); 4] = [
+const FILES: [(&str, &str); 5] = [
     ("__init__.py", include_str!("module/__init__.py")),
+    ("_optimizers.py", include_str!("module/_optimizers.py")),
     ("_sweep.py", include_str!("module/_sweep.py")),
     ("lightning.py", include_str!("module/lightning.py")),
     ("transformers.py", include_str!("module/transformers.py")),
@@ -26,7 +27,11 @@ pub fn install(worker_dir: &Path) -> io::Result<()> {
     for (name, text) in FILES {
         std::fs::write(package.join(name), text)?;
     }
-    Ok(())
+    // `sitecustomize` imports this one.
+    std::fs::write(
+        import_path(worker_dir).join("bonfire_restored_paths.py"),
+        include_str!("restored_paths.py"),
+    )
 }
 
 /// Lets a program import the module. A module of the program with the same name takes precedence.

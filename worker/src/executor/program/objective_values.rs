@@ -9,6 +9,8 @@ pub(super) struct ObjectiveValues {
     last: Option<(u64, Option<f64>, f64)>,
     /// Step and epoch of the last checkpoint, if its value is not known yet.
     waiting: Option<(u64, Option<f64>)>,
+    /// The step of the last report, if its value was not finite.
+    pub diverged_at: Option<u64>,
 }
 
 impl ObjectiveValues {
@@ -16,7 +18,7 @@ impl ObjectiveValues {
     pub fn after(checkpoint: &Checkpoint) -> ObjectiveValues {
         ObjectiveValues {
             last: checkpoint.value.map(|value| (checkpoint.step, None, value)),
-            waiting: None,
+            ..ObjectiveValues::default()
         }
     }
 
@@ -27,6 +29,7 @@ impl ObjectiveValues {
     /// Adds a reported value. If it is that of an earlier checkpoint, returns the step of that checkpoint.
     pub fn report(&mut self, step: u64, epoch: Option<f64>, value: f64) -> Option<u64> {
         self.last = Some((step, epoch, value));
+        self.diverged_at = None;
         let (saved_step, saved_epoch) = self.waiting?;
         let is_same = saved_step == step || (epoch.is_some() && saved_epoch == epoch);
         if is_same {
@@ -37,14 +40,14 @@ impl ObjectiveValues {
 
     /// The value of a new checkpoint, if it was already reported. `epoch`: `None` if the program has reported the step.
     pub fn save(&mut self, step: u64, epoch: Option<f64>) -> Option<f64> {
-        let value = self
-            .last
-            .and_then(|(reported_step, reported_epoch, value)| {
+        let value = self.last.filter(|_| self.diverged_at.is_none()).and_then(
+            |(reported_step, reported_epoch, value)| {
                 // A checkpoint without a step gets the last reported step, which may belong to an earlier epoch.
                 let epochs = epoch.zip(reported_epoch);
                 let is_later = epochs.is_some_and(|(saved, reported)| saved >= reported + 1.0);
                 (reported_step == step && !is_later).then_some(value)
-            });
+            },
+        );
         self.waiting = value.is_none().then_some((step, epoch));
         value
     }

@@ -17,6 +17,10 @@ pub(super) struct ReportedPosition {
     pub saved_step: Option<u64>,
     /// Names of the metrics that were reported at `step`.
     reported: BTreeSet<String>,
+    /// What is added to the steps of a program that counts them anew in each epoch.
+    offset: u64,
+    /// The step and the epoch of the last value of the objective.
+    evaluated: Option<(u64, f64)>,
 }
 
 impl ReportedPosition {
@@ -26,7 +30,26 @@ impl ReportedPosition {
             step: checkpoint.step,
             epoch: checkpoint.epoch as f64,
             saved_step: Some(checkpoint.step),
+            evaluated: Some((checkpoint.step, checkpoint.epoch as f64)),
             ..ReportedPosition::default()
+        }
+    }
+
+    /// Makes the steps of the objective grow, if the program counts them anew in each epoch. Must be called before `advance`.
+    pub fn continue_steps(&mut self, line: &mut MetricsLine, objective: &str) {
+        let Some(step) = &mut line.step else {
+            return;
+        };
+        let has_value = line.metrics.iter().any(|(name, _)| name == objective);
+        if let Some((last_step, last_epoch)) = self.evaluated.filter(|_| has_value)
+            && step.saturating_add(self.offset) <= last_step
+            && line.epoch.is_some_and(|epoch| epoch >= last_epoch + 1.0)
+        {
+            self.offset = last_step + u64::from(*step == 0);
+        }
+        *step = step.saturating_add(self.offset);
+        if has_value {
+            self.evaluated = line.epoch.map(|epoch| (*step, epoch));
         }
     }
 
@@ -129,6 +152,30 @@ mod tests {
         check("loss", &[other, loss, saved, loss, saved], &[0, 1, 1, 2, 2]);
         check("loss", &[saved, saved, saved], &[0, 1, 2]);
         check("", &[loss, loss, saved, other], &[1, 2, 2, 3]);
+    }
+
+    #[test]
+    fn steps_that_begin_anew_in_each_epoch_are_continued() {
+        let mut position = ReportedPosition::default();
+        let lines = [
+            (1.0, 50),
+            (1.0, 99),
+            (2.0, 50),
+            (2.0, 99),
+            (3.0, 99),
+            (3.0, 99),
+        ];
+        let steps = lines.map(|(epoch, step)| {
+            let mut line = MetricsLine {
+                epoch: Some(epoch),
+                step: Some(step),
+                metrics: vec![("loss".to_owned(), 0.5)],
+                ..MetricsLine::default()
+            };
+            position.continue_steps(&mut line, "loss");
+            line.step.unwrap()
+        });
+        assert_eq!(steps, [50, 99, 149, 198, 297, 297]);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Writes checkpoints on another thread. All processes of a program can contribute files to a checkpoint.
 //!
-//! What each process saves in its n-th call belongs to the n-th checkpoint. The first worker collects the files of the others and writes
-//! the checkpoint.
+//! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first one reports the
+//! checkpoint. Workers of earlier versions cannot do that; with one of them, the first worker collects all files.
+
+mod upload;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,15 +15,18 @@ use std::thread::JoinHandle;
 use bonfire_collective::{Group, GroupError};
 
 use super::checkpoint::{PendingCheckpoint, append};
-use super::folder::{copy, remove};
+use super::folder::{BESIDE, copy, remove};
 use super::metrics::Shard;
-use crate::executor::frame::ExecutorMessage;
+use crate::executor::frame::{BlobSocket, ExecutorMessage};
 use crate::executor::outbox::Outbox;
 
 /// Maximum number of bytes that a worker sends at once.
 const PIECE_BYTES: usize = 4 << 20;
 /// Number of message tags for a checkpoint. No checkpoint has that many pieces.
 const TAGS_PER_CHECKPOINT: u64 = 1 << 32;
+
+/// Added to the announced size by a worker that can upload its files. Earlier versions round it off.
+const CAN_UPLOAD: f64 = 0.25;
 
 /// Writes a checkpoint.
 type Job = Box<dyn FnOnce(&mut OtherWorkers) + Send>;
@@ -47,15 +52,19 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// `group`: the other workers of the program.
+    /// `group`: the other workers of the program. `socket`: for uploads.
     ///
     /// # Errors
     /// No thread can be started.
-    pub fn start(folder: PathBuf, group: Option<Group>) -> io::Result<Shards> {
+    pub fn start(
+        folder: PathBuf,
+        group: Option<Group>,
+        socket: Option<BlobSocket>,
+    ) -> io::Result<Shards> {
         let workers = group.as_ref().map_or(1, Group::size) as u64;
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("shards".to_owned());
-        let thread = thread.spawn(move || write_all(group, &receiver))?;
+        let thread = thread.spawn(move || write_all(group.zip(socket), &receiver))?;
         Ok(Shards {
             folder,
             incomplete: BTreeMap::new(),
@@ -67,7 +76,8 @@ impl Shards {
     /// Writes a file or folder of the first process as a checkpoint. Then deletes `copy`, if there is one.
     pub fn write(&self, path: PathBuf, copy: Option<PathBuf>, pending: PendingCheckpoint) {
         self.send(move |_| {
-            if let Err(error) = pending.write(vec![path.clone()]) {
+            let beside = copy.as_ref().map(|copy| copy.join(BESIDE));
+            if let Err(error) = pending.write(vec![path.clone()], beside.as_deref()) {
                 eprintln!("cannot save the checkpoint {path:?}: {error}");
             }
             copy.iter().for_each(|copy| delete(copy));
@@ -117,9 +127,11 @@ impl Shards {
             };
             self.incomplete.remove(&checkpoint_number);
             self.send(move |others| {
+                let folder = files.folder.clone();
                 if let Err(error) = write(others, files) {
                     eprintln!("cannot save the shared checkpoint {checkpoint_number}: {error}");
                 }
+                delete(&folder);
             });
         }
         collected
@@ -136,6 +148,10 @@ impl Shards {
         let name = name.ok_or_else(|| io::Error::other("it has no name"))?;
         fs::create_dir_all(folder)?;
         if is_copy {
+            let beside = path.with_file_name(BESIDE);
+            if beside.exists() {
+                merge(&beside, &folder.join(BESIDE))?;
+            }
             return merge(path, &folder.join(name));
         }
         let new_copy = self.folder.join("copy");
@@ -164,13 +180,24 @@ impl Shards {
 /// The other workers of the program.
 enum OtherWorkers {
     None,
-    Connected(Group),
+    Connected {
+        group: Group,
+        socket: BlobSocket,
+        /// Whether all of them are known to upload their own files.
+        all_upload: bool,
+    },
     /// Sending or receiving has failed.
     Lost,
 }
 
-fn write_all(group: Option<Group>, received: &Receiver<Job>) {
-    let mut others = group.map_or(OtherWorkers::None, OtherWorkers::Connected);
+fn write_all(group: Option<(Group, BlobSocket)>, received: &Receiver<Job>) {
+    let mut others = group.map_or(OtherWorkers::None, |(group, socket)| {
+        OtherWorkers::Connected {
+            group,
+            socket,
+            all_upload: false,
+        }
+    });
     for job in received {
         job(&mut others);
     }
@@ -182,19 +209,52 @@ pub(super) fn delete(path: &Path) {
     let _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
 }
 
-/// Sends the files to the first worker. On the first worker, writes the checkpoint.
-fn write(others: &mut OtherWorkers, files: LocalFiles) -> io::Result<()> {
-    let archives = match others {
-        OtherWorkers::None => files.is_complete.then(Vec::new),
-        OtherWorkers::Lost => return Err(io::Error::other("the other workers cannot be reached")),
-        OtherWorkers::Connected(group) => match gather_archives(group, &files) {
-            Ok(archives) => archives,
-            Err(error) => {
-                // Closes the connections, so that the others do not wait.
-                *others = OtherWorkers::Lost;
-                return Err(error);
+/// How the files of all workers have come together.
+enum Gathered {
+    /// On the first worker, the archives of the others. `None` if a process could not save its files.
+    Archives(Option<Vec<PathBuf>>),
+    Uploaded(io::Result<upload::Uploaded>),
+}
+
+/// # Errors
+/// The other workers cannot be reached.
+fn gather(others: &mut OtherWorkers, files: &LocalFiles) -> io::Result<Gathered> {
+    match others {
+        OtherWorkers::None => Ok(Gathered::Archives(files.is_complete.then(Vec::new))),
+        OtherWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
+        OtherWorkers::Connected {
+            group,
+            socket,
+            all_upload,
+        } => {
+            if !*all_upload {
+                let archives = gather_archives(group, files, all_upload)?;
+                if !*all_upload {
+                    return Ok(Gathered::Archives(archives));
+                }
             }
-        },
+            let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
+            upload::upload(group, socket, &files.folder, files.is_complete, tag)
+                .map(Gathered::Uploaded)
+        }
+    }
+}
+
+/// Contributes the files of this worker. On the first worker, writes the checkpoint.
+fn write(others: &mut OtherWorkers, files: LocalFiles) -> io::Result<()> {
+    let archives = match gather(others, &files) {
+        Ok(Gathered::Archives(archives)) => archives,
+        Ok(Gathered::Uploaded(uploaded)) => {
+            let uploaded = uploaded?;
+            return files.pending.map_or(Ok(()), |pending| {
+                pending.report_uploaded(uploaded.saved, uploaded.beside)
+            });
+        }
+        Err(error) => {
+            // Closes the connections, so that the others do not wait.
+            *others = OtherWorkers::Lost;
+            return Err(error);
+        }
     };
     let archives =
         archives.ok_or_else(|| io::Error::other("a process could not save its files"))?;
@@ -207,10 +267,11 @@ fn write(others: &mut OtherWorkers, files: LocalFiles) -> io::Result<()> {
     if let Some(pending) = files.pending {
         let entries = fs::read_dir(&files.folder)?.map(|entry| entry.map(|entry| entry.path()));
         let mut paths: Vec<PathBuf> = entries.collect::<io::Result<_>>()?;
+        paths.retain(|path| !path.ends_with(BESIDE));
         paths.sort();
-        pending.write(paths)?;
+        pending.write(paths, Some(&files.folder.join(BESIDE)))?;
     }
-    remove(&files.folder)
+    Ok(())
 }
 
 /// Adds the likely reasons to an error of the connections.
@@ -220,8 +281,12 @@ fn group_error(error: GroupError) -> io::Error {
 }
 
 /// Sends the files of this worker to the first worker as an archive. On the first worker, returns the archives of the others. `None` if a
-/// process could not save its files.
-fn gather_archives(group: &mut Group, files: &LocalFiles) -> io::Result<Option<Vec<PathBuf>>> {
+/// process could not save its files. If all workers can upload their files, it only sets `all_upload`.
+fn gather_archives(
+    group: &mut Group,
+    files: &LocalFiles,
+    all_upload: &mut bool,
+) -> io::Result<Option<Vec<PathBuf>>> {
     let is_first = group.rank() == 0;
     let archive = files.folder.with_extension("tar");
     let mut file = File::options()
@@ -244,9 +309,14 @@ fn gather_archives(group: &mut Group, files: &LocalFiles) -> io::Result<Option<V
     let size = if is_first { 0 } else { file.metadata()?.len() };
     let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
     // If files are missing on any worker, nothing is sent.
-    let announced = if files.is_complete { size as f64 } else { -1.0 };
+    let announced = if files.is_complete {
+        size as f64 + CAN_UPLOAD
+    } else {
+        -1.0
+    };
     let sizes = group.all_gather(tag, &[announced]).map_err(group_error)?;
-    if sizes.iter().flatten().any(|size| *size < 0.0) {
+    *all_upload = sizes.iter().flatten().all(|size| size.fract() > 0.0);
+    if *all_upload || sizes.iter().flatten().any(|size| *size < 0.0) {
         return Ok(None);
     }
     let sizes: Vec<u64> = sizes.iter().flatten().map(|size| *size as u64).collect();
@@ -300,10 +370,14 @@ fn merge(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() && !to.is_dir() && is_equal(from, to)? {
         return fs::remove_file(from);
     }
-    let name = to.file_name().unwrap_or_default().to_string_lossy();
+    Err(different_files(to))
+}
+
+fn different_files(path: &Path) -> io::Error {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
     let text =
         format!("two processes saved different files named {name}: put the rank into the name");
-    Err(io::Error::other(text))
+    io::Error::other(text)
 }
 
 fn is_equal(a: &Path, b: &Path) -> io::Result<bool> {

@@ -8,20 +8,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::{PrintedMetrics, Program};
+use bonfire_domain::spec::{PrintedMetrics, Program, Spec};
 use bonfire_domain::view::{parameters_json, value_json};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::affinity::Cores;
+use super::arguments::command_of;
 use super::child::{Child, decide_end};
 use super::container::{Container, ImageSource, Images, named_paths};
 use super::environment::Environment;
-use super::folder::{self, Folder};
+use super::folder::{self, Folder, Origin};
 use super::printed::Printed;
 use super::shards::Shards;
 use super::tree::kill_descendants;
 use super::variables::{Variables, secrets_of, worker_variables};
+use super::watch::Watcher;
+use super::watched::Watched;
 use super::{METRICS, READ_INTERVAL, group, io_failed, module, python_dir, root_cause};
 use crate::executor::frame::{ExecutorMessage, LocalProgram, Runtime};
 use crate::executor::spawn::SAME_BINARY;
@@ -31,6 +34,8 @@ use crate::ports::PortClaim;
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
+/// Environment variable with the path of the restored checkpoint.
+const RESUME: &str = "BONFIRE_RESUME";
 
 /// A running program, and what it uses.
 pub(super) struct Started {
@@ -40,6 +45,8 @@ pub(super) struct Started {
     pub secrets: Vec<String>,
     pub child: Child,
     pub shards: Shards,
+    /// Set if this worker saves what `checkpoint.files` names.
+    pub watched: Option<Watched>,
     /// Keeps the environment of the program from being deleted.
     _environment: Option<Environment>,
     _cores: Cores,
@@ -55,17 +62,32 @@ struct Launch<'a> {
     secrets: Vec<String>,
 }
 
+/// `sweep`: the spec with the search.
+///
 /// # Errors
 /// How the attempt ends if the program cannot start.
 pub(super) fn start(
     trial: &Trial<'_>,
     program: &Program,
-    command: &[String],
+    sweep: &Spec,
     local: &LocalProgram,
 ) -> Result<Started, AttemptEnd> {
     let mut launch = Launch::new(trial, program, local)?;
     let environment = launch.add_files()?;
-    launch.add_inputs()?;
+    // Restored files count as written by the program.
+    note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
+    let origin = launch.add_inputs()?;
+    let resume = launch
+        .variables
+        .0
+        .get(RESUME)
+        .filter(|_| trial.begin.resume.is_some());
+    let command = &command_of(
+        program,
+        sweep,
+        &trial.begin.order.parameters,
+        resume.map(Path::new),
+    );
     let image = program.image.as_deref().map(|name| launch.image(name));
     let image = image.transpose()?;
     let (group, launch_variables, port) =
@@ -76,9 +98,11 @@ pub(super) fn start(
             launch.variables.0.insert(name.to_owned(), value);
         }
     }
-    let shards = Shards::start(launch.folder.shards.clone(), group);
+    let shards = Shards::start(launch.folder.shards.clone(), group, local.blobs.clone());
     let shards = shards.map_err(io_failed("start a thread"))?;
-    note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
+    let watched = launch
+        .watch(origin)
+        .map_err(io_failed("watch checkpoint.files"))?;
     let cores = Cores::claim(local.threads, trial.spec.resources.gpu > 0.0);
     let mut command = match &image {
         Some((runtime, image)) => launch.container(*runtime, image, &cores)?.command(command),
@@ -93,6 +117,7 @@ pub(super) fn start(
         secrets: launch.secrets,
         child,
         shards,
+        watched,
         _environment: environment,
         _cores: cores,
         _port: port,
@@ -159,7 +184,15 @@ impl<'a> Launch<'a> {
         };
         let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
         let parent = self.local.worker_dir.join("environments");
-        let created = Environment::ensure(&parent, setup, archive, &mut self.variables, &mut run);
+        let seen = self.variables.affecting_setup(self.program);
+        let created = Environment::ensure(
+            &parent,
+            setup,
+            archive,
+            &seen,
+            &mut self.variables,
+            &mut run,
+        );
         let created = created.map_err(|e| self.failed_step("setup", &e))?;
         created
             .copy_files(&self.folder.work)
@@ -178,7 +211,7 @@ impl<'a> Launch<'a> {
     }
 
     /// Provides the data, the checkpoint and the parameters.
-    fn add_inputs(&mut self) -> Result<(), AttemptEnd> {
+    fn add_inputs(&mut self) -> Result<Option<Origin>, AttemptEnd> {
         let Launch {
             trial,
             local,
@@ -192,6 +225,7 @@ impl<'a> Launch<'a> {
                 .map_err(io_failed("link the data"))?;
             set(variables, "BONFIRE_DATA", &folder.data);
         }
+        let mut origin = None;
         if let Some(checkpoint) = &trial.begin.resume {
             let step = checkpoint.manifest.step;
             let restored = folder.restore(checkpoint).map_err(|e| match e.kind() {
@@ -199,7 +233,11 @@ impl<'a> Launch<'a> {
                 // The checkpoint may be intact, for example if the disk of this machine is full.
                 _ => io_failed("restore the checkpoint")(e),
             })?;
-            set(variables, "BONFIRE_RESUME", &restored);
+            set(variables, RESUME, &restored.0);
+            origin = restored.1;
+            if let Some(Origin { path, .. }) = &origin {
+                eprintln!("restored {} of step {step}", path.display());
+            }
         }
         let order = &trial.begin.order;
         let has_length = trial.spec.has_planned_length();
@@ -213,7 +251,25 @@ impl<'a> Launch<'a> {
             "trial": order.label,
             "attempt": order.id.attempt.without_member().0,
         });
-        fs::write(&folder.params, params.to_string()).map_err(io_failed("write the parameters"))
+        fs::write(&folder.params, params.to_string()).map_err(io_failed("write the parameters"))?;
+        Ok(origin)
+    }
+
+    /// `restored`: the checkpoint from which the program continues.
+    fn watch(&self, restored: Option<Origin>) -> io::Result<Option<Watched>> {
+        if self.program.checkpoint_files.is_empty() || !self.trial.is_reporter() {
+            return Ok(None);
+        }
+        let is_detached = self.local.runtime.is_some_and(Runtime::is_detached);
+        let watcher = Watcher::start(
+            self.trial,
+            self.program,
+            &self.folder,
+            restored,
+            is_detached,
+        )?;
+        let from = self.trial.begin.order.from.as_ref();
+        Ok(Some(Watched::new(watcher, from.map(|from| from.step))))
     }
 
     /// Gets the image and reports its digest. Returns the runtime, and what that calls the image.

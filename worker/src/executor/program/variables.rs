@@ -53,6 +53,20 @@ const THREADS: [&str; 5] = [
     "POLARS_MAX_THREADS",
 ];
 
+/// Prefixes of the inherited variables that decide what `setup` installs or downloads. Others, such as `TERM`, differ between shells.
+const OF_SETUP: [&str; 10] = [
+    "PATH",
+    "HOME",
+    "PYTHONPATH",
+    "LD_LIBRARY_PATH",
+    "VIRTUAL_ENV",
+    "CONDA_",
+    "PIP_",
+    "UV_",
+    "HF_",
+    "TORCH_HOME",
+];
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Variables(pub BTreeMap<String, String>);
 
@@ -93,6 +107,18 @@ impl Variables {
             all.insert(name.clone(), value.clone());
         }
         Ok(Variables(all))
+    }
+
+    /// The variables on which the result of `setup` may depend.
+    pub fn affecting_setup(&self, program: &Program) -> Variables {
+        let mut variables = self.clone();
+        variables.0.retain(|name, _| {
+            let is_named = program.env.contains_key(name)
+                || program.env_names.contains(name)
+                || program.secrets.contains(name);
+            is_named || OF_SETUP.iter().any(|prefix| name.starts_with(prefix))
+        });
+        variables
     }
 
     /// Lets the program connect to this machine although it uses a proxy for other addresses.

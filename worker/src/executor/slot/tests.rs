@@ -1,5 +1,6 @@
 //! Tests of when the process of a slot is replaced.
 
+use bonfire_domain::spec::DeviceSpec;
 use bonfire_domain::{Attempt, SweepId, TrialId};
 
 use super::*;
@@ -46,9 +47,27 @@ fn process_that_was_killed_gets_no_further_attempt() {
         has_others: false,
         usage: UsageMeter::default(),
         program: None,
-        gpu_variables: None,
     });
     state.kill_reason = Some(KillReason::TimeLimit);
     state.handle_message(ExecutorMessage::Ended(AttemptEnd::Reached));
     assert!(state.must_replace && state.kill_reason.is_none());
+}
+
+#[test]
+fn features_on_a_gpu_share_their_process_with_nothing() {
+    let mut state = state();
+    let gpu = LocalGpu {
+        device: DeviceSpec::Cuda(0),
+        numerics: String::new(),
+        variables: vec![("CUDA_VISIBLE_DEVICES".to_owned(), "3".to_owned())],
+    };
+    state.select_gpu(Some(&gpu));
+    state.preparing = Some(Digest::of(b"features"));
+    assert!(state.must_replace && state.launch().envs.len() == 1);
+    // The attempt was stopped, and the next one needs no GPU.
+    state.must_replace = false;
+    state.select_gpu(None);
+    assert!(state.must_replace && state.preparing.is_none());
+    state.preparing = Some(Digest::of(b"rows"));
+    assert!(state.launch().envs.is_empty());
 }

@@ -2,20 +2,32 @@
 
 use bonfire_collective::GroupError;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_engine::{Saved, StepReport};
+use bonfire_domain::spec::LARGE_MODEL_PARAMETERS;
+use bonfire_engine::StepReport;
 use serde::{Deserialize, Serialize};
 
 use super::{Training, from_train_error};
+use crate::executor::checkpoint_files::ChunkReader;
 use crate::executor::epoch_totals::EpochTotals;
-use crate::executor::models::SavedModel;
 use crate::executor::trial::Position;
 
-/// The state that a new worker gets from another one.
+/// What a worker that is behind gets from another one, besides the models.
 #[derive(Serialize, Deserialize)]
 struct SharedState {
     step: u64,
     totals: Vec<(String, f64)>,
-    models: Vec<SavedModel>,
+    last_report: Option<SharedReport>,
+}
+
+/// A [`StepReport`] without its metrics, which follow from the tally.
+#[derive(Serialize, Deserialize)]
+struct SharedReport {
+    loss: Option<f64>,
+    grad_norm: f64,
+    lr: f64,
+    samples: u64,
+    marks: u64,
+    tally: Vec<f64>,
 }
 
 impl Training<'_> {
@@ -36,13 +48,23 @@ impl Training<'_> {
             Ok(step_report) => Ok(Some(step_report)),
             Err(error) => {
                 let was_reporter = self.trial.is_reporter();
-                let step_report = self.connect(Some(error), report, until)?;
+                let step_report = self.connect(Some(error), until)?;
                 if !was_reporter && step_report.is_none() && self.trial.is_reporter() {
                     self.repeat_evaluation(until)?;
                 }
                 Ok(step_report)
             }
         }
+    }
+
+    /// From time to time, compares the speed of the workers and gives the slow ones fewer shards.
+    pub(super) fn balance(&mut self, until: u64) -> Result<(), AttemptEnd> {
+        let saves_memory = self.models.parameters() as u64 >= LARGE_MODEL_PARAMETERS;
+        let training_group = self.training_group.as_mut();
+        if training_group.is_some_and(|group| group.balance(&self.trial, saves_memory)) {
+            self.load(until)?;
+        }
+        Ok(())
     }
 
     /// The position after the last completed step.
@@ -69,13 +91,12 @@ impl Training<'_> {
         Ok(())
     }
 
-    /// Connects to the current workers, and gets what this worker is missing: the last gradient sum, or the whole state.
+    /// Connects to the current workers, and gets their state if this worker is behind.
     ///
     /// `error`: why the workers have to connect again. Returns the report of a step that this worker had missed.
     pub(super) fn connect(
         &mut self,
         mut error: Option<GroupError>,
-        report: bool,
         until: u64,
     ) -> Result<Option<StepReport>, AttemptEnd> {
         loop {
@@ -89,7 +110,7 @@ impl Training<'_> {
                 return Ok(None);
             };
             let missed_step = match connected {
-                Ok(()) => self.catch_up(report)?,
+                Ok(()) => self.catch_up()?,
                 Err(error) => Err(error),
             };
             match missed_step {
@@ -107,11 +128,7 @@ impl Training<'_> {
     }
 
     /// Catches up with the most advanced worker. If that worker was one step ahead, returns the report of this step.
-    fn catch_up(
-        &mut self,
-        report: bool,
-    ) -> Result<Result<Option<StepReport>, GroupError>, AttemptEnd> {
-        let sizes = self.models.sizes(self.step);
+    fn catch_up(&mut self) -> Result<Result<Option<StepReport>, GroupError>, AttemptEnd> {
         let Some(training_group) = &mut self.training_group else {
             return Ok(Ok(None));
         };
@@ -120,40 +137,51 @@ impl Training<'_> {
             Ok(steps) => steps,
             Err(error) => return Ok(Err(error)),
         };
-        let is_behind = self.step < steps.highest;
-        if steps.highest - steps.lowest == 1 {
-            let sum = match training_group.share_sum(&steps, sizes) {
-                Ok(sum) if is_behind => sum,
-                Ok(_) => return Ok(Ok(None)),
-                Err(error) => return Ok(Err(error)),
-            };
-            let step_report = self.models.apply_sum(self.step, &sum, report);
-            training_group.keep_sum(sum);
-            let step_report = step_report.map_err(from_train_error)?;
-            return Ok(Ok(Some(step_report)));
-        }
-        let (models, totals, step) = (&mut self.models, &self.totals, self.step);
-        let received = training_group.share_state(&steps, || {
+        if training_group.is_source(&steps) {
             let state = SharedState {
-                step,
-                totals: totals.to_manifest(),
-                models: models.saved()?,
+                step: self.step,
+                totals: self.totals.to_manifest(),
+                last_report: training_group.last_report().map(|report| SharedReport {
+                    loss: report.loss,
+                    grad_norm: report.grad_norm,
+                    lr: report.lr,
+                    samples: report.samples,
+                    marks: report.marks,
+                    tally: report.tally.clone(),
+                }),
             };
-            postcard::to_stdvec(&state).map_err(|e| failed(Failure::Io, e))
-        });
-        let bytes = match received? {
-            Ok(bytes) if is_behind => bytes,
+            let state = postcard::to_stdvec(&state).map_err(|e| failed(Failure::Io, e))?;
+            let snapshots = self.models.snapshots().map_err(from_train_error)?;
+            return Ok(training_group.send_state(&state, snapshots)?.map(|()| None));
+        }
+        // Nothing is loaded before all has arrived, since this worker needs its own state if the other one is lost meanwhile.
+        let is_behind = self.step < steps.highest;
+        let mut parts = match training_group.receive_state(&steps, is_behind) {
+            Ok(parts) if is_behind => parts.into_iter(),
             Ok(_) => return Ok(Ok(None)),
             Err(error) => return Ok(Err(error)),
         };
+        let mut next_part = || parts.next().unwrap_or_default();
         let state: SharedState =
-            postcard::from_bytes(&bytes).map_err(|e| failed(Failure::Io, e))?;
-        let read = |model: usize| {
-            let saved = state.models.get(model).cloned();
-            let (weights, optimizer) = saved.unwrap_or_default();
-            Ok(Saved { weights, optimizer })
-        };
-        self.models.restore(read, from_train_error)?;
+            postcard::from_bytes(&next_part().concat()).map_err(|e| failed(Failure::Io, e))?;
+        for trainer in self.models.trainers() {
+            let weights = next_part().concat();
+            let loaded = trainer.load_from(weights, &mut ChunkReader::new(next_part().into_iter()));
+            loaded.map_err(from_train_error)?;
+        }
+        let last_report = state.last_report.map(|report| StepReport {
+            loss: report.loss,
+            grad_norm: report.grad_norm,
+            lr: report.lr,
+            samples: report.samples,
+            marks: report.marks,
+            metrics: self.models.metrics_of(&report.tally),
+            tally: report.tally,
+        });
+        training_group.keep_report(last_report.clone());
+        if last_report.is_some() && state.step == self.step + 1 {
+            return Ok(Ok(last_report));
+        }
         self.step = state.step;
         self.saved_step = state.step;
         self.totals = EpochTotals::from_manifest(&state.totals);

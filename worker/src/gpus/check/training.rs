@@ -5,40 +5,34 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
-use bonfire_domain::dataset::{InputShape, OutputShape};
-use bonfire_domain::spec::{self, DeviceSpec};
+use bonfire_domain::spec::{DeviceSpec, Precision};
 use bonfire_engine::step::train_step;
 use bonfire_engine::{
-    Batch, BatchInput, BatchTarget, GradientTrainer, Saved, TrainError, TrainerConfig,
-    build_network,
+    Batch, GradientTrainer, Saved, ShardGradient, TrainError, TrainerConfig, build_network,
 };
 use serde::{Deserialize, Serialize};
 
+use super::models::Model;
+
 /// Number of steps that are compared. A checkpoint is taken after half of them.
 const STEPS: u64 = 6;
-/// How long the speed is measured.
-const MEASURING_TIME: Duration = Duration::from_secs(1);
-const CLASSES: usize = 10;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Model {
-    Mlp,
-    Cnn,
-    Transformer,
-}
+/// For how long the speed is measured at least.
+const MEASURING_TIME: Duration = Duration::from_millis(400);
+/// While the speed is measured, the results of a step are read at least this often, as in a trial.
+const UNREAD_STEPS_MAX: u64 = 32;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::gpus) struct Training {
     pub model: Model,
+    pub precision: Precision,
     pub device: DeviceSpec,
     pub part: Part,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::gpus) enum Part {
-    /// Without dropout, whose random numbers differ between devices. Also measures the speed.
-    Compared,
+    /// Without dropout, whose random numbers differ between devices.
+    Compared { measures_speed: bool },
     /// Writes a checkpoint to this file on the way.
     Uninterrupted(PathBuf),
     /// Continues from that checkpoint.
@@ -47,61 +41,15 @@ pub(in crate::gpus) enum Part {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::gpus) struct Trained {
+    /// What an evaluation computes for each row, before the first step.
+    pub predictions: Vec<f32>,
+    /// The path and the gradient of each parameter in the first step.
+    pub gradients: Vec<(String, Vec<f32>)>,
     /// The loss and the norm of the gradient of each step that was reported.
     pub steps: Vec<[f64; 2]>,
     /// The digest of the weights after the last step.
     pub weights: String,
-    pub samples_per_second: f64,
-}
-
-impl Model {
-    pub const ALL: [Model; 3] = [Model::Mlp, Model::Cnn, Model::Transformer];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Model::Mlp => "mlp",
-            Model::Cnn => "cnn",
-            Model::Transformer => "transformer",
-        }
-    }
-
-    /// The settings of data and model in a spec, the shape of a row, and the rows in a batch.
-    fn describe(self) -> (&'static str, &'static str, InputShape, usize) {
-        match self {
-            Model::Mlp => ("", "hidden: [256, 128]", InputShape::Features(64), 64),
-            Model::Cnn => (
-                "image: { column: x, shape: [1, 8, 8] }",
-                "channels: [16, 32]",
-                InputShape::Image([1, 8, 8]),
-                32,
-            ),
-            Model::Transformer => (
-                "text: { column: x, context: 16 }",
-                "layers: 1, width: 32",
-                InputShape::Bytes { context: 16 },
-                16,
-            ),
-        }
-    }
-
-    /// The batch of all steps, so that the loss falls quickly.
-    fn batch(self) -> Batch {
-        let (_, _, input, rows) = self.describe();
-        let numbers = |count: usize| (0..count).map(|i| ((i * i + 7 * i) % 251) as i32);
-        let input = match input {
-            InputShape::Bytes { context } => {
-                BatchInput::Tokens(numbers(rows * context as usize).collect())
-            }
-            _ => BatchInput::Values(numbers(rows * 64).map(|n| n as f32 / 125.0 - 1.0).collect()),
-        };
-        let target = BatchTarget::Classes(numbers(rows).map(|n| n % CLASSES as i32).collect());
-        Batch {
-            rows,
-            input,
-            target,
-            ..Batch::default()
-        }
-    }
+    pub samples_per_second: Option<f64>,
 }
 
 impl Training {
@@ -110,15 +58,17 @@ impl Training {
     pub fn run(&self) -> Result<Trained, TrainError> {
         let mut trainer = self.build()?;
         let trainer = trainer.as_mut();
-        let mut trained = Trained::default();
+        let batch = self.model.batch();
         match &self.part {
-            Part::Compared => {
-                trained.steps = self.train(trainer, 0..STEPS, 1)?;
-                trained.samples_per_second = self.measure(trainer)?;
+            Part::Compared { measures_speed } => {
+                let mut trained = results_to_compare(trainer, &batch)?;
+                if *measures_speed {
+                    trained.samples_per_second = Some(measure(trainer, &batch, MEASURING_TIME)?);
+                }
                 return Ok(trained);
             }
             Part::Uninterrupted(file) => {
-                self.train(trainer, 0..STEPS / 2, STEPS / 2)?;
+                train(trainer, &batch, 0..STEPS / 2, STEPS / 2)?;
                 let Saved { weights, optimizer } = trainer.save()?;
                 let bytes = postcard::to_stdvec(&(weights, optimizer)).map_err(failed)?;
                 std::fs::write(file, bytes).map_err(failed)?;
@@ -129,65 +79,94 @@ impl Training {
                 trainer.load(&Saved { weights, optimizer })?;
             }
         }
-        self.train(trainer, STEPS / 2..STEPS, STEPS / 2)?;
-        trained.weights = Digest::of(&trainer.save()?.weights).hex();
-        Ok(trained)
+        train(trainer, &batch, STEPS / 2..STEPS, STEPS / 2)?;
+        Ok(Trained {
+            weights: Digest::of(&trainer.save()?.weights).hex(),
+            ..Trained::default()
+        })
     }
 
-    /// The clipping acts in every step, so that the norm of the gradient affects the weights.
     fn build(&self) -> Result<Box<dyn GradientTrainer>, TrainError> {
-        let (data, sizes, input, _) = self.model.describe();
-        let kind = self.model.name();
-        let dropout = if matches!(self.part, Part::Compared) {
-            0.0
-        } else {
-            0.1
-        };
-        let text = format!(
-            "kind: sweep\nversion: 1\nname: check\ndata: {{ dataset: d, label: y, {data} }}\ntask: classification\n\
-             model: {{ kind: {kind}, dropout: {dropout}, {sizes} }}\noptimizer: {{ clip_norm: 0.01 }}\ntrain: {{ engine: burn }}\n"
-        );
-        let spec = spec::check(text.as_bytes(), &[]).map_err(|e| failed(format!("{e:?}")))?;
-        let output = OutputShape::Classes {
-            names: (0..CLASSES).map(|class| class.to_string()).collect(),
-            counts: vec![1; CLASSES],
-        };
+        let mut spec = self.model.spec(match self.part {
+            Part::Compared { .. } => 0.0,
+            Part::Uninterrupted(_) | Part::Resumed(_) => 0.1,
+        })?;
+        spec.train.precision = self.precision;
         build_network(&TrainerConfig {
             spec: &spec,
-            input: &input,
-            output: &output,
+            input: &self.model.input(),
+            output: &self.model.output(),
             total_steps: STEPS,
             steps_per_epoch: STEPS,
             device: self.device.clone(),
             pretrained: &[],
         })
     }
+}
 
-    /// Reads the results of each `log_every`th step.
-    fn train(
-        &self,
-        trainer: &mut dyn GradientTrainer,
-        steps: Range<u64>,
-        log_every: u64,
-    ) -> Result<Vec<[f64; 2]>, TrainError> {
-        let (batch, mut results) = (self.model.batch(), Vec::new());
-        for step in steps {
-            let report = (step + 1).is_multiple_of(log_every);
-            let report = train_step(trainer, step, [(0, batch.clone())].into_iter(), 1, report)?;
-            results.extend(report.loss.map(|loss| [loss, report.grad_norm]));
-        }
-        Ok(results)
+fn results_to_compare(
+    trainer: &mut dyn GradientTrainer,
+    batch: &Batch,
+) -> Result<Trained, TrainError> {
+    let predictions = trainer.predict(&mut batch.clone())?;
+    let mut shard = ShardGradient::default();
+    trainer.accumulate(0, 0, batch.clone(), false)?;
+    trainer.take_shard(&mut shard)?;
+    let gradient = match &shard.on_device {
+        Some(sums) => sums.read(0..trainer.parameters())?,
+        None => shard.sum,
+    };
+    // JSON has no such numbers.
+    if !predictions.iter().chain(&gradient).all(|x| x.is_finite()) {
+        let what = "a prediction or a gradient";
+        return Err(TrainError::NonFinite { step: 0, what });
     }
+    let parameters = trainer.info().parameter_ranges();
+    let gradients = parameters.map(|(path, range)| (path.to_owned(), gradient[range].to_vec()));
+    Ok(Trained {
+        predictions,
+        gradients: gradients.collect(),
+        steps: train(trainer, batch, 0..STEPS, 1)?,
+        ..Trained::default()
+    })
+}
 
-    /// Samples per second. The first round is not counted, because it compiles kernels.
-    fn measure(&self, trainer: &mut dyn GradientTrainer) -> Result<f64, TrainError> {
-        self.train(trainer, 0..2, 2)?;
-        let (began, mut samples) = (Instant::now(), 0);
-        while began.elapsed() < MEASURING_TIME {
-            self.train(trainer, 0..STEPS, STEPS)?;
-            samples += STEPS as usize * self.model.describe().3;
+/// Reads the results of each `log_every`th step.
+fn train(
+    trainer: &mut dyn GradientTrainer,
+    batch: &Batch,
+    steps: Range<u64>,
+    log_every: u64,
+) -> Result<Vec<[f64; 2]>, TrainError> {
+    let mut results = Vec::new();
+    for step in steps {
+        let report = (step + 1).is_multiple_of(log_every);
+        let report = train_step(trainer, step, [(0, batch.clone())].into_iter(), 1, report)?;
+        results.extend(report.loss.map(|loss| [loss, report.grad_norm]));
+    }
+    Ok(results)
+}
+
+/// Samples per second in the first round that takes at least `time`. Each round has twice the steps of the one before, and ends when the
+/// device has computed them. Two steps before them compile the kernels.
+///
+/// # Errors
+/// Those of the trainer.
+pub(super) fn measure(
+    trainer: &mut dyn GradientTrainer,
+    batch: &Batch,
+    time: Duration,
+) -> Result<f64, TrainError> {
+    let mut steps = 2;
+    train(trainer, batch, 0..steps, steps)?;
+    loop {
+        let began = Instant::now();
+        train(trainer, batch, 0..steps, steps.min(UNREAD_STEPS_MAX))?;
+        let elapsed = began.elapsed();
+        if elapsed >= time {
+            return Ok((steps * batch.rows as u64) as f64 / elapsed.as_secs_f64());
         }
-        Ok(samples as f64 / began.elapsed().as_secs_f64())
+        steps *= 2;
     }
 }
 
@@ -196,30 +175,30 @@ fn failed(error: impl ToString) -> TrainError {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    pub fn on_cpu(model: Model, precision: Precision, part: Part) -> Trained {
+        let training = Training {
+            model,
+            precision,
+            device: DeviceSpec::Cpu,
+            part,
+        };
+        training.run().unwrap()
+    }
 
     #[test]
     fn each_model_resumes_exactly_on_the_cpu() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("checkpoint");
-        for model in Model::ALL {
+        for model in [Model::Mlp, Model::Cnn, Model::Transformer] {
             let parts = [
                 Part::Uninterrupted(file.clone()),
                 Part::Resumed(file.clone()),
             ];
-            let [whole, resumed] = parts.map(|part| {
-                let device = DeviceSpec::Cpu;
-                Training {
-                    model,
-                    device,
-                    part,
-                }
-                .run()
-                .unwrap()
-                .weights
-            });
+            let [whole, resumed] = parts.map(|part| on_cpu(model, Precision::F32, part).weights);
             assert_eq!((whole.len(), whole), (64, resumed), "{model:?}");
         }
     }

@@ -17,7 +17,9 @@ pub(super) fn blobs_of(event: &WorkerEvent) -> Option<Vec<BlobRef>> {
             let manifest = serde_json::from_str::<PreparedManifest>(manifest).ok()?;
             manifest.blobs().collect()
         }
-        WorkerEvent::Kept { files, .. } => files.iter().map(|(_, blob)| *blob).collect(),
+        WorkerEvent::Kept { files, .. } | WorkerEvent::KeptLarge { files, .. } => {
+            files.iter().map(|(_, blob)| *blob).collect()
+        }
         _ => Vec::new(),
     })
 }
@@ -40,7 +42,7 @@ pub(super) fn separate_incomplete(
                 continue;
             }
             (WorkerEvent::Prepared { manifest, .. }, _) => manifest.clear(),
-            (WorkerEvent::Kept { id, files }, _) => {
+            (WorkerEvent::Kept { id, files } | WorkerEvent::KeptLarge { id, files, .. }, _) => {
                 for (name, _) in files.extract_if(.., |(_, blob)| is_missing(&blob.digest)) {
                     tracing::warn!(trial = ?id.trial, name, "a file of a trial is missing and is not kept");
                 }

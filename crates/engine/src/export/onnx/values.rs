@@ -1,10 +1,11 @@
 //! Lets an ONNX model read values as bonfire does: dates in any unit, and the usual spellings of categories.
 
-use bonfire_spec::dataset::MISSING_CATEGORY;
+use bonfire_spec::dataset::{Encoding, MISSING_CATEGORY};
 use bonfire_spec::meaning::{Accepted, Categories};
 
-use super::format::Attribute;
+use super::format::{Attribute, FLOAT};
 use super::graph::{Builder, ML, Name};
+use super::{calendar, cast};
 
 /// Converts dates into the unit of the training data, as [`Accepted::number`] does.
 pub fn numbers(builder: &mut Builder<'_>, accepted: &Accepted) -> Name {
@@ -34,10 +35,10 @@ pub fn numbers(builder: &mut Builder<'_>, accepted: &Accepted) -> Name {
     meant
 }
 
-/// One feature for each category. ONNX cannot trim texts, so the model gets a list of spellings.
+/// The index of a category, or -1. ONNX cannot trim texts, so the model gets a list of spellings.
 ///
 /// - `null_texts`: texts that stand for a missing value, unless they are categories.
-pub fn one_hot(
+pub fn category(
     builder: &mut Builder<'_>,
     column: &str,
     names: &[String],
@@ -56,12 +57,60 @@ pub fn one_hot(
         Attribute::ints("values_int64s", &indices),
         Attribute::int("default_int64", -1),
     ];
-    let index = builder.op_of(ML, "LabelEncoder", &[column], &attributes);
-    let all: Vec<i64> = (0..names.len() as i64).collect();
+    builder.op_of(ML, "LabelEncoder", &[column], &attributes)
+}
+
+/// For each of `all`, an input that says whether an integer is this one.
+pub fn one_hot(builder: &mut Builder<'_>, integer: &str, all: &[i64]) -> Name {
     let attributes = [
-        Attribute::ints("cats_int64s", &all),
+        Attribute::ints("cats_int64s", all),
         Attribute::int("zeros", 1),
     ];
-    let one_hot = builder.op_of(ML, "OneHotEncoder", &[&index], &attributes);
-    builder.reshape(&one_hot, &[-1, names.len() as i64])
+    let one_hot = builder.op_of(ML, "OneHotEncoder", &[integer], &attributes);
+    builder.reshape(&one_hot, &[-1, all.len() as i64])
+}
+
+/// One input with a number of any type.
+pub fn as_input(builder: &mut Builder<'_>, x: &str) -> Name {
+    let x = cast(builder, x, FLOAT);
+    builder.reshape(&x, &[-1, 1])
+}
+
+/// The inputs of a numeric column, as in [`Encoding::encode_number`].
+///
+/// - `x`: its values in the unit of the training data.
+pub fn of_number(builder: &mut Builder<'_>, encoding: &Encoding, x: &str) -> Vec<Name> {
+    let is_missing = builder.op("IsNaN", &[encoding.column()], &[]);
+    match encoding {
+        Encoding::Standardise {
+            mean: offset,
+            std: scale,
+            fill,
+            ..
+        }
+        | Encoding::Number {
+            offset,
+            scale,
+            fill,
+            ..
+        } => {
+            let [fill, offset, scale] =
+                [fill.unwrap_or(f64::NAN), *offset, *scale].map(|value| builder.double(value));
+            let filled = builder.op("Where", &[&is_missing, &fill, x], &[]);
+            let centred = builder.op("Sub", &[&filled, &offset], &[]);
+            let scaled = builder.op("Div", &[&centred, &scale], &[]);
+            vec![as_input(builder, &scaled)]
+        }
+        Encoding::Date {
+            per_day,
+            number,
+            parts,
+            ..
+        } => {
+            let number = number.as_ref().map(|number| of_number(builder, number, x));
+            let parts = calendar::inputs(builder, x, &is_missing, *per_day, parts);
+            [number.unwrap_or_default(), parts].concat()
+        }
+        _ => Vec::new(),
+    }
 }

@@ -5,22 +5,20 @@
 
 use std::ops::Range;
 
-use burn::tensor::{FloatDType, Tensor};
+use burn::tensor::Tensor;
 
 use super::{Axis, Conv};
-use crate::device::ordered::{column_sums, parts};
+use crate::kernels::gpu::dense::{self, column_sums};
 use crate::kernels::operation::gpu::{operation, plain};
 
 /// Maximum number of values that are unfolded at a time, unless one line of windows has more.
 const PIECE_VALUES: usize = 1 << 24;
 /// Maximum number of windows in one product, unless one line has more.
 const PIECE_ROWS: usize = 1 << 18;
-/// The sum for a weight's gradient is split into parts of at least this many windows.
-const PART_ROWS: usize = 1_024;
 
 /// - `weight`: shape `[kernel height, kernel width, channels in, channels out]`. The dilation must be 1.
 pub(super) fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Tensor<4> {
-    let format: FloatDType = x.dtype().into();
+    let format = x.dtype();
     let inputs = [
         x.into_dispatch(),
         weight.cast(format).into_dispatch(),
@@ -38,12 +36,12 @@ pub(super) fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor
         let backward = move |dy: Tensor<4>, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
             let rows = dy.clone().flatten::<2>(0, 2);
             let dweight = needs_weight.then(|| weight_gradient(&windows, &rows));
-            let dbias = needs_bias.then(|| column_sums(rows.cast(FloatDType::F32)));
+            let dbias = needs_bias.then(|| column_sums(rows, format));
             let dx = needs_x.then(|| input_gradient(conv, dy, weight.clone()));
             [
                 dx.map(Tensor::into_dispatch),
                 dweight.map(|sums| sums.cast(format).reshape(weight.dims()).into_dispatch()),
-                dbias.map(|sums| sums.cast(format).into_dispatch()),
+                dbias.map(Tensor::into_dispatch),
             ]
         };
         (y, backward)
@@ -54,26 +52,12 @@ pub(super) fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor
 ///
 /// - `dy`: one row for each window.
 fn weight_gradient(windows: &Windows, dy: &Tensor<2>) -> Tensor<2> {
-    let (width, [_, outputs]) = (windows.width(), dy.dims());
     let mut first = 0;
     let sums = windows.pieces().map(|piece| {
         let [rows, _] = piece.dims();
         let dy = dy.clone().narrow(0, first, rows);
         first += rows;
-        // The result is small, so a single product would keep only a few threads busy.
-        let parts = parts(
-            rows,
-            (rows / PART_ROWS).min(PIECE_VALUES / (width * outputs)),
-        );
-        let piece = piece.reshape([parts, rows / parts, width]).swap_dims(1, 2);
-        let products = piece.matmul(dy.reshape([parts, rows / parts, outputs]));
-        let products = products.cast(FloatDType::F32);
-        let sums = if parts > 1 {
-            products.sum_dim(0)
-        } else {
-            products
-        };
-        sums.reshape([width, outputs])
+        dense::weight_gradient(piece, dy)
     });
     sums.reduce(Tensor::add).expect("there is a piece")
 }

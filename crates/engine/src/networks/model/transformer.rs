@@ -10,7 +10,9 @@ use burn::nn::{
 use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
 use super::norm::layer_norm;
-use crate::kernels::{Mask, dropout, gelu, has_kernels, linear, plain_attention, self_attention};
+use crate::kernels::{
+    Mask, byte_embedding, dropout, gelu, has_kernels, linear, plain_attention, self_attention,
+};
 use crate::networks::net::{Net, Pass};
 
 /// Sizes of a [`Transformer`].
@@ -116,7 +118,8 @@ impl Net for Transformer {
         // On a GPU, `arange` and `tril_mask` would take several kernels each.
         let positions = TensorData::new((0..context as i32).collect(), [1, context]);
         let positions = Tensor::<2, Int>::from_data(positions, &device);
-        let x = self.tokens.forward(tokens.clone()) + self.positions.forward(positions.clone());
+        let x = byte_embedding(&self.tokens, tokens.clone())
+            + self.positions.forward(positions.clone());
         let x = dropout(&self.dropout, x);
         if self.is_causal {
             let x = layer_norm(&self.norm, self.encode(x, Mask::Causal, positions));

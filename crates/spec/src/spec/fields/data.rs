@@ -52,6 +52,12 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "the class that precision, recall, F1, average precision, ROC AUC and thresholds are about; default with two classes: yes, true or 1, otherwise the rarer one",
         accessors!(data?.positive),
     ),
+    Field::new(
+        "data.weight",
+        FieldType::Text,
+        "column with a sample weight for each row, for the loss and the metrics; it is a feature only if data.features names it",
+        accessors!(data?.weight),
+    ),
     Field::custom(
         "data.join",
         FieldType::List {
@@ -268,7 +274,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
             min: 0,
             max: 10_000,
         },
-        "feature columns, by name or pattern; default: all columns that the model can use, except the label, the columns in data.drop, and the split, entity and time columns",
+        "feature columns, by name or pattern; default: all columns that the model can use, except the label, the columns in data.drop, and the weight, split, entity and time columns",
         accessors!(data?.features),
     ),
     Field::new(
@@ -280,6 +286,16 @@ pub(in super::super) const FIELDS: &[Field] = &[
         },
         "columns to leave out, by name or pattern",
         accessors!(data?.drop),
+    ),
+    Field::new(
+        "data.dates",
+        FieldType::List {
+            of: &FieldType::Text,
+            min: 0,
+            max: 10_000,
+        },
+        "columns whose hour, weekday, day and month are features; default for trees, mlp and linear: the dates among the features, and the column of a split by time unless data.features or data.drop leaves it out",
+        accessors!(data?.dates),
     ),
     Field::new(
         "data.missing",

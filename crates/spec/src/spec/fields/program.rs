@@ -10,15 +10,20 @@ const TEXTS: FieldType = FieldType::List {
 };
 
 pub(in super::super) const FIELDS: &[Field] = &[
-    Field::new(
+    Field::custom(
         "command",
         FieldType::List {
-            of: &FieldType::AnyScalarAsText,
+            of: &FieldType::OneOrList(&FieldType::AnyScalarAsText),
             min: 1,
             max: 1_000,
         },
-        "your own program, which each trial runs, with its arguments; {name} is replaced by the value of that parameter",
-        accessors!(program?.command),
+        "your own program, which each trial runs, with its arguments; {name} is replaced by the value of that parameter, and {resume} by the checkpoint from which the trial continues. Arguments in an inner list are left out together",
+        |s| Some(s.program.as_ref()?.command_json()),
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                program.set_command(&v);
+            }
+        },
     ),
     Field::new(
         "files",
@@ -29,7 +34,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "setup",
         FieldType::Text,
-        "shell command that prepares a worker, such as pip install -r requirements.txt; runs once on each worker for each version of the files",
+        "shell command that prepares a worker, such as pip install -r requirements.txt; runs once on each worker for each version of the files and variables",
         accessors!(program?.setup),
     ),
     Field::custom(
@@ -55,7 +60,7 @@ pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "keep",
         TEXTS,
-        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB",
+        "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB; the best trial has the higher limits",
         accessors!(program?.keep),
     ),
     Field::new(

@@ -60,6 +60,13 @@ pub(in super::super) const FIELDS: &[Field] = &[
         |s, v| set_word(&mut s.objective.goal, &v),
     ),
     Field::custom(
+        "search.objective.value",
+        FieldType::choice(&["best", "last", "mean"]),
+        "which of its values of the metric counts for a trial; default: best",
+        |s| get_of_objective(s, &s.objective.value?),
+        accessors!(objective.value).1,
+    ),
+    Field::custom(
         "search.objective.stop_at",
         FieldType::Or("none", &FieldType::real(f64::MIN, f64::MAX)),
         "end the sweep as soon as a trial reaches this value",

@@ -2,7 +2,7 @@
 
 use serde_json::{from_value, json};
 
-use super::super::field::{Field, set};
+use super::super::field::{Field, get, set};
 use super::super::field_type::FieldType;
 
 pub(in super::super) const HEAD: &[Field] = &[
@@ -134,6 +134,24 @@ pub(in super::super) const TAIL: &[Field] = &[
         FieldType::Period,
         "how often a checkpoint is saved; this also happens at rungs, at the end, and at each evaluation that is the best so far, unless checkpoint.keep.best is 0",
         accessors!(checkpoint.every),
+    ),
+    Field::custom(
+        "checkpoint.files",
+        FieldType::OneOrList(&FieldType::Text),
+        "only for your own programs: a pattern for the file or folder that the program writes as its checkpoint, such as out/checkpoint-*. In a list, further patterns name files that are saved and restored with it",
+        |s| {
+            get(&s
+                .program
+                .as_ref()
+                .filter(|p| !p.checkpoint_files.is_empty())?
+                .checkpoint_files)
+        },
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                let list = if v.is_array() { v } else { vec![v].into() };
+                set(&mut program.checkpoint_files, list);
+            }
+        },
     ),
     Field::new(
         "checkpoint.keep.last",

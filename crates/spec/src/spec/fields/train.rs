@@ -6,7 +6,7 @@ use serde_json::{Value as Json, from_value, json};
 
 use super::super::field::{Field, get};
 use super::super::field_type::FieldType;
-use super::super::{ClassWeights, DeviceSpec, LocalUpdates};
+use super::super::{ClassWeights, Codec, DeviceSpec, LocalUpdates};
 
 pub(in super::super) const LOSS: &[Field] = &[
     Field::new(
@@ -183,6 +183,12 @@ pub(in super::super) const TRAIN: &[Field] = &[
         accessors!(train.seed),
     )
     .searchable(),
+    Field::new(
+        "train.trees_version",
+        FieldType::int(1, 2),
+        "how trees read columns and grow. New sweeps get 2; those of bonfire 0.1.0 continue with 1",
+        accessors!(train.trees_version),
+    ),
     Field::custom(
         "train.device",
         FieldType::Device,
@@ -224,12 +230,17 @@ pub(in super::super) const TRAIN: &[Field] = &[
         FieldType::Or("sync", &FieldType::Or("auto", &LOCAL_UPDATES)),
         "how workers train together. sync, auto: they add up their gradients in each step. local_updates, for slow networks: each virtual shard trains its own copy of the model for inner_steps steps, and then the weight changes are averaged; see fleet.md",
         |s| Some(s.train.strategy.map_or(Json::Null, local_updates)),
-        |s, v| s.train.strategy = from_value(v).ok(),
+        |s, v| {
+            s.train.strategy = from_value(v).ok().map(|written: LocalUpdates| LocalUpdates {
+                rounds_sum: written.codec == Codec::Int8,
+                ..written
+            });
+        },
     ),
     Field::custom(
         "train.virtual_shards",
         FieldType::Or("auto", &FieldType::int(1, 4_096)),
-        "number of parts of each batch, whose gradients are added in a fixed order; auto: 1 for one worker, at least 8 for several, and one per worker with local_updates",
+        "number of parts of each batch, whose gradients are added in a fixed order; auto: 1 for one worker, at least 8 for several, and one per worker with local_updates. With batch normalisation, auto takes fewer if that leaves 32 rows in each, but at least one per worker",
         |s| get(&NonZeroU32::new(s.train.virtual_shards)),
         |s, v| s.train.virtual_shards = from_value(v).unwrap_or(0),
     )

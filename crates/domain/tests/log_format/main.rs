@@ -4,6 +4,8 @@
 // Golden files are read and written here, which the crate itself may not do.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod newer;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -458,7 +460,7 @@ fn unhex(text: &str) -> Vec<u8> {
 #[test]
 fn every_command_keeps_its_released_encoding() {
     let folder = PathBuf::from("tests/golden/log");
-    for (name, command) in examples() {
+    for (name, command) in examples().into_iter().chain(newer::examples()) {
         let path = folder.join(format!("{name}.hex"));
         let entry = encode(std::slice::from_ref(&command));
         if std::env::var_os("UPDATE_GOLDEN").is_some() && !path.exists() {

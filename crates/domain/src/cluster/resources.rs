@@ -1,0 +1,66 @@
+//! Edits that change the workers or the device of a sweep. The slots of an attempt follow from its spec, so none may run meanwhile.
+
+use super::{Cluster, Sweep};
+use crate::effect::Refusal;
+use crate::id::{Digest, SlotId, SweepId};
+use crate::placement::slots_needed;
+use crate::spec::Spec;
+
+impl Cluster {
+    /// Refuses a spec with other workers or another device while an attempt of the sweep has a slot.
+    pub(super) fn check_placement_edit(&self, sweep: &Sweep, spec: &Spec) -> Result<(), Refusal> {
+        let mut attempts = self.workers().flat_map(|worker| worker.attempts());
+        let runs = attempts.any(|(_, id)| id.trial.sweep == sweep.id);
+        if !runs || sweep.spec.has_same_placement(spec) {
+            return Ok(());
+        }
+        let problem = format!(
+            "workers, device and virtual shards cannot change while a trial runs: pause the sweep (bonfire sweep pause {}), wait until its \
+             trials have saved, and try again",
+            sweep.name
+        );
+        Err(Refusal::NotExtended { problem })
+    }
+
+    /// Refuses slots that were chosen for the spec before an edit.
+    pub(super) fn check_slots_fit(&self, id: SweepId, slots: &[SlotId]) -> Result<(), Refusal> {
+        let Some(sweep) = self.sweep(id).filter(|s| s.steering.edited.is_some()) else {
+            return Ok(());
+        };
+        let resources = &sweep.spec.resources;
+        let members = usize::from(resources.min_workers())..=usize::from(resources.workers);
+        let has_device = |slot: &SlotId| {
+            let worker = self.worker(slot.worker);
+            let first = usize::from(slot.slot.0);
+            worker.is_some_and(|w| slots_needed(&sweep.spec, &w.info.slots, first).is_some())
+        };
+        if members.contains(&slots.len()) && slots.iter().all(has_device) {
+            return Ok(());
+        }
+        Err(Refusal::SpecChanged)
+    }
+}
+
+impl Sweep {
+    /// The spec of an edit that changes where trials run, and not the search. An ended sweep takes it for trials that are resumed later.
+    pub(super) fn with_other_placement(&self, before: Digest, text: &str) -> Option<Spec> {
+        let spec = Spec::from_canonical(text).ok()?;
+        let is_current = Digest::of(self.spec_text.as_bytes()) == before;
+        (is_current && spec.search == self.spec.search && !self.spec.has_same_placement(&spec))
+            .then_some(spec)
+    }
+
+    /// With other virtual shards, the trials that have trained no longer have the bits of an undisturbed run.
+    pub(super) fn record_shards_of(&mut self, spec: &Spec) {
+        if self.spec.has_same_shards(spec) {
+            return;
+        }
+        let trials = self.trials().into_iter();
+        let trained = trials.filter(|trial| !trial.checkpoints.is_empty());
+        for number in trained.map(|trial| trial.number).collect::<Vec<_>>() {
+            if let Ok(trial) = self.live_mut(number) {
+                trial.exact = false;
+            }
+        }
+    }
+}

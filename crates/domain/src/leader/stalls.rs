@@ -1,0 +1,79 @@
+//! Fails a trial that the time limits of jobs end again and again before it saves. Pools would otherwise ask for jobs for ever.
+
+use super::{Leader, Time};
+use crate::cluster::{Cluster, StopRequest, Trial};
+use crate::fault::{AttemptEnd, Failure, failed};
+use crate::id::{Attempt, AttemptId, WorkerId};
+use crate::order::WorkerEvent;
+use crate::placement::is_server;
+
+/// A trial fails when this many of its jobs have run out of time since its last new checkpoint. The first of them may have saved that.
+const JOBS_MAX: u32 = 4;
+
+/// The attempts of a trial that have run out of time since its last new checkpoint. A new leader counts from 0.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Stall {
+    count: u32,
+    last: Attempt,
+}
+
+impl Leader {
+    /// Counts an event of a worker, and turns the end of an attempt into a failure if its trial does not get any further.
+    pub(super) fn check_progress(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        event: &mut WorkerEvent,
+    ) {
+        match event {
+            WorkerEvent::Checkpointed { id, checkpoint } => {
+                let last = cluster.current(*id).map(|trial| trial.last_checkpoint());
+                if last.is_some_and(|last| last.is_none_or(|last| last.step < checkpoint.step)) {
+                    self.stalls.remove(&id.trial);
+                }
+            }
+            WorkerEvent::Ended { id, end } if *end == AttemptEnd::Yielded => {
+                let Some(job_ms) = self.used_up_job(time, cluster, worker, *id) else {
+                    return;
+                };
+                let stall = self.stalls.entry(id.trial).or_insert(Stall {
+                    count: 0,
+                    last: Attempt::NONE,
+                });
+                // Each member reports its end, and events may be repeated.
+                let attempt = id.attempt.without_member();
+                stall.count += u32::from(stall.last != attempt);
+                stall.last = attempt;
+                if stall.count >= JOBS_MAX {
+                    let detail = format!(
+                        "{} jobs in a row reached their time limit before it saved a new checkpoint, each after about {} s: ask for longer jobs, or save more often",
+                        JOBS_MAX - 1,
+                        job_ms.div_ceil(1_000)
+                    );
+                    *end = failed(Failure::Unusable, detail);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The length of a worker's job, if its time is over and this attempt has had at least half of it.
+    fn used_up_job(
+        &self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        id: AttemptId,
+    ) -> Option<u64> {
+        let job = self.job_time(worker).filter(|job| job.left_ms == 0)?;
+        let sweep = cluster.sweep(id.trial.sweep)?;
+        // The trials of a worker that leaves are told to yield.
+        let may_go_on =
+            |trial: &&Trial| matches!(trial.stop_request, None | Some(StopRequest::Yield));
+        let trial = cluster.current(id).filter(may_go_on)?;
+        let ran_ms = time.wall.0.saturating_sub(trial.limit_start()?.0);
+        let has_run = ran_ms >= job.total_ms / 2 && !cluster.is_queued(sweep, trial);
+        (has_run && !is_server(&sweep.spec)).then_some(job.total_ms)
+    }
+}

@@ -1,0 +1,132 @@
+//! Adds up the derivatives of rows for each bin of the columns that a tree uses.
+
+use rayon::prelude::*;
+
+use super::split::Sums;
+use super::table::{LANES, Table};
+
+/// With fewer values (rows times columns), work stays on its thread.
+const PARALLEL_VALUES_MIN: usize = 1 << 16;
+/// More rows are divided, so that a table with few columns uses all threads too.
+const TASK_ROWS_MAX: usize = 1 << 15;
+
+/// The columns that a tree uses, and where their bins are in a histogram.
+pub(super) struct Layout<'a> {
+    /// The index of each column in the table, and its bins.
+    pub columns: Vec<(usize, std::ops::Range<usize>)>,
+    tiles: Vec<Tile<'a>>,
+    has_threads: bool,
+}
+
+struct Tile<'a> {
+    rows: &'a [[u8; LANES]],
+    /// The lanes that are used, each with its first bin among those of the tile.
+    lanes: Vec<(usize, usize)>,
+    bins: usize,
+}
+
+impl<'a> Layout<'a> {
+    /// - `columns`: in ascending order.
+    pub fn new(table: &'a Table, columns: &[usize]) -> Layout<'a> {
+        let mut layout = Layout {
+            columns: Vec::new(),
+            tiles: Vec::new(),
+            has_threads: rayon::current_num_threads() > 1,
+        };
+        let mut start = 0;
+        for columns in columns.chunk_by(|a, b| a / LANES == b / LANES) {
+            let mut tile = Tile {
+                rows: &table.tiles[columns[0] / LANES],
+                lanes: Vec::new(),
+                bins: 0,
+            };
+            for column in columns {
+                let bins = table.columns[*column].bins.count();
+                layout.columns.push((*column, start..start + bins));
+                tile.lanes.push((column % LANES, tile.bins));
+                tile.bins += bins;
+                start += bins;
+            }
+            layout.tiles.push(tile);
+        }
+        layout
+    }
+
+    /// Whether this many rows are worth other threads.
+    pub fn is_parallel(&self, rows: usize) -> bool {
+        self.has_threads && rows * self.columns.len() >= PARALLEL_VALUES_MIN
+    }
+
+    /// The histogram of some rows.
+    ///
+    /// - `derivatives`: those of all rows of the table.
+    pub fn histogram(&self, rows: &[u32], derivatives: &[Sums]) -> Vec<Sums> {
+        if rows.len() > TASK_ROWS_MAX {
+            let (first, second) = rows.split_at(rows.len() / 2);
+            let of = |rows| move || self.histogram(rows, derivatives);
+            let (mut sum, other) = join(self.has_threads, of(first), of(second));
+            sum.iter_mut()
+                .zip(other)
+                .for_each(|(sum, bin)| *sum = *sum + bin);
+            return sum;
+        }
+        let derivatives: Vec<Sums> = rows.iter().map(|row| derivatives[*row as usize]).collect();
+        let bins = self.columns.last().map_or(0, |(_, bins)| bins.end);
+        let mut histogram = vec![Sums::default(); bins];
+        let mut rest = &mut histogram[..];
+        let parts = self
+            .tiles
+            .iter()
+            .filter_map(|tile| Some((tile, rest.split_off_mut(..tile.bins)?)));
+        let fill = |(tile, bins): (&Tile<'_>, &mut [Sums])| tile.fill(rows, &derivatives, bins);
+        if self.is_parallel(rows.len()) {
+            Vec::from_iter(parts).into_par_iter().for_each(fill);
+        } else {
+            parts.for_each(fill);
+        }
+        histogram
+    }
+}
+
+impl Tile<'_> {
+    fn fill(&self, rows: &[u32], derivatives: &[Sums], bins: &mut [Sums]) {
+        // With a constant number of lanes, the inner loop is unrolled.
+        match self.lanes.len() {
+            1 => self.fill_lanes::<1>(rows, derivatives, bins),
+            2 => self.fill_lanes::<2>(rows, derivatives, bins),
+            3 => self.fill_lanes::<3>(rows, derivatives, bins),
+            4 => self.fill_lanes::<4>(rows, derivatives, bins),
+            5 => self.fill_lanes::<5>(rows, derivatives, bins),
+            6 => self.fill_lanes::<6>(rows, derivatives, bins),
+            7 => self.fill_lanes::<7>(rows, derivatives, bins),
+            _ => self.fill_lanes::<LANES>(rows, derivatives, bins),
+        }
+    }
+
+    fn fill_lanes<const N: usize>(&self, rows: &[u32], derivatives: &[Sums], bins: &mut [Sums]) {
+        let lanes: [(usize, usize); N] = std::array::from_fn(|i| {
+            let (lane, first) = self.lanes[i];
+            (if N == LANES { i } else { lane % LANES }, first)
+        });
+        for (row, derivatives) in rows.iter().zip(derivatives) {
+            let (row, derivatives) = (&self.rows[*row as usize], *derivatives);
+            for (lane, first) in lanes {
+                let bin = &mut bins[first + usize::from(row[lane])];
+                *bin = *bin + derivatives;
+            }
+        }
+    }
+}
+
+/// Runs two tasks, at the same time if `is_parallel`.
+pub(super) fn join<T: Send>(
+    is_parallel: bool,
+    first: impl FnOnce() -> T + Send,
+    second: impl FnOnce() -> T + Send,
+) -> (T, T) {
+    if is_parallel {
+        rayon::join(first, second)
+    } else {
+        (first(), second())
+    }
+}

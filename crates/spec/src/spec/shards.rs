@@ -1,0 +1,213 @@
+//! The virtual shards of a batch: how many `auto` means, and how many rows a pass over the model takes.
+
+use bonfire_search::Value;
+
+use super::probe::candidates;
+use super::{Period, Problem, Spec};
+use crate::dataset::InputShape;
+
+pub(super) const PATH: &str = "train.virtual_shards";
+/// With batch normalisation, `auto` leaves this many rows in a shard, unless there are too many workers for that.
+const NORMALISED_ROWS: u32 = 32;
+/// Statistics of fewer rows get a warning.
+const NORMALISED_ROWS_MIN: u32 = 16;
+/// A pass without gradients may have more rows than one in training, as long as all its layers output at most this many values.
+const SMALL_PASS_VALUES: u64 = 1 << 20;
+/// From this number of parameters on, training saves memory at some cost in time.
+pub const LARGE_MODEL_PARAMETERS: u64 = 1 << 22;
+
+impl Spec {
+    /// Number of virtual shards in a batch. Stored sweeps depend on this meaning of `auto`; new ones may get a number instead.
+    pub fn virtual_shards(&self) -> u32 {
+        match (self.train.virtual_shards, self.resources.workers) {
+            (0, 1) => 1,
+            (0, _) if self.data.is_none() => 1,
+            (0, workers) if self.train.strategy.is_some() => workers.into(),
+            (0, workers) => u32::from(workers).next_power_of_two().max(8),
+            (shards, _) => shards,
+        }
+    }
+
+    /// Number of rows in a training pass: the largest virtual shard of a full batch.
+    pub fn rows_per_pass(&self) -> u64 {
+        let batch = self.data.as_ref().map_or(1, |data| data.batch.max(1));
+        batch.div_ceil(self.virtual_shards()).into()
+    }
+
+    /// Maximum number of rows that evaluations and predictions compute at a time.
+    pub fn rows_per_prediction(&self, input: &InputShape, outputs: u64) -> u64 {
+        if self.model.is_trees() || self.model.is_head() {
+            return u64::MAX; // a row needs about as much memory as its input
+        }
+        let values = self.values_per_row(input, outputs);
+        let small = SMALL_PASS_VALUES.checked_div(values).unwrap_or(0);
+        small.max(self.rows_per_pass())
+    }
+
+    /// Number of values that all layers output for one row; 0 if the layers are not known.
+    pub(crate) fn values_per_row(&self, input: &InputShape, outputs: u64) -> u64 {
+        let layers = self.model.layers(input, outputs).into_iter();
+        let values = layers.map(|layer| {
+            // Attention has a score for each pair of positions.
+            let width = if layer.has_weights {
+                layer.outputs
+            } else {
+                layer.inputs
+            };
+            width.saturating_mul(layer.count.saturating_mul(layer.positions))
+        });
+        values.fold(0, u64::saturating_add)
+    }
+
+    /// Whether training on the CPU waits until a checkpoint is written. Otherwise it needs a second copy of the weights and of the
+    /// optimiser's state, which is only worth it for small models and frequent checkpoints.
+    pub fn waits_for_checkpoints(&self, parameters: u64) -> bool {
+        parameters >= LARGE_MODEL_PARAMETERS
+            && self.resources.gpu == 0.0
+            && !matches!(self.checkpoint.every, Period::Steps(_))
+    }
+
+    /// Gives this spec the defaults with which `stored` was started, where they have changed since.
+    pub(super) fn keep_old_defaults(&mut self, stored: &Spec, is_set: impl Fn(&str) -> bool) {
+        if stored.train.virtual_shards == 0 && !is_set(PATH) {
+            self.train.virtual_shards = 0;
+        }
+        if let (Some(old), Some(new)) = (stored.train.strategy, &mut self.train.strategy) {
+            new.rounds_sum = old.rounds_sum;
+            if old.outer_momentum == 0.9 && !is_set("train.strategy.outer_momentum") {
+                new.outer_momentum = old.outer_momentum;
+            }
+        }
+    }
+}
+
+/// Replaces `auto` by a number if its shards would be too small for batch normalisation.
+pub(super) fn choose(spec: &mut Spec) {
+    if spec.train.virtual_shards != 0 || !may_normalise_batches(spec) {
+        return;
+    }
+    let workers = u32::from(spec.resources.workers.max(1));
+    let per_worker = (smallest_batch(spec) / NORMALISED_ROWS / workers).max(1);
+    if per_worker * workers < spec.virtual_shards() {
+        spec.train.virtual_shards = per_worker * workers;
+    }
+}
+
+/// Warns if virtual shards leave batch normalisation too few rows.
+pub(super) fn warning(spec: &Spec) -> Option<Problem> {
+    let shards = searched_numbers(spec, PATH).max();
+    let shards = shards.unwrap_or_else(|| spec.virtual_shards()).max(1);
+    let batch = smallest_batch(spec);
+    let rows = batch / shards;
+    if shards == 1 || rows >= NORMALISED_ROWS_MIN || !may_normalise_batches(spec) {
+        return None;
+    }
+    let message = format!(
+        "batch normalisation sees only {rows} rows at a time, because a batch of {batch} is divided into {shards} virtual shards, at least \
+         one for each worker. The model may be much worse than with whole batches: raise data.batch to {}, or use model.norm: layer",
+        shards * NORMALISED_ROWS_MIN
+    );
+    Some(Problem::at_path("data.batch", message))
+}
+
+/// Whether a trial of this sweep may have batch normalisation.
+pub(super) fn may_normalise_batches(spec: &Spec) -> bool {
+    let has = |path: &str, word: &str| {
+        let mut values = searched(spec, path);
+        values.any(|value| matches!(value, Value::Text(text) if text == word))
+    };
+    let is_built_in = !spec.allows_any_names() && spec.data.is_some();
+    let is_searched = has("model.norm", "batch") || has("model.kind", "cnn");
+    is_built_in && (spec.model.uses_batch_norm() || is_searched)
+}
+
+fn smallest_batch(spec: &Spec) -> u32 {
+    let written = spec.data.as_ref().map_or(1, |data| data.batch);
+    let searched = searched_numbers(spec, "data.batch");
+    searched.min().unwrap_or(written)
+}
+
+/// The listed values of a searched field, or the ends of its range.
+pub(super) fn searched(spec: &Spec, path: &str) -> impl Iterator<Item = Value> + use<> {
+    let mut parameters = spec.search.iter().flat_map(|s| s.space.parameters());
+    let parameter = parameters.find(|parameter| parameter.name == path);
+    let values = parameter.map(|parameter| candidates(&parameter.range));
+    values.unwrap_or_default().into_iter()
+}
+
+fn searched_numbers(spec: &Spec, path: &str) -> impl Iterator<Item = u32> + use<> {
+    searched(spec, path).filter_map(|value| Some(value.as_f64()? as u32))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::{SpecText, check, warnings};
+    use super::*;
+
+    fn text(model: &str, batch: u32, more: &str) -> String {
+        format!(
+            "kind: sweep\nversion: 1\nname: a\ntask: regression\nmodel: {{ kind: mlp, {model} }}\n\
+             data: {{ dataset: d, label: y, batch: {batch} }}\n{more}"
+        )
+    }
+
+    fn spec(model: &str, batch: u32, more: &str) -> Spec {
+        check(text(model, batch, more).as_bytes(), &[]).unwrap()
+    }
+
+    #[test]
+    fn auto_leaves_enough_rows_for_batch_normalisation_or_warns() {
+        let searched = "search: { limit: { trials: 2 }, parameters: { model.norm: { values: [none, batch] }, data.batch: { values: [64, 512] } } }";
+        for (norm, batch, workers, more, shards, warns) in [
+            ("none", 16, 2, "", 8, false),
+            ("batch", 4, 1, "", 1, false),
+            ("batch", 18, 2, "", 2, true),
+            ("batch", 64, 2, "", 2, false),
+            ("batch", 64, 8, "", 8, true),
+            ("batch", 200, 3, "", 6, false),
+            ("batch", 1_024, 2, "", 8, false),
+            ("batch", 64, 1, "train: { virtual_shards: 8 }", 8, true),
+            ("none", 512, 2, searched, 2, false),
+        ] {
+            let more = format!("resources: {{ workers: {workers} }}\n{more}");
+            let spec = spec(&format!("norm: {norm}"), batch, &more);
+            let found = (spec.virtual_shards(), !warnings(&spec).is_empty());
+            assert_eq!(found, (shards, warns), "{norm} {batch} {more}");
+        }
+    }
+
+    #[test]
+    fn stored_sweeps_keep_their_defaults_and_match_their_files() {
+        let continues = |text: &str, stored: &Spec| {
+            let wanted = check(text.as_bytes(), &[]).unwrap();
+            let text = SpecText::of(text.as_bytes(), &[]).unwrap();
+            text.continues(&stored.canonical(), &wanted).is_some()
+        };
+        let two = "resources: { workers: 2 }\n";
+        let mut stored = spec("norm: batch", 64, two);
+        stored.train.virtual_shards = 0;
+        assert_eq!(stored.virtual_shards(), 8);
+        for (shards, matches) in [("", true), ("auto", true), ("2", false)] {
+            let train = format!("{two}train: {{ virtual_shards: {shards} }}");
+            let more = if shards.is_empty() { two } else { &train };
+            assert_eq!(continues(&text("norm: batch", 64, more), &stored), matches);
+        }
+        let local = "train: { strategy: { kind: local_updates, codec: int8 } }";
+        let canonical = spec("norm: none", 64, local).canonical();
+        let old = canonical.replace(r#"0.5,"rounds_sum":true"#, "0.9");
+        let stored = Spec::from_canonical(&old).unwrap();
+        assert!(!stored.train.strategy.unwrap().rounds_sum);
+        assert!(continues(&text("norm: none", 64, local), &stored));
+    }
+
+    #[test]
+    fn predictions_take_the_rows_of_a_training_pass_unless_the_model_is_small() {
+        let rows = |hidden: &str| {
+            let spec = spec(hidden, 512, "train: { virtual_shards: 64 }");
+            spec.rows_per_prediction(&InputShape::Features(4), 1)
+        };
+        assert_eq!(rows("hidden: [60000, 60000]"), 8);
+        assert_eq!(rows("hidden: [1023]"), 1_024);
+    }
+}

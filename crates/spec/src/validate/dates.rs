@@ -1,0 +1,51 @@
+//! Finds and checks the columns of `data.dates`.
+
+use super::columns::{Checker, feature_columns};
+use crate::dataset::Column;
+use crate::glob::Patterns;
+use crate::meaning::Accepted;
+use crate::spec::{ColumnKind, DataSpec, SplitBy};
+
+/// Sets `data.dates` if it is not set and a table has dates. So a stored sweep keeps its features, whatever later versions take for a date.
+pub(super) fn name_dates(data: &mut DataSpec, columns: &[Column], rows: u64) {
+    if data.dates.is_some() || data.image.is_some() || data.text.is_some() {
+        return;
+    }
+    let is_time = |column: &&Column| {
+        data.split.by == SplitBy::Time
+            && data.split.column.as_ref() == Some(&column.name)
+            && data.label.as_ref() != Some(&column.name)
+            && data.features.is_empty()
+            && !Patterns::new(&data.drop).matches(&column.name)
+    };
+    let time = columns.iter().find(is_time);
+    let has_dates = |column: &&Column| {
+        column.kind == ColumnKind::Numeric && Accepted::of(column, rows).dates.is_some()
+    };
+    let candidates = feature_columns(data, columns).into_iter().chain(time);
+    let names = candidates.filter(has_dates).map(|c| c.name.clone());
+    data.dates = Some(names.collect::<Vec<_>>()).filter(|names| !names.is_empty());
+}
+
+impl Checker<'_> {
+    pub(super) fn check_dates(&mut self, data: &DataSpec) {
+        for (i, name) in data.date_columns().iter().enumerate() {
+            let path = format!("data.dates[{i}]");
+            let Some(column) = self.find(&path, name) else {
+                continue;
+            };
+            let problem = if data.image.is_some() || data.text.is_some() {
+                "is not read by a model of images or texts;"
+            } else if data.label.as_ref() == Some(name) {
+                "is the label;"
+            } else if column.kind != ColumnKind::Numeric {
+                "has values that are not dates;"
+            } else if !Accepted::of(&column, 1).may_be_dates() {
+                "has numbers that are not times since 1970; write dates as in 2024-08-18, or"
+            } else {
+                continue;
+            };
+            self.push(&path, format!("{name:?} {problem} remove it here"));
+        }
+    }
+}

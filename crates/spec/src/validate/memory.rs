@@ -1,0 +1,89 @@
+//! Estimates the memory that a trial of a built-in network needs on each of its workers.
+
+use super::complete;
+use super::cost::{random_trials, weights};
+use super::layers::expected_shape;
+use crate::dataset::{Column, InputShape};
+use crate::spec::{OptimizerKind, Problem, Spec};
+
+/// The bytes of an f32.
+const VALUE_BYTES: f64 = 4.0;
+/// The memory of an executor without a model.
+const PROCESS_BYTES: f64 = 32.0 * 1_048_576.0;
+/// For each output of a layer, training also keeps those of its normalisation and activation, and their gradients.
+const OUTPUT_COPIES: f64 = 4.0;
+/// A coordinator accepts checkpoints up to this size.
+const CHECKPOINT_GIB_MAX: f64 = 256.0;
+
+/// The memory of a trial on one of its workers or GPUs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Memory {
+    /// Weights, one gradient and the optimiser's state. No trial can do with less.
+    pub bytes_min: u64,
+    pub bytes_expected: u64,
+    pub parameters: u64,
+}
+
+/// The memory of the smallest and of the largest among some random trials. `None` for programs, trees, and custom or pretrained models.
+pub fn memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<(Memory, Memory)> {
+    if spec.allows_any_names() {
+        return None;
+    }
+    let trials = random_trials(&complete(spec, columns, rows));
+    let of_trial = |trial: &Spec| {
+        let (input, outputs) = expected_shape(trial.data.as_ref()?, trial.task?, columns);
+        estimate(trial, &input, outputs)
+    };
+    let all: Vec<Memory> = trials.iter().map(of_trial).collect::<Option<_>>()?;
+    Some((*all.iter().min()?, *all.iter().max()?))
+}
+
+/// The problem of a model that could not be saved, whatever memory the workers have.
+pub(super) fn size_problem(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Problem> {
+    let parameters = estimate(spec, input, outputs)?.parameters;
+    let gib = parameters as f64 * (1.0 + states(spec)) * VALUE_BYTES / f64::from(1 << 30);
+    let message = format!(
+        "its {parameters} weights and their optimiser state take {gib:.0} GiB on each worker, but a checkpoint can have at most \
+         {CHECKPOINT_GIB_MAX} GiB; use a smaller model, or your own program with FSDP"
+    );
+    (gib > CHECKPOINT_GIB_MAX).then(|| Problem::at_path("model", message))
+}
+
+fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
+    let layers = spec.model.layers(input, outputs);
+    let sizes = layers.iter().map(|l| weights(l) / l.count.max(1) as f64);
+    // Its weights are rearranged for the multiplication.
+    let largest_layer = sizes.reduce(f64::max)?;
+    let parameters: f64 = layers.iter().map(weights).sum();
+    let models = f64::from(spec.data.as_ref()?.split.models());
+    let state = models * (1.0 + states(spec));
+    let mut copies = state + 1.0;
+    let shards = spec.virtual_shards();
+    if shards > 1 {
+        // The sums of subtrees that wait for their siblings.
+        let own = shards.div_ceil(spec.resources.min_workers().max(1).into());
+        copies += f64::from(own.next_power_of_two().ilog2().max(1));
+    }
+    if spec.train.strategy.is_some() {
+        copies += 2.0 * models + 2.0; // start of the round and outer velocity; a copy's values and their change
+    }
+    if spec.resources.gpu == 0.0 && !spec.waits_for_checkpoints(parameters as u64) {
+        copies += state;
+    }
+    let of_pass = spec.rows_per_pass() as f64 * spec.values_per_row(input, outputs) as f64;
+    let values = copies * parameters + largest_layer + OUTPUT_COPIES * of_pass;
+    Some(Memory {
+        bytes_min: ((state + 1.0) * parameters * VALUE_BYTES) as u64,
+        bytes_expected: (PROCESS_BYTES + values * VALUE_BYTES) as u64,
+        parameters: parameters as u64,
+    })
+}
+
+/// Number of values that the optimiser keeps for each parameter.
+fn states(spec: &Spec) -> f64 {
+    match spec.optimizer.kind {
+        OptimizerKind::Sgd if spec.optimizer.momentum == 0.0 => 0.0,
+        OptimizerKind::Sgd => 1.0,
+        OptimizerKind::Adam | OptimizerKind::Adamw => 2.0,
+    }
+}

@@ -1,0 +1,123 @@
+"""Fine-tunes GPT-2 on Python's language reference, with the model split over all processes (FSDP2).
+
+No process ever holds the whole model. The result does not depend on the number of processes, apart
+from rounding, so the training can continue on more or fewer. export.py converts its checkpoints.
+"""
+
+import argparse
+import os
+import shutil
+from pydoc_data.topics import topics
+from typing import Any
+
+import bonfire
+import torch
+import torch.distributed as dist
+import torch.distributed.checkpoint as dcp
+from safetensors import safe_open
+from torch.distributed.checkpoint.state_dict import get_state_dict, set_state_dict
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+from transformers import AutoTokenizer, GPT2Config, GPT2LMHeadModel
+from transformers.utils import cached_file
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--model", default="distilbert/distilgpt2")
+parser.add_argument("--lr", type=float, default=1e-4)
+parser.add_argument("--epochs", type=int, default=4)
+parser.add_argument("--steps", type=int, default=10, help="in each epoch")
+parser.add_argument("--batch", type=int, default=6, help="texts of all processes")
+parser.add_argument("--length", type=int, default=64, help="tokens of each text")
+args = parser.parse_args()
+
+device = torch.device("cpu")
+if torch.cuda.is_available():
+    device = torch.device("cuda", int(os.environ["LOCAL_RANK"]))
+    torch.cuda.set_device(device)
+dist.init_process_group("nccl" if device.type == "cuda" else "gloo")
+rank, size = dist.get_rank(), dist.get_world_size()
+if args.batch % size:
+    parser.error(f"--batch must be a multiple of the number of processes, {size}")
+
+tokenizer = AutoTokenizer.from_pretrained(args.model)
+tokens = torch.tensor(tokenizer("\n".join(topics.values()), verbose=False).input_ids)
+texts = tokens.unfold(0, args.length, args.length)
+valid, train = texts[: 4 * args.batch], texts[4 * args.batch :]
+
+# Dropout would differ with the number of processes.
+config = GPT2Config.from_pretrained(
+    args.model, attn_pdrop=0.0, embd_pdrop=0.0, resid_pdrop=0.0, use_cache=False
+)
+with torch.device("meta"):  # takes no memory
+    model = GPT2LMHeadModel(config)
+mesh = init_device_mesh(device.type, (size,))
+for part in [*model.transformer.h, model]:
+    fully_shard(part, mesh=mesh)
+model.to_empty(device=device)
+optimizer = torch.optim.AdamW(model.parameters(), lr=args.lr)
+
+
+def load_published() -> None:
+    """Read only this process's rows of each tensor."""
+    with safe_open(cached_file(args.model, "model.safetensors"), "pt") as file:
+        stored = set(file.keys())
+        for name, weights in model.named_parameters():
+            key = name if name in stored else name.removeprefix("transformer.")
+            own = weights.detach().to_local()
+            first = rank * -(-len(weights) // size)
+            own.copy_(file.get_slice(key)[first : first + len(own)])
+
+
+def state_of(epoch: int) -> dict[str, Any]:
+    weights, moments = get_state_dict(model, optimizer)
+    return {"model": weights, "optimizer": moments, "epoch": epoch}
+
+
+def loss_of(batch: torch.Tensor) -> torch.Tensor:
+    """The loss on this process's share of a batch."""
+    own = batch[rank::size].to(device)
+    return model(own, labels=own).loss
+
+
+done = 0
+if bonfire.resume:
+    state = state_of(0)
+    dcp.load(state, checkpoint_id=bonfire.resume)
+    set_state_dict(
+        model,
+        optimizer,
+        model_state_dict=state["model"],
+        optim_state_dict=state["optimizer"],
+    )
+    # That has also loaded the learning rate, but a fork or a copy of pbt has a new one.
+    for group in optimizer.param_groups:
+        group["lr"] = args.lr
+    done = state.pop("epoch")
+    del state
+else:
+    load_published()
+
+for epoch in range(done + 1, args.epochs + 1):
+    torch.manual_seed(bonfire.seed + epoch)  # all processes draw the same batches
+    for rows in torch.randint(len(train), (args.steps, args.batch)):
+        loss_of(train[rows]).backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    with torch.no_grad():
+        loss = torch.stack([loss_of(batch) for batch in valid.split(args.batch)]).mean()
+    dist.all_reduce(loss)
+    bonfire.log(epoch=epoch, **{"valid.loss": loss / size})
+
+    # Each process writes its own files, and its worker uploads them.
+    folder = f"checkpoint-{epoch}"
+    dcp.save(state_of(epoch), checkpoint_id=folder)
+    if rank == 0:
+        config.save_pretrained(folder)
+        tokenizer.save_pretrained(folder)
+    bonfire.save(folder, epoch=epoch, shard=True)
+    if rank == 0:
+        print(f"saved epoch {epoch} with {size} processes")
+    if "BONFIRE_SAVES" in os.environ:  # started by hand, the script keeps its files
+        shutil.rmtree(folder)
+
+dist.destroy_process_group()

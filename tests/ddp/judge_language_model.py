@@ -1,0 +1,42 @@
+"""For examples/fsdp: makes a tiny model, or prints the losses of a model as plain PyTorch finds them in one process.
+
+judge_language_model.py make FOLDER
+judge_language_model.py train FOLDER EXPORTED EPOCHS STEPS LR
+"""
+
+import json
+import sys
+from pydoc_data.topics import topics
+
+import torch
+import transformers
+
+action, folder, *rest = sys.argv[1:]
+if action == "make":
+    torch.manual_seed(0)
+    transformers.ByT5Tokenizer().save_pretrained(folder)
+    # An odd number of rows cannot be split evenly.
+    shape = {"vocab_size": 385, "n_positions": 64, "n_embd": 16, "n_layer": 2, "n_head": 2}
+    config = transformers.GPT2Config(**shape, bos_token_id=1, eos_token_id=1)
+    transformers.GPT2LMHeadModel(config).save_pretrained(folder)
+    sys.exit()
+
+exported, epochs, steps, lr = rest
+tokenizer = transformers.AutoTokenizer.from_pretrained(exported)
+texts = torch.tensor(tokenizer("\n".join(topics.values()), verbose=False).input_ids).unfold(0, 64, 64)
+valid, train = texts[:24], texts[24:]
+model = transformers.AutoModelForCausalLM.from_pretrained(folder)
+optimizer = torch.optim.AdamW(model.parameters(), lr=float(lr))
+losses = []
+for epoch in range(1, int(epochs) + 1):
+    torch.manual_seed(17 + epoch)
+    for rows in torch.randint(len(train), (int(steps), 6)):
+        model(train[rows], labels=train[rows]).loss.backward()
+        optimizer.step()
+        optimizer.zero_grad()
+    with torch.no_grad():
+        losses.append(model(valid, labels=valid).loss.item())
+model, report = transformers.AutoModelForCausalLM.from_pretrained(exported, output_loading_info=True)
+assert not any(report.values()), report
+with torch.no_grad():
+    print(json.dumps({"losses": losses, "exported": model(valid, labels=valid).loss.item()}))

@@ -1,0 +1,153 @@
+"""Trees on untidy tables, with LightGBM as a judge, and dates as features.
+
+BONFIRE_JUDGE_SEEDS sets the number of tables on which LightGBM judges.
+"""
+
+import json
+import os
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from fleet import fleet
+from judges import boosting, outside
+from judges.kinds import Case
+
+SEEDS = max(5, int(os.environ.get("BONFIRE_JUDGE_SEEDS", "0")))
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with fleet(tmp_path_factory.mktemp("untidy") / "data", "--workers", "1", "--slots", "1") as running:
+        yield running
+
+
+@pytest.fixture
+def case(server, tmp_path):
+    return Case("trees", "regression", 0, tmp_path, server)
+
+
+def train(case, rows, task="regression", kind="trees", **settings):
+    case.spec |= {"task": task, "model": {"kind": kind}, "train": {"epochs": boosting.ROUNDS}}
+    case.spec["data"] = {"dataset": case.write("rows", rows), "label": "label"}
+    return case.run(**settings)["best"]["trial"]
+
+
+def predict(case, trial, rows, numbers=None):
+    """The predictions, the notes, and model.json. ONNX Runtime must agree; it gets `numbers` in place of dates."""
+    done = case.attempt("predict", trial, case.write("new", rows), "predicted.csv")
+    assert done.returncode == 0, done.stderr
+    expected = outside.read_predictions(case.folder / "predicted.csv").select_dtypes("number").to_numpy()
+    file = case.folder / f"{trial.replace('/', '-')}.onnx"
+    case.text("checkpoint", "export", trial, file.name, "--best", "--format", "onnx")
+    description = json.loads(file.with_suffix(".json").read_text())
+    found = outside.in_onnx_runtime(file, description, rows.assign(**numbers or {}))
+    assert found.select_dtypes("number").to_numpy() == pytest.approx(expected, rel=1e-4, abs=1e-4)
+    return expected, done.stderr, description
+
+
+def rmse(predicted, rows):
+    return np.sqrt(boosting.losses(rows["label"].to_numpy(), predicted).mean())
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_the_error_is_not_above_that_of_lightgbm(case, seed):
+    rows, classes = boosting.table(seed)
+    task = "regression" if classes == 1 else "classification"
+    trial = train(case, rows[: boosting.ROWS], task, data__split={"by": "none"}, train__evaluate="never")
+    ratio, limit = boosting.compare(rows, classes, predict(case, trial, rows[boosting.ROWS :])[0])
+    assert ratio <= limit, list(rows.columns)
+
+
+def test_blanks_and_new_categories_give_ordinary_predictions_and_a_note(case):
+    rng = np.random.default_rng(0)
+    late, airport = (rng.lognormal(2, 1.1, 3_000) - 8).round(), rng.integers(0, 40, 3_000)
+    label = late + rng.normal(0, 5, 40)[airport] + rng.normal(0, 3, 3_000)
+    rows = pd.DataFrame({"late": late, "airport": boosting.names(airport), "label": label})
+    new = rows[:60].copy()
+    new.loc[:2, "late"], new.loc[:3, "airport"] = np.nan, ["new", "newer", None, "new"]
+    predicted, notes, _ = predict(case, train(case, rows), new)
+    low, high = np.quantile(label, [0.25, 0.75])
+    assert all(low < value < high for value in predicted[:3, 0])
+    assert '"late": missing in 3 of 60 rows' in notes and '"airport": unknown to the model in 3 of 60 rows' in notes
+
+
+@pytest.mark.parametrize(("stores", "count"), [(400, 12_000), (100_000, 300_000) if SEEDS >= 50 else (5_000, 20_000)])
+def test_the_spec_of_init_learns_from_many_categories(case, stores, count):
+    rng = np.random.default_rng(0)
+    store, rain = rng.integers(0, stores, count + 1_000), rng.random(count + 1_000).round(2)
+    label = rng.normal(50, 10, stores)[store] + 3 * rain + rng.normal(size=len(store))
+    rows = pd.DataFrame({"store": np.char.add("store ", store.astype(str)), "rain": rain, "label": label.round(2)})
+    case.text("init", case.write("sales", rows[:count]), "--label", "label")
+    limits = ["search.limit.trials=1", "train.epochs=60", "model.learning_rate=0.2"]
+    trial = case.json("run", "sales.yaml", *(f"--set={limit}" for limit in limits))["best"]["trial"]
+    trial = case.json("trial", "refit", trial)["best"]["trial"]
+    new = rows[count:]
+    means = new["store"].map(rows[:count].groupby("store")["label"].mean()).fillna(label.mean())
+    assert rmse(predict(case, trial, new)[0], new) < 1.2 * rmse(means.to_numpy()[:, None], new)
+
+
+def test_a_resumed_trial_has_the_same_codes_and_trees(case):
+    rows, _ = boosting.table(2, [boosting.stores, boosting.long_tail_of_products, boosting.telling_gaps])
+    settings = {"task": "classification", "model__row_share": 0.8, "model__column_share": 0.7}
+    whole, resumed = (train(case, rows, train__epochs=epochs, **settings) for epochs in (12, 5))
+    case.text("trial", "resume", resumed, "--epochs", "12")
+    case.text("sweep", "watch", "last")
+    assert case.json("checkpoint", "diff", f"{whole}@12", f"{resumed}@12")["equal"]
+
+
+@pytest.mark.parametrize("kind", ["trees", "linear"])
+def test_the_time_of_a_split_gives_its_parts(case, kind):
+    times = pd.date_range("2021-01-01", "2025-01-01", freq="7h")
+    effect = 10 * (times.day_of_week >= 5) + 6 * times.hour.isin([8, 17]) + 4 * times.month.isin([2, 12])
+    label = effect + np.random.default_rng(0).standard_normal(len(times))
+    rows = pd.DataFrame({"time": times, "label": label})
+    old, new = rows[:-1_000], rows[-1_000:]
+    settings = {} if kind == "trees" else {"optimizer__lr": 0.03, "train__epochs": 5}
+    trial = train(case, old, kind=kind, data__split={"by": "time", "column": "time"}, **settings)
+    assert [column["column"] for column in case.json("explain", trial)["columns"]] == ["time"]
+    milliseconds = {"time": new["time"].astype("datetime64[ms]").astype(int)}
+    for model in (trial, case.json("trial", "refit", trial)["best"]["trial"]):
+        predicted, notes, description = predict(case, model, new, milliseconds)
+        assert rmse(predicted, new) < 1.2 and "far outside" not in notes
+        assert description["preprocessing"][0]["number"] is None
+
+
+def test_parts_of_dates_can_be_left_out_and_need_dates(case):
+    days = pd.date_range("2024-01-01", periods=200)
+    rows = pd.DataFrame({"day": days, "town": ["a", "b"] * 100, "label": days.day_of_week + 0.5})
+    seconds = {"day": rows["day"].astype("datetime64[s]").astype(int)}
+    for settings, kinds in [
+        ({}, ["date", "category"]),
+        ({"data__dates": []}, ["number", "category"]),
+        ({"data__drop": ["day"]}, ["category"]),
+        ({"data__dates": [], "train__trees_version": 1}, ["standardise", "one_hot"]),
+    ]:
+        description = predict(case, train(case, rows, train__epochs=3, **settings), rows, seconds)[2]
+        assert [encoding["kind"] for encoding in description["preprocessing"]] == kinds
+    for name, problem in [("town", "are not dates"), ("label", "is the label"), ("dai", 'did you mean "day"')]:
+        done = case.attempt(*case.run_command(data__dates=[name]))
+        assert done.returncode == 2 and problem in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize("placeholder", ["1970-01-01 00:00:00", "1900-01-01 00:00:00", "9999-12-31 23:59:59", 0])
+def test_a_placeholder_does_not_hide_dates(case, placeholder):
+    times = pd.date_range("2023-01-01 00:10:13", periods=500, freq="7h")
+    new = pd.DataFrame({"time": times, "label": 5.5 * (times.day_of_week >= 5) + times.hour / 100})
+    milliseconds = new["time"].astype("datetime64[ms]").astype(int)
+    rows = new.assign(time=new["time"].astype(str) if placeholder else milliseconds)
+    rows.loc[5, "time"] = placeholder
+    trial = train(case, rows, train__epochs=50)
+    in_unit = {"time": milliseconds // 1_000 if placeholder else milliseconds}
+    assert rmse(predict(case, trial, new, in_unit)[0], new) < 0.2
+
+
+def test_dates_without_separators_are_not_taken_for_seconds_in_silence(case):
+    days = pd.date_range("2024-01-01", periods=200)
+    rows = pd.DataFrame({"day": days, "x": np.arange(200) % 3, "label": days.day_of_week + 0.5})
+    compact = rows.assign(day=days.strftime("%Y%m%d"))
+    trial = train(case, rows, train__epochs=3, data__split={"by": "time", "column": "day"})
+    assert "far outside" in case.attempt("predict", trial, case.write("new", compact), "predicted.csv").stderr
+    done = case.attempt(*case.run_command(data__dataset="new.csv", data__dates=["day"]))
+    assert done.returncode == 2 and "write dates as in 2024-08-18" in done.stderr, done.stderr

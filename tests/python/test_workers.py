@@ -1,0 +1,125 @@
+"""One built-in model on several workers: its memory, other numbers of workers, slow members, and int8."""
+
+import json
+import re
+import subprocess
+
+import numpy as np
+import pandas as pd
+
+from fleet import BONFIRE
+from members import executors, memory_peaks, peak_bytes, slowed, wait_for, workers, write_spec
+
+
+def alone(folder, *arguments):
+    return subprocess.run([BONFIRE, *arguments, "--data", "alone"], cwd=folder, capture_output=True, text=True)
+
+
+def weights(running, trial):
+    file = running.data.parent / "weights.safetensors"
+    file.unlink(missing_ok=True)
+    running.run("checkpoint", "export", trial, str(file))
+    return file.read_bytes()
+
+
+def test_memory_is_what_validate_says_also_for_a_resume_and_a_new_member(tmp_path):
+    parameters = 16 * 640 * 641
+    peaks = memory_peaks(tmp_path, {"hidden": [640], "layers": 17})
+    process = 32 << 20
+    assert peaks["one worker"] <= process + 18 * parameters, peaks
+    assert peaks["two workers"] <= process + 26 * parameters, peaks
+    assert peaks["resume"] <= 1.15 * peaks["one worker"], peaks
+    assert peaks["join"] <= 1.15 * peaks["two workers"], peaks
+    for count, name in [(1, "one worker"), (2, "two workers")]:
+        said = alone(tmp_path, "validate", "s.yaml", f"--set=resources.workers={count}").stderr
+        expected = float(re.search(r"about ([\d.]+) MiB", said)[1]) * 2**20
+        assert 0.8 < peaks[name] / expected < 1.2, (peaks, said)
+
+
+def test_a_model_that_cannot_fit_is_refused_before_it_starts(tmp_path):
+    write_spec(tmp_path, 40, 16, {"hidden": [40_000], "layers": 64})
+    done = alone(tmp_path, "validate", "s.yaml")
+    assert done.returncode == 2 and "FSDP" in done.stderr, done.stderr
+    write_spec(tmp_path, 40, 16, {"hidden": [4_000], "layers": 3}, resources={"memory": "256MiB"})
+    for verb in ["validate", "run"]:
+        done = alone(tmp_path, verb, "s.yaml")
+        assert done.returncode == 2 and "but resources.memory is 256" in done.stderr, done.stderr
+
+
+def test_evaluation_needs_no_more_memory_than_training(tmp_path):
+    rng = np.random.default_rng(0)
+    for name, rows in [("train", 16), ("few", 4), ("many", 128)]:
+        images = list(rng.normal(size=(rows, 1024)).astype("f4"))
+        pd.DataFrame({"image": images, "y": np.arange(rows) % 2}).to_parquet(tmp_path / f"{name}.parquet")
+    peaks = []
+    for valid in ["few", "many"]:
+        data = {"dataset": "./train.parquet", "valid": f"./{valid}.parquet"}
+        data["image"] = {"column": "image", "shape": [1, 32, 32]}
+        model = {"kind": "cnn", "channels": [128, 4], "norm": "layer", "hidden": 4}
+        train = {"epochs": 1, "virtual_shards": 32}
+        spec = write_spec(tmp_path, 1, 128, model, data=data, task="classification", train=train)
+        with workers(tmp_path / valid, 1) as running:
+            peaks.append(peak_bytes(running, lambda spec=spec: running.run("run", spec)))
+    # One layer's outputs for the whole batch alone have 64 MiB.
+    assert peaks[1] - peaks[0] < 32 << 20, peaks
+
+
+def test_a_trial_goes_on_with_other_workers_and_keeps_its_bits(tmp_path):
+    more = {"train": {"epochs": 3}, "checkpoint": {"keep": {"last": 4}}, "resources": {"workers": 3}}
+    spec = write_spec(tmp_path, 200, 64, {"hidden": [16]}, schedule={"kind": "constant", "warmup": 0}, **more)
+    with workers(tmp_path / "fleet", 3) as running:
+        running.run("run", spec, "--set=train.epochs=4")
+        longer = weights(running, "last/0@12")
+        running.run("run", spec)
+        for refused in [["fork", "last/0@999"], ["fork", "last/0"], ["resume", "last/0", "--epochs=2"]]:
+            command = [BONFIRE, "trial", *refused, "--set=train.virtual_shards=6", "--data", running.data]
+            done = subprocess.run(command, capture_output=True, text=True)
+            assert done.returncode != 0 and "changed" not in done.stderr, done.stderr
+        running.run("trial", "fork", "last/0@3", "--set=resources.workers=1")
+        running.run("sweep", "watch", "last")
+        assert weights(running, "last/1@9") == weights(running, "last/0@9")
+        running.run("trial", "resume", "last/0", "--epochs=4", "--set=resources.workers=2")
+        running.run("sweep", "watch", "last")
+        assert "2 workers train it" in running.run("trial", "logs", "last/0")
+        assert weights(running, "last/0@12") == longer
+        assert json.loads(running.run("trial", "show", "last/0", "-o", "json"))["exact"]
+        running.run("trial", "resume", "last/0", "--epochs=5", "--set=train.virtual_shards=2")
+        running.run("sweep", "watch", "last")
+        assert not json.loads(running.run("trial", "show", "last/0", "-o", "json"))["exact"]
+
+
+def test_batch_normalisation_takes_any_number_of_rows_on_two_workers_and_warns_of_small_shards(tmp_path):
+    # 128 + 3 training rows
+    write_spec(tmp_path, 164, 64, {"hidden": [8], "norm": "batch"}, train={"epochs": 1}, resources={"workers": 2})
+    for batch, warns in [(64, False), (18, True)]:
+        done = alone(tmp_path, "run", "s.yaml", "--slots=2", f"--set=data.batch={batch}")
+        assert (done.returncode, "batch normalisation sees only" in done.stderr) == (0, warns), done.stderr
+
+
+def test_int8_gives_the_same_bits_if_each_member_adds_a_slice(tmp_path):
+    strategy = {"kind": "local_updates", "inner_steps": 2, "codec": "int8"}
+    train = {"epochs": 2, "virtual_shards": 4, "strategy": strategy}
+    spec = write_spec(tmp_path, 200, 64, {"hidden": [150, 150], "norm": "batch"}, train=train)
+    found = set()
+    with workers(tmp_path / "fleet", 3) as running:
+        for count in [1, 2, 3]:
+            running.run("run", spec, f"--set=resources.workers={count}")
+            found.add(weights(running, "last/0"))
+    assert len(found) == 1
+
+
+def test_a_slow_member_is_named_and_gets_fewer_shards_with_the_same_bits(tmp_path):
+    train = {"epochs": 12, "virtual_shards": 8, "evaluate": "never"}
+    spec = write_spec(tmp_path, 6_400, 1_024, {"hidden": [384] * 3}, train=train, checkpoint={"every": "never"})
+    with workers(tmp_path / "fleet", 2) as running:
+        running.run("run", spec)
+        expected = weights(running, "last/0")
+        wait_for(lambda: len(executors(running)) == 2)
+        with slowed(executors(running)[1], 0.1):
+            running.run("sweep", "submit", spec, "--set=resources.workers=2")
+            wait_for(lambda: "s-" in running.run("trial", "list", "last"))
+            wait_for(lambda: "is slow to" in running.run("trial", "why", "last/0"), 120)
+            assert "is slow to" in running.run("trial", "show", "last/0")
+        running.run("sweep", "watch", "last")
+        assert re.search("now compute ([12], [67]|[67], [12]) virtual", running.run("trial", "logs", "last/0"))
+        assert weights(running, "last/0") == expected

@@ -1,0 +1,221 @@
+//! Finds the files that match `checkpoint.files`, and the processes that write them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bonfire_domain::glob;
+
+/// Maximum number of files that match.
+const FILES_MAX: usize = 10_000;
+
+/// By their paths in the working directory.
+pub(super) type Files = BTreeMap<PathBuf, Stamp>;
+
+/// Changes whenever the content of a file does. Times are counted from 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Stamp {
+    pub inode: u64,
+    pub bytes: u64,
+    pub modified: Duration,
+    /// The last change of the inode, for example by a rename. Programs cannot set it.
+    pub changed: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// The files and folders that match the first pattern.
+    pub checkpoints: BTreeSet<PathBuf>,
+    /// Those that match the other patterns.
+    pub others: BTreeSet<PathBuf>,
+    /// All files among and in them.
+    pub files: Files,
+}
+
+impl Stamp {
+    pub fn of(file: &Metadata) -> Stamp {
+        let time = |seconds: i64, nanoseconds: i64| {
+            Duration::new(seconds.max(0) as u64, nanoseconds as u32)
+        };
+        Stamp {
+            inode: file.ino(),
+            bytes: file.len(),
+            modified: time(file.mtime(), file.mtime_nsec()),
+            changed: time(file.ctime(), file.ctime_nsec()),
+        }
+    }
+}
+
+impl Listing {
+    /// # Errors
+    /// Too many files match.
+    pub fn read(work: &Path, patterns: &[String]) -> io::Result<Listing> {
+        let mut listing = Listing::default();
+        for (i, pattern) in patterns.iter().enumerate() {
+            let parts: Vec<&str> = pattern
+                .split('/')
+                .filter(|part| !["", "."].contains(part))
+                .collect();
+            let found = if i == 0 {
+                &mut listing.checkpoints
+            } else {
+                &mut listing.others
+            };
+            find(work, PathBuf::new(), &parts, found);
+        }
+        for path in listing.checkpoints.union(&listing.others) {
+            add_files(work, path, &mut listing.files)?;
+        }
+        Ok(listing)
+    }
+
+    /// The checkpoint with the latest change since `earlier`.
+    pub fn newest_changed(&self, earlier: &Files) -> Option<&Path> {
+        let changed = self
+            .files
+            .iter()
+            .filter(|(path, stamp)| earlier.get(*path) != Some(*stamp));
+        let changed =
+            changed.filter_map(|(path, stamp)| Some((stamp.changed, self.checkpoint_of(path)?)));
+        changed.max().map(|(_, checkpoint)| checkpoint)
+    }
+
+    /// The checkpoints, from the newest to the oldest.
+    pub fn by_age(&self) -> Vec<&Path> {
+        let files = self.files.iter();
+        let files = files.filter_map(|(path, stamp)| {
+            Some((stamp.modified, stamp.changed, self.checkpoint_of(path)?))
+        });
+        let mut files: Vec<_> = files.collect();
+        files.sort_unstable();
+        let mut seen = BTreeSet::new();
+        files
+            .into_iter()
+            .rev()
+            .map(|(.., path)| path)
+            .filter(|path| seen.insert(*path))
+            .collect()
+    }
+
+    fn checkpoint_of(&self, file: &Path) -> Option<&Path> {
+        file.ancestors()
+            .find_map(|path| self.checkpoints.get(path))
+            .map(PathBuf::as_path)
+    }
+
+    /// Those of these processes that have one of the files open for writing.
+    pub fn writers(&self, work: &Path, processes: Vec<u32>) -> Vec<u32> {
+        let id = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let files: BTreeSet<_> = self
+            .files
+            .keys()
+            .filter_map(|path| id(work.join(path)))
+            .collect();
+        let writes = |pid: &u32| {
+            let open = fs::read_dir(format!("/proc/{pid}/fd"))
+                .into_iter()
+                .flatten()
+                .flatten();
+            // The mode of such a link is that in which its file was opened.
+            let mut written =
+                open.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
+            written.any(|link| id(link.path()).is_some_and(|id| files.contains(&id)))
+        };
+        processes.into_iter().filter(writes).collect()
+    }
+}
+
+/// Adds the paths below `path` that match the rest of a pattern.
+fn find(work: &Path, path: PathBuf, parts: &[&str], found: &mut BTreeSet<PathBuf>) {
+    let Some((part, rest)) = parts.split_first() else {
+        if work.join(&path).exists() {
+            found.insert(path);
+        }
+        return;
+    };
+    if !glob::is_pattern(part) {
+        return find(work, path.join(part), rest, found);
+    }
+    for entry in fs::read_dir(work.join(&path))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let name = entry.file_name();
+        let text = name.to_string_lossy();
+        // Temporary files are often hidden.
+        if text.starts_with('.') && !part.starts_with('.') {
+            continue;
+        }
+        if *part != "**" {
+            if glob::matches(part, &text) {
+                find(work, path.join(&name), rest, found);
+            }
+        } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            find(work, path.join(&name), parts, found);
+        }
+    }
+    if *part == "**" {
+        find(work, path, rest, found);
+    }
+}
+
+/// Adds a file, or the files in a folder. Links are followed. What is deleted meanwhile is left out.
+fn add_files(root: &Path, path: &Path, files: &mut Files) -> io::Result<()> {
+    let mut walk = ignore::WalkBuilder::new(root.join(path));
+    for entry in walk
+        .standard_filters(false)
+        .follow_links(true)
+        .build()
+        .flatten()
+    {
+        if let Some(file) = fs::metadata(entry.path()).ok().filter(Metadata::is_file)
+            && let Ok(path) = entry.path().strip_prefix(root)
+        {
+            files.insert(path.to_owned(), Stamp::of(&file));
+        }
+        if files.len() > FILES_MAX {
+            return Err(io::Error::other(format!(
+                "more than {FILES_MAX} files match"
+            )));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_files_and_folders_whose_writers_are_found() {
+        let work = tempfile::tempdir().unwrap();
+        let work = work.path();
+        for name in ["a.pt", ".b.pt", "out/c-1/x", "out/c-1/y/z", "out/deep/d.pt"] {
+            fs::create_dir_all(work.join(name).parent().unwrap()).unwrap();
+            fs::write(work.join(name), "weights").unwrap();
+        }
+        let read = |pattern: &str| Listing::read(work, &[pattern.to_owned()]).unwrap();
+        for (pattern, expected) in [
+            ("*.pt", &["a.pt"][..]),
+            ("**/*.pt", &["a.pt", "out/deep/d.pt"]),
+            ("./out/c-*/", &["out/c-1/x", "out/c-1/y/z"]),
+            ("out/*/x", &["out/c-1/x"]),
+            ("missing", &[]),
+        ] {
+            let files: Vec<PathBuf> = read(pattern).files.into_keys().collect();
+            assert_eq!(
+                files,
+                expected.iter().map(PathBuf::from).collect::<Vec<_>>()
+            );
+        }
+        let writers = || read("a.pt").writers(work, vec![std::process::id()]);
+        let _reading = fs::File::open(work.join("a.pt")).unwrap();
+        assert!(writers().is_empty());
+        let _writing = fs::File::create(work.join("a.pt")).unwrap();
+        assert_eq!(writers(), [std::process::id()]);
+    }
+}

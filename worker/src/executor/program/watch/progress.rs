@@ -1,0 +1,281 @@
+//! Decides when a checkpoint that a program writes by itself is complete, and to which evaluation it belongs. No I/O.
+//!
+//! That its files are closed proves nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
+//! once the program has gone on. See docs/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::evaluations::{Evaluation, Evaluations, Place};
+use super::listing::{Files, Listing};
+
+/// A checkpoint that looks finished is complete if nothing has changed for this long.
+const QUIET: Duration = Duration::from_secs(5);
+/// If a file of a folder is written again within this time, that may be a part of the same save.
+const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// What transformers and `torch.distributed.checkpoint` write last.
+const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
+
+/// The sizes of the files that a save has written, by their paths within the checkpoint.
+type Sizes = BTreeMap<PathBuf, u64>;
+
+/// The last copy is a complete checkpoint.
+#[derive(Debug, PartialEq)]
+pub(super) struct Complete {
+    pub path: PathBuf,
+    pub place: Place,
+}
+
+/// Follows the saves of a program. All times are counted from 1970.
+#[derive(Default)]
+pub(super) struct Progress {
+    /// The files after the last save.
+    before: Files,
+    current: Files,
+    last_look: Duration,
+    save: Option<Save>,
+    last_sizes: Option<Sizes>,
+    evaluations: Evaluations,
+    is_signalled: bool,
+}
+
+/// A save that has begun, and is not known to be complete.
+struct Save {
+    path: PathBuf,
+    /// The first and the last change of its files.
+    start: Duration,
+    end: Duration,
+    /// When the files were first seen as they are now.
+    seen: Duration,
+    copy: CopyState,
+    /// Whether a signal may have cut it short.
+    is_interrupted: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum CopyState {
+    Missing,
+    Made,
+    /// The files were still the same afterwards.
+    Checked,
+}
+
+impl Progress {
+    /// - `files`: those that exist before the program starts.
+    /// - `restored`: the checkpoint among them from which it continues.
+    /// - `has_objective`: whether evaluations can be expected.
+    pub fn new(files: Files, restored: Option<&Path>, has_objective: bool) -> Progress {
+        Progress {
+            last_sizes: restored.map(|path| written(&Files::new(), &files, path)),
+            before: files.clone(),
+            current: files,
+            evaluations: Evaluations::new(has_objective),
+            ..Progress::default()
+        }
+    }
+
+    pub fn add_evaluation(&mut self, evaluation: Evaluation) {
+        self.evaluations.add(evaluation);
+    }
+
+    /// The program has printed a new epoch or step.
+    pub fn add_move(&mut self, time: Duration) {
+        self.evaluations.add_move(time);
+    }
+
+    /// Must be called when the program gets a signal.
+    pub fn interrupt(&mut self) {
+        self.is_signalled = true;
+        self.save
+            .iter_mut()
+            .for_each(|save| save.is_interrupted = true);
+    }
+
+    /// The checkpoint that is being saved.
+    pub fn pending(&self) -> Option<&Path> {
+        self.save.as_ref().map(|save| save.path.as_path())
+    }
+
+    /// The checkpoint that must be copied as soon as its files are closed.
+    pub fn to_copy(&self) -> Option<&Path> {
+        let save = self
+            .save
+            .as_ref()
+            .filter(|save| save.copy == CopyState::Missing);
+        save.map(|save| save.path.as_path())
+    }
+
+    pub fn set_copied(&mut self) {
+        self.save
+            .iter_mut()
+            .for_each(|save| save.copy = CopyState::Made);
+    }
+
+    /// Takes the files as they are at `now`.
+    ///
+    /// - `is_prefix`: whether a file that has grown still begins with its copy.
+    /// - `may_wait`: whether it is a good sign that nothing happens. It is not if a process that was writing has ended.
+    pub fn look(
+        &mut self,
+        listing: &Listing,
+        now: Duration,
+        is_prefix: impl Fn(&Path) -> bool,
+        may_wait: bool,
+    ) -> Option<Complete> {
+        let complete = if listing.files == self.current {
+            self.unchanged(now, may_wait)
+        } else {
+            let complete = self.end_save(listing, now, is_prefix);
+            self.current.clone_from(&listing.files);
+            self.continue_save(listing, now);
+            complete
+        };
+        self.last_look = now;
+        complete
+    }
+
+    /// Must be called after the last look, if the program has ended with exit code 0.
+    pub fn finish(&mut self) -> Option<Complete> {
+        let save = self
+            .save
+            .as_ref()
+            .filter(|save| save.copy == CopyState::Checked)?;
+        // The handler of a signal may end the program at any point, also with exit code 0.
+        let is_smaller = self.last_sizes.is_some() && !self.looks_finished(save);
+        if save.is_interrupted || (self.is_signalled && is_smaller) {
+            return None;
+        }
+        let place = self
+            .evaluations
+            .final_place(save.start, save.end, Duration::MAX);
+        self.complete(place)
+    }
+
+    fn unchanged(&mut self, now: Duration, may_wait: bool) -> Option<Complete> {
+        let save = self
+            .save
+            .as_mut()
+            .filter(|save| save.copy != CopyState::Missing)?;
+        save.copy = CopyState::Checked;
+        let save = self.save.as_ref()?;
+        let quiet = now.saturating_sub(save.seen);
+        let place = self
+            .evaluations
+            .place(save.start, save.end, save.end + quiet)?;
+        let has_waited = may_wait && !self.is_signalled && quiet >= QUIET;
+        let has_gone_on = self.evaluations.has_gone_on(&place, save.end);
+        if has_gone_on || (has_waited && self.looks_finished(save)) {
+            return self.complete(place);
+        }
+        None
+    }
+
+    /// Ends the pending save if the change belongs to the next one.
+    fn end_save(
+        &mut self,
+        listing: &Listing,
+        now: Duration,
+        is_prefix: impl Fn(&Path) -> bool,
+    ) -> Option<Complete> {
+        let save = self.save.as_ref()?;
+        let is_written = |path: &Path| self.before.get(path) != self.current.get(path);
+        let mut files = listing
+            .files
+            .iter()
+            .filter(|(path, _)| path.starts_with(&save.path));
+        let grows = files.any(|(path, new)| match self.current.get(path) {
+            None => true,
+            Some(old) if old == new => false,
+            Some(old) => {
+                let is_appended =
+                    new.bytes > old.bytes && (save.copy == CopyState::Missing || is_prefix(path));
+                // A new link or mode changes only the time of the inode.
+                let is_same = (new.bytes, new.modified) == (old.bytes, old.modified);
+                !is_written(path) || (new.inode == old.inode && (is_appended || is_same))
+            }
+        });
+        let mut files = self
+            .current
+            .iter()
+            .filter(|(path, _)| path.starts_with(&save.path));
+        let is_rewritten = files.any(|(path, old)| listing.files.get(path) != Some(old));
+        let has_other = listing
+            .newest_changed(&self.current)
+            .is_some_and(|path| path != save.path);
+        if grows || !(is_rewritten || has_other) {
+            return None;
+        }
+        let lifetime = self.last_look.saturating_sub(save.seen);
+        // Otherwise the rest of this save may have happened unseen.
+        let was_watched = lifetime > now.saturating_sub(self.last_look);
+        let is_certain = has_other
+            || lifetime >= REWRITE_PAUSE_MIN
+            || self.evaluations.has_any_after(save.start)
+            || self.looks_finished(save);
+        if save.copy == CopyState::Checked && was_watched {
+            let place = self
+                .evaluations
+                .final_place(save.start, save.end, save.end + lifetime);
+            return self.complete(place).filter(|_| is_certain);
+        }
+        self.save = None;
+        self.before.clone_from(&self.current);
+        None
+    }
+
+    /// Begins a save, or notes that the pending one has changed.
+    fn continue_save(&mut self, listing: &Listing, now: Duration) {
+        let earlier = self.save.take();
+        let Some(path) = listing.newest_changed(&self.before) else {
+            return;
+        };
+        let files = self.current.iter();
+        let files = files.filter(|(file, stamp)| {
+            file.starts_with(path) && self.before.get(*file) != Some(*stamp)
+        });
+        let times = files.map(|(_, stamp)| stamp.changed);
+        let start = earlier.as_ref().map(|save| save.start);
+        self.save = Some(Save {
+            path: path.to_owned(),
+            start: start.or(times.clone().min()).unwrap_or(now),
+            end: times.max().unwrap_or(now),
+            seen: now,
+            copy: CopyState::Missing,
+            is_interrupted: earlier.is_some_and(|save| save.is_interrupted),
+        });
+    }
+
+    /// Whether it has all files of the last save, and about their size. Only some folders show that without one.
+    fn looks_finished(&self, save: &Save) -> bool {
+        let sizes = written(&self.before, &self.current, &save.path);
+        let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
+        let total = |sizes: &Sizes| sizes.values().sum::<u64>();
+        let is_like = |last: &Sizes| {
+            last.keys().all(|name| sizes.contains_key(name))
+                && total(&sizes) >= total(last) - total(last) / 100
+        };
+        // A single file has an empty path within the checkpoint.
+        LAST_FILES.into_iter().any(has) || self.last_sizes.as_ref().map_or(has(""), is_like)
+    }
+
+    fn complete(&mut self, place: Place) -> Option<Complete> {
+        let path = self.save.take()?.path;
+        self.last_sizes = Some(written(&self.before, &self.current, &path));
+        self.before.clone_from(&self.current);
+        Some(Complete { path, place })
+    }
+}
+
+fn written(before: &Files, after: &Files, checkpoint: &Path) -> Sizes {
+    let files = after
+        .iter()
+        .filter(|(path, stamp)| before.get(*path) != Some(*stamp));
+    let sizes = files.filter_map(|(path, stamp)| {
+        Some((path.strip_prefix(checkpoint).ok()?.to_owned(), stamp.bytes))
+    });
+    sizes.collect()
+}
+
+#[cfg(test)]
+mod tests;

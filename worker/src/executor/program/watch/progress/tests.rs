@@ -1,0 +1,177 @@
+use super::super::listing::Stamp;
+use super::*;
+use crate::executor::trial::Position;
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Runs a story, and compares its complete checkpoints: the path, the sizes of its files, and its place.
+///
+/// `a=5` writes the file `a` anew, `a+5` appends to it, `value` is an evaluation, `epoch` a printed one, a number waits for so many milliseconds, `blind` lets a
+/// second pass without a look, `signal` is SIGTERM, and `exit` an end with exit code 0.
+#[track_caller]
+fn check(story: &str, expected: &[&str]) {
+    let mut progress = Progress::new(Files::new(), None, true);
+    let mut files = Files::new();
+    let mut now = Duration::from_secs(1_000);
+    let (mut step, mut appended) = (0, false);
+    let (mut copy, mut found) = (Vec::new(), Vec::new());
+    let show = |complete: Complete, copy: &[u64]| {
+        let place = match complete.place {
+            Place::At(at) if at.value.is_some() => format!("at {}", at.position.step),
+            Place::At(at) => format!("near {}", at.position.step),
+            Place::After(step) => format!("after {}", step.unwrap_or(0)),
+        };
+        format!("{} {copy:?} {place}", complete.path.display())
+    };
+    for word in story.split_whitespace() {
+        now += Duration::from_millis(1);
+        if let Some((name, bytes)) = word.split_once(['=', '+']) {
+            appended = word.contains('+');
+            let old = files.get(Path::new(name)).filter(|_| appended);
+            let stamp = Stamp {
+                inode: 1,
+                bytes: old.map_or(0, |old| old.bytes) + bytes.parse::<u64>().unwrap(),
+                modified: now,
+                changed: now,
+            };
+            files.insert(name.into(), stamp);
+        } else if word == "value" {
+            step += 1;
+            progress.add_evaluation(Evaluation {
+                time: now,
+                position: Position {
+                    step,
+                    epoch: step,
+                    epoch_ends: true,
+                    last: false,
+                },
+                value: Some(0.5),
+                is_at_rung: false,
+                is_after_rung: false,
+            });
+        } else if word == "epoch" {
+            progress.add_move(now);
+        } else if word == "blind" {
+            now += Duration::from_secs(1);
+        } else if word == "signal" {
+            progress.interrupt();
+        } else if word == "exit" {
+            found.extend(progress.finish().map(|complete| show(complete, &copy)));
+        } else {
+            let tops = files.keys().map(|path| path.iter().take(1).collect());
+            let listing = Listing {
+                checkpoints: tops.collect(),
+                files: files.clone(),
+                ..Listing::default()
+            };
+            let end = now + Duration::from_millis(word.parse().unwrap());
+            while now < end {
+                let complete = progress.look(&listing, now, |_| appended, true);
+                found.extend(complete.map(|complete| show(complete, &copy)));
+                if let Some(path) = progress.to_copy() {
+                    let files = files.iter().filter(|(file, _)| file.starts_with(path));
+                    copy = files.map(|(_, stamp)| stamp.bytes).collect();
+                    progress.set_copied();
+                }
+                now += LOOK_INTERVAL;
+            }
+        }
+    }
+    assert_eq!(found, expected, "{story}");
+}
+
+#[test]
+fn a_checkpoint_belongs_to_the_evaluation_before_or_after_it() {
+    let expected = ["a [5] at 1", "a [5] at 2"];
+    check("value a=5 500 value a=5 500 value a=2 100", &expected);
+    check("a=5 value 500 a=5 value 500 a=2 100", &expected);
+    check("a=5 200 value 900 a=5 200 value 900 a=2 100", &expected);
+    check("value 200 a=5 900 value 200 a=5 900 value 100", &expected);
+}
+
+#[test]
+fn a_file_that_is_closed_between_its_pieces_is_incomplete() {
+    check(
+        "value a=1 300 a+1 300 a+1 100 value a=1 300 a+1 300",
+        &["a [3] at 1"],
+    );
+    // The printed value arrives a little after the first piece.
+    check("a=1 value 300 a+1 300", &[]);
+}
+
+#[test]
+fn a_folder_is_incomplete_however_long_its_next_file_takes() {
+    check("value a/x=1 60000 a/y=1 60000", &[]);
+    check(
+        "value a/x=1 60000 a/y=2 90000 value b/x=1 60000",
+        &["a [1, 2] at 1"],
+    );
+    check(
+        "value a/x=1 a/y=2 900 value a/x=1 60000",
+        &["a [1, 2] at 1"],
+    );
+    check("value a/x=1 100 a/x=1 100", &[]);
+    check("value a/x=1 100 blind a/y=1 value b/x=1 100", &[]);
+}
+
+#[test]
+fn a_checkpoint_that_looks_finished_counts_after_a_pause() {
+    check("value a=5 4000", &[]);
+    check("value a=5 6000", &["a [5] at 1"]);
+    check("value a=5 6000 value a=3 60000", &["a [5] at 1"]);
+    check("value a=5 100 signal 6000", &[]);
+    check(
+        "value a/x=1 a/trainer_state.json=2 6000",
+        &["a [2, 1] at 1"],
+    );
+    check(
+        "value a/x=1 900 value b/x=1 6000",
+        &["a [1] at 1", "b [1] at 2"],
+    );
+}
+
+#[test]
+fn a_good_exit_completes_a_checkpoint_unless_a_signal_has_caused_it() {
+    check("value a/x=1 100 exit", &["a [1] at 1"]);
+    check("value a=1 100 signal 100 exit", &[]);
+    check("value a=5 6000 signal a=2 100 exit", &["a [5] at 1"]);
+    check("value 9000 signal a=5 100 exit", &["a [5] at 1"]);
+}
+
+#[test]
+fn checkpoints_between_evaluations_get_no_value() {
+    check(
+        "a=5 500 a=5 500 a=5 100",
+        &["a [5] after 0", "a [5] after 0"],
+    );
+    check("value 900 a=5 500 a=5 100", &["a [5] after 1"]);
+    check("a=1 900 value 900 a+1 100 exit", &["a [2] near 1"]);
+}
+
+#[test]
+fn a_printed_epoch_separates_a_checkpoint_from_an_evaluation() {
+    let expected = ["a [5] at 1", "a [5] at 2"];
+    // The validation takes longer than the training.
+    let epoch = "epoch 1000 a=5 2000 value ";
+    check(&format!("{}epoch 1000 a=2 100", epoch.repeat(2)), &expected);
+    for epoch in [
+        "epoch 3000 value 1000 a=5 ",
+        "3000 a=5 1000 epoch value ",
+        "3000 epoch value 1000 a=5 ",
+    ] {
+        check(&format!("{}100 exit", epoch.repeat(2)), &expected);
+    }
+    // It saves in epochs without an evaluation.
+    check(
+        "epoch value 1000 epoch a=5 1000 epoch 1000 epoch value 100",
+        &["a [5] after 1"],
+    );
+    check(
+        "epoch value 1000 a=5 epoch 1000 epoch 1000 epoch value 100",
+        &["a [5] near 1"],
+    );
+    check(
+        "value 1000 epoch 1000 a=5 1000 epoch value 100 exit",
+        &["a [5] after 1"],
+    );
+}

@@ -1,0 +1,128 @@
+//! Compares what a GPU has computed with the results of the CPU in f32.
+
+use bonfire_domain::spec::Precision;
+
+use super::training::Trained;
+
+/// The gradient of some parameters is zero but for rounding. So a difference is divided by at least this share of the norm of all gradients.
+const NORM_SHARE_MIN: f64 = 0.01;
+
+/// Relative differences from the CPU.
+#[derive(Debug)]
+pub(super) struct Differences {
+    /// The largest of all steps.
+    pub loss: f64,
+    /// The same for the norm of the gradient.
+    norm: f64,
+    predictions: f64,
+    /// The largest of all parameters.
+    pub gradient: f64,
+    /// The path of that parameter.
+    parameter: String,
+}
+
+impl Differences {
+    pub fn between(gpu: &Trained, cpu: &Trained) -> Differences {
+        let [loss, norm] = [0, 1].map(|i| {
+            let pairs = cpu.steps.iter().zip(&gpu.steps);
+            let differences = pairs.map(|(cpu, gpu)| ((gpu[i] - cpu[i]) / cpu[i]).abs());
+            differences.fold(0.0, f64::max)
+        });
+        let all = cpu.gradients.iter().flat_map(|(_, values)| values);
+        let norm_min = NORM_SHARE_MIN * norm_of(all.copied());
+        let pairs = cpu.gradients.iter().zip(&gpu.gradients);
+        let (gradient, parameter) = pairs
+            .map(|((path, cpu), (_, gpu))| (relative_difference(gpu, cpu, norm_min), path.clone()))
+            .max_by(|a, b| a.0.total_cmp(&b.0))
+            .unwrap_or_default();
+        Differences {
+            loss,
+            norm,
+            predictions: relative_difference(&gpu.predictions, &cpu.predictions, 0.0),
+            gradient,
+            parameter,
+        }
+    }
+
+    /// The first difference that is above `share` of its tolerance.
+    ///
+    /// TF32, in which GPUs multiply matrices of f32, has three correct digits like f16; bf16 has two. Rounding also changes which values
+    /// pass a ReLU or a pooling layer, which affects gradients much more than losses.
+    pub fn problem(&self, precision: Precision, share: f64) -> Option<String> {
+        let tolerances = match precision {
+            Precision::F32 | Precision::F16 => [0.01, 0.05, 0.01, 0.15],
+            Precision::Bf16 => [0.02, 0.1, 0.03, 0.4],
+        };
+        let differences = [
+            ("losses", self.loss),
+            ("gradients", self.norm),
+            ("predictions", self.predictions),
+            (&format!("gradients of {}", self.parameter), self.gradient),
+        ];
+        let mut pairs = differences.into_iter().zip(tolerances);
+        let ((what, difference), _) = pairs.find(|((_, found), most)| *found > share * most)?;
+        let percent = 100.0 * difference;
+        Some(format!(
+            "the {what} differ from those of the CPU by {percent:.1} %"
+        ))
+    }
+}
+
+/// The norm of the difference, divided by that of `expected`, or by `norm_min` if that is larger. Infinite if a value is not finite.
+pub fn relative_difference(found: &[f32], expected: &[f32], norm_min: f64) -> f64 {
+    let difference = norm_of(found.iter().zip(expected).map(|(a, b)| a - b));
+    if !difference.is_finite() || found.len() != expected.len() {
+        return f64::INFINITY;
+    }
+    let norm = norm_of(expected.iter().copied()).max(norm_min);
+    difference / norm.max(f64::MIN_POSITIVE)
+}
+
+fn norm_of(values: impl Iterator<Item = f32>) -> f64 {
+    values.map(|x| f64::from(x).powi(2)).sum::<f64>().sqrt()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::models::{CASES, Model};
+    use super::super::training::Part;
+    use super::super::training::tests::on_cpu;
+    use super::*;
+
+    fn results(model: Model, precision: Precision) -> Trained {
+        let measures_speed = false;
+        on_cpu(model, precision, Part::Compared { measures_speed })
+    }
+
+    /// f16 stands for TF32, which only a GPU has.
+    #[test]
+    fn rounding_takes_at_most_half_of_each_tolerance() {
+        for (model, precision) in CASES {
+            let rounded = match precision {
+                Precision::F32 => results(model, Precision::F16),
+                _ => results(model, precision),
+            };
+            let differences = Differences::between(&rounded, &results(model, Precision::F32));
+            assert!(differences.gradient > 0.0);
+            let problem = differences.problem(precision, 0.5);
+            assert_eq!(problem, None, "{model:?} in {precision:?}");
+        }
+    }
+
+    #[test]
+    fn values_in_the_wrong_place_are_found() {
+        let cpu = results(Model::Regression, Precision::F32);
+        let problem = |change: fn(&mut Trained)| {
+            let mut gpu = cpu.clone();
+            change(&mut gpu);
+            let problem = Differences::between(&gpu, &cpu).problem(Precision::Bf16, 1.0);
+            problem.unwrap_or_default()
+        };
+        assert_eq!(problem(|_| ()), "");
+        assert!(problem(|gpu| gpu.predictions.rotate_left(2)).starts_with("the predictions"));
+        let expected = format!("the gradients of {} differ", cpu.gradients[0].0);
+        assert!(problem(|gpu| gpu.gradients[0].1.reverse()).starts_with(&expected));
+        assert!(relative_difference(&[f32::NAN], &[1.0], 0.0).is_infinite());
+    }
+}
