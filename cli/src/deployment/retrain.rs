@@ -123,13 +123,15 @@ async fn retrain(link: &Link, name: &str) -> Result<Retrained, Failure> {
     let version = model::register_version(link, &sweep, model).await?;
     // Without an alias, servers switch to the newest version by themselves.
     if !alias.is_empty() {
+        let on_drift = document.deployment.spec.on_drift();
+        let step_time = on_drift.and_then(|on| on.step_time);
         let args = Deploy {
             model: format!("{model}@{version}"),
-            canary: vec![5, 25, 100],
+            canary: on_drift.map_or_else(|| vec![5, 25, 100], |on| on.canary()),
             alias: alias.to_owned(),
-            shadow: false,
-            differ: 10,
-            step_time: None,
+            shadow: on_drift.and_then(|on| on.shadow).unwrap_or(false),
+            differ: on_drift.and_then(|on| on.differ).unwrap_or(10),
+            step_time: step_time.map(|time| std::time::Duration::from_millis(time.0)),
         };
         let started = model::start_rollout(&api, model, version, &args).await;
         started.map_err(|failure| {

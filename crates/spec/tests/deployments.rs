@@ -96,8 +96,16 @@ fn each_mistake_is_one_problem() {
             "4:32: monitor.notify.url: is required",
         ),
         (
+            "monitor: { drift: 0.2, on_drift: { run: a, canary: [50, 5] } }",
+            "4:52: monitor.on_drift.canary: must be in ascending order",
+        ),
+        (
+            "monitor: { drift: 0.2, on_drift: { run: a, step_time: 400d } }",
+            "4:55: monitor.on_drift.step_time: must be at most 365d",
+        ),
+        (
             "monitor: { drift: 0.2, on_drift: a.yaml }",
-            "4:34: monitor.on_drift: expected a map of run, at_most",
+            "4:34: monitor.on_drift: expected a map of run, at_most, canary, differ, shadow, step_time",
         ),
     ] {
         check(&format!("{HEAD}{rest}\n"), &[expected]);

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::{BrokenRule, FileKind, Problem, Spec, check};
+use super::{BrokenRule, FileKind, Millis, Problem, Spec, check};
 
 /// Tag of sweeps that run the servers of a deployed model.
 pub const DEPLOYMENT_TAG: &str = "bonfire.deployment";
@@ -63,6 +63,15 @@ pub struct OnDrift {
     pub run: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     at_most: Option<Frequency>,
+    /// The settings of the rollout, as for `deploy`. Shares are in percent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    canary: Option<Vec<u8>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub differ: Option<u8>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shadow: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step_time: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +94,32 @@ impl OnDrift {
             Frequency::Weekly => 168,
         };
         hours * 3_600_000
+    }
+
+    /// The shares of the requests that a new version gets, one for each step.
+    pub fn canary(&self) -> Vec<u8> {
+        self.canary.clone().unwrap_or_else(|| vec![5, 25, 100])
+    }
+
+    /// - `has_alias`: whether the deployment serves `NAME@ALIAS`.
+    fn broken_rules(&self, has_alias: bool) -> Vec<BrokenRule> {
+        const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+        let is_too_long = self.step_time.is_some_and(|time| time.0 > YEAR_MS);
+        let unsorted = (!self.canary().is_sorted()).then_some("must be in ascending order");
+        let too_long = is_too_long.then_some("must be at most 365d");
+        let settings = [
+            ("canary", self.canary.is_some(), unsorted),
+            ("differ", self.differ.is_some(), None),
+            ("shadow", self.shadow.is_some(), None),
+            ("step_time", self.step_time.is_some(), too_long),
+        ];
+        let no_rollout = "without an alias, servers switch at once; set model to NAME@ALIAS";
+        let broken = settings.into_iter().filter_map(|(key, is_set, problem)| {
+            let path = format!("monitor.on_drift.{key}");
+            let message = problem.or((is_set && !has_alias).then_some(no_rollout))?;
+            Some(BrokenRule::at(&path, message).caused_by(&[&path, "model"]))
+        });
+        broken.collect()
     }
 }
 
@@ -176,6 +211,9 @@ impl DeploymentSpec {
                 self.model
             );
             broken.push(BrokenRule::at("monitor.on_drift", message).caused_by(&["model"]));
+        }
+        if let Some(on_drift) = &monitor.on_drift {
+            broken.extend(on_drift.broken_rules(self.selector().is_some()));
         }
         let is_http = |url: &str| url.starts_with("http://") || url.starts_with("https://");
         if self.notify().is_some_and(|notify| !is_http(&notify.url)) {

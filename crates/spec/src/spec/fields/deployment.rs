@@ -71,4 +71,32 @@ pub(super) const FIELDS: &[Field] = &[
         "how often an alert may start that sweep; default: 1 per day",
     )
     .nullable(),
+    Field::plain(
+        "monitor.on_drift.canary",
+        FieldType::List {
+            of: &FieldType::int(1, 100),
+            min: 1,
+            max: 100,
+        },
+        "percentages of the requests that the new version gets, one for each step; default: [5, 25, 100]",
+    )
+    .nullable(),
+    Field::plain(
+        "monitor.on_drift.differ",
+        FieldType::int(1, 100),
+        "return to the old version if more than this percentage of the predictions differs; default: 10, or 100 if labels have shown that the new version is better",
+    )
+    .nullable(),
+    Field::plain(
+        "monitor.on_drift.shadow",
+        FieldType::Bool,
+        "clients get only predictions of the old version, until you run rollout promote",
+    )
+    .nullable(),
+    Field::plain(
+        "monitor.on_drift.step_time",
+        FieldType::Duration { min_ms: 1_000 },
+        "also end a step after this time, if the new version does not look worse; default: wait for proof",
+    )
+    .nullable(),
 ];
