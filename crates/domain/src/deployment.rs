@@ -36,8 +36,9 @@ impl Wanted {
     /// Whether the trials of a sweep are the wanted servers. Earlier versions wrote other specs for the same servers.
     pub fn matches(&self, other: &Spec) -> bool {
         let programs = self.spec.program.as_ref().zip(other.program.as_ref());
-        programs.is_some_and(|(a, b)| a.command == b.command && a.env == b.env)
-            && self.spec.resources == other.resources
+        programs.is_some_and(|(a, b)| {
+            a.command == b.command && a.env == b.env && a.secrets == b.secrets
+        }) && self.spec.resources == other.resources
     }
 }
 
@@ -209,6 +210,8 @@ mod tests {
             ("resources", json!({ "slots": 1 }), true),
             ("resources", json!({ "memory": "500 MB" }), false),
             ("env", json!({ "A": "b" }), false),
+            ("secrets", json!([]), true),
+            ("secrets", json!(["KEY"]), false),
             ("model", json!("m@2"), false),
         ] {
             assert_eq!(read(key, value).unwrap().matches(&stored), is_same, "{key}");

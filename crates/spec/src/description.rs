@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
-use crate::dataset::{Encoding, InputShape, OutputShape};
+use crate::dataset::{BlobRef, Encoding, InputShape, OutputShape};
 use crate::drift::BaselineColumn;
 use crate::id::Digest;
 use crate::meaning::Accepted;
@@ -68,9 +68,30 @@ pub struct ModelDescription {
     /// `None` for bonfire's own weights.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<ModelFormat>,
+    /// The digest of the definition of each feature view that the training rows were joined with. Earlier versions recorded none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub views: BTreeMap<String, String>,
+    /// Earlier versions did not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub program: Option<ProgramNeeds>,
     /// The keys of later versions, which exports and packages keep.
     #[serde(flatten)]
     pub unknown: Map<String, Value>,
+}
+
+/// What a user's program had in training, besides its files and parameters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProgramNeeds {
+    /// The values that `env` took from the shell that submitted the sweep.
+    pub shell_env: BTreeMap<String, String>,
+    /// Only their names.
+    pub secrets: Vec<String>,
+    /// `image` in the spec, and the digest that it had.
+    pub image: Option<String>,
+    pub image_digest: Option<String>,
+    /// Set if the image was uploaded with the sweep. A registered version has a copy.
+    pub image_file: Option<BlobRef>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +142,16 @@ impl ModelDescription {
         let threshold = self.threshold.as_ref().filter(|_| names.len() == 2)?;
         let class = names.iter().position(|name| *name == threshold.class)?;
         Some((class, threshold.probability as f32))
+    }
+
+    /// `data.join` in the spec.
+    pub fn joined_views(&self) -> Vec<String> {
+        Vec::deserialize(&self.spec["data"]["join"]).unwrap_or_default()
+    }
+
+    /// `secrets` in the spec.
+    pub fn secrets(&self) -> Vec<String> {
+        Vec::deserialize(&self.spec["secrets"]).unwrap_or_default()
     }
 
     /// `model.kind` in the spec.

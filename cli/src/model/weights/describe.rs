@@ -59,6 +59,8 @@ pub async fn describe(
         threshold: None,
         version: None,
         format: None,
+        views: Default::default(),
+        program: None,
         unknown: Map::new(),
     })
 }

@@ -31,6 +31,9 @@ pub struct DeploymentSpec {
     pub env: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub monitor: Option<Monitor>,
+    /// Environment variables of the worker that the servers get.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<String>,
 }
 
 /// When there is an alert, and what it does.
@@ -134,6 +137,7 @@ impl Default for DeploymentSpec {
             resources: None,
             env: BTreeMap::new(),
             monitor: None,
+            secrets: Vec::new(),
         }
     }
 }
@@ -247,6 +251,7 @@ impl DeploymentSpec {
             "command": self.command(name),
             "files": [],
             "env": self.env,
+            "secrets": self.secrets,
             "resources": self.resources,
             // A server that ends is restarted, on any worker with free slots.
             "retry": { "attempts": 1_000, "lost": 1_000_000 },
@@ -287,6 +292,14 @@ impl StoredDeploymentSpec {
             let problem = problems.first();
             problem.map_or_else(String::new, |p| format!("{}: {}", p.path, p.message))
         })
+    }
+
+    /// Sets `secrets`, and keeps all other keys.
+    pub fn set_secrets(&mut self, names: &[String]) {
+        if let Json::Object(keys) = &mut self.json {
+            keys.insert("secrets".to_owned(), json!(names));
+            *self = self.json.take().into();
+        }
     }
 
     /// Replaces the address for alerts, also in a spec that cannot be read.

@@ -37,6 +37,15 @@ pub(super) const FIELDS: &[Field] = &[
         "environment variables of the servers",
     ),
     Field::plain(
+        "secrets",
+        FieldType::List {
+            of: &FieldType::Text,
+            min: 0,
+            max: 1_000,
+        },
+        "names of environment variables that the servers get from their worker; those of the model's training are added",
+    ),
+    Field::plain(
         "monitor.drift",
         FieldType::above(0.0, f64::MAX),
         "send an alert if the population stability index of a column is above this; 0.2 is usual",
