@@ -1,5 +1,7 @@
 //! `deployment`: models that are served on the fleet.
 
+mod alerts;
+mod needs;
 mod retrain;
 
 use std::path::Path;
@@ -19,6 +21,7 @@ use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{note, print_result, text};
 
+pub use self::needs::prepare_for;
 pub use self::retrain::{retrainer, sweep_file};
 
 /// `apply` gives up if no server has become ready or ended for this long, or if a new one has failed this often.
@@ -37,8 +40,12 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
         check_running(&link, "run the servers")?;
     }
     let retrain = retrain::prepare(&link, path, new).await?;
+    // A model that cannot be served is refused before anything changes.
+    let trained = model::registered(&link.api(), &new.model).await?;
+    let new = &needs::complete(&link.api(), new, &trained).await?;
     let stored = store(&link.api(), new, retrain).await?;
     let document = watch(&link, new, stored).await?;
+    alerts::warn(&link.api(), new, &trained).await;
     let (name, flags) = (&new.name, link.flags());
     print_result(&document, || {
         let servers = text::count(new.replicas.into(), "server");
@@ -74,8 +81,6 @@ async fn store(
     new: &DeploymentSpec,
     retrain: Option<Retrain>,
 ) -> Result<DeploymentDocument, Failure> {
-    // A model that cannot be served is refused before anything changes.
-    model::registered(api, &new.model).await?.check_servable()?;
     let path = api_path(&new.name);
     let model = new.model.split('@').next().unwrap_or_default();
     let mut body = Deployment::new(new.name.clone(), model.to_owned(), new.clone().into());

@@ -8,8 +8,10 @@ pub mod deploy;
 mod evaluate;
 mod explain;
 mod export;
+pub mod in_use;
 mod mistakes;
 mod monitor;
+mod needs;
 mod origin;
 mod overlap;
 pub mod package;
@@ -33,7 +35,7 @@ pub use predict::predict;
 pub use registry::register_version;
 pub use threshold::ClassRule;
 pub use trained::TrainedModel;
-pub use versions::{find_version, registered};
+pub use versions::{find_description, find_version, read_version, registered};
 
 pub async fn run(global: &Global, command: &ModelCommand) -> Outcome {
     match command {

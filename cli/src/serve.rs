@@ -39,6 +39,7 @@ use self::batches::{BatchLimits, PredictError, ServedModel};
 use self::body::{UNPACKING_MAX, Unpacked};
 use self::counts::Counts;
 use self::follow::Follower;
+pub use self::monitor::compares_requests;
 use self::recent::Recent;
 use self::traces::Traces;
 use self::versions::Versions;
@@ -178,6 +179,7 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         threshold: args.threshold,
         deployment,
         rejected: None,
+        may_report: true,
         last_report: Instant::now(),
     });
     stop::serve_until_signal(listener, server, follower, signals).await
@@ -213,11 +215,18 @@ async fn find_model(
     {
         let mut trained = registered(&api, name).await?;
         trained.set_threshold(None, threshold).await?;
+        trained.check_views(&api).await?;
+        trained.fetch_image(&api, None).await?;
         return Ok((trained, Some((api, None))));
     }
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut trained = TrainedModel::from_fleet(&link, name).await?;
     trained.set_threshold(Some(&link), threshold).await?;
+    // For other models, no features are looked up.
+    if trained.version.is_some() {
+        trained.check_views(&link.api()).await?;
+    }
+    trained.fetch_image(&link.api(), Some(&link)).await?;
     let fleet = trained.version.is_some().then(|| {
         link.share();
         (link.api(), Some(link))

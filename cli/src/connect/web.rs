@@ -1,5 +1,6 @@
 //! Calls the coordinator's HTTP API, and creates the client for other servers.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bonfire_coordinator::bodies::{ErrorBody, ErrorCode};
@@ -13,9 +14,11 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::fs::File;
+use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 
-use crate::output::errors::{Conflict, Exit, Failure};
+use crate::output::errors::{Conflict, Exit, Failure, cannot_write};
 
 /// Maximum time between two parts of a response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -133,6 +136,31 @@ impl Api {
         Err(refusal(status, &body))
     }
 
+    /// Writes the body of a response to a file, without keeping it in memory.
+    ///
+    /// # Errors
+    /// As [`Api::send`], or the file cannot be written.
+    pub async fn download(&self, path: &str, to: &Path) -> Result<(), Failure> {
+        let cut_off = |why: String| Failure::failed(format!("the response was cut off: {why}"));
+        let request = Request::new(Full::<Bytes>::default());
+        let path = format!("{}{path}", self.prefix);
+        let response = self.http.forward(request, &path).await?;
+        let (status, mut body) = (response.status(), response.into_body());
+        if !status.is_success() {
+            return Err(refusal(status, &read_body(body).await.map_err(cut_off)?));
+        }
+        let mut file = File::create(to).await.map_err(cannot_write(to))?;
+        loop {
+            let frame = timeout(STALL_TIMEOUT, body.frame()).await;
+            let Some(frame) = frame.map_err(|e| cut_off(e.to_string()))? else {
+                return file.flush().await.map_err(cannot_write(to));
+            };
+            let frame = frame.map_err(|e| cut_off(e.to_string()))?;
+            let data = frame.into_data().unwrap_or_default();
+            file.write_all(&data).await.map_err(cannot_write(to))?;
+        }
+    }
+
     /// Sends a request without a body, and parses the response.
     ///
     /// # Errors
@@ -223,6 +251,8 @@ fn refusal(status: StatusCode, body: &[u8]) -> Failure {
         failure.conflict = Some(Conflict::Exists);
     } else if !error.used_by.is_empty() {
         failure.conflict = Some(Conflict::InUse);
+    } else if status == StatusCode::FORBIDDEN {
+        failure.conflict = Some(Conflict::Forbidden);
     }
     failure
 }

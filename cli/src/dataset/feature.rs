@@ -1,6 +1,7 @@
 //! Feature views: features by entity and time. They are the rows of a dataset, or computed from datasets by SQL, once for all sweeps.
 
 mod compute;
+mod definition;
 mod entity;
 mod join;
 mod newest;
@@ -8,6 +9,7 @@ mod newest;
 use std::collections::BTreeMap;
 
 use bonfire_coordinator::bodies::FeatureQuery;
+use bonfire_domain::Digest;
 use bonfire_domain::spec::BrokenRule;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -22,6 +24,7 @@ use crate::output::table::{self, Left};
 use crate::output::{print_result, text};
 
 pub use bonfire_coordinator::bodies::is_view;
+pub use definition::{changed_view, check_unchanged, joined_definitions};
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;
@@ -60,6 +63,11 @@ fn one() -> u16 {
 }
 
 impl View {
+    /// Identifies this definition. It is stored with models and with the newest values.
+    pub fn digest(&self) -> String {
+        Digest::of(json!(self).to_string().as_bytes()).short()
+    }
+
     /// Whether a column of the view is a feature: it is not the entity or a time.
     pub fn is_feature(&self, name: &str) -> bool {
         name != self.entity && name != self.time && Some(name) != self.created.as_deref()
@@ -124,11 +132,15 @@ pub struct StoredView {
     /// How the result was computed and stored for lookups. A view with an earlier number is computed again when it is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<u16>,
+    /// The dataset versions that joins with this view have made, each with [`View::digest`] at that time. The newest is last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub joins: Vec<(String, String)>,
 }
 
 /// Creates or changes a view, and computes it.
 pub async fn apply(global: &Global, view: &View) -> Outcome {
     let link = Link::open(global, IfMissing::Create).await?;
+    definition::check_change(&link.api(), view).await?;
     refresh(&link, view).await
 }
 

@@ -52,6 +52,7 @@ pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
         )));
     };
     let link = Link::open(global, IfMissing::Fail).await?;
+    crate::deployment::prepare_for(&link, model, &version.to_string(), &args.alias).await?;
     let rollout = start_rollout(&link.api(), model, version, args).await?;
     print_result(&rollout, || describe(&rollout))?;
     note(&format!(

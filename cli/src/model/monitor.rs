@@ -40,9 +40,16 @@ async fn find(api: &Api, name: &str, version: &str, since: u64) -> Result<Monito
         let number = found.as_ref().map_or(version, |found| &found.version);
         let _ = write!(path, "&version={number}");
     }
-    api.get(&path).await.map_err(|failure| match failure.exit {
-        Exit::NotFound => failure.hint(format!("serve it with: bonfire serve {name}")),
-        _ => failure,
+    let failure = match api.get(&path).await {
+        Err(failure) if failure.exit == Exit::NotFound => failure,
+        found => return found,
+    };
+    let found = super::find_description(api, name, version).await?;
+    Err(match found {
+        Some((_, model)) if model.model_kind().is_none() && model.statistics().is_empty() => failure.hint(
+            "its servers have nothing to compare requests with; name its training data in data.dataset, and train again",
+        ),
+        _ => failure.hint(format!("serve it with: bonfire serve {name}")),
     })
 }
 

@@ -87,6 +87,7 @@ async fn add_version(
     output::notices(trained.threshold_note().as_slice());
     // Only models that can be served are registered.
     trained.check_servable()?;
+    trained.check_views(&link.api()).await?;
     let (api, model) = (link.api(), json!({ "name": name }));
     let create = mlflow_path("registered-models/create");
     // The model may already exist.
@@ -111,6 +112,7 @@ async fn add_version(
         let path = artifact_path(&format!("{folder}/{file}"));
         api.send(Method::PUT, &path, content).await?;
     }
+    trained.store_image(link, &folder).await?;
     let trial = trained.description.trial.as_str();
     let value = json!(trained.description.value).to_string();
     let body = json!({
@@ -216,6 +218,7 @@ async fn set_alias(
     alias: &str,
     expected: Option<i64>,
 ) -> Result<(), Failure> {
+    crate::deployment::prepare_for(link, name, version, alias).await?;
     let body =
         json!({ "name": name, "alias": alias, "version": version, "expected_version": expected });
     let path = mlflow_path("registered-models/alias");

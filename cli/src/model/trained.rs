@@ -1,7 +1,9 @@
 //! A trained model with its description, from an exported file, a checkpoint or the registry.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use bonfire_coordinator::bodies::Version;
 use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Encoding, OutputShape};
@@ -49,6 +51,10 @@ pub struct TrainedModel {
     pub files: Option<Bytes>,
     /// The description that `checkpoint export` writes next to the weights.
     pub description: ModelDescription,
+    /// Set if it was read from the registry.
+    pub entry: Option<Version>,
+    /// The folder into which [`TrainedModel::fetch_image`] has written.
+    pub image: Option<Arc<TempDir>>,
 }
 
 impl TrainedModel {
@@ -124,6 +130,8 @@ impl TrainedModel {
             description,
             weights: read(weights)?.into(),
             files: None,
+            entry: None,
+            image: None,
         };
         Ok(Some(trained))
     }
@@ -260,7 +268,7 @@ impl TrainedModel {
     /// temporary folder that contains it, if a new file was written. Then `columns` says how to read the new file.
     ///
     /// # Errors
-    /// A view does not exist, or rows cannot be read.
+    /// A view has changed or does not exist, or rows cannot be read.
     pub async fn with_features(
         &self,
         global: &Global,
@@ -287,6 +295,7 @@ impl TrainedModel {
         let folder = tempfile::tempdir()
             .map_err(|e| Failure::failed(format!("cannot create a temporary folder: {e}")))?;
         let link = Link::open(global, IfMissing::Fail).await?;
+        self.check_views(&link.api()).await?;
         let options = ImportOptions {
             default_decimal: columns.default_decimal.clone(),
             ..ImportOptions::of(&data)
@@ -341,6 +350,8 @@ async fn fetch(link: &Link, checkpoint: &str, best: bool) -> Result<TrainedModel
         version: None,
         files,
         description,
+        entry: None,
+        image: None,
     })
 }
 

@@ -84,9 +84,48 @@ pub async fn find_registered(api: &Api, name: &str) -> Result<Option<TrainedMode
     read_version(api, model, &version).await.map(Some)
 }
 
+/// The folder with the files of a version.
+pub fn folder_of(version: &Version) -> &str {
+    version.source.trim_start_matches("mlflow-artifacts:/")
+}
+
+/// The number and the description of a version, without its weights. `None`: there is no such version, or bonfire has not registered it.
+///
+/// - `version`: as for [`find_version`].
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn find_description(
+    api: &Api,
+    model: &str,
+    version: &str,
+) -> Result<Option<(String, ModelDescription)>, Failure> {
+    let read = async {
+        let Some(found) = find_version(api, model, version).await? else {
+            return Ok(None);
+        };
+        let path = mlflow::artifact_path(&format!("{}/{DESCRIPTION}", folder_of(&found)));
+        let text = api.send(Method::GET, &path, "").await?;
+        let description = serde_json::from_slice(&text).ok();
+        Ok::<_, Failure>(description.map(|description| (found.version, description)))
+    };
+    match read.await {
+        // The source of another program's version may be no valid path.
+        Err(failure) if matches!(failure.exit, Exit::NotFound | Exit::Invalid) => Ok(None),
+        found => found,
+    }
+}
+
 /// Reads the files of a version.
-async fn read_version(api: &Api, model: &str, version: &Version) -> Result<TrainedModel, Failure> {
-    let folder = version.source.trim_start_matches("mlflow-artifacts:/");
+///
+/// # Errors
+/// They are missing or damaged.
+pub async fn read_version(
+    api: &Api,
+    model: &str,
+    version: &Version,
+) -> Result<TrainedModel, Failure> {
+    let folder = folder_of(version);
     let read = async |file: &str| {
         let path = mlflow::artifact_path(&format!("{folder}/{file}"));
         let read = api.send(Method::GET, &path, "").await;
@@ -116,6 +155,8 @@ async fn read_version(api: &Api, model: &str, version: &Version) -> Result<Train
         weights,
         files: files.filter(|files| !files.is_empty()),
         description,
+        entry: Some(version.clone()),
+        image: None,
     })
 }
 

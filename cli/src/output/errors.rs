@@ -47,6 +47,8 @@ pub enum Conflict {
     Exists,
     /// What was to be deleted is still used.
     InUse,
+    /// The role of the token does not allow it.
+    Forbidden,
 }
 
 impl Failure {

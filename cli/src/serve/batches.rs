@@ -14,6 +14,7 @@ use super::Problem;
 use super::features::JoinedViews;
 use super::monitor::Monitor;
 use super::program::Program;
+use super::versions::VersionId;
 use crate::model::predict::width;
 use crate::model::{ClassRule, TrainedModel};
 use crate::output::errors::Failure;
@@ -33,6 +34,8 @@ pub struct ModelMetadata {
     pub columns: ModelColumns,
     /// `1` if the model is not registered.
     pub version: String,
+    /// `None` if the model is not registered.
+    pub id: Option<VersionId>,
     pub monitor: Monitor,
     /// The feature views that its training rows were joined with.
     pub joined: Option<JoinedViews>,
@@ -124,7 +127,8 @@ impl ServedModel {
         // The spec of a program may not be readable, because its command contains names of parameters.
         let data = trained.spec().ok().and_then(|spec| spec.data);
         let model = Arc::new(ModelMetadata {
-            joined: data.as_ref().and_then(JoinedViews::of),
+            id: trained.entry.as_ref().map(VersionId::of),
+            joined: data.and_then(|data| JoinedViews::of(trained, data)),
             monitor: Monitor::new(trained.description.statistics(), &columns),
             classes: match &columns.output {
                 OutputShape::Classes { names, .. } => Categories::new(names),

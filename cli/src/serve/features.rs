@@ -1,17 +1,23 @@
 //! Looks up features that are missing in requests, in the views that the model was trained with.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use bonfire_coordinator::bodies::FeatureQuery;
 use bonfire_domain::spec::DataSpec;
 use serde_json::{Map, Value};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::watch;
 
 use super::Problem;
 use super::batches::{ModelMetadata, Rows};
 use crate::connect::web::Api;
 use crate::dataset::feature::{self, View};
+use crate::model::TrainedModel;
 use crate::output::errors::Failure;
+
+/// The definitions of views are read again after this time.
+const VIEWS_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Adds missing features to rows that name their entity, such as a customer. Existing values are kept. Unknown entities get missing values,
 /// as in training.
@@ -48,17 +54,42 @@ pub async fn fill(
 /// The views with which the training rows were joined.
 pub struct JoinedViews {
     data: DataSpec,
-    /// Their definitions, in the order of `data.join`. They are read when they are first needed.
-    views: OnceCell<Vec<View>>,
+    /// The name of the model, and the digests of the definitions that it was trained with.
+    model: String,
+    digests: BTreeMap<String, String>,
+    /// Their definitions, in the order of `data.join`. With the time at which they were read.
+    views: Mutex<Option<(Instant, Arc<[View]>)>>,
 }
 
 impl JoinedViews {
     /// `None`: the rows were not joined with views.
-    pub fn of(data: &DataSpec) -> Option<JoinedViews> {
+    pub fn of(trained: &TrainedModel, data: DataSpec) -> Option<JoinedViews> {
         (!data.join.is_empty()).then(|| JoinedViews {
-            data: data.clone(),
-            views: OnceCell::new(),
+            data,
+            model: trained.label(),
+            digests: trained.description.views.clone(),
+            views: Mutex::default(),
         })
+    }
+
+    /// The definitions of the views, if they are those of the training. Those of a version without an alias or a deployment may change.
+    async fn views(&self, api: &Api) -> Result<Arc<[View]>, Failure> {
+        let lock = || self.views.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock().clone();
+        if let Some((read, views)) = known
+            && read.elapsed() < VIEWS_AGE_MAX
+        {
+            return Ok(views);
+        }
+        let views: Arc<[View]> = feature::definitions(api, &self.data.join).await?.into();
+        for view in views.iter() {
+            let trained = self.digests.get(&view.name);
+            if trained.is_some_and(|trained| *trained != view.digest()) {
+                return Err(feature::changed_view(&view.name, &self.model));
+            }
+        }
+        *lock() = Some((Instant::now(), views.clone()));
+        Ok(views)
     }
 
     /// - `columns`: those that the model needs.
@@ -70,8 +101,7 @@ impl JoinedViews {
         rows: &mut Rows,
         incomplete: &[usize],
     ) -> Result<(), Failure> {
-        let read = || feature::definitions(api, &self.data.join);
-        let views = self.views.get_or_try_init(read).await?;
+        let views = &*self.views(api).await?;
         let entity = |view: &View| feature::entity_column(&self.data, &view.entity).to_owned();
         let mut by_entity: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for view in views {

@@ -4,18 +4,19 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::bodies::{Announcement, RolloutChange, RolloutDocument};
+use bonfire_coordinator::bodies::{Announcement, RolloutChange, RolloutDocument, Version};
 use http::Method;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::batches::{BatchLimits, ModelMetadata, ServedModel};
-use super::versions::{self, Candidate, Versions};
+use super::versions::{self, Candidate, VersionId, Versions};
 use crate::connect::Link;
 use crate::connect::web::{Api, escape};
-use crate::model::{deploy, find_version, registered};
-use crate::output::errors::{Exit, Failure};
+use crate::dataset::feature;
+use crate::model::{deploy, find_description, find_version, read_version};
+use crate::output::errors::{Conflict, Exit, Failure};
 
 /// Time between two requests to the fleet.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
@@ -47,9 +48,18 @@ pub struct Follower {
     pub threshold: Option<crate::args::Threshold>,
     /// The deployment of this server, and how the server describes itself.
     pub deployment: Option<(String, Announcement)>,
-    /// The newest version that could not be served, and why.
-    pub rejected: Option<(String, String)>,
+    /// The newest version that could not be served.
+    pub rejected: Option<Rejected>,
+    /// False once the fleet has refused a report because of the token's role.
+    pub may_report: bool,
     pub last_report: Instant,
+}
+
+pub struct Rejected {
+    id: VersionId,
+    error: String,
+    /// Whether it is only because of a feature view, which may be restored.
+    is_for_view: bool,
 }
 
 fn start_time(document: &RolloutDocument) -> Option<i64> {
@@ -130,17 +140,50 @@ impl Follower {
     }
 
     async fn update(&mut self) -> Result<(), Failure> {
-        self.announce(false).await?;
+        let announced = self.announce(false).await;
+        self.unless_forbidden(announced)?;
+        // Neither of the two waits for the other to succeed.
+        let switched = self.switch().await;
         if self.last_report.elapsed() >= REPORT_PAUSE {
-            self.report().await?;
             self.last_report = Instant::now();
+            if let Err(failure) = self.report().await {
+                tracing::warn!(%failure, "statistics could not be reported, and are sent later");
+            }
         }
+        self.unless_forbidden(switched)
+    }
+
+    /// Ignores a refusal because of the token's role. No more reports are sent then.
+    fn unless_forbidden(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
+        match result {
+            Err(failure)
+                if failure.conflict == Some(Conflict::Forbidden) && self.link.is_some() =>
+            {
+                if std::mem::replace(&mut self.may_report, false) {
+                    tracing::warn!(
+                        reason = failure.text,
+                        "this server follows its model, but sends no statistics and takes no part in rollouts: that needs a token of the role user"
+                    );
+                }
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Serves the version of the alias, and that of a rollout.
+    async fn switch(&mut self) -> Result<(), Failure> {
         let versions = self.versions();
-        let rollout = self.rollout(versions.candidate.as_deref()).await?;
+        let rollout = match self.may_report {
+            true => self.rollout(versions.candidate.as_deref()).await?,
+            false => None,
+        };
         let found = find_version(&self.api, &self.model, &self.alias).await?;
-        let version = found.as_ref().map_or("", |found| &found.version);
-        let is_new = version != versions.current.model.version && !version.is_empty();
-        if is_new && let Some(served) = self.start(&versions, version).await? {
+        let is_new = |found: &Version| Some(VersionId::of(found)) != versions.current.model.id;
+        if let Some(found) = found.filter(is_new)
+            && let Some(served) = self.start(&versions, &found).await?
+        {
+            let version = found.version;
             tracing::info!(model = self.model, version, "another version is served");
             self.set(Versions::only(served));
             return Ok(());
@@ -160,7 +203,12 @@ impl Follower {
             && candidate.started == started
         {
             candidate.share.store(share, Ordering::Relaxed);
-        } else if let Some(served) = self.start(&versions, &version).await? {
+            return Ok(());
+        }
+        let Some(found) = find_version(&self.api, &self.model, &version).await? else {
+            return Ok(());
+        };
+        if let Some(served) = self.start(&versions, &found).await? {
             tracing::info!(
                 model = self.model,
                 version,
@@ -172,7 +220,7 @@ impl Follower {
                 current: versions.current,
                 candidate: Some(Arc::new(candidate)),
             });
-        } else if let Some((_, error)) = &self.rejected {
+        } else if let Some(Rejected { error, .. }) = &self.rejected {
             let report = RolloutChange::Fail {
                 version: rollout.version,
                 error: error.clone(),
@@ -212,6 +260,17 @@ impl Follower {
 
     /// Reports the counts of all versions. If that fails, they are reported later.
     async fn report(&mut self) -> Result<(), Failure> {
+        let sent = match self.may_report {
+            true => self.send_counts().await,
+            false => Ok(()),
+        };
+        self.unless_forbidden(sent)?;
+        // If nothing else refers to a version, it gets no more requests or labels.
+        self.models.retain(|model| Arc::strong_count(model) > 1);
+        Ok(())
+    }
+
+    async fn send_counts(&self) -> Result<(), Failure> {
         for model in &self.models {
             let Some(mut report) = model.monitor.take() else {
                 continue;
@@ -227,8 +286,6 @@ impl Follower {
                 return Err(failure);
             }
         }
-        // If nothing else refers to a version, it gets no more requests or labels.
-        self.models.retain(|model| Arc::strong_count(model) > 1);
         Ok(())
     }
 
@@ -269,18 +326,35 @@ impl Follower {
     async fn start(
         &mut self,
         versions: &Versions,
-        version: &str,
+        version: &Version,
     ) -> Result<Option<ServedModel>, Failure> {
+        let (id, number) = (VersionId::of(version), &version.version);
         if let Some(candidate) = &versions.candidate
-            && candidate.served.model.version == version
+            && candidate.served.model.id.as_ref() == Some(&id)
         {
             return Ok(Some(candidate.served.clone()));
         }
-        if matches!(&self.rejected, Some((rejected, _)) if rejected == version) {
+        let rejected = self.rejected.as_ref().filter(|rejected| rejected.id == id);
+        if rejected.is_some_and(|rejected| !rejected.is_for_view) {
             return Ok(None);
         }
-        let name = format!("{}@{version}", self.model);
-        let mut trained = self.announce_during(registered(&self.api, &name)).await?;
+        if let Some((_, description)) = find_description(&self.api, &self.model, number).await? {
+            let name = format!("{}@{number}", self.model);
+            match feature::check_unchanged(&self.api, &name, &description).await {
+                Err(failure) if matches!(failure.exit, Exit::Invalid | Exit::NotFound) => {
+                    if rejected.is_none() {
+                        self.reject(version, failure, true);
+                    }
+                    return Ok(None);
+                }
+                checked => checked?,
+            }
+        }
+        let read = async {
+            let mut trained = read_version(&self.api, &self.model, version).await?;
+            trained.fetch_image(&self.api, None).await.map(|()| trained)
+        };
+        let mut trained = self.announce_during(read).await?;
         let set = trained.set_threshold(self.link.as_ref(), self.threshold);
         let (set, limits) = (self.announce_during(set).await, self.limits);
         let start = move || set.and_then(|()| ServedModel::start(&trained, limits));
@@ -289,14 +363,26 @@ impl Follower {
             .await;
         match started.map_err(|e| Failure::failed(e.to_string()))? {
             Ok(served) => {
+                // The counts of a deleted version would be added to those of the new one with its number.
+                let is_deleted =
+                    |old: &ModelMetadata| old.version == *number && old.id != served.model.id;
+                self.models.retain(|old| !is_deleted(old));
                 self.models.push(served.model.clone());
                 Ok(Some(served))
             }
             Err(failure) => {
-                tracing::warn!(%failure, version, "the version cannot be served");
-                self.rejected = Some((version.to_owned(), failure.text));
+                self.reject(version, failure, false);
                 Ok(None)
             }
         }
+    }
+
+    fn reject(&mut self, version: &Version, failure: Failure, is_for_view: bool) {
+        tracing::warn!(%failure, version = version.version, "the version cannot be served");
+        self.rejected = Some(Rejected {
+            id: VersionId::of(version),
+            error: failure.text,
+            is_for_view,
+        });
     }
 }

@@ -190,6 +190,11 @@ impl Monitor {
     }
 }
 
+/// Whether the server of a model has anything to compare its inputs or predictions with.
+pub fn compares_requests(statistics: &[BaselineColumn], model: &ModelColumns) -> bool {
+    !Monitor::new(statistics, model).columns.is_empty()
+}
+
 fn count_bin(seen: &mut BinCounts, bin: u8) {
     seen.rows += 1;
     if bin == MISSING {

@@ -1,16 +1,22 @@
 //! Serves a model with a user's program, which reads and writes JSON lines.
 
+mod inputs;
+
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::{Encoding, InputShape, OutputShape};
 use bonfire_domain::json::replace_non_finite;
+use bonfire_worker::executor::frame::Runtime;
+use bonfire_worker::executor::{install_module, secrets_of};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
@@ -19,7 +25,6 @@ use crate::model::TrainedModel;
 use crate::model::checkpoint_data::only_entry;
 use crate::model::predict::width;
 use crate::output::errors::Failure;
-use crate::output::text::exact;
 
 /// Time for the program to describe its model. Large models take a while to load.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,9 +43,15 @@ struct Description {
 
 pub struct Program {
     command: Vec<String>,
-    environment: Vec<(String, String)>,
-    folder: TempDir,
+    environment: BTreeMap<String, String>,
+    /// Makes the command, if it was trained in an image.
+    container: Option<Box<dyn Fn() -> Command + Send>>,
+    /// Texts that errors must not show.
+    secrets: Vec<String>,
     running: Option<Running>,
+    folder: TempDir,
+    /// Keeps the file of an uploaded image for restarts.
+    _image: Option<Arc<TempDir>>,
     pub columns: ModelColumns,
 }
 
@@ -63,44 +74,59 @@ fn failed(what: &str) -> impl Fn(io::Error) -> Failure {
 }
 
 impl Program {
-    /// Unpacks the files, runs `setup` and starts the program.
+    /// Unpacks the files, gets the image or runs `setup`, and starts the program.
     ///
     /// # Errors
     /// Why one of these steps fails.
     pub fn start(trained: &TrainedModel) -> Result<Program, Failure> {
         let command = trained.serve_command()?;
-        // The spec of a trial cannot be parsed as a whole, because its command contains names of parameters.
-        let spec = &trained.description.spec;
+        let (name, model) = (trained.label(), &trained.description);
+        inputs::check_secrets(&name, model)?;
         let mut folder = tempfile::Builder::new();
         let folder = folder
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir();
         let folder = folder.map_err(failed("create a temporary folder"))?;
         let saved = unpack(trained, folder.path()).map_err(failed("unpack the model"))?;
-        let home = folder.path().join("home");
-        bonfire_worker::executor::install_module(&home)
-            .map_err(failed("write the Python module"))?;
-        let python = home.join("python").display().to_string();
-        let mut environment = vec![
-            ("BONFIRE_RESUME".to_owned(), saved.display().to_string()),
-            ("PYTHONPATH".to_owned(), python),
-        ];
-        let from_spec = spec["env"].as_object().into_iter().flatten();
-        environment.extend(from_spec.map(|(name, value)| (name.clone(), exact(value))));
-        if let Some(setup) = spec["setup"].as_str() {
-            let path = set_up(setup, folder.path(), &environment)?;
-            environment.push(("PATH".to_owned(), path));
+        let [work, home, params] =
+            ["files", "home", "params.json"].map(|name| folder.path().join(name));
+        install_module(&home).map_err(failed("write the Python module"))?;
+        let environment = inputs::provide(model, &saved, &params);
+        let mut environment = environment.map_err(failed("write the parameters"))?;
+        let secrets = inputs::secrets(model);
+        let mut container = None;
+        if let Some(program) = inputs::in_image(model, &command, &environment, &secrets) {
+            let (image, folders) = (trained.image_path(), [folder.path(), &work, &home]);
+            let uses_gpu = model.spec["resources"]["gpu"]
+                .as_f64()
+                .is_some_and(|gpu| gpu > 0.0);
+            let made = Runtime::for_serving(&program, image.as_deref(), folders, uses_gpu);
+            container = Some(made.map_err(|text| Failure::failed(text).context(&name))?);
+        } else {
+            let module = home.join("python").display().to_string();
+            let paths = environment.entry("PYTHONPATH".to_owned());
+            paths
+                .and_modify(|paths| *paths = format!("{paths}:{module}"))
+                .or_insert(module);
+            if let Some(setup) = model.spec["setup"].as_str() {
+                let path = set_up(setup, folder.path(), &environment)?;
+                environment.insert("PATH".to_owned(), path);
+            }
         }
         let mut program = Program {
             command,
             environment,
-            folder,
+            container,
+            secrets: secrets_of(&secrets),
             running: None,
+            folder,
+            _image: trained.image.clone(),
             columns: columns(&Description::default()),
         };
-        let description = program
-            .launch()
-            .map_err(|text| Failure::failed(format!("the program of {} {text}", trained.name)))?;
+        let description = program.launch().map_err(|text| {
+            let text = inputs::hide(text, &program.secrets);
+            Failure::failed(format!("the program of {} {text}", trained.name))
+        })?;
         program.columns = columns(&description);
         Ok(program)
     }
@@ -111,10 +137,15 @@ impl Program {
     /// What the program did wrong, without a subject: callers put "the program" in front.
     fn launch(&mut self) -> Result<Description, String> {
         let (first, arguments) = self.command.split_first().ok_or("has no name")?;
-        let mut command = Command::new(first);
+        let mut command = match &self.container {
+            Some(container) => container(),
+            None => {
+                let mut command = Command::new(first);
+                command.args(arguments).envs(&self.environment);
+                command
+            }
+        };
         command
-            .args(arguments)
-            .envs(self.environment.iter().cloned())
             .current_dir(self.folder.path().join("files"))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
@@ -154,6 +185,12 @@ impl Program {
     /// # Errors
     /// The error of the program, or that it has ended. It is restarted for the next rows.
     pub fn predict(&mut self, rows: &[Map<String, Value>]) -> Result<Vec<f64>, String> {
+        // Clients that may only ask for predictions get this error.
+        self.ask(rows)
+            .map_err(|text| inputs::hide(text, &self.secrets))
+    }
+
+    fn ask(&mut self, rows: &[Map<String, Value>]) -> Result<Vec<f64>, String> {
         if self.running.is_none() {
             self.launch()
                 .map_err(|text| format!("the program {text}"))?;
@@ -258,13 +295,17 @@ fn unpack(trained: &TrainedModel, folder: &Path) -> io::Result<PathBuf> {
 }
 
 /// Runs `setup` in a virtual environment of Python. Returns a `PATH` that contains the installed programs.
-fn set_up(setup: &str, folder: &Path, environment: &[(String, String)]) -> Result<String, Failure> {
+fn set_up(
+    setup: &str,
+    folder: &Path,
+    environment: &BTreeMap<String, String>,
+) -> Result<String, Failure> {
     let path = std::env::var("PATH").unwrap_or_default();
     let venv = folder.join("venv");
     let path = format!("{}:{path}", venv.join("bin").display());
     let run = |command: &mut Command| {
         let status = command
-            .envs(environment.iter().cloned())
+            .envs(environment)
             .env("PATH", &path)
             .current_dir(folder.join("files"))
             .stdout(Stdio::from(io::stderr()))
@@ -291,7 +332,10 @@ impl Program {
         fs::create_dir(folder.path().join("files")).unwrap();
         Program {
             command: ["sh", "-c", script].map(str::to_owned).into(),
-            environment: Vec::new(),
+            environment: BTreeMap::new(),
+            container: None,
+            secrets: Vec::new(),
+            _image: None,
             folder,
             running: None,
             columns: columns(&Description::default()),

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::bodies::{Counts, FailedRequest};
+use bonfire_coordinator::bodies::{Counts, FailedRequest, Version};
 use bonfire_domain::dataset::OutputShape;
 use serde_json::{Map, Value};
 
@@ -16,6 +16,24 @@ use super::limits::check_rows;
 const DELAY_MIN: Duration = Duration::from_millis(2);
 /// Values are equal if they differ by less than this share of the target's standard deviation.
 const TOLERANCE: f64 = 0.1;
+
+/// Identifies a version. Its number does not: a model that is deleted and registered again begins with 1 again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionId {
+    number: String,
+    source: String,
+    created: i64,
+}
+
+impl VersionId {
+    pub fn of(version: &Version) -> VersionId {
+        VersionId {
+            number: version.version.clone(),
+            source: version.source.clone(),
+            created: version.creation_timestamp,
+        }
+    }
+}
 
 #[derive(Clone)]
 pub struct Versions {

@@ -61,8 +61,8 @@ pub async fn bring_up_to_date(
         versions.insert(name.clone(), manifest.version.hex());
         sources.push((name.clone(), manifest));
     }
-    if let Some(stored) =
-        stored.and_then(|stored| serde_json::from_value::<StoredView>(stored).ok())
+    let stored = stored.and_then(|stored| serde_json::from_value::<StoredView>(stored).ok());
+    if let Some(stored) = &stored
         && stored.view == *view
         && stored.format == Some(FORMAT)
         && stored.from == versions
@@ -117,6 +117,7 @@ pub async fn bring_up_to_date(
             from: versions,
             made: dataset.version.hex(),
             format: Some(FORMAT),
+            joins: stored.map(|stored| stored.joins).unwrap_or_default(),
         };
         newest::publish(link, view, &dataset, folder).await?;
         store_source(link, &view.name, &stored).await?;

@@ -8,7 +8,7 @@ use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::DataSpec;
 
 use super::entity::{entity_column, name_entities};
-use super::{View, compute, find};
+use super::{View, compute, definition, find};
 use crate::connect::Link;
 use crate::connect::signals::Signals;
 use crate::dataset::import::{self, Import};
@@ -56,6 +56,9 @@ pub async fn join(
     let joined = add(link, rows, data, &views, folder).await?;
     let name = joined_name(name);
     import::register(link, &name, &joined, folder, signals).await?;
+    for (view, _) in &views {
+        definition::record_join(link, view, joined.version).await?;
+    }
     Ok((name, joined))
 }
 

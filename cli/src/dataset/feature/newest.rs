@@ -11,7 +11,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::meaning::{canonical, units_per_second};
 use http::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::View;
 use crate::connect::web::{self, Api};
@@ -37,8 +37,7 @@ pub async fn publish(
     let api = link.api();
     let path = format!("/v1/features/{}", web::escape(&view.name));
     // Rows of the same dataset version may count at other times if the definition has changed.
-    let definition = Digest::of(json!(view).to_string().as_bytes());
-    let version = format!("{}-{}", dataset.version.hex(), definition.short());
+    let version = format!("{}-{}", dataset.version.hex(), view.digest());
     let put = async |rows: Vec<NewestRow>, is_end: bool| {
         let body = FeaturesWrite {
             view: String::new(),
@@ -201,6 +200,8 @@ pub async fn lookup(api: &Api, query: &FeatureQuery) -> Result<Vec<Map<String, V
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
 //! Creates the description of exported weights.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::CheckpointManifest;
@@ -14,7 +14,7 @@ use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use serde_json::{Map, Value, json};
 
 use crate::connect::{Link, documents};
-use crate::model::checkpoint_data;
+use crate::model::{checkpoint_data, needs};
 use crate::output::errors::Failure;
 
 /// Maximum number of columns with statistics.
@@ -34,7 +34,7 @@ pub async fn describe(
         .map(|(key, value)| (key.clone(), json!(value)))
         .collect();
     let both = dataset.as_ref().zip(prepared.as_ref());
-    Ok(ModelDescription {
+    let mut description = ModelDescription {
         checkpoint: document.checkpoint.clone(),
         trial: document.trial.clone(),
         step: manifest.step,
@@ -59,10 +59,12 @@ pub async fn describe(
         threshold: None,
         version: None,
         format: None,
-        views: Default::default(),
+        views: BTreeMap::new(),
         program: None,
         unknown: Map::new(),
-    })
+    };
+    needs::record(link, &mut description).await?;
+    Ok(description)
 }
 
 /// The input of the whole model. If only a head was trained, the prepared rows have its features instead.

@@ -84,10 +84,9 @@ fn alert_messages(deployment: &Deployment, found: &MonitorReport) -> Vec<Value> 
     let Some(monitor) = &deployment.spec.monitor else {
         return Vec::new();
     };
-    let rows = found
-        .predictions
-        .as_ref()
-        .map_or(0, |predictions| predictions.rows);
+    // The predictions of a program are not counted, because its training data has no known label.
+    let counted = found.predictions.as_ref().or(found.columns.first());
+    let rows = counted.map_or(0, |column| column.rows);
     let common = json!({
         "deployment": deployment.name,
         "model": found.model,

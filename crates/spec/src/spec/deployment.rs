@@ -244,13 +244,18 @@ impl DeploymentSpec {
 
     /// The spec of a sweep whose trials are the servers of the deployment `name`.
     fn sweep(&self, name: &str) -> Result<Spec, Vec<Problem>> {
+        let mut env = self.env.clone();
+        if !self.secrets.is_empty() {
+            // So the server knows what its responses must not show.
+            env.insert("BONFIRE_SERVE_SECRETS".to_owned(), self.secrets.join(","));
+        }
         let sweep = json!({
             "kind": "sweep",
             "version": 1,
             "name": format!("serve-{name}"),
             "command": self.command(name),
             "files": [],
-            "env": self.env,
+            "env": env,
             "secrets": self.secrets,
             "resources": self.resources,
             // A server that ends is restarted, on any worker with free slots.

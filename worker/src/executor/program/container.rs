@@ -4,6 +4,7 @@
 //! signals and paths work as without it.
 
 mod image;
+mod serving;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -99,12 +100,17 @@ pub(super) fn named_paths<'a>(values: impl Iterator<Item = &'a String>) -> Vec<P
 
 impl Container<'_> {
     pub fn command(&self, program: &[String]) -> Command {
+        self.build(program, false)
+    }
+
+    /// - `has_input`: whether the program reads its standard input.
+    fn build(&self, program: &[String], has_input: bool) -> Command {
         let mut command = self.runtime.command();
         // If the executor is killed, the runtime's own processes are found by this variable, too.
         command.envs(self.variables.get_key_value(METRICS));
         match self.runtime {
             Runtime::Apptainer => self.add_for_apptainer(&mut command),
-            Runtime::Podman | Runtime::Docker => self.add_for_docker(&mut command),
+            Runtime::Podman | Runtime::Docker => self.add_for_docker(&mut command, has_input),
         }
         command.args(["-c", LAUNCHER, "sh"]).arg(&self.python);
         command.args(program);
@@ -130,9 +136,10 @@ impl Container<'_> {
         command.args([self.image, "/bin/sh"]);
     }
 
-    fn add_for_docker(&self, command: &mut Command) {
+    fn add_for_docker(&self, command: &mut Command, has_input: bool) {
         let is_docker = self.runtime == Runtime::Docker;
         command.args(["run", "--rm", "--network=host", "--ipc=host", "--pid=host"]);
+        command.args(has_input.then_some("--interactive"));
         // Otherwise SELinux would deny access to the mounted folders.
         command.arg("--security-opt=label=disable");
         if is_docker {

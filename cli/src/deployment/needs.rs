@@ -1,0 +1,90 @@
+//! Gives the servers of deployments what a version of their model needs.
+//!
+//! Servers get only the secrets in the stored file of their deployment, which only users can change. A program that registers a version
+//! cannot ask for more.
+
+use bonfire_coordinator::bodies::DeploymentDocument;
+use bonfire_domain::description::ModelDescription;
+use bonfire_domain::spec::DeploymentSpec;
+use http::Method;
+
+use super::{api_path, watch};
+use crate::connect::Link;
+use crate::connect::web::Api;
+use crate::dataset::feature;
+use crate::model::{TrainedModel, find_description, in_use};
+use crate::output::errors::Failure;
+use crate::output::note;
+
+/// Adds the secrets of a version that a deployment does not set yet. Returns whether there were any.
+fn add_secrets(spec: &mut DeploymentSpec, model: &ModelDescription) -> bool {
+    let needs = model.program.iter().flat_map(|needs| &needs.secrets);
+    let is_missing = |name: &&String| !spec.secrets.contains(name) && !spec.env.contains_key(*name);
+    let missing: Vec<String> = needs.filter(is_missing).cloned().collect();
+    if missing.is_empty() || spec.replicas == 0 {
+        return false;
+    }
+    note(&format!(
+        "the servers of {} get the secrets of {} from their workers: {}",
+        spec.name,
+        model.trial,
+        missing.join(", ")
+    ));
+    spec.secrets.extend(missing);
+    // Another order would replace the servers.
+    spec.secrets.sort();
+    true
+}
+
+/// The file of a deployment with the secrets of its version, and of one that is being rolled out.
+///
+/// # Errors
+/// The version cannot be served.
+pub(super) async fn complete(
+    api: &Api,
+    file: &DeploymentSpec,
+    trained: &TrainedModel,
+) -> Result<DeploymentSpec, Failure> {
+    trained.check_servable()?;
+    trained.check_views(api).await?;
+    let mut spec = file.clone();
+    add_secrets(&mut spec, &trained.description);
+    if let Some(rollout) = in_use::open_rollout(api, &trained.name).await?
+        && file.selector() == Some(rollout.alias.as_str())
+        && let Some((_, next)) =
+            find_description(api, &trained.name, &rollout.version.to_string()).await?
+    {
+        add_secrets(&mut spec, &next);
+    }
+    Ok(spec)
+}
+
+/// Prepares the deployments of `model@alias` for another version. If it needs more secrets, waits until their servers have them.
+///
+/// # Errors
+/// A feature view of the version has changed, or the new servers do not start.
+pub async fn prepare_for(
+    link: &Link,
+    model: &str,
+    version: &str,
+    alias: &str,
+) -> Result<(), Failure> {
+    let api = link.api();
+    let Some((_, description)) = find_description(&api, model, version).await? else {
+        return Ok(());
+    };
+    feature::check_unchanged(&api, &format!("{model}@{version}"), &description).await?;
+    for mut document in api
+        .get::<Vec<DeploymentDocument>>("/v1/deployments")
+        .await?
+    {
+        let mut spec = DeploymentSpec::clone(&document.deployment.spec);
+        if spec.model == format!("{model}@{alias}") && add_secrets(&mut spec, &description) {
+            document.deployment.spec.set_secrets(&spec.secrets);
+            let path = api_path(&spec.name);
+            let stored = api.call_with(Method::PUT, &path, &document.deployment);
+            watch(link, &spec, stored.await?).await?;
+        }
+    }
+    Ok(())
+}

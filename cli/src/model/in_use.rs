@@ -1,0 +1,87 @@
+//! Finds the versions of registered models that are in use: deployed, behind an alias, or being rolled out.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bonfire_coordinator::bodies::mlflow::ModelsPage;
+use bonfire_coordinator::bodies::{DeploymentDocument, Rollout};
+use bonfire_domain::description::ModelDescription;
+
+use super::{deploy, find_description};
+use crate::connect::web::{Api, mlflow_path};
+use crate::output::errors::{Exit, Failure};
+
+pub struct UsedVersion {
+    /// `NAME@VERSION`
+    name: String,
+    /// Such as `alias production`.
+    uses: Vec<String>,
+    pub description: ModelDescription,
+}
+
+impl fmt::Display for UsedVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.name, self.uses.join(", "))
+    }
+}
+
+/// The rollout of a model, if one is running or paused.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn open_rollout(api: &Api, model: &str) -> Result<Option<Rollout>, Failure> {
+    match deploy::find(api, model).await {
+        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+        found => Ok(Some(found?.rollout).filter(Rollout::is_open)),
+    }
+}
+
+/// All versions in use that bonfire has registered.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Failure> {
+    // The model, the part after `@`, and the use.
+    let mut uses = Vec::new();
+    let path = mlflow_path("registered-models/search?max_results=50000");
+    for model in api.get::<ModelsPage>(&path).await?.registered_models {
+        if !model.aliases.is_empty()
+            && let Some(rollout) = open_rollout(api, &model.name).await?
+        {
+            let version = rollout.version.to_string();
+            uses.push((model.name.clone(), version, "being rolled out".to_owned()));
+        }
+        for alias in model.aliases {
+            let what = format!("alias {}", alias.alias);
+            uses.push((model.name.clone(), alias.version, what));
+        }
+    }
+    let deployments: Vec<DeploymentDocument> = api.get("/v1/deployments").await?;
+    for document in deployments {
+        let deployment = document.deployment;
+        // Servers may still have the version from before a change.
+        let mut selectors: Vec<String> = document.replicas.into_iter().map(|s| s.version).collect();
+        selectors.push(deployment.spec.selector().unwrap_or_default().to_owned());
+        selectors.dedup();
+        for selector in selectors {
+            let what = format!("deployment {}", deployment.name);
+            uses.push((deployment.model.clone(), selector, what));
+        }
+    }
+    let mut found = BTreeMap::new();
+    for (model, selector, what) in uses {
+        let Some((number, description)) = find_description(api, &model, &selector).await? else {
+            continue;
+        };
+        let name = format!("{model}@{number}");
+        let used = found.entry(name.clone()).or_insert(UsedVersion {
+            name,
+            uses: Vec::new(),
+            description,
+        });
+        if !used.uses.contains(&what) {
+            used.uses.push(what);
+        }
+    }
+    Ok(found.into_values().collect())
+}
