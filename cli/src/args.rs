@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
-pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs};
+pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs, UpdateDataset};
 pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;
 pub use fleet::FleetCommand;

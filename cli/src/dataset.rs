@@ -2,6 +2,7 @@
 
 mod checks;
 mod command;
+mod consent;
 pub mod copies;
 mod deletes;
 mod diff;
@@ -37,7 +38,7 @@ use bonfire_domain::spec::{ColumnKind, nearest};
 use bonfire_domain::view::DatasetDocument;
 use serde_json::json;
 
-use crate::args::{AddFiles, DatasetCommand, Global};
+use crate::args::{AddFiles, DatasetCommand, Global, UpdateDataset};
 use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::import::Import;
@@ -56,11 +57,7 @@ const VERSIONS_MAX: usize = 5;
 pub async fn run(global: &Global, command: &DatasetCommand) -> Outcome {
     match command {
         DatasetCommand::Add(args) => add(global, args).await,
-        DatasetCommand::Update {
-            name,
-            all,
-            run_command,
-        } => update(global, name, *all, *run_command).await,
+        DatasetCommand::Update(args) => update(global, args).await,
         DatasetCommand::Diff(args) => diff::diff(global, args).await,
         DatasetCommand::Export { dataset, file } => export::export(global, dataset, file).await,
         DatasetCommand::List => list(global).await,
@@ -88,6 +85,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         };
         let source = DatasetSource {
             remote,
+            is_named: true,
             types: args.types.iter().cloned().collect(),
             reading: args.reading.reading(),
             unreadable_max: args.unreadable_max,
@@ -163,9 +161,8 @@ pub async fn add_remote(
 }
 
 /// Reads a dataset again from its source.
-///
-/// - `may_run`: whether the user asks to run the stored command, whatever it is.
-async fn update(global: &Global, name: &str, all: bool, may_run: bool) -> Outcome {
+async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
+    let name = args.name.as_str();
     let link = Link::open(global, IfMissing::Create).await?;
     let stored = stored_source(&link, name).await?;
     if let Some(view) = stored.as_ref().filter(|stored| feature::is_view(stored)) {
@@ -179,12 +176,10 @@ async fn update(global: &Global, name: &str, all: bool, may_run: bool) -> Outcom
         let text = format!("the source of the dataset {name} is not known");
         return Err(Failure::not_found(text).hint(hint_without_source(&link, name).await?));
     };
+    let source = consent::accepted(&link, args, stored).await?;
     // `add_remote` opens the data directory again, which is not possible twice at a time.
     drop(link);
-    let source: DatasetSource = serde_json::from_value(stored)
-        .map_err(|e| Failure::failed(format!("the source of {name} cannot be read: {e}")))?;
-    let source = DatasetSource { may_run, ..source };
-    add_remote(global, Some(name), &source, all).await
+    add_remote(global, Some(name), &source, args.all).await
 }
 
 /// Says how to update a dataset whose source is not known.

@@ -113,6 +113,10 @@ pub fn note(text: &str) {
 
 /// Prints a line to stderr. Errors and notes may quote what the user wrote, so passwords are hidden here.
 pub fn say(text: &str) {
-    let text = crate::output::password::hide_in(text);
+    say_whole(&crate::output::password::hide_in(text));
+}
+
+/// Like [`say`], but hides nothing. For a text that the user must judge, whose author could make any part look like a password.
+pub fn say_whole(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{text}");
 }

@@ -20,6 +20,7 @@ pub mod refit;
 pub mod resume;
 pub mod retry;
 pub mod run;
+mod secrets;
 pub mod sim;
 pub mod spec_file;
 pub mod submit;

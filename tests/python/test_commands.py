@@ -113,7 +113,7 @@ def test_a_stored_command_runs_only_for_those_who_ask(server, monkeypatch):
     server.run("dataset", "update", "mine")
     assert rows(server, "mine") == [{"id": "2"}]
     monkeypatch.setenv("XDG_STATE_HOME", str(server.folder / "colleague"))
-    with pytest.raises(AssertionError, match=r"(?s)echo x >> runs.*--run-command"):
+    with pytest.raises(AssertionError, match=r"(?s)echo x >> runs.*--accept"):
         server.run("dataset", "update", "mine")
     assert runs() == 2
     server.run("dataset", "update", "mine", "--run-command")
@@ -122,7 +122,7 @@ def test_a_stored_command_runs_only_for_those_who_ask(server, monkeypatch):
     stored = call(server, "GET", "/v1/sources/mine")
     for change in [shell("echo y >> runs"), {"folder": str(server.folder / "state")}, {"url": "runs"}]:
         call(server, "PUT", "/v1/sources/mine", stored | change)
-        with pytest.raises(AssertionError, match="--run-command"):
+        with pytest.raises(AssertionError, match="--accept"):
             server.run("dataset", "update", "mine")
     assert runs() == 4
 

@@ -10,7 +10,7 @@ import pytest
 import mariadb
 from fleet import BONFIRE, fleet
 from postgres import PASSWORD, database
-from test_sources import call, pass_hours
+from test_sources import accept, call, pass_hours
 
 AGAIN = "so all rows are read again"
 SHOPS = [
@@ -52,10 +52,10 @@ def apply(server, name, source, more="incremental: true"):
     server.run("apply", str(file))
 
 
-def update(server, name):
+def update(server, name, *flags):
     """The notes of an update."""
     place = ["--coordinator", server.url.removeprefix("http://"), "--token", server.token]
-    done = subprocess.run([BONFIRE, "dataset", "update", name, *place], capture_output=True, text=True)
+    done = subprocess.run([BONFIRE, "dataset", "update", name, *flags, *place], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     return done.stderr
 
@@ -176,7 +176,7 @@ def test_a_restored_database_is_read_again(server, postgres):
         other.ask("create table moved as select generate_series(1, 3) as id")
         source = call(server, "GET", "/v1/sources/moved")
         call(server, "PUT", "/v1/sources/moved", source | {"url": other.url})
-        assert "on another server" in update(server, "moved")
+        assert "on another server" in update(server, "moved", accept(server, "moved"))
     assert ids(server, "moved") == [1, 2, 3]
 
 

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -180,6 +181,13 @@ def call(server, method, path, body=None):
     body = None if body is None else json.dumps(body).encode()
     with urlopen(Request(server.url + path, method=method, data=body, headers=headers)) as answer:
         return json.load(answer)
+
+
+def accept(server, name):
+    """The flag that accepts the stored source of a dataset."""
+    with pytest.raises(AssertionError, match="--accept") as refusal:
+        server.run("dataset", "update", name)
+    return "--accept=" + re.search(r"--accept (\w{64})", str(refusal.value))[1]
 
 
 def pass_hours(server, name):

@@ -12,7 +12,7 @@ import pytest
 
 from fleet import BONFIRE, fleet
 from streams import Kafka, nats_server
-from test_sources import call
+from test_sources import accept, call
 
 KILLS = int(os.environ.get("BONFIRE_IMPORT_KILLS", "15"))
 
@@ -144,7 +144,7 @@ def test_a_topic_on_another_cluster_is_read_again(server, kafka):
     other = Kafka()
     other.send("moved", {"id": 2}, {"id": 3})
     call(server, "PUT", "/v1/sources/moved", call(server, "GET", "/v1/sources/moved") | {"url": f"{other.url}/moved"})
-    server.run("dataset", "update", "moved")
+    server.run("dataset", "update", "moved", accept(server, "moved"))
     assert column(server, "moved") == ["1", "2", "3"]
 
 

@@ -7,7 +7,7 @@ from http.server import ThreadingHTTPServer
 import pytest
 
 from test_databases import AGAIN, apply, maria, postgres, rows, server, update  # noqa: F401
-from test_sources import Catalog, call, show
+from test_sources import Catalog, accept, call, show
 
 # ruff: noqa: F811
 
@@ -40,7 +40,7 @@ def test_columns_that_are_stored_as_categories_stay_so(server, postgres):
     # Earlier releases chose these types by themselves.
     call(server, "PUT", "/v1/sources/old", call(server, "GET", "/v1/sources/old") | {"types": {}})
     postgres.ask("insert into old values (2, '{3,4}', '2025-01-31')")
-    assert "to read lists of numbers" in update(server, "old")
+    assert "to read lists of numbers" in update(server, "old", accept(server, "old"))
     server.run("dataset", "update", "old", "--all")
     found = [(row["vector"], row["ends"]) for row in rows(server, "old")]
     assert found == [("{1,2}", "infinity"), ("{3,4}", "2025-01-31")]

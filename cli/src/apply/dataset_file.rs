@@ -41,7 +41,7 @@ impl DatasetFile {
         let folder = std::fs::canonicalize(folder.join(".")).ok();
         DatasetSource {
             folder: folder.filter(|_| !remote.command.is_empty()),
-            may_run: true,
+            is_named: true,
             remote,
             types: self.types.clone(),
             reading: Reading::default(),

@@ -15,16 +15,7 @@ pub enum DatasetCommand {
     Add(Box<AddFiles>),
     /// Import a dataset again from its source
     #[command(after_help = "Example:\n  bonfire dataset update orders")]
-    Update {
-        /// Name of the dataset
-        name: String,
-        /// Read all rows again, not only new ones; rows that were deleted in the source are removed
-        #[arg(long)]
-        all: bool,
-        /// Run the command that is stored with the dataset, even if you have not run it on this machine before
-        #[arg(long)]
-        run_command: bool,
-    },
+    Update(UpdateDataset),
     /// Compare two datasets or versions, column by column
     #[command(
         after_help = "Examples:\n  bonfire dataset diff orders@1f3a orders\n  bonfire dataset diff january february --html drift.html"
@@ -82,6 +73,21 @@ pub struct AddFiles {
     pub types: Vec<(String, String)>,
     #[command(flatten)]
     pub reading: ReadingArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct UpdateDataset {
+    /// Name of the dataset
+    pub name: String,
+    /// Read all rows again, not only new ones; rows that were deleted in the source are removed
+    #[arg(long)]
+    pub all: bool,
+    /// Read the stored source if it has this digest, even if somebody else has named it; otherwise show the source and its digest
+    #[arg(long, value_name = "DIGEST")]
+    pub accept: Option<String>,
+    /// Run the stored command if it is the one that the last update on this machine has shown
+    #[arg(long)]
+    pub run_command: bool,
 }
 
 #[derive(Clone, Debug, Args)]

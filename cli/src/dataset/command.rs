@@ -1,7 +1,5 @@
 //! Runs the command of a source: the client of an engine such as Spark or Trino, which prints rows or writes files.
 
-mod consent;
-
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -27,20 +25,26 @@ const NOTE_EVERY: Duration = Duration::from_secs(10);
 const WATCHDOG: &str = r#"read -r _; kill -s TERM -- "$1"
 for _ in 1 2 3 4 5; do sleep 1; kill -s 0 -- "$1" || exit; done; kill -s KILL -- "$1""#;
 
+impl DatasetSource {
+    /// Where the command runs: in the folder of its YAML file if this machine has it, and otherwise in the current one.
+    pub(super) fn working_folder(&self) -> PathBuf {
+        let folder = self.folder.clone().filter(|folder| folder.is_dir());
+        folder.unwrap_or_else(|| std::env::current_dir().unwrap_or_else(|_| ".".into()))
+    }
+}
+
 /// Runs the command, and returns its output, or the files at `url` if the source has one.
 ///
 /// - `scratch`: a folder for temporary files.
 ///
 /// # Errors
-/// The user has not asked for this command, it fails, or it gives no rows.
+/// It fails, or gives no rows.
 pub async fn fetch(
     name: &str,
     source: &DatasetSource,
     scratch: &Path,
     options: &FetchOptions,
 ) -> Result<Fetched, Failure> {
-    source.check_consent(name)?;
-    source.remember_consent(name);
     let (output, log) = (scratch.join("output"), scratch.join("messages"));
     let program = Program {
         words: &source.remote.command,

@@ -21,7 +21,7 @@ use crate::connect::signals::Signals;
 use crate::connect::{Link, documents, web};
 use crate::dataset::name::derived_name;
 use crate::dataset::source::{FetchOptions, Fetched, Identity, Position, Remote};
-use crate::dataset::{command, feature, import};
+use crate::dataset::{command, consent, feature, import};
 use crate::output::errors::{Exit, Failure};
 use crate::output::note;
 
@@ -39,9 +39,9 @@ pub struct DatasetSource {
     /// The folder in which the command runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<PathBuf>,
-    /// Whether the user asks now to run the command. Never stored, and never read from a stored source.
+    /// Whether the user has named this source in a file or command. Never stored, and never read from a stored source.
     #[serde(skip)]
-    pub may_run: bool,
+    pub is_named: bool,
     #[serde(default)]
     pub types: BTreeMap<String, String>,
     #[serde(default)]
@@ -187,6 +187,7 @@ pub struct Ingested {
 
 /// Fetches rows from a source and creates the next version of its dataset.
 ///
+/// - `source`: one that the user has named, or the result of [`consent::accepted`].
 /// - `all`: read all rows, not only new ones.
 ///
 /// # Errors
@@ -349,6 +350,9 @@ pub async fn ingest(
     let outdated = source.states.len().saturating_sub(STATES_MAX);
     source.states.drain(..outdated);
     source.remote = source.remote.without_password();
+    if source.is_named {
+        consent::remember(link, name, &source).await?;
+    }
     store_source(link, name, &source).await?;
     if before
         .as_ref()

@@ -13,6 +13,7 @@ use crate::output::errors::Failure;
 use crate::output::progress::Transfer;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
 use crate::sweep::left_out::{self, relative_path, words};
+use crate::sweep::secrets;
 use crate::sweep::spec_file::SpecFile;
 
 /// Maximum number of warnings about files that are left out.
@@ -147,7 +148,7 @@ fn why_and_how(file: &SpecFile, files: &Files, path: &Path) -> String {
     )
 }
 
-/// What the program may miss on a worker.
+/// What the program may miss on a worker, and which secrets would be stored.
 pub fn warnings(file: &SpecFile) -> Vec<String> {
     let (Some(program), Ok(files)) = (&file.spec.program, file.program_files()) else {
         return Vec::new();
@@ -158,6 +159,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
             folder.display()
         )
     }));
+    warnings.extend(secrets::warnings(program));
     let left_out = left_out::find(&files, &program.command);
     for (path, source) in left_out.iter().take(WARNINGS_MAX) {
         let source = source

@@ -89,6 +89,7 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Control,     "DELETE",     "/v1/datasets|features/*"),
     // The address of a source may contain a key.
     (Group::Control,     "GET PUT",    "/v1/sources/*"),
+    (Group::Control,     "GET",        "/v1/sources/*/consent"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/experiments/update|delete|restore|delete-experiment-tag"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/runs/delete|restore"),
     (Group::Control,     "DELETE",     "/api/2.0/mlflow/logged-models/**"),
@@ -212,6 +213,7 @@ mod tests {
             "DELETE /v1/datasets/d@1f3a",
             "GET /v1/sources/s",
             "HEAD /v1/sources/s",
+            "GET /v1/sources/s/consent",
             "POST /v1/sweeps/a/ask",
             "POST /v1/sweeps/a/edit",
             "POST /bonfire.v1.Control/Submit",

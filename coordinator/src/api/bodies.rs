@@ -14,6 +14,15 @@ pub use bonfire_records::{
     Rollout, RolloutState, Run, Version, is_view,
 };
 
+/// What the command line needs to know whether its user has accepted the source of a dataset.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SourceConsent {
+    /// Identifies the fleet, whatever its address is.
+    pub fleet: String,
+    /// The source, if it has not changed since the upgrade from a version without consent.
+    pub unchanged: Option<Value>,
+}
+
 /// An error. Some are sent as plain text instead.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

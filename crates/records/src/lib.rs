@@ -47,6 +47,8 @@ pub use search::lists::{ExperimentRow, Keys, RunList, RunRow, experiment_rows, k
 pub use search::{
     DatasetFilter, LifecycleStage, Search, experiments, logged_models, models, runs, versions,
 };
-pub use source::{DataWrite, failed_checks, feature_views, is_view, source, sources};
+pub use source::{
+    DataWrite, failed_checks, feature_views, fleet_id, is_view, source, sources, unchanged_source,
+};
 pub use trials::{TrialRun, trial_of};
 pub use write::{NewRun, Write, WriteResult};

@@ -8,12 +8,13 @@ use rusqlite::{Connection, OpenFlags};
 use crate::error::RunsError;
 
 /// Migrations to the next version of the database. Released ones are never changed.
-const MIGRATIONS: [&str; 5] = [
+const MIGRATIONS: [&str; 6] = [
     include_str!("schema.sql"),
     include_str!("schema-2.sql"),
     include_str!("schema-3.sql"),
     include_str!("schema-4.sql"),
     include_str!("schema-5.sql"),
+    include_str!("schema-6.sql"),
 ];
 
 /// How long a connection waits while another one writes.

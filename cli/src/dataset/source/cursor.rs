@@ -11,6 +11,8 @@ use crate::output::errors::Failure;
 
 /// Rows of transactions that stay open for longer may be missed.
 const TRANSACTION_SECONDS_MAX: u64 = 3_600;
+/// The characters that could end a text in SQL.
+const QUOTING: [char; 2] = ['\'', '\\'];
 
 /// The highest values of earlier updates, with their times in seconds since 1970. The newest comes last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +123,9 @@ impl Remote {
             _ => HighWaterMarks::default(),
         };
         let now = documents::now().0 / 1_000;
-        let start = marks.start(now).map(str::to_owned);
+        // Any user of the fleet can store marks, so they must not add SQL to the query.
+        let start = marks.start(now).filter(|start| !start.contains(QUOTING));
+        let start = start.map(str::to_owned);
         let sql = match &start {
             Some(start) => {
                 // SQLite may count numbers as less than any text, so a number has no quotation marks.
@@ -139,7 +143,7 @@ impl Remote {
             None => sql,
         };
         let marks = match highest {
-            Some(highest) if highest.contains(['\'', '\\']) => {
+            Some(highest) if highest.contains(QUOTING) => {
                 let text = format!(
                     "{}: {column} contains texts, which do not show which rows are new",
                     self.display_name()

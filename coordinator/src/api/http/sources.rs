@@ -1,4 +1,4 @@
-//! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from.
+//! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from. `GET /v1/sources/DATASET/consent`: what users need to accept it.
 
 use axum::extract::{Path, State};
 use axum::routing::get;
@@ -7,10 +7,13 @@ use bonfire_records::{self as runs, DataWrite, Write};
 use serde_json::Value;
 
 use super::HttpError;
+use crate::api::bodies::SourceConsent;
 use crate::api::context::Context;
 
 pub(super) fn routes() -> Router<Context> {
-    Router::new().route("/v1/sources/{dataset}", get(show).put(put))
+    Router::new()
+        .route("/v1/sources/{dataset}", get(show).put(put))
+        .route("/v1/sources/{dataset}/consent", get(consent))
 }
 
 async fn show(
@@ -29,4 +32,33 @@ async fn put(
     let write = Write::Data(DataWrite::Source(dataset, source.clone()));
     context.runs.write(write).await?;
     Ok(Json(source))
+}
+
+/// This is no field of the source, because an earlier coordinator returns any field that a user has stored.
+async fn consent(
+    State(context): State<Context>,
+    Path(dataset): Path<String>,
+) -> Result<Json<SourceConsent>, HttpError> {
+    let fleet = fleet_id(&context).await?;
+    let unchanged = context
+        .runs
+        .read(move |db| runs::unchanged_source(db, &dataset));
+    let unchanged = unchanged.await?;
+    Ok(Json(SourceConsent { fleet, unchanged }))
+}
+
+/// The id of the fleet. The first call chooses it.
+async fn fleet_id(context: &Context) -> Result<String, HttpError> {
+    loop {
+        if let Some(id) = context.runs.read(runs::fleet_id).await? {
+            return Ok(id);
+        }
+        // It is chosen before the write, so that all coordinators store the same.
+        let sql = "SELECT lower(hex(randomblob(16)))";
+        let id = context
+            .runs
+            .read(move |db| Ok(db.query_row(sql, [], |row| row.get(0))?));
+        let write = Write::Data(DataWrite::FleetId(id.await?));
+        context.runs.write(write).await?;
+    }
 }
