@@ -107,7 +107,7 @@ impl Global {
     pub fn addresses(&self) -> Vec<String> {
         self.coordinator
             .iter()
-            .map(|a| bonfire_proto::address::normalize(a))
+            .map(|a| bonfire_proto::address::of_coordinator(a))
             .filter(|a| !a.is_empty())
             .collect()
     }

@@ -19,7 +19,7 @@ use retrainer::Retrainer;
 use store::parse_store_address;
 
 /// The default port for workers and clients.
-pub const PORT: u16 = 7400;
+pub const PORT: u16 = address::PORT;
 /// Maximum number of `certificate_names`.
 const CERTIFICATE_NAMES_MAX: usize = 100;
 
@@ -285,7 +285,7 @@ impl CoordinatorConfig {
 /// # Errors
 /// What is expected instead.
 pub fn parse_join_address(text: &str) -> Result<String, String> {
-    let address = address::normalize(text);
+    let address = address::of_coordinator(text);
     let parts = address.rsplit_once(':');
     let parts = parts.filter(|(host, _)| !host.is_empty() && !host.contains('/'));
     match parts.and_then(|(_, port)| port.parse().ok()) {
@@ -323,10 +323,8 @@ mod tests {
 
     #[test]
     fn the_file_lists_the_coordinators() {
-        let config = CoordinatorConfig::from_toml(
-            r#"join = ["m1:7400", "https://m2:7400/"]"#,
-            Path::new(""),
-        );
+        let config =
+            CoordinatorConfig::from_toml(r#"join = ["m1", "https://m2:7400/"]"#, Path::new(""));
         assert_eq!(config.unwrap().join, ["m1:7400", "m2:7400"]);
     }
 
@@ -342,7 +340,7 @@ mod tests {
     fn errors_name_the_invalid_setting() {
         check_error("prot = 1", "prot");
         check_error(r#"store = "bucket""#, "store: expected s3://");
-        check_error(r#"join = ["m1"]"#, r#"join: "m1": expected HOST:PORT"#);
+        check_error(r#"join = ["m1:x"]"#, r#"join: "m1:x": expected HOST:PORT"#);
         check_error(r#"certificate_names = ["m1:7400"]"#, "without a scheme");
         let names = format!("certificate_names = {:?}", ["m1"; 101]);
         check_error(&names, "the limit is 100");

@@ -1,5 +1,23 @@
 //! Addresses of coordinators, as people write them.
 
+use std::net::Ipv6Addr;
+
+/// The default port of a coordinator.
+pub const PORT: u16 = 7400;
+
+/// Like [`normalize`], and adds the default port to a host without one.
+pub fn of_coordinator(address: &str) -> String {
+    let address = normalize(address);
+    if address.parse::<Ipv6Addr>().is_ok() {
+        return format!("[{address}]:{PORT}");
+    }
+    let is_host = !address.is_empty() && !address.contains('/');
+    match is_host && (address.ends_with(']') || !address.contains(':')) {
+        true => format!("{address}:{PORT}"),
+        false => address,
+    }
+}
+
 /// `HOST:PORT` of an address that may be copied from a browser, such as `https://m1:7400/sweeps`. The scheme is ignored, because the token
 /// decides whether connections are encrypted.
 pub fn normalize(address: &str) -> String {
@@ -29,6 +47,23 @@ fn without_path(address: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_host_alone_has_the_default_port() {
+        for (written, expected) in [
+            ("m1", "m1:7400"),
+            ("https://m1/sweeps", "m1:7400"),
+            ("10.0.0.1", "10.0.0.1:7400"),
+            ("fd00::2", "[fd00::2]:7400"),
+            ("[fd00::2]", "[fd00::2]:7400"),
+            ("[fd00::2]:80", "[fd00::2]:80"),
+            ("m1:80", "m1:80"),
+            ("", ""),
+            ("/var/lib/bonfire", "/var/lib/bonfire"),
+        ] {
+            assert_eq!(of_coordinator(written), expected);
+        }
+    }
 
     #[test]
     fn addresses_may_be_copied_from_a_browser() {

@@ -296,7 +296,7 @@ def test_a_coordinator_without_the_others_says_that_it_is_not_in_its_list(tmp_pa
             process.kill()
 
 
-@pytest.mark.parametrize("address", ["first", ":7400", "first:65535"])
+@pytest.mark.parametrize("address", ["first:port", ":7400", "first:65535"])
 def test_a_wrong_address_is_refused_at_once(tmp_path, address):
     place = ["--join", address, "--data", tmp_path / "data"]
     refused = subprocess.run([BONFIRE, "coordinator", *place], capture_output=True, text=True, timeout=10)

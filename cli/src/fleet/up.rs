@@ -5,7 +5,7 @@ use std::path::Path;
 
 use bonfire_coordinator::{CoordinatorConfig, Retrainer, WORKER_TOKEN, raise_open_files_limit};
 use bonfire_proto::Token;
-use bonfire_proto::address::normalize;
+use bonfire_proto::address::{normalize, of_coordinator};
 use bonfire_worker::{WorkerConfig, WorkerEnd, WorkerError, may_be_shared};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -236,7 +236,11 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Failure
         ),
     };
     config.coordinators = match addresses.is_empty() {
-        true => config.coordinators.iter().map(|at| normalize(at)).collect(),
+        true => config
+            .coordinators
+            .iter()
+            .map(|at| of_coordinator(at))
+            .collect(),
         false => addresses,
     };
     if args.config.is_some()

@@ -23,16 +23,10 @@ const SLOTS_MAX: u16 = 1_024;
 const GPUS_MAX: u16 = 64;
 const IDLE_MS: u64 = 300_000;
 /// Options of `sbatch` with which a job would not be one worker, or could not be found again.
-const REFUSED_OPTIONS: [&str; 8] = [
-    "--array",
-    "-a",
-    "--wrap",
-    "--wait",
-    "-W",
-    "--clusters",
-    "-M",
-    "--test-only",
-];
+const REFUSED_OPTIONS: [&str; 5] = ["--array", "--wrap", "--wait", "--clusters", "--test-only"];
+const REFUSED_LETTERS: [char; 3] = ['a', 'W', 'M'];
+/// Short options of `sbatch` without a value. Another option may follow them in the same word.
+const SWITCH_LETTERS: [char; 7] = ['h', 'H', 'O', 'Q', 's', 'v', 'V'];
 /// Flags of a worker that its pool sets.
 const OWN_FLAGS: [&str; 4] = ["--coordinator", "--name", "--slots", "--idle"];
 
@@ -256,7 +250,7 @@ impl RawOffer {
 }
 
 fn check_options(options: &[String]) -> Result<(), String> {
-    if let Some(option) = find_option(options.iter(), &REFUSED_OPTIONS) {
+    if let Some(option) = options.iter().find(|option| is_refused(option)) {
         return Err(format!(
             "options must not have {option}: each job is one worker on the default cluster"
         ));
@@ -273,6 +267,20 @@ fn check_options(options: &[String]) -> Result<(), String> {
             "options: write {option:?} as --NAME=VALUE, or as two items"
         )),
         None => Ok(()),
+    }
+}
+
+/// `sbatch` also takes the beginning of a long option, and short options with their value or with others in one word.
+fn is_refused(word: &str) -> bool {
+    let name = word.split('=').next().unwrap_or_default();
+    match name.strip_prefix('-') {
+        None | Some("-") => false,
+        Some(long) if long.starts_with('-') => REFUSED_OPTIONS
+            .iter()
+            .any(|option| option.starts_with(name)),
+        Some(letters) => letters
+            .trim_start_matches(SWITCH_LETTERS)
+            .starts_with(REFUSED_LETTERS),
     }
 }
 
@@ -361,6 +369,34 @@ mod tests {
             "[[pools]]\nname = \"A_1\"\nkind = \"slurm\"\nmax = 1",
             "lower-case letters",
         );
+    }
+
+    #[test]
+    fn options_are_refused_in_all_their_forms() {
+        let check = |option: &str| check_options(&[option.to_owned()]);
+        for option in [
+            "--cluster=x",
+            "--arr=1-3",
+            "--wait",
+            "--test",
+            "-Mx",
+            "-a1-3",
+            "-a",
+            "-vW",
+        ] {
+            assert!(check(option).unwrap_err().contains(option));
+        }
+        for option in [
+            "--cluster-constraint=x",
+            "--wait-all-nodes=1",
+            "--account=a",
+            "-pa100",
+            "-AWM",
+            "-v",
+            "a",
+        ] {
+            assert_eq!(check(option), Ok(()));
+        }
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bonfire_domain::Now;
 use bonfire_domain::job::JOB_LABEL;
 use bonfire_domain::order::Order;
-use bonfire_domain::pool::{Pools, Reply, Request};
+use bonfire_domain::pool::{ClusterError, Pools, Reply, Request};
 use bonfire_domain::view::PoolDocument;
 use bonfire_proto::Token;
 use tokio::sync::{mpsc, watch};
@@ -280,7 +280,7 @@ impl Driver {
             let token = tokens
                 .as_ref()
                 .map(|tokens| tokens[number].clone())
-                .map_err(String::clone);
+                .map_err(|error| ClusterError::Broken(error.clone()));
             self.calls.spawn(async move {
                 let result = async { site.start(&job, &token?).await }.await;
                 (pool, Reply::Started { job, result })

@@ -4,6 +4,7 @@
 //! stores the name of a job before it asks for it. So a new leader knows all jobs, and finds them in the cluster by their names.
 
 mod jobs;
+mod limit;
 mod offer;
 mod plan;
 mod state;
@@ -90,10 +91,10 @@ pub enum Request {
 /// The answer to a [`Request`]. Errors are texts for users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    Listed(Result<BTreeMap<String, JobState>, String>),
+    Listed(Result<BTreeMap<String, JobState>, ClusterError>),
     Started {
         job: String,
-        result: Result<(), String>,
+        result: Result<(), ClusterError>,
     },
     /// `last_lines`: the output of a job that has failed.
     Stopped {
@@ -101,6 +102,20 @@ pub enum Reply {
         last_lines: String,
         result: Result<(), String>,
     },
+}
+
+/// Why a cluster has not done what it was asked.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterError {
+    /// It takes no further job until another one has ended.
+    #[error("{0}")]
+    Full(String),
+    /// It does not answer for now. It may have carried out the request all the same.
+    #[error("{0}")]
+    Busy(String),
+    /// Nothing suggests that waiting helps.
+    #[error("{0}")]
+    Broken(String),
 }
 
 /// What the cluster says about a job.

@@ -85,10 +85,6 @@ pub async fn run(
 ) -> Result<WorkerEnd, WorkerError> {
     let mut lock_file = lock_folder(&config.data_dir)?;
     let worker = WorkerId(machine::random().map_err(WorkerError::Start)?);
-    let replaces = replace_owner(&mut lock_file, worker).map_err(|source| WorkerError::Disk {
-        path: config.data_dir.join(LOCK_FILE),
-        source,
-    })?;
     let spool = clear_spool(&config.data_dir)?;
     make_private(&config.data_dir)?;
     install_module(&config.data_dir).map_err(|source| WorkerError::Disk {
@@ -107,6 +103,11 @@ pub async fn run(
     };
     let gpus = gpus.map_err(WorkerError::Refused)?;
     gpus.iter().for_each(Gpu::log);
+    // Only now, so that a start that fails early keeps the id that the coordinator knows.
+    let replaces = replace_owner(&mut lock_file, worker).map_err(|source| WorkerError::Disk {
+        path: config.data_dir.join(LOCK_FILE),
+        source,
+    })?;
     let (mut agent, mut inputs) = Agent::start(&config, worker, replaces, cache, spool, gpus)?;
     let end = agent
         .run(&mut inputs, &shutdown.child_token(), config.drain_max)

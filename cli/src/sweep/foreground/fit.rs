@@ -96,7 +96,7 @@ impl Foreground {
         }
     }
 
-    /// Checks that a pool of this command reaches its cluster, and offers what the spec needs.
+    /// Checks that a pool of this command offers what the spec needs, and can use its cluster. One that is only busy is waited for.
     async fn check_own_pools(&self, spec: &Spec) -> Result<(), Failure> {
         loop {
             let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;

@@ -43,7 +43,7 @@ export const problem = (text) => text && h("p", { class: "problem", role: "alert
 const TONES = {
   busy: ["running"],
   good: ["completed", "finished", "ready", "stable", "promoted", "serving"],
-  warn: ["paused", "draining", "waiting", "shifting"],
+  warn: ["paused", "draining", "waiting", "shifting", "full", "busy"],
   bad: ["failed", "lost", "unreachable", "quarantined", "disk-full", "diverged", "changed", "rolled back"],
 };
 

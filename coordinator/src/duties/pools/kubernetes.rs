@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bonfire_domain::pool::JobState;
+use bonfire_domain::pool::{ClusterError, JobState};
 use serde_json::{Value, json};
 
-use super::process::{command, last_lines, run};
+use super::process::{NO_ANSWER, command, last_lines, run};
 use super::site::{MARK, NewJob};
 use crate::config::pools::kinds::Kubernetes;
 
@@ -16,6 +16,24 @@ const JOB: &str = "bonfire-job";
 const GRACE_SECONDS: u32 = 130;
 /// If no coordinator deletes a Job that has ended, Kubernetes does after this time.
 const KEPT_SECONDS: u32 = 3_600;
+/// Parts of the errors of an API server that restarts or is overloaded.
+const BUSY: [&str; 13] = [
+    NO_ANSWER,
+    "was refused",
+    "connection refused",
+    "connection reset",
+    "no route to host",
+    "i/o timeout",
+    "TLS handshake timeout",
+    "unexpected EOF",
+    "context deadline exceeded",
+    "etcdserver:",
+    "(ServiceUnavailable)",
+    "(TooManyRequests)",
+    "(Timeout)",
+];
+/// Where `kubectl` looks if it has no configuration.
+const UNCONFIGURED: &str = "localhost:8080";
 
 impl Kubernetes {
     async fn kubectl(&self, arguments: &[&str], input: &str) -> Result<String, String> {
@@ -41,17 +59,22 @@ impl Kubernetes {
             .unwrap_or_default())
     }
 
-    pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), String> {
+    pub(super) async fn start(&self, job: &NewJob<'_>) -> Result<(), ClusterError> {
         let objects = objects(&self.template, job).to_string();
         self.kubectl(&["create", "--filename=-"], &objects)
             .await
             .map(drop)
+            .map_err(classify)
     }
 
-    pub(super) async fn list(&self, pool: &str) -> Result<BTreeMap<String, JobState>, String> {
+    pub(super) async fn list(
+        &self,
+        pool: &str,
+    ) -> Result<BTreeMap<String, JobState>, ClusterError> {
         let mut objects = self
             .get("jobs,pods", &format!("--selector={POOL}={pool}"))
-            .await?;
+            .await
+            .map_err(classify)?;
         let states = read_list(&objects);
         if !states
             .values()
@@ -62,7 +85,8 @@ impl Kubernetes {
         // Only events say why a Job gets no pod, for example because of a quota.
         objects.extend(
             self.get("events", "--field-selector=reason=FailedCreate")
-                .await?,
+                .await
+                .map_err(classify)?,
         );
         Ok(read_list(&objects))
     }
@@ -72,7 +96,10 @@ impl Kubernetes {
             .get("pods", &format!("--selector={JOB}={job}"))
             .await
             .ok()?;
-        let mut containers = pods.iter().flat_map(container_states);
+        let mut containers = pods.iter().flat_map(|pod| {
+            let worker = worker_state(pod, &self.template);
+            worker.into_iter().chain(container_states(pod))
+        });
         let message = containers.find_map(|state| state["terminated"]["message"].as_str())?;
         Some(last_lines(message.as_bytes()))
     }
@@ -95,6 +122,16 @@ impl Kubernetes {
         // The Job stays in the list until its pod is gone.
         delete("job", "--cascade=foreground").await?;
         delete("secret", "--cascade=background").await.map(drop)
+    }
+}
+
+fn classify(error: String) -> ClusterError {
+    if error.contains("exceeded quota") {
+        ClusterError::Full(error)
+    } else if BUSY.iter().any(|part| error.contains(part)) && !error.contains(UNCONFIGURED) {
+        ClusterError::Busy(error)
+    } else {
+        ClusterError::Broken(error)
     }
 }
 
@@ -146,7 +183,7 @@ fn read_list(objects: &[Value]) -> BTreeMap<String, JobState> {
     let read = |job: &Value| {
         let (name, full_name) = (job_name(job), job["metadata"]["name"].as_str());
         let state = match pods.get(&name) {
-            Some(pod) => pod_state(pod),
+            Some(pod) => pod_state(pod, &job["spec"]["template"]),
             // Somebody has deleted the pod.
             None if ["Failed", "Complete"]
                 .iter()
@@ -174,21 +211,30 @@ fn job_name(object: &Value) -> Option<&str> {
     object["metadata"]["labels"][JOB].as_str()
 }
 
-fn pod_state(pod: &Value) -> JobState {
+/// A sidecar keeps a pod in the phase `Running` before and after its worker runs, so the worker's container counts first.
+fn pod_state(pod: &Value, template: &Value) -> JobState {
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    let status = &pod["status"];
+    let (status, worker) = (&pod["status"], worker_state(pod, template));
     let is_taken_away = condition(pod, "DisruptionTarget", "True").is_some()
         || !pod["metadata"]["deletionTimestamp"].is_null();
-    match status["phase"].as_str() {
-        Some("Running") => JobState::Running,
-        Some("Succeeded") => JobState::Ended,
-        Some("Failed") if is_taken_away => JobState::Ended,
-        Some("Failed") => {
-            let code = container_states(pod).find_map(|state| {
-                state["terminated"]["exitCode"]
-                    .as_i64()
-                    .filter(|code| *code != 0)
-            });
+    let states = || worker.into_iter().chain(container_states(pod));
+    let exit_code = |state: &Value| state["terminated"]["exitCode"].as_i64();
+    let phase = match (status["phase"].as_str(), worker.and_then(exit_code)) {
+        (Some("Failed"), _) => "Failed",
+        (_, Some(0)) => "Succeeded",
+        (_, Some(_)) => "Failed",
+        _ if worker.is_some_and(|state| state["running"].is_object()) => "Running",
+        _ if worker.is_some_and(|state| state["waiting"].is_object()) => "Pending",
+        (phase, None) => phase.unwrap_or_default(),
+    };
+    let waits_for =
+        |state: &Value| text(&state["waiting"]["message"]).or(text(&state["waiting"]["reason"]));
+    match phase {
+        "Running" => JobState::Running,
+        "Succeeded" => JobState::Ended,
+        "Failed" if is_taken_away => JobState::Ended,
+        "Failed" => {
+            let code = states().filter_map(exit_code).find(|code| *code != 0);
             let code = code.map(|code| format!("its container has ended with exit code {code}"));
             JobState::Failed(
                 text(&status["message"])
@@ -196,13 +242,26 @@ fn pod_state(pod: &Value) -> JobState {
                     .unwrap_or_else(|| "its pod has failed".to_owned()),
             )
         }
-        _ => JobState::Queued(match condition(pod, "PodScheduled", "False") {
-            Some(condition) => text(&condition["message"]),
-            None => container_states(pod).find_map(|state| {
-                text(&state["waiting"]["message"]).or(text(&state["waiting"]["reason"]))
-            }),
-        }),
+        _ => {
+            // Unlike an image that cannot be pulled, this never heals.
+            let invalid = states().find(|state| state["waiting"]["reason"] == "InvalidImageName");
+            match (
+                invalid.and_then(waits_for),
+                condition(pod, "PodScheduled", "False"),
+            ) {
+                (Some(reason), _) => JobState::Failed(reason),
+                (None, Some(condition)) => JobState::Queued(text(&condition["message"])),
+                (None, None) => JobState::Queued(container_states(pod).find_map(waits_for)),
+            }
+        }
     }
+}
+
+/// The worker has the first container of the template. In the pod, an injected sidecar may come before it.
+fn worker_state<'a>(pod: &'a Value, template: &Value) -> Option<&'a Value> {
+    let name = &template["spec"]["containers"][0]["name"];
+    let mut containers = pod["status"]["containerStatuses"].as_array()?.iter();
+    Some(&containers.find(|container| container["name"] == *name)?["state"])
 }
 
 fn condition<'a>(object: &'a Value, kind: &str, status: &str) -> Option<&'a Value> {
@@ -233,7 +292,7 @@ mod tests {
         let metadata = json!({ "name": "bonfire-a-1", "labels": { JOB: "a-1" } });
         let message = "Error creating: pods \"bonfire-a-1-x\" is forbidden: exceeded quota: gpus";
         let mut objects = vec![
-            json!({ "kind": "Job", "metadata": metadata }),
+            json!({ "kind": "Job", "metadata": metadata, "spec": { "template": { "spec": { "containers": [{ "name": "worker" }] } } } }),
             json!({ "kind": "Event", "involvedObject": { "name": "bonfire-a-1" }, "message": message }),
         ];
         objects.extend(
@@ -269,6 +328,54 @@ mod tests {
         check(
             json!({ "phase": "Failed", "conditions": [evicted] }),
             JobState::Ended,
+        );
+    }
+
+    #[test]
+    fn the_container_of_the_worker_counts_and_not_a_sidecar() {
+        let pod = |proxy: &Value, worker: &Value| {
+            let containers =
+                json!([{ "name": "proxy", "state": proxy }, { "name": "worker", "state": worker }]);
+            json!({ "phase": "Running", "containerStatuses": containers })
+        };
+        let running = json!({ "running": {} });
+        let ended = |code: u8| json!({ "terminated": { "exitCode": code } });
+        let waiting = |reason: &str| json!({ "waiting": { "reason": reason } });
+        let failed = |reason: &str| JobState::Failed(reason.to_owned());
+        check(pod(&ended(1), &running), JobState::Running);
+        check(pod(&running, &ended(0)), JobState::Ended);
+        check(
+            pod(&ended(1), &ended(2)),
+            failed("its container has ended with exit code 2"),
+        );
+        check(
+            pod(&running, &waiting("ErrImagePull")),
+            JobState::Queued(Some("ErrImagePull".to_owned())),
+        );
+        check(
+            pod(&running, &waiting("InvalidImageName")),
+            failed("InvalidImageName"),
+        );
+    }
+
+    #[test]
+    fn quotas_and_silence_are_no_lasting_faults() {
+        let check = |text: &str, kind: fn(String) -> ClusterError| {
+            assert_eq!(classify(text.to_owned()), kind(text.to_owned()));
+        };
+        check("is forbidden: exceeded quota: jobs", ClusterError::Full);
+        check(
+            "The connection to the server k8s:6443 was refused",
+            ClusterError::Busy,
+        );
+        check("Error from server (TooManyRequests)", ClusterError::Busy);
+        check(
+            "The connection to the server localhost:8080 was refused",
+            ClusterError::Broken,
+        );
+        check(
+            "Unable to connect to the server: tls: failed to verify certificate",
+            ClusterError::Broken,
         );
     }
 

@@ -11,6 +11,8 @@ use tokio::process::Command;
 
 /// Time for a program of a cluster to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
+/// The end of the error for a program that takes longer.
+pub(super) const NO_ANSWER: &str = "has not answered within a minute";
 /// The part of an output that is shown.
 const LAST_LINES: usize = 10;
 const LAST_BYTES: usize = 2_000;
@@ -70,7 +72,7 @@ pub(super) async fn run(mut command: Command, input: &str) -> Result<String, Str
     };
     let both = async { tokio::join!(write, child.wait_with_output()).1 };
     let output = tokio::time::timeout(ANSWER_MAX, both).await;
-    let output = output.map_err(|_| format!("{name} has not answered within a minute"))?;
+    let output = output.map_err(|_| format!("{name} {NO_ANSWER}"))?;
     let output = output.map_err(cannot_run)?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

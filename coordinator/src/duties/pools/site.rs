@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use bonfire_domain::job::JOB_LABEL;
-use bonfire_domain::pool::{JobState, Reply};
+use bonfire_domain::pool::{ClusterError, JobState, Reply};
 use bonfire_proto::Token;
 use tokio::sync::Semaphore;
 
@@ -85,10 +85,10 @@ impl Site {
         words
     }
 
-    pub(super) async fn start(&self, job: &str, token: &Token) -> Result<(), String> {
+    pub(super) async fn start(&self, job: &str, token: &Token) -> Result<(), ClusterError> {
         let _permit = self.calls.acquire().await;
         tracing::info!(pool = self.config.settings.name, job, "asking for a worker");
-        create_private_dir(&self.logs).map_err(|e| e.to_string())?;
+        create_private_dir(&self.logs).map_err(|e| ClusterError::Broken(e.to_string()))?;
         let job = NewJob {
             name: job,
             worker: self.worker_command(job),
@@ -98,12 +98,12 @@ impl Site {
         match &self.config.kind {
             Kind::Slurm(slurm) => slurm.start(&job).await,
             Kind::Kubernetes(kubernetes) => kubernetes.start(&job).await,
-            Kind::Command(commands) => commands.start(&job).await,
+            Kind::Command(commands) => commands.start(&job).await.map_err(ClusterError::Broken),
         }
     }
 
     /// By the names that the pool has given them. May include jobs of others.
-    pub(super) async fn list(&self) -> Result<BTreeMap<String, JobState>, String> {
+    pub(super) async fn list(&self) -> Result<BTreeMap<String, JobState>, ClusterError> {
         match &self.config.kind {
             Kind::Slurm(_) => super::slurm::list().await,
             Kind::Kubernetes(kubernetes) => kubernetes.list(&self.config.settings.name).await,

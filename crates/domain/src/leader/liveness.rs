@@ -21,6 +21,8 @@ pub struct Contact {
     pub disk_full_since: Option<Now>,
     /// Whether it runs as a job of a cluster.
     pub is_job: bool,
+    /// Whether another worker has started in its data directory since its last heartbeat.
+    pub is_replaced: bool,
 }
 
 impl Contact {
@@ -31,6 +33,7 @@ impl Contact {
             last_message,
             status: WorkerStatus::default(),
             is_job: false,
+            is_replaced: false,
             disk_full_since: None,
         }
     }
@@ -56,15 +59,19 @@ impl Leader {
             last_message: time.now,
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),
+            is_replaced: false,
             disk_full_since: None,
         };
         self.contacts.insert(worker, contact);
         let mut actions = Vec::new();
-        if let Some(replaced) = status
-            .replaces
-            .filter(|id| self.can_be_removed(cluster, *id))
-        {
-            actions.push(self.remove_lost(time, cluster, replaced, Loss::Restarted));
+        if let Some(replaced) = status.replaces {
+            self.forget_loss(replaced);
+            if self.can_be_removed(cluster, replaced) {
+                actions.push(self.remove(time, cluster, replaced));
+            } else if let Some(contact) = self.contacts.get_mut(&replaced) {
+                // Its connection may be dead, or the directory may be a copy.
+                contact.is_replaced = true;
+            }
         }
         if !has_joined {
             actions.push(self.join(time, info, status.first_unacknowledged));
@@ -86,6 +93,7 @@ impl Leader {
             return vec![];
         };
         contact.last_message = time.now;
+        contact.is_replaced = false;
         contact.status = status.clone();
         let since = contact.disk_full_since.unwrap_or(time.now);
         contact.disk_full_since = status.disk_full.then_some(since);
@@ -179,7 +187,7 @@ impl Leader {
         contact.connected = false;
         if contact.status.leaving && contact.status.attempts.is_empty() {
             // It has left as planned, so there is no need to wait for it.
-            self.lost.retain(|lost| lost.info.worker != worker);
+            self.forget_loss(worker);
             return vec![self.lose(time, worker)];
         }
         vec![]
@@ -202,28 +210,24 @@ impl Leader {
                 (false, None) => (reconnect_ms, Loss::NeverConnected),
             };
             let is_silent = time.now.since(contact.last_message) >= limit;
+            let is_replaced = contact.is_replaced;
             if is_silent && !self.is_changing(id) {
-                actions.push(self.remove_lost(time, cluster, id, loss));
+                if !is_replaced {
+                    self.record_loss(time, worker, loss);
+                }
+                actions.push(self.remove(time, cluster, id));
             }
         }
         actions
     }
 
     /// Removes a worker that has not left as planned.
-    fn remove_lost(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-        worker: WorkerId,
-        loss: Loss,
-    ) -> Action {
+    fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
         // A new leader has no description of a worker that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
         if !cluster.worker(worker).is_some_and(is_job) {
-            self.record_loss(time, cluster, worker, loss);
             return self.lose(time, worker);
         }
-        self.record_loss(time, cluster, worker, Loss::JobEnded);
         let at = time.wall;
         self.change_worker(worker, Command::EndJob { worker, at })
     }

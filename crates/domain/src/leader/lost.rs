@@ -1,8 +1,9 @@
 //! Remembers lost workers for a while, so that users see what has happened. A new leader does not know those of the last one.
 
 use super::{Leader, Time};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, WorkerState};
 use crate::id::{Now, WallMs, WorkerId};
+use crate::job::JOB_LABEL;
 use crate::order::WorkerInfo;
 
 const REMEMBERED_MS: u64 = 3_600_000;
@@ -18,8 +19,6 @@ pub enum Loss {
     Disconnected,
     #[error("it did not connect after the coordinator had started or taken over: see its log")]
     NeverConnected,
-    #[error("it ended unexpectedly, and a new worker uses its data directory: see its log")]
-    Restarted,
     #[error("its job was killed, or cut off from the coordinator")]
     JobEnded,
 }
@@ -33,7 +32,8 @@ pub struct LostWorker {
 }
 
 impl Leader {
-    /// The workers that were lost recently and have not come back, oldest first. Not those that have left as planned.
+    /// The workers that were lost recently and have not come back, oldest first. Not those that have left as planned, or were
+    /// started again.
     pub fn lost_workers<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -42,21 +42,19 @@ impl Leader {
         lost.filter(|lost| cluster.worker(lost.info.worker).is_none())
     }
 
-    pub(super) fn record_loss(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-        worker: WorkerId,
-        loss: Loss,
-    ) {
+    pub(super) fn forget_loss(&mut self, worker: WorkerId) {
         self.lost.retain(|lost| lost.info.worker != worker);
-        self.lost
-            .extend(cluster.worker(worker).map(|state| LostWorker {
-                info: state.info.clone(),
-                loss,
-                at: time.wall,
-                since: time.now,
-            }));
+    }
+
+    pub(super) fn record_loss(&mut self, time: Time, worker: &WorkerState, loss: Loss) {
+        self.forget_loss(worker.id());
+        let is_job = worker.info.labels.contains_key(JOB_LABEL);
+        self.lost.push_back(LostWorker {
+            info: worker.info.clone(),
+            loss: if is_job { Loss::JobEnded } else { loss },
+            at: time.wall,
+            since: time.now,
+        });
         if self.lost.len() > REMEMBERED_MAX {
             self.lost.pop_front();
         }

@@ -1,6 +1,6 @@
 //! The life of one job, from the request until nothing is left of it.
 
-use super::JobState;
+use super::{ClusterError, JobState};
 use crate::id::Now;
 
 /// A job that the cluster has not listed for this long is gone. A single list may be incomplete.
@@ -44,6 +44,8 @@ pub(super) struct Job {
     pub failure: Option<String>,
     /// Whether the cluster has accepted it, as far as is known.
     was_accepted: bool,
+    /// Whether the cluster has said that it has ended, or that there is no room for it.
+    is_over: bool,
     absent_since: Option<Now>,
     missing_since: Option<Now>,
     stop_failures: u32,
@@ -59,6 +61,7 @@ impl Job {
             has_worker: false,
             failure: None,
             was_accepted: true,
+            is_over: false,
             absent_since: None,
             missing_since: None,
             stop_failures: 0,
@@ -73,6 +76,11 @@ impl Job {
     /// Whether a worker is to be expected from it.
     pub fn is_under_way(&self) -> bool {
         !self.has_joined && (self.is_active() || self.phase == Phase::Submitting)
+    }
+
+    /// Whether it may count against a limit of the cluster.
+    pub fn takes_room(&self) -> bool {
+        !self.is_over
     }
 
     pub fn enter(&mut self, now: Now, phase: Phase) {
@@ -92,14 +100,23 @@ impl Job {
         self.stop(now);
     }
 
-    pub fn started(&mut self, now: Now, result: Result<(), String>) {
-        match result {
-            // The answer may have been lost after the cluster had accepted the job, so it is stopped.
-            Err(error) if !self.has_joined => {
-                self.was_accepted = false;
-                self.fail(now, &error);
+    pub fn started(&mut self, now: Now, result: Result<(), ClusterError>) {
+        let error = result.err().filter(|_| !self.has_joined);
+        self.was_accepted = error.is_none();
+        match error {
+            None => self.enter(now, Phase::Queued),
+            // A part of it may exist, such as its secret.
+            Some(ClusterError::Full(_)) => {
+                self.is_over = true;
+                self.stop(now);
             }
-            _ => self.enter(now, Phase::Queued),
+            // The next lists show whether the cluster has it.
+            Some(ClusterError::Busy(error)) => {
+                self.reason = Some(error);
+                self.enter(now, Phase::Queued);
+            }
+            // The answer may have been lost after the cluster had accepted the job, so it is stopped.
+            Some(ClusterError::Broken(error)) => self.fail(now, &error),
         }
     }
 
@@ -117,6 +134,9 @@ impl Job {
         }
         let missing_since = self.missing_since.unwrap_or(now);
         self.missing_since = state.is_none().then_some(missing_since);
+        self.was_accepted |= state.is_some();
+        self.is_over =
+            !self.has_worker && matches!(state, Some(JobState::Ended | JobState::Failed(_)));
         match state {
             // A connected worker shows more than a list.
             _ if self.has_worker => self.enter(now, Phase::Running),
@@ -130,10 +150,9 @@ impl Job {
             }
             Some(JobState::Ended) => self.stop(now),
             Some(JobState::Failed(reason)) => self.fail(now, reason),
-            None if now.since(missing_since) >= MISSING_MS_MAX => {
-                self.fail(now, "the cluster no longer lists it");
-            }
-            None => {}
+            None if now.since(missing_since) < MISSING_MS_MAX => {}
+            None if self.was_accepted => self.fail(now, "the cluster no longer lists it"),
+            None => self.stop(now),
         }
     }
 
@@ -144,6 +163,7 @@ impl Job {
         let has_left = self.has_worker && !has_worker && !is_lost;
         self.has_worker = has_worker;
         self.has_joined |= has_worker;
+        self.was_accepted |= has_worker;
         let absent_since = self.absent_since.unwrap_or(now);
         self.absent_since = (self.has_joined && !has_worker).then_some(absent_since);
         if !self.is_active() {
@@ -173,7 +193,7 @@ impl Job {
             self.reason = None;
             self.enter(
                 now,
-                if can_list {
+                if can_list && !self.is_over {
                     Phase::Stopped
                 } else {
                     Phase::Gone

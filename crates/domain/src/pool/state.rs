@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::jobs::{Job, Phase};
+use super::limit::Limit;
 use super::plan::Supply;
-use super::{Demand, Machine, PoolSettings, Reply, Request, Situation};
+use super::{ClusterError, Demand, Machine, PoolSettings, Reply, Request, Situation};
 use crate::id::Now;
 use crate::placement::check_fit;
 use crate::view::{JobDocument, PoolDocument};
@@ -13,11 +14,12 @@ use crate::view::{JobDocument, PoolDocument};
 const UNDER_WAY_MAX: usize = 32;
 /// A waiting job is cancelled after nothing has needed it for this long, or for the idle time of the pool if that is shorter.
 const SURPLUS_MS_MAX: u64 = 60_000;
-/// Time between two lists of the jobs: usually, and while a job is expected to change.
-const LIST_MS: u64 = 15_000;
-const LIST_SOON_MS: u64 = 1_000;
+/// Time between two lists of the jobs: usually, while a job is expected to change, and at least while a command waits for their end.
+const LIST_MS: u64 = 30_000;
+const LIST_SOON_MS: u64 = 10_000;
+const LIST_RELEASED_MS: u64 = 2_000;
 /// How long after its last change a job without a worker is expected to change again.
-const CHANGING_MS: u64 = 20_000;
+const CHANGING_MS: u64 = 30_000;
 /// A pool pauses after this many jobs in a row have brought no worker, and gives up on a sweep that this many workers cannot run.
 const FAILURES_MAX: usize = 3;
 /// The first pause. Each further one is twice as long.
@@ -31,8 +33,10 @@ pub(super) struct Pool {
     /// Jobs whose worker has just joined.
     joined: Vec<String>,
     /// The result of the last list; `None` before the first one.
-    listed: Option<(Now, Result<(), String>)>,
+    listed: Option<(Now, Result<(), ClusterError>)>,
     is_listing: bool,
+    /// Set while the cluster takes fewer jobs than are needed.
+    limit: Option<Limit>,
     surplus_since: Option<Now>,
     failures: Failures,
     /// By the name of the sweep.
@@ -66,6 +70,7 @@ impl Pool {
             jobs: BTreeMap::new(),
             joined: Vec::new(),
             is_listing: false,
+            limit: None,
             surplus_since: None,
             failures: Failures::default(),
             misfits: BTreeMap::new(),
@@ -81,6 +86,7 @@ impl Pool {
     pub fn resume(&mut self) {
         self.failures = Failures::default();
         self.misfits.clear();
+        self.limit = None;
     }
 
     pub fn release(&mut self) {
@@ -96,15 +102,12 @@ impl Pool {
                         .iter()
                         .for_each(|list| job.listed(now, list.get(name)));
                 }
-                let was_reachable = self.list_error().is_none();
-                (self.listed, self.is_listing) = (Some((now, result.map(drop))), false);
-                self.list_error()
-                    .filter(|_| was_reachable)
-                    .map(str::to_owned)
+                self.is_listing = false;
+                self.set_listed(now, result.map(drop))
             }
             Reply::Started { job, result } => {
-                self.jobs.get_mut(&job)?.started(now, result);
-                None
+                self.jobs.get_mut(&job)?.started(now, result.clone());
+                self.started(now, result)
             }
             Reply::Stopped {
                 job: name,
@@ -124,8 +127,36 @@ impl Pool {
         }
     }
 
-    fn list_error(&self) -> Option<&str> {
-        self.listed.as_ref()?.1.as_ref().err().map(String::as_str)
+    /// Returns the error, unless the cluster has failed before.
+    fn set_listed(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
+        let was_reachable = self.list_error().is_none();
+        self.listed = Some((now, result));
+        let error = self.list_error().filter(|_| was_reachable);
+        error.map(ClusterError::to_string)
+    }
+
+    fn list_error(&self) -> Option<&ClusterError> {
+        self.listed.as_ref()?.1.as_ref().err()
+    }
+
+    /// Takes in what the answer to a new job says about the cluster. Returns what is new and holds the pool up.
+    fn started(&mut self, now: Now, result: Result<(), ClusterError>) -> Option<String> {
+        match result {
+            Ok(()) => {
+                let accepted = self.count(|job| job.takes_room() && job.phase != Phase::Submitting);
+                self.limit.as_mut()?.raise(accepted);
+                None
+            }
+            Err(ClusterError::Full(refusal)) => {
+                let limit = Limit::new(now, self.count(Job::takes_room), refusal);
+                let reason = limit.reason();
+                self.limit.replace(limit).is_none().then_some(reason)
+            }
+            // Nothing more is asked for until a list has come.
+            Err(busy @ ClusterError::Busy(_)) => self.set_listed(now, Err(busy)),
+            // It is counted when the job is stopped.
+            Err(ClusterError::Broken(_)) => None,
+        }
     }
 
     /// Takes in the workers of the fleet, by the names of their jobs.
@@ -140,6 +171,9 @@ impl Pool {
                 self.joined.push(name.clone());
                 self.failures = Failures::default();
             }
+        }
+        if let Some(limit) = &mut self.limit {
+            limit.observe(now);
         }
         self.failures.paused_until.take_if(|until| now >= *until);
         self.misfits
@@ -187,7 +221,11 @@ impl Pool {
         let is_open = matches!(self.listed, Some((_, Ok(()))))
             && self.failures.paused_until.is_none()
             && !self.is_released;
-        let room = self.settings.max.saturating_sub(self.jobs.len());
+        let mut room = self.settings.max.saturating_sub(self.jobs.len());
+        // When more jobs are tried, the plan must see all the room, or a group that needs several of them would get none.
+        if let Some(limit) = self.limit.as_ref().filter(|limit| !limit.is_due) {
+            room = room.min(limit.room(self.count(Job::takes_room)));
+        }
         Supply {
             offer: &self.settings.offer,
             under_way: self.count(Job::is_under_way),
@@ -214,23 +252,37 @@ impl Pool {
         };
         // A failure that is not counted yet may be the one that pauses the pool.
         let is_failing = self.count(|job| job.failure.is_some()) > 0;
-        for _ in (under_way..wanted.min(under_way_max)).filter(|_| !is_failing) {
+        self.limit
+            .take_if(|limit| limit.is_due && wanted <= under_way);
+        let room = match &self.limit {
+            _ if is_failing => 0,
+            Some(limit) => limit.room(self.count(Job::takes_room)),
+            None => usize::MAX,
+        };
+        for _ in (under_way..wanted.min(under_way_max)).take(room) {
             let job = new_name(&self.settings.name);
             self.jobs
                 .insert(job.clone(), Job::new(now, Phase::Submitting, false));
             requests.push(Request::Start { job });
         }
+        // Attempts to stop a job are limited, so none is spent on a cluster that does not answer.
+        let can_stop =
+            self.is_released || !matches!(self.list_error(), Some(ClusterError::Busy(_)));
         self.jobs.retain(|name, job| {
             if self.is_released && job.is_active() {
                 job.stop(now);
             }
             match job.phase {
-                Phase::MustStop { at } if now >= at => {
+                Phase::MustStop { at } if now >= at && can_stop => {
                     job.enter(now, Phase::Stopping);
                     let (job, has_failed) = (name.clone(), job.failure.is_some());
                     requests.push(Request::Stop { job, has_failed });
                 }
-                Phase::Gone => requests.push(Request::Forget { job: name.clone() }),
+                Phase::Gone => {
+                    // The failures may have been refusals for lack of the room that this job leaves.
+                    self.failures.paused_until.take_if(|_| job.has_joined);
+                    requests.push(Request::Forget { job: name.clone() });
+                }
                 _ => {}
             }
             job.phase != Phase::Gone
@@ -261,7 +313,7 @@ impl Pool {
         self.surplus_since = None;
     }
 
-    /// Clusters are shared, so they are only asked often while a change is expected.
+    /// Clusters are shared, so they are only asked about what no worker shows, and more often only while a change is expected.
     fn must_list(&self, now: Now) -> bool {
         if !self.settings.can_list || self.is_listing {
             return false;
@@ -269,26 +321,31 @@ impl Pool {
         let Some((at, result)) = &self.listed else {
             return true;
         };
-        let is_changing = |job: &Job| {
-            let is_ending = job.has_joined && job.is_active();
-            !job.has_worker && (is_ending || now.since(job.since) < CHANGING_MS)
+        let pause_ms = |job: &Job| match now.since(job.since) {
+            ms if self.is_released => Some((ms / 2).clamp(LIST_RELEASED_MS, LIST_SOON_MS)),
+            _ if job.has_worker && job.is_active() => None,
+            _ if job.has_joined && job.is_active() => Some(LIST_SOON_MS),
+            ms if ms <= CHANGING_MS => Some(LIST_SOON_MS),
+            _ => Some(LIST_MS),
         };
-        match now.since(*at) {
-            ms if ms >= LIST_MS => !self.jobs.is_empty() || result.is_err(),
-            ms if ms >= LIST_SOON_MS => self.is_released || self.jobs.values().any(is_changing),
-            _ => false,
-        }
+        let pauses = self.jobs.values().filter_map(pause_ms);
+        let mut pauses = pauses.chain(result.is_err().then_some(LIST_MS));
+        pauses.any(|ms| now.since(*at) >= ms)
     }
 
     pub fn document(&self, now: Now) -> PoolDocument {
         let (settings, failures) = (&self.settings, &self.failures);
-        let state = match (&self.listed, failures.paused_until) {
-            (None, _) => "starting",
-            (Some((_, Err(_))), _) => "unreachable",
-            (_, Some(_)) => "paused",
-            _ => "ready",
-        };
         let failure = (failures.count > 0).then(|| failures.last_reason.clone());
+        let (state, reason) = match (self.list_error(), &self.limit) {
+            _ if self.listed.is_none() => ("starting", None),
+            (Some(ClusterError::Busy(error)), _) => {
+                ("busy", Some(format!("waiting for the cluster: {error}")))
+            }
+            (Some(error), _) => ("unreachable", Some(error.to_string())),
+            _ if failures.paused_until.is_some() => ("paused", failure),
+            (None, Some(limit)) => ("full", Some(limit.reason())),
+            (None, None) => ("ready", failure),
+        };
         let job = |(name, job): (&String, &Job)| JobDocument {
             job: name.clone(),
             state: match job.phase {
@@ -305,7 +362,7 @@ impl Pool {
             pool: settings.name.clone(),
             kind: settings.kind.to_owned(),
             state: state.to_owned(),
-            reason: self.list_error().map(str::to_owned).or(failure),
+            reason,
             paused_seconds: failures
                 .paused_until
                 .map(|until| until.since(now).div_ceil(1_000)),

@@ -14,9 +14,9 @@ const REASONS_MAX: usize = 3;
 pub struct PoolDocument {
     pub pool: String,
     pub kind: String,
-    /// `starting`, `ready`, `paused` or `unreachable`.
+    /// `starting`, `ready`, `full`, `busy`, `paused` or `unreachable`.
     pub state: String,
-    /// Why the cluster cannot be reached, or why the last job has failed.
+    /// Why the cluster takes no more jobs or cannot be reached, or why the last job has failed.
     pub reason: Option<String>,
     /// The time until a pool that pauses tries again.
     pub paused_seconds: Option<u64>,

@@ -207,3 +207,34 @@ fn lost_workers_are_listed_for_an_hour_unless_they_come_back_or_have_left_as_pla
     story.pass(3_595_000);
     assert!(lost(&story)[0].starts_with("w2"), "{:?}", lost(&story));
 }
+
+#[test]
+fn a_worker_that_is_started_again_is_not_listed_as_lost() {
+    let lost = |story: &Story| {
+        let lost = view::lost_workers(&story.cluster, &story.leader);
+        lost.into_iter().map(|w| w.worker).collect::<Vec<_>>()
+    };
+    // At once, after it was declared lost, and while its old connection still seems to be open.
+    for (is_closed, away_ms) in [(true, 0), (true, 6_000), (false, 0)] {
+        let mut story = Story::new();
+        story.join(1, 1);
+        if is_closed {
+            let worker = WorkerId(1);
+            story.lead(Input::Disconnected { worker });
+        }
+        story.pass(away_ms);
+        assert_eq!(lost(&story).is_empty(), away_ms == 0);
+        story.join_replacing(2, 1, Some(1));
+        assert!(lost(&story).is_empty());
+        story.pass(10_000);
+        assert_eq!(lost(&story), ["w2"]);
+    }
+    // A worker that goes on is another one, whose directory was copied.
+    let mut story = Story::new();
+    story.join(1, 1);
+    story.join_replacing(2, 1, Some(1));
+    heartbeat(&mut story, 1, WorkerStatus::default());
+    assert_eq!(story.cluster.workers().count(), 2);
+    story.pass(10_000);
+    assert_eq!(lost(&story), ["w1", "w2"]);
+}

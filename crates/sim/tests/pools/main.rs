@@ -1,13 +1,14 @@
 //! Pools in a simulated cluster. Most tests are ways in which the scaling of other tools has gone wrong.
 #![allow(clippy::unwrap_used)]
 
+mod refusals;
 mod workers;
 mod world;
 
 use bonfire_domain::cluster::{SweepState, TrialState};
 use bonfire_domain::command::{Command, SweepAction};
 use bonfire_domain::job::POOL_LABEL;
-use bonfire_domain::pool::{JobState, Offer, PoolSettings};
+use bonfire_domain::pool::{ClusterError, JobState, Offer, PoolSettings};
 use bonfire_domain::{SweepId, WallMs};
 use world::{Behaviour, MINUTE, SECOND, World};
 
@@ -36,6 +37,9 @@ fn behaviour() -> Behaviour {
         limit_ms: None,
         early_end: None,
         lists_nothing: false,
+        jobs_max: usize::MAX,
+        refusal: ClusterError::Full,
+        is_silent: false,
         trial_ms: |_| 10 * MINUTE,
         saves: true,
     }

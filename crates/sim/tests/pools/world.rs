@@ -7,7 +7,7 @@ use bonfire_domain::command::Command;
 use bonfire_domain::effect::Effect;
 use bonfire_domain::leader::{Action, Input, Time};
 use bonfire_domain::order::Order;
-use bonfire_domain::pool::{JobState, PoolSettings, Pools, Reply, Request};
+use bonfire_domain::pool::{ClusterError, JobState, PoolSettings, Pools, Reply, Request};
 use bonfire_domain::session::SessionInput;
 use bonfire_domain::view::PoolDocument;
 use bonfire_domain::{
@@ -30,6 +30,11 @@ pub struct Behaviour {
     /// How jobs end when they have booted, instead of starting a worker.
     pub early_end: Option<JobState>,
     pub lists_nothing: bool,
+    /// How many jobs may wait or run, and the kind of error for a further one.
+    pub jobs_max: usize,
+    pub refusal: fn(String) -> ClusterError,
+    /// Whether requests time out. New jobs are accepted all the same if there is room.
+    pub is_silent: bool,
     /// The time of a trial, by its number.
     pub trial_ms: fn(u32) -> u64,
     /// Whether trials save when they are told to end.
@@ -55,6 +60,9 @@ pub struct Totals {
     pub starts: Vec<u64>,
     /// Jobs that were stopped while they waited or ran.
     pub cancels: usize,
+    pub refusals: usize,
+    /// When the jobs were listed.
+    pub lists: Vec<u64>,
 }
 
 pub struct World {
@@ -340,12 +348,24 @@ impl World {
     }
 
     fn answer(&mut self, request: Request) -> Option<Reply> {
+        let silence = self.behaviour.is_silent.then(|| "timed out".to_owned());
         match request {
             Request::List => {
+                self.totals.lists.push(self.now);
+                if let Some(error) = silence {
+                    return Some(Reply::Listed(Err(ClusterError::Busy(error))));
+                }
                 let jobs = self.jobs.iter().filter(|_| !self.behaviour.lists_nothing);
                 return Some(Reply::Listed(Ok(jobs
                     .map(|(name, job)| (name.clone(), job.state.clone()))
                     .collect())));
+            }
+            Request::Start { job } if self.live_jobs() >= self.behaviour.jobs_max => {
+                self.stored.insert(job.clone(), false);
+                self.totals.refusals += 1;
+                let refusal = (self.behaviour.refusal)("too many jobs".to_owned());
+                let result = Err(silence.map_or(refusal, ClusterError::Busy));
+                return Some(Reply::Started { job, result });
             }
             Request::Start { job } => {
                 let state = JobState::Queued(Some("Resources".to_owned()));
@@ -361,7 +381,14 @@ impl World {
                 self.totals.starts.push(self.now);
                 return Some(Reply::Started {
                     job,
-                    result: Ok(()),
+                    result: silence.map(ClusterError::Busy).map_or(Ok(()), Err),
+                });
+            }
+            Request::Stop { job, .. } if silence.is_some() => {
+                return Some(Reply::Stopped {
+                    job,
+                    last_lines: String::new(),
+                    result: silence.map_or(Ok(()), Err),
                 });
             }
             Request::Stop { job, has_failed } => {
