@@ -1,6 +1,7 @@
 //! Takes a pretrained network from the hub or from a folder, checks it, and uploads it.
 
 mod hub;
+mod settings;
 
 use std::path::{Path, PathBuf};
 
@@ -145,6 +146,9 @@ async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<PathBuf>,
     }
     // A model can be used without its card.
     let card = source.read(README).await.ok().flatten();
+    if let Source::Hub(snapshot) = &source {
+        snapshot.remember();
+    }
     let weights = blob_of(&weights);
     let (name, address) = match &source {
         Source::Folder(_) => (

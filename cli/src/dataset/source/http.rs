@@ -2,6 +2,7 @@
 
 mod access;
 mod format;
+mod head;
 mod rate_limit;
 
 use std::fs::File;
@@ -115,8 +116,8 @@ pub struct Server {
     http: Client,
     transfer: Transfer,
     has_answered: bool,
-    /// GET, or HEAD while only the headers of a file are needed.
-    method: Method,
+    /// The headers of the last response to [`Server::head`] that had the status of an error.
+    pub refusal: HeaderMap,
 }
 
 impl Server {
@@ -145,20 +146,9 @@ impl Server {
             http: web::client()?,
             transfer: Transfer::new(format!("reading {name}"), "bytes"),
             has_answered: false,
-            method: Method::GET,
+            refusal: HeaderMap::new(),
             name,
         })
-    }
-
-    /// Like [`Server::download`], but leaves the file empty. A redirect to another server is not followed.
-    ///
-    /// # Errors
-    /// The server refuses the request or does not answer.
-    pub async fn head(&mut self, url: &Url, to: &Path) -> Result<HeaderMap, Failure> {
-        self.method = Method::HEAD;
-        let headers = self.download(url, to).await;
-        self.method = Method::GET;
-        headers
     }
 
     /// Downloads a file, and returns the headers.
@@ -180,26 +170,37 @@ impl Server {
                 attempts + 1
             };
             most_bytes = most_bytes.max(partial.bytes);
-            let attempts_max = if self.has_answered {
-                ATTEMPTS_MAX
-            } else {
-                FIRST_ATTEMPTS_MAX
-            };
-            let pause = asked.map_or(PAUSES.nth(attempts - 1), |asked| asked.max(PAUSE_MIN));
-            if pause > PAUSE_MAX {
-                let minutes = pause.as_secs().div_ceil(60);
-                return Err(failure.hint(format!("try again in {minutes} minutes")));
-            }
-            if attempts >= attempts_max {
-                return Err(failure);
-            }
-            note(&format!(
-                "{}; trying again in {:.1} s",
-                failure.text,
-                pause.as_secs_f64()
-            ));
-            tokio::time::sleep(pause).await;
+            self.wait(failure, asked, attempts).await?;
         }
+    }
+
+    /// Pauses before the next attempt, or returns the failure if there is none.
+    async fn wait(
+        &self,
+        failure: Failure,
+        asked: Option<Duration>,
+        attempts: u32,
+    ) -> Result<(), Failure> {
+        let attempts_max = if self.has_answered {
+            ATTEMPTS_MAX
+        } else {
+            FIRST_ATTEMPTS_MAX
+        };
+        let pause = asked.map_or(PAUSES.nth(attempts - 1), |asked| asked.max(PAUSE_MIN));
+        if pause > PAUSE_MAX {
+            let minutes = pause.as_secs().div_ceil(60);
+            return Err(failure.hint(format!("try again in {minutes} minutes")));
+        }
+        if attempts >= attempts_max {
+            return Err(failure);
+        }
+        note(&format!(
+            "{}; trying again in {:.1} s",
+            failure.text,
+            pause.as_secs_f64()
+        ));
+        tokio::time::sleep(pause).await;
+        Ok(())
     }
 
     /// Downloads the rest of a file, or all of it again if it may have changed.
@@ -212,12 +213,8 @@ impl Server {
         let rest = partial.validator().filter(|_| partial.bytes > 0);
         let rest = rest.map(|validator| (partial.bytes, validator));
         let is_rest = rest.is_some();
-        let mut response = self.request(url, rest).await?;
+        let mut response = self.request(Method::GET, url, rest, |_| false).await?;
         match response.status() {
-            status if self.method == Method::HEAD && status < StatusCode::BAD_REQUEST => {
-                partial.headers = response.headers().clone();
-                return Ok(());
-            }
             status @ (StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE)
                 if is_rest =>
             {
@@ -268,16 +265,19 @@ impl Server {
     /// Requests a file, and follows redirects.
     ///
     /// - `rest`: the first byte that is needed if the file still has this validator.
+    /// - `is_final`: whether a redirect with these headers is the answer.
     async fn request(
         &mut self,
+        method: Method,
         url: &Url,
         rest: Option<(u64, &HeaderValue)>,
+        is_final: fn(&HeaderMap) -> bool,
     ) -> Result<Response, DownloadError> {
         let mut url = url.clone();
         for _ in 0..REDIRECTS_MAX {
             let mut request = self
                 .http
-                .request(self.method.clone(), url.clone())
+                .request(method.clone(), url.clone())
                 .headers(self.access.headers(&url));
             if let Some((from, validator)) = rest {
                 request = request.header(header::IF_RANGE, validator);
@@ -297,8 +297,7 @@ impl Server {
             let target = response.headers().get(header::LOCATION);
             let target =
                 target.and_then(|target| url.join(str::from_utf8(target.as_bytes()).ok()?).ok());
-            let target =
-                target.filter(|to| self.method == Method::GET || to.origin() == url.origin());
+            let target = target.filter(|_| !is_final(response.headers()));
             match target.filter(|_| response.status().is_redirection()) {
                 None => return Ok(response),
                 Some(target) => url = target,

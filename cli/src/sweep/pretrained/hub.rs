@@ -7,20 +7,20 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bonfire_domain::hex;
-use bonfire_proto::web::variable;
-use http::{HeaderMap, Method};
+use http::HeaderMap;
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
-use super::CONFIG;
+use super::settings::Settings;
+use super::{CONFIG, README};
 use crate::connect::web::escape;
 use crate::dataset::source::{HttpServer, credentials};
 use crate::output::errors::{Exit, Failure, cannot_write};
 use crate::output::note;
 
-const ENDPOINT: &str = "https://huggingface.co";
 /// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
 const COMMIT_DIGITS: usize = 40;
 const DIGEST_DIGITS: usize = 64;
@@ -28,13 +28,29 @@ const DIGEST_DIGITS: usize = 64;
 /// A revision of a model.
 pub struct Snapshot {
     name: String,
+    revision: String,
     pub commit: String,
-    endpoint: String,
-    token: Option<String>,
+    settings: Settings,
     /// The folder of the model in the cache.
     cache: PathBuf,
-    /// Whether only the cache is used.
-    is_offline: bool,
+    origin: Origin,
+}
+
+/// How the commit was found.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Hub,
+    /// The spec names it, and the cache has it.
+    Spec,
+    /// The hub has failed to say it.
+    Cache,
+}
+
+/// A request for the headers of a file that has failed.
+struct Refusal {
+    failure: Failure,
+    /// Whether the hub itself says that the revision or the file does not exist.
+    is_certain: bool,
 }
 
 /// Whether the hub may have a model or a revision with this name. It is used in paths.
@@ -50,86 +66,89 @@ fn is_hex(text: &str, digits: usize) -> bool {
 }
 
 impl Snapshot {
-    /// Finds the commit of a branch or tag. If the hub cannot be reached, it is the one that was downloaded last.
+    /// Finds the commit of a branch or tag. If the hub does not say it, it is the one that was downloaded last.
     ///
     /// # Errors
     /// There is no such model or revision, or neither the hub nor the cache can say.
     pub async fn find(name: &str, revision: &str) -> Result<Snapshot, Failure> {
-        let path = |name| variable(name).map(PathBuf::from);
-        let caches = path("XDG_CACHE_HOME").or_else(|| Some(std::env::home_dir()?.join(".cache")));
-        let home = path("HF_HOME").or(caches.map(|caches| caches.join("huggingface")));
-        let home =
-            home.ok_or_else(|| Failure::failed("there is no home folder").hint("set HF_HOME"))?;
-        let token_file = path("HF_TOKEN_PATH").unwrap_or_else(|| home.join("token"));
-        let token = variable("HF_TOKEN").or_else(|| fs::read_to_string(token_file).ok());
-        let is_true = |text: String| {
-            matches!(
-                text.to_ascii_lowercase().as_str(),
-                "1" | "on" | "yes" | "true"
-            )
-        };
-        let cache = path("HF_HUB_CACHE").unwrap_or_else(|| home.join("hub"));
+        let settings = Settings::read()?;
         let mut snapshot = Snapshot {
             name: name.to_owned(),
+            revision: revision.to_owned(),
             commit: revision.to_owned(),
-            endpoint: variable("HF_ENDPOINT")
-                .as_deref()
-                .unwrap_or(ENDPOINT)
-                .trim_end_matches('/')
-                .to_owned(),
-            token: token
-                .map(|token| token.trim().to_owned())
-                .filter(|token| !token.is_empty()),
-            cache: cache.join(format!("models--{}", name.replace('/', "--"))),
-            is_offline: variable("HF_HUB_OFFLINE").is_some_and(is_true),
+            cache: settings
+                .cache
+                .join(format!("models--{}", name.replace('/', "--"))),
+            settings,
+            origin: Origin::Spec,
         };
         if !is_hex(revision, COMMIT_DIGITS) || !snapshot.path(CONFIG).is_file() {
-            snapshot.resolve(revision).await?;
+            (snapshot.commit, snapshot.origin) = snapshot.resolve().await?;
         }
         Ok(snapshot)
     }
 
-    async fn resolve(&mut self, revision: &str) -> Result<(), Failure> {
-        let reference = self.cache.join("refs").join(revision);
-        let headers = match self.request(CONFIG, Method::HEAD).await {
-            Ok((_, headers)) => headers,
-            Err(failure) => {
-                let known = fs::read_to_string(reference)
-                    .ok()
-                    .filter(|commit| is_hex(commit, COMMIT_DIGITS));
-                let Some(commit) = known.filter(|_| failure.exit == Exit::Unreachable) else {
-                    return Err(failure);
-                };
-                note(&format!(
-                    "{}; the copy in {} is used",
-                    failure.text,
-                    self.cache.display()
-                ));
-                (self.commit, self.is_offline) = (commit, true);
-                return Ok(());
-            }
+    async fn resolve(&self) -> Result<(String, Origin), Failure> {
+        let is_cached = |commit: &String| {
+            self.cache
+                .join("snapshots")
+                .join(commit)
+                .join(CONFIG)
+                .is_file()
         };
-        let commit =
-            header(&headers, "x-repo-commit").filter(|commit| is_hex(commit, COMMIT_DIGITS));
-        let commit = commit.ok_or_else(|| {
-            Failure::failed(format!(
-                "the hub does not say which commit of {} it sends",
-                self.name
-            ))
-            .hint("check HF_ENDPOINT")
-        })?;
-        commit.clone_into(&mut self.commit);
-        if revision != self.commit {
-            let file = self.temporary_file()?;
-            fs::write(&file, &self.commit).map_err(cannot_write(&reference))?;
-            keep(file, &reference)?;
+        let cached = self.last_commit().filter(is_cached);
+        let hurry = cached.as_ref().map(|_| self.settings.hurry);
+        let failure = match self.head(CONFIG, hurry).await {
+            Ok(headers) => match header(&headers, "x-repo-commit") {
+                Some(commit) if is_hex(commit, COMMIT_DIGITS) => {
+                    return Ok((commit.to_owned(), Origin::Hub));
+                }
+                _ => Failure::failed(format!(
+                    "the hub does not say which commit of {} it sends",
+                    self.name
+                ))
+                .hint("check HF_ENDPOINT, and whether a firewall answers in its place"),
+            },
+            Err(refusal) if refusal.is_certain => return Err(refusal.failure),
+            Err(refusal) => refusal.failure,
+        };
+        let Some(commit) = cached else {
+            return Err(failure);
+        };
+        note(&format!(
+            "{}; the copy in {} is used",
+            failure.text,
+            self.cache.display()
+        ));
+        Ok((commit, Origin::Cache))
+    }
+
+    fn reference(&self) -> PathBuf {
+        self.cache.join("refs").join(&self.revision)
+    }
+
+    fn last_commit(&self) -> Option<String> {
+        let commit = fs::read_to_string(self.reference()).ok();
+        commit.filter(|commit| is_hex(commit, COMMIT_DIGITS))
+    }
+
+    /// Notes in the cache which commit the revision is. Call it when all files are there, so that an interrupted update leaves the last
+    /// commit in use.
+    pub fn remember(&self) {
+        if self.revision == self.commit || self.last_commit().as_ref() == Some(&self.commit) {
+            return;
         }
-        Ok(())
+        // A cache that cannot be written is used all the same.
+        if let Ok(file) = self.temporary_file()
+            && fs::write(&file, &self.commit).is_ok()
+        {
+            let _ = keep(file, &self.reference());
+        }
     }
 
     /// Its address, without a user or password.
     pub fn address(&self) -> String {
-        let (endpoint, _) = credentials(&self.endpoint, None);
+        let (endpoint, _) = credentials(&self.settings.endpoint, None);
         format!("{endpoint}/{}/tree/{}", self.name, self.commit)
     }
 
@@ -139,11 +158,19 @@ impl Snapshot {
     /// It cannot be downloaded or stored.
     pub async fn file(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
         let path = self.path(name);
-        if !path.is_file() {
-            match self.download(name).await {
-                Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
-                downloaded => keep(downloaded?, &path)?,
-            }
+        if path.is_file() {
+            return Ok(Some(path));
+        }
+        // A cached model does not wait for its card.
+        let hurry = match self.origin {
+            Origin::Cache if name == README => return Ok(None),
+            Origin::Spec if name == README => Some(self.settings.hurry),
+            _ => None,
+        };
+        match self.head(name, hurry).await {
+            Ok(headers) => self.download(name, &headers).await?,
+            Err(refusal) if refusal.failure.exit == Exit::NotFound => return Ok(None),
+            Err(refusal) => return Err(refusal.failure),
         }
         Ok(Some(path))
     }
@@ -161,68 +188,126 @@ impl Snapshot {
         })
     }
 
-    async fn download(&self, file: &str) -> Result<NamedTempFile, Failure> {
-        // The hub itself states the digest, and may then redirect to another server.
-        let (_, headers) = self.request(file, Method::HEAD).await?;
-        let (to, _) = self.request(file, Method::GET).await?;
-        let expected = header(&headers, "x-linked-etag").or(header(&headers, "etag"));
-        if let Some(expected) = expected.filter(|digest| is_hex(digest, DIGEST_DIGITS))
-            && sha256(to.path()).map_err(cannot_write(to.path()))? != expected
-        {
-            let text = format!(
-                "{file} of {} does not have the digest that the hub states",
-                self.name
-            );
-            return Err(Failure::failed(text).hint("try again"));
+    /// Stores a file as a blob, which the commits that have it share.
+    ///
+    /// - `headers`: what the hub says about it.
+    async fn download(&self, file: &str, headers: &HeaderMap) -> Result<(), Failure> {
+        // The ETag of a server that stores the content may look like a SHA-256 digest without being one.
+        let linked = header(headers, "x-linked-etag");
+        let digest = linked.filter(|tag| is_hex(tag, DIGEST_DIGITS));
+        let tag = linked.or(header(headers, "etag"));
+        let tag = tag.filter(|tag| is_hex(tag, DIGEST_DIGITS) || is_hex(tag, COMMIT_DIGITS));
+        let size = header(headers, "x-linked-size").or(header(headers, "content-length"));
+        let size = size
+            .and_then(|text| text.parse::<u64>().ok())
+            .filter(|size| *size > 0);
+        let has_digest = |path: &Path| {
+            digest.is_some_and(|digest| sha256(path).is_ok_and(|found| found == digest))
+        };
+        let path = self.path(file);
+        let blob = tag.map_or_else(|| path.clone(), |tag| self.cache.join("blobs").join(tag));
+        if !has_digest(&blob) {
+            let (mut server, to) = (self.server(file)?, self.temporary_file()?);
+            let url = server.access.url.clone();
+            let downloaded = server.download(&url, to.path()).await;
+            downloaded.map_err(|failure| self.explain(failure, None))?;
+            let bytes = to
+                .as_file()
+                .metadata()
+                .map_err(cannot_write(to.path()))?
+                .len();
+            let (is_intact, what) = match digest {
+                Some(_) => (has_digest(to.path()), "digest"),
+                None => (size.is_none_or(|size| size == bytes), "size"),
+            };
+            if !is_intact {
+                let text = format!(
+                    "{file} of {} does not have the {what} that the hub states",
+                    self.name
+                );
+                return Err(Failure::failed(text).hint("try again"));
+            }
+            keep(to, &blob)?;
         }
-        Ok(to)
+        match tag {
+            Some(tag) => link(tag, &blob, &path).map_err(cannot_write(&path)),
+            None => Ok(()),
+        }
     }
 
-    async fn request(
-        &self,
-        file: &str,
-        method: Method,
-    ) -> Result<(NamedTempFile, HeaderMap), Failure> {
+    fn server(&self, file: &str) -> Result<HttpServer, Failure> {
         let name = format!("{file} of {}", self.name);
-        if self.is_offline {
-            let failure = Failure::unreachable(format!(
-                "{name} is not downloaded, since the hub is offline"
+        if self.settings.is_offline {
+            let text = format!("{name} is not downloaded, since the hub is offline");
+            return Err(Failure::unreachable(text).hint(
+                "unset HF_HUB_OFFLINE and TRANSFORMERS_OFFLINE, or name a folder with the model in model.name",
             ));
-            return Err(
-                failure.hint("unset HF_HUB_OFFLINE, or name a folder with the model in model.name")
-            );
         }
-        let url = format!(
-            "{}/{}/resolve/{}/{file}",
-            self.endpoint,
-            self.name,
-            escape(&self.commit)
-        );
-        let server = HttpServer::at(&url, self.token.clone(), name);
-        let mut server = server.map_err(|failure| failure.context("HF_ENDPOINT or HF_TOKEN"))?;
-        let (url, to) = (server.access.url.clone(), self.temporary_file()?);
-        let headers = match method {
-            Method::HEAD => server.head(&url, to.path()).await,
-            _ => server.download(&url, to.path()).await,
-        };
-        let headers = headers.map_err(|mut failure| {
-            let first = failure.hint.take();
-            let hint = match failure.exit {
-                // The hub does not tell a private model from one that does not exist.
-                Exit::Invalid | Exit::NotFound => "check the name; for a private or gated model, set HF_TOKEN".to_owned(),
-                _ => {
-                    let first = first.map(|hint| format!("{hint}; ")).unwrap_or_default();
-                    format!("{first}without access to the hub, set HF_ENDPOINT to a mirror, or name a folder with the model in model.name")
-                }
-            };
-            failure.hint(hint)
+        let (endpoint, commit) = (&self.settings.endpoint, escape(&self.commit));
+        let url = format!("{endpoint}/{}/resolve/{commit}/{file}", self.name);
+        let server = HttpServer::at(&url, self.settings.token.clone(), name);
+        server.map_err(|failure| failure.context("HF_ENDPOINT or HF_TOKEN"))
+    }
+
+    async fn head(&self, file: &str, hurry: Option<Duration>) -> Result<HeaderMap, Refusal> {
+        let mut server = self.server(file).map_err(|failure| Refusal {
+            failure,
+            is_certain: false,
         })?;
-        Ok((to, headers))
+        // Such a redirect describes the file. Its target only has the content.
+        let is_final = |headers: &HeaderMap| headers.contains_key("x-linked-etag");
+        let answer = server.head(is_final, hurry).await;
+        let code = header(&server.refusal, "x-error-code");
+        answer.map_err(|failure| Refusal {
+            failure: self.explain(failure, code),
+            is_certain: matches!(code, Some("RevisionNotFound" | "EntryNotFound")),
+        })
+    }
+
+    /// - `code`: the hub's own name for the error.
+    fn explain(&self, mut failure: Failure, code: Option<&str>) -> Failure {
+        let (name, first) = (&self.name, failure.hint.take());
+        let token = match self.settings.token {
+            Some(_) => "check that your token is valid and may read it",
+            None => "set HF_TOKEN",
+        };
+        match (code, failure.exit) {
+            (Some("RevisionNotFound"), _) => {
+                Failure::invalid(format!("{name} has no revision {}", self.commit))
+                    .hint("write a branch, a tag or a commit after the @")
+            }
+            (Some("EntryNotFound"), _) => failure,
+            (Some("GatedRepo"), _) => Failure::invalid(format!("{name} is gated")).hint(format!(
+                "ask for access on its page of the hub, and {token}"
+            )),
+            // The hub does not tell a private model from one that does not exist.
+            (_, Exit::Invalid | Exit::NotFound) => {
+                failure.hint(format!("check the name; for a private model, {token}"))
+            }
+            _ => {
+                let first = first.map(|hint| format!("{hint}; ")).unwrap_or_default();
+                failure.hint(format!(
+                    "{first}without access to the hub, set HF_ENDPOINT to a mirror, or name a folder with the model in model.name"
+                ))
+            }
+        }
     }
 }
 
 fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    Some(headers.get(name)?.to_str().ok()?.trim_matches('"'))
+    let text = headers.get(name)?.to_str().ok()?;
+    Some(text.trim_start_matches("W/").trim_matches('"'))
+}
+
+/// Makes a blob a file of a snapshot. On a file system without symbolic links, it is moved there.
+fn link(tag: &str, blob: &Path, path: &Path) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    match std::os::unix::fs::symlink(Path::new("../../blobs").join(tag), path) {
+        // Another command has made the link, or it has outlasted its blob.
+        Err(_) if path.is_file() => Ok(()),
+        Err(_) => fs::rename(blob, path),
+        Ok(()) => Ok(()),
+    }
 }
 
 /// Gives a complete file its name.

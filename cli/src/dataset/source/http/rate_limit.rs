@@ -17,6 +17,7 @@ pub fn is_reached(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> bool 
     let body = String::from_utf8_lossy(body).to_ascii_lowercase();
     let has_sign = headers.contains_key("retry-after")
         || exhausted(headers).is_some()
+        || longest_wait(headers).is_some()
         || body
             .replace([' ', '_', '-'], "")
             .contains("ratelimitexceeded")
@@ -46,6 +47,21 @@ pub fn pause(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     asked
         .or_else(|| date("retry-after").map(until))
         .or_else(reset)
+        .or_else(|| longest_wait(headers))
+}
+
+/// From a header such as `RateLimit: "api";r=0;t=55`, which lists quotas with the requests that remain and the seconds until there are more.
+fn longest_wait(headers: &HeaderMap) -> Option<Duration> {
+    let wait = |quota: &str| {
+        let value = |key: &str| {
+            let mut parameters = quota.split(';').filter_map(|part| part.split_once('='));
+            let (_, value) = parameters.find(|(name, _)| name.trim() == key)?;
+            value.trim().parse::<u64>().ok()
+        };
+        value("t").filter(|_| value("r") == Some(0))
+    };
+    let seconds = text(headers, "ratelimit")?.split(',').filter_map(wait);
+    seconds.max().map(Duration::from_secs)
 }
 
 /// The prefix of the header that says that no requests are left.
@@ -99,6 +115,8 @@ mod tests {
         );
         check("ratelimit-remaining: 0\nratelimit-reset: 30", Some(30));
         check("x-ratelimit-remaining: 9\nx-ratelimit-reset: 30", None);
+        check(r#"ratelimit: "api";r=0;t=55, "day";r=9;t=900"#, Some(55));
+        check(r#"ratelimit: "api";r=1;t=55"#, None);
         for invalid in ["soon", "-1", "NaN", "1e300"] {
             check(&format!("retry-after: {invalid}"), None);
         }
