@@ -1,6 +1,8 @@
 //! Uploads and downloads blobs over HTTP/1.1, which is faster than HTTP/2 for large data. Interrupted transfers continue where they
-//! stopped, and both sides verify the digest. If the coordinator has an object store, the bytes go directly to and from that.
+//! stopped, and both sides verify the digest. If the coordinator has an object store, the bytes go directly to and from that
+//! where they can.
 
+mod detour;
 mod download;
 mod forward;
 mod pieces;
@@ -25,8 +27,9 @@ use tokio::io::AsyncReadExt;
 use tokio_stream::StreamExt;
 use tokio_util::io::ReaderStream;
 
+use self::pieces::Uploaded;
 use self::retry::Retries;
-use self::signed::{PROBLEM_CHARS_MAX, PROBLEM_HEADER, STORE_HEADER, SignedClient};
+use self::signed::{PROBLEM_CHARS_MAX, PROBLEM_HEADER, STORE_HEADER, SignedClient, SignedError};
 use crate::client::{ClientError, root_cause};
 use crate::tls::{Connector, base_url};
 use crate::{Token, WireError, web};
@@ -172,11 +175,19 @@ impl HttpClient {
         let mut retries = Retries::default();
         loop {
             let result = match self.has_store() {
-                true if self.upload_pieces(digest, content.clone()).await? => Ok(()),
-                true => Err(retries.store_error(format!(
-                    "the store does not list blob {} after its upload",
-                    digest.short()
-                ))),
+                true => match self.upload_pieces(digest, content.clone()).await? {
+                    Uploaded::Complete => Ok(()),
+                    Uploaded::Missing => {
+                        let blob = digest.short();
+                        Err(retries.store_error(SignedError {
+                            text: format!("the store does not list blob {blob} after its upload"),
+                            is_busy: true,
+                        }))
+                    }
+                    Uploaded::NeedsDetour(obstacle) => {
+                        self.upload_by_detour(digest, &content, obstacle).await
+                    }
+                },
                 false => match self.head(digest).await {
                     Ok(Stored::Complete(_)) => Ok(()),
                     Ok(Stored::Partial(_)) if self.has_store() => continue,

@@ -2,38 +2,56 @@
 //! tools find them.
 
 mod aws;
+mod azure;
+mod google;
+mod renewal;
 mod requests;
 
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::list::PaginatedListStore;
 use object_store::multipart::MultipartStore;
 use object_store::signer::Signer;
 use object_store::{ObjectStore, RetryConfig};
 
 use self::requests::Requests;
-use crate::web::{Problem, Trust, Url, WebError, variable};
+use crate::web::{Problem, Url, WebError};
 
 /// Interrupted downloads continue until this time, so that it must be enough for large files.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-const GOOGLE_HINT: &str = "set GOOGLE_APPLICATION_CREDENTIALS to a key file, or run gcloud auth application-default login; \
-                           for a public bucket, set GOOGLE_SKIP_SIGNATURE=true";
-const AZURE_HINT: &str = "set AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT with one of AZURE_STORAGE_KEY, \
-                          AZURE_STORAGE_SAS_TOKEN and AZURE_USE_AZURE_CLI=true";
+/// By how much the clocks of a cloud and of this machine may differ. Beyond that, the clouds refuse all signed requests.
+pub const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// What the stores of all providers can do.
-pub trait Store: ObjectStore + Signer + MultipartStore + PaginatedListStore {}
+pub trait Store: ObjectStore + MultipartStore + PaginatedListStore {}
 
-impl<T: ObjectStore + Signer + MultipartStore + PaginatedListStore> Store for T {}
+impl<T: ObjectStore + MultipartStore + PaginatedListStore> Store for T {}
 
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub store: Arc<dyn Store>,
+    /// Signs addresses for `GET` and `PUT`, or says why these credentials cannot.
+    pub signer: Result<Arc<dyn Signer>, &'static str>,
     /// What follows the name of the bucket in its address, without the first slash. May be empty.
     pub path: String,
+}
+
+impl Bucket {
+    fn new(store: impl Store + Signer) -> Bucket {
+        let store = Arc::new(store);
+        Bucket {
+            store: store.clone(),
+            signer: Ok(store),
+            path: String::new(),
+        }
+    }
+
+    fn without_signer(self, reason: &'static str) -> Bucket {
+        let signer = Err(reason);
+        Bucket { signer, ..self }
+    }
 }
 
 /// Why a bucket cannot be used, and what to do.
@@ -99,10 +117,10 @@ pub async fn open_with(address: &str, retry: RetryConfig) -> Result<Bucket, Buck
     let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
     let scheme = scheme.to_ascii_lowercase();
     let url = format!("{scheme}://{name}");
-    let store = match scheme.as_str() {
+    let bucket = match scheme.as_str() {
         "s3" | "s3a" if !name.is_empty() => aws::open(&url, retry).await?,
-        "gs" if !name.is_empty() => open_google(&url, retry).await?,
-        "az" | "azure" | "abfs" | "abfss" if !name.is_empty() => open_azure(&url, retry).await?,
+        "gs" if !name.is_empty() => google::open(&url, retry).await?,
+        "az" | "azure" | "abfs" | "abfss" if !name.is_empty() => azure::open(&url, retry).await?,
         _ => {
             let hint = "write s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH";
             return Err(BucketError::new(
@@ -112,7 +130,7 @@ pub async fn open_with(address: &str, retry: RetryConfig) -> Result<Bucket, Buck
         }
     };
     let path = path.to_owned();
-    Ok(Bucket { store, path })
+    Ok(Bucket { path, ..bucket })
 }
 
 /// Describes the error of a request in a few words.
@@ -177,66 +195,14 @@ fn check_endpoint(name: &str, endpoint: Option<String>) -> Result<(), BucketErro
     }
 }
 
-async fn open_google(url: &str, retry: RetryConfig) -> Result<Arc<dyn Store>, BucketError> {
-    let builder = GoogleCloudStorageBuilder::from_env()
-        .with_url(url)
-        .with_retry(retry)
-        .with_http_connector(Requests::new(&Trust::system())?);
-    let endpoint = builder.get_config_value(&GoogleConfigKey::BaseUrl);
-    check_endpoint("GOOGLE_BASE_URL", endpoint)?;
-    let is_public = is_on(builder.get_config_value(&GoogleConfigKey::SkipSignature));
-    let store = builder.build();
-    let store = store.map_err(|e| BucketError::invalid_settings(&e, GOOGLE_HINT))?;
-    if !is_public {
-        let found = store.credentials().get_credential().await;
-        found.map_err(|e| BucketError::no_credentials(&e, GOOGLE_HINT))?;
-    }
-    Ok(Arc::new(store))
-}
-
-async fn open_azure(url: &str, retry: RetryConfig) -> Result<Arc<dyn Store>, BucketError> {
-    let mut builder = MicrosoftAzureBuilder::from_env()
-        .with_url(url)
-        .with_retry(retry)
-        .with_http_connector(Requests::new(&Trust::system())?);
-    // The variables of the program `az`, which the library does not read.
-    let connection = variable("AZURE_STORAGE_CONNECTION_STRING").unwrap_or_default();
-    let named = [
-        (AzureConfigKey::AccountName, "AZURE_STORAGE_ACCOUNT"),
-        (AzureConfigKey::AccessKey, "AZURE_STORAGE_KEY"),
-    ];
-    let named = named.map(|(key, name)| Some((key, variable(name)?)));
-    for (key, value) in azure_settings(&connection).chain(named.into_iter().flatten()) {
-        if key == AzureConfigKey::UseEmulator || builder.get_config_value(&key).is_none() {
-            builder = builder.with_config(key, value);
-        }
-    }
-    let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
-    check_endpoint("the endpoint of Azure", endpoint)?;
-    let is_public = is_on(builder.get_config_value(&AzureConfigKey::SkipSignature));
-    let store = builder.build();
-    let store = store.map_err(|e| BucketError::invalid_settings(&e, AZURE_HINT))?;
-    if !is_public {
-        let found = store.credentials().get_credential().await;
-        found.map_err(|e| BucketError::no_credentials(&e, AZURE_HINT))?;
-    }
-    Ok(Arc::new(store))
-}
-
-/// The settings in a connection string, such as `AccountName=shop;AccountKey=...`.
-fn azure_settings(connection: &str) -> impl Iterator<Item = (AzureConfigKey, String)> {
-    connection.split(';').filter_map(|setting| {
-        let (name, value) = setting.trim().split_once('=')?;
-        let key = match name.to_ascii_lowercase().as_str() {
-            "accountname" => AzureConfigKey::AccountName,
-            "accountkey" => AzureConfigKey::AccessKey,
-            "sharedaccesssignature" => AzureConfigKey::SasKey,
-            "blobendpoint" => AzureConfigKey::Endpoint,
-            "usedevelopmentstorage" => AzureConfigKey::UseEmulator,
-            _ => return None,
-        };
-        Some((key, value.to_owned()))
-    })
+/// The settings of the library in the variables whose names start with `prefix`. Empty ones count as not set.
+fn settings<Key: FromStr>(prefix: &str) -> Vec<(Key, String)> {
+    let setting = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+        let name = name.to_str().filter(|name| name.starts_with(prefix))?;
+        let value = value.into_string().ok().filter(|value| !value.is_empty())?;
+        Some((name.to_ascii_lowercase().parse().ok()?, value))
+    };
+    std::env::vars_os().filter_map(setting).collect()
 }
 
 #[cfg(test)]
@@ -258,16 +224,6 @@ mod tests {
             "the store answered 400 Bad Request: Wrong region; set AWS_REGION=eu-west-1"
         );
         assert!(explained("403 Forbidden: ").contains("Forbidden; check that the credentials"));
-    }
-
-    #[test]
-    fn connection_strings_of_azure_are_read() {
-        let text = "DefaultEndpointsProtocol=https;AccountName=shop;AccountKey=YQ==;";
-        let expected = [
-            (AzureConfigKey::AccountName, "shop".to_owned()),
-            (AzureConfigKey::AccessKey, "YQ==".to_owned()),
-        ];
-        assert_eq!(azure_settings(text).collect::<Vec<_>>(), expected);
     }
 
     #[tokio::test]

@@ -4,16 +4,29 @@ use std::collections::BTreeMap;
 
 /// The settings in the section with this name, if there is one. Settings that are indented below one without a value are left out.
 pub fn ini_section(text: &str, name: &str) -> Option<BTreeMap<String, String>> {
+    read(text, name, false)
+}
+
+/// Like [`ini_section`], with the indented settings as `PARENT.KEY`.
+pub fn ini_section_with_nested(text: &str, name: &str) -> Option<BTreeMap<String, String>> {
+    read(text, name, true)
+}
+
+fn read(text: &str, name: &str, with_nested: bool) -> Option<BTreeMap<String, String>> {
     let mut settings = None;
-    let (mut is_inside, mut parent_indent) = (false, None);
+    let (mut is_inside, mut parent) = (false, None);
     for line in text.trim_start_matches('\u{feff}').lines() {
         let indent = line.len() - line.trim_start().len();
         let line = line.trim();
-        let is_nested = parent_indent.is_some_and(|parent| indent > parent);
-        if line.is_empty() || line.starts_with(['#', ';']) || is_nested {
+        let inside_of = parent.filter(|(_, parent_indent)| indent > *parent_indent);
+        if line.is_empty() || line.starts_with(['#', ';']) || (inside_of.is_some() && !with_nested)
+        {
             continue;
         }
-        parent_indent = line.ends_with(" =").then_some(indent);
+        if inside_of.is_none() {
+            let end = if with_nested { "=" } else { " =" };
+            parent = line.strip_suffix(end).map(|key| (key.trim(), indent));
+        }
         if let Some((header, _)) = line.strip_prefix('[').and_then(|l| l.split_once(']')) {
             is_inside = header.split_whitespace().eq(name.split_whitespace());
             if is_inside {
@@ -24,7 +37,9 @@ pub fn ini_section(text: &str, name: &str) -> Option<BTreeMap<String, String>> {
             && let Some((key, value)) = line.split_once('=')
             && !value.is_empty()
         {
-            settings.insert(key.trim().to_ascii_lowercase(), value.trim().to_owned());
+            let start = inside_of.map_or_else(String::new, |(parent, _)| format!("{parent}."));
+            let key = format!("{start}{}", key.trim()).to_ascii_lowercase();
+            settings.insert(key, value.trim().to_owned());
         }
     }
     settings
@@ -45,5 +60,7 @@ mod tests {
         assert_eq!(settings, expected);
         assert_eq!(ini_section(text, "empty"), Some(BTreeMap::new()));
         assert_eq!(ini_section(text, "work"), None);
+        let all = ini_section_with_nested(text, "profile work").unwrap();
+        assert!(all.keys().eq(["key", "last", "s3.region"]));
     }
 }

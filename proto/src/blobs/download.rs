@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::time::Instant;
 
 use bonfire_domain::Digest;
 use bytes::{Bytes, BytesMut};
@@ -9,9 +10,10 @@ use http::{Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::detour::detour;
 use super::retry::Retries;
-use super::signed::{self, BYTES_HEADER, DIRECT_HEADER, PIECE_BYTES, piece_range};
-use super::{HttpClient, READ_BYTES, blob_path, header_number, signed_address};
+use super::signed::{self, BYTES_HEADER, DETOUR_HEADER, DIRECT_HEADER, PIECE_BYTES, piece_range};
+use super::{HttpClient, READ_BYTES, blob_path, header_number, header_text, signed_address};
 use crate::client::ClientError;
 use crate::web;
 
@@ -200,7 +202,10 @@ impl HttpClient {
             (start, END) => request.header(header::RANGE, format!("bytes={start}-")),
             (start, end) => request.header(header::RANGE, format!("bytes={start}-{}", end - 1)),
         };
-        if download.route == Route::Direct {
+        let obstacle = download.retries.take_obstacle();
+        if let Some(obstacle) = &obstacle {
+            request = request.header(DETOUR_HEADER, header_text(obstacle));
+        } else if download.route == Route::Direct {
             request = request.header(DIRECT_HEADER, "true");
         }
         let (path, problem) = (blob_path(download.digest), download.retries.problem.take());
@@ -218,6 +223,9 @@ impl HttpClient {
             _ => return Err(self.response_error(response).await),
         };
         if let Some(position) = position {
+            if let Some(obstacle) = obstacle {
+                detour().note_success(obstacle, Instant::now());
+            }
             let source = Source::Coordinator(response.into_body());
             self.receive(download, source, position).await?;
         }
@@ -242,6 +250,7 @@ impl HttpClient {
         let response = self.store.get(address, range).await;
         let response = response.map_err(|problem| download.retries.store_error(problem))?;
         if let Some(response) = response {
+            detour().end();
             if let Sink::Memory { bytes, .. } = &mut download.sink {
                 bytes.reserve((wanted.end - wanted.start) as usize);
             }

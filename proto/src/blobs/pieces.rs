@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bonfire_domain::Digest;
 use bytes::Bytes;
@@ -13,8 +14,9 @@ use http::{Method, Request, StatusCode};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 
+use super::detour::detour;
 use super::retry::Retries;
-use super::signed::{CHECKSUM_HEADER, checksum, piece_count, piece_range};
+use super::signed::{CHECKSUM_HEADER, DIRECT_HEADER, checksum, piece_count, piece_range};
 use super::{Content, HttpClient, Stored, signed_address};
 use crate::client::ClientError;
 
@@ -81,12 +83,16 @@ impl Reader {
 }
 
 impl HttpClient {
-    /// Uploads a blob, unless the store has it. Returns whether it is complete afterwards. It is not if it was deleted in the meantime.
+    /// Uploads a blob, unless the store has it.
     pub(super) async fn upload_pieces(
         &self,
         digest: Digest,
         content: Content,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<Uploaded, ClientError> {
+        let obstacle = detour().obstacle(Instant::now());
+        if obstacle.is_some() {
+            return Ok(Uploaded::NeedsDetour(obstacle));
+        }
         let opened = spawn_blocking(move || Reader::open(content)).await;
         let mut reader = opened.map_err(interrupted)??;
         let (bytes, upload) = (reader.bytes, upload_id()?);
@@ -96,9 +102,9 @@ impl HttpClient {
         for index in 0..piece_count(bytes) {
             if sending.len() == PARALLEL_MAX
                 && let Some(sent) = sending.join_next().await
-                && let Sent::NotNeeded = joined(sent)?
+                && let Sent::Ended(end) = joined(sent)?
             {
-                return Ok(true);
+                return Ok(end);
             }
             let read = spawn_blocking(move || reader.read(index, digest).map(|p| (reader, p)));
             let piece;
@@ -107,14 +113,15 @@ impl HttpClient {
             sending.spawn(async move { client.send_piece(&path, index, piece).await });
         }
         while let Some(sent) = sending.join_next().await {
-            if let Sent::NotNeeded = joined(sent)? {
-                return Ok(true);
+            if let Sent::Ended(end) = joined(sent)? {
+                return Ok(end);
             }
         }
         let mut retries = Retries::default();
         loop {
             match self.head(digest).await {
-                Ok(stored) => return Ok(matches!(stored, Stored::Complete(_))),
+                Ok(Stored::Complete(_)) => return Ok(Uploaded::Complete),
+                Ok(Stored::Partial(_)) => return Ok(Uploaded::Missing),
                 Err(error) => retries.pause(self, error).await?,
             }
         }
@@ -141,27 +148,44 @@ impl HttpClient {
         checksum: &str,
         retries: &mut Retries,
     ) -> Result<Sent, ClientError> {
+        if let Some(obstacle) = retries.take_obstacle() {
+            return Ok(Sent::Ended(Uploaded::NeedsDetour(Some(obstacle))));
+        }
         let request = Request::builder()
             .method(Method::POST)
             .header(CHECKSUM_HEADER, checksum);
         let response = self.request(request, path, retries.problem.take(), None);
         let response = response.await?;
         let address = match response.status() {
-            StatusCode::NO_CONTENT => return Ok(Sent::NotNeeded),
+            StatusCode::NO_CONTENT => return Ok(Sent::Ended(Uploaded::Complete)),
             StatusCode::ACCEPTED => signed_address(&response)?,
+            _ if response.headers().contains_key(DIRECT_HEADER) => {
+                // Reads the body, so that the connection is used again.
+                self.response_error(response).await;
+                return Ok(Sent::Ended(Uploaded::NeedsDetour(None)));
+            }
             _ => return Err(self.response_error(response).await),
         };
         let failures = retries.store_failures;
         let sent = self.store.put(&address, piece.clone(), checksum, failures);
         sent.await.map_err(|problem| retries.store_error(problem))?;
+        detour().end();
         Ok(Sent::Stored)
     }
 }
 
+pub(super) enum Uploaded {
+    Complete,
+    /// It was deleted in the meantime.
+    Missing,
+    /// With the error of a signed address; without one if the coordinator cannot sign.
+    NeedsDetour(Option<String>),
+}
+
 enum Sent {
     Stored,
-    /// The store has the whole blob.
-    NotNeeded,
+    /// No further piece is needed.
+    Ended(Uploaded),
 }
 
 fn joined(result: Result<Result<Sent, ClientError>, JoinError>) -> Result<Sent, ClientError> {

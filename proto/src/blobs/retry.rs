@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::HttpClient;
+use super::detour::detour;
+use super::signed::SignedError;
 use crate::backoff::Pauses;
 use crate::client::ClientError;
 
@@ -23,8 +25,10 @@ pub(super) struct Retries {
     /// Number of failures of the store since the last progress, and the time of the first.
     pub(super) store_failures: u32,
     waits_since: Option<Instant>,
-    /// The last error of a signed address. The next request tells the coordinator, which shows it as the reason why trials wait.
+    /// The last error of a busy store. The next request tells the coordinator, which shows it as the reason why trials wait.
     pub(super) problem: Option<String>,
+    /// The last other error of a signed address, and the number of these since the last progress.
+    obstacle: Option<(String, u32)>,
 }
 
 impl Retries {
@@ -65,16 +69,30 @@ impl Retries {
 
     /// Notes that the store has sent data.
     pub(super) fn note_progress(&mut self) {
-        (self.store_failures, self.waits_since) = (0, None);
+        (self.store_failures, self.waits_since, self.obstacle) = (0, None, None);
     }
 
     /// The error for a problem with a signed address.
-    pub(super) fn store_error(&mut self, problem: String) -> ClientError {
-        self.problem = Some(problem.clone());
+    pub(super) fn store_error(&mut self, error: SignedError) -> ClientError {
+        let before = self.obstacle.take().map_or(0, |(_, count)| count);
+        match error.is_busy {
+            true => self.problem = Some(error.text.clone()),
+            false => self.obstacle = Some((error.text.clone(), before + 1)),
+        }
         ClientError::Failed {
-            reason: problem,
+            reason: error.text,
             retry: true,
         }
+    }
+
+    /// The reason why the next attempt should go through the coordinator, if there is one.
+    pub(super) fn take_obstacle(&mut self) -> Option<String> {
+        let detour = detour();
+        let own = self
+            .obstacle
+            .take_if(|(_, count)| *count >= detour.failures_max());
+        own.map(|(text, _)| text)
+            .or_else(|| detour.obstacle(Instant::now()))
     }
 }
 

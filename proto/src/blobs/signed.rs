@@ -17,8 +17,11 @@ use crate::web::{self, RequestBuilder, Response, Url};
 pub const PIECE_BYTES: u64 = 16 << 20;
 /// Header in the responses of a coordinator that has a store.
 pub const STORE_HEADER: &str = "blob-store";
-/// Header in a download request that accepts a signed address instead of the content.
+/// Header in a download request that accepts a signed address instead of the content. With `false`, it is the coordinator's answer that
+/// it has no address for an upload.
 pub const DIRECT_HEADER: &str = "blob-direct";
+/// Request header with the reason why the client sends or wants the bytes themselves.
+pub const DETOUR_HEADER: &str = "blob-detour";
 /// Header with the size of the whole blob, beside the signed address of a piece.
 pub const BYTES_HEADER: &str = "blob-bytes";
 /// Request header with the [`checksum`] of the piece for which an address is wanted.
@@ -48,7 +51,23 @@ pub fn piece_range(bytes: u64, index: u64) -> Range<u64> {
     start..start.saturating_add(PIECE_BYTES).min(bytes)
 }
 
-/// Sends requests to signed addresses. Errors are texts for users.
+/// Why a request to a signed address has failed.
+#[derive(Debug)]
+pub struct SignedError {
+    /// For users.
+    pub text: String,
+    /// The store was reached, but throttles or is slow. Waiting helps then, and another way to the store does not.
+    pub is_busy: bool,
+}
+
+impl From<String> for SignedError {
+    fn from(text: String) -> SignedError {
+        let is_busy = false;
+        SignedError { text, is_busy }
+    }
+}
+
+/// Sends requests to signed addresses.
 #[derive(Default)]
 pub struct SignedClient {
     /// Created at its first use, because that reads the system's certificates.
@@ -68,7 +87,7 @@ impl SignedClient {
         piece: Bytes,
         checksum: &str,
         failures: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), SignedError> {
         let timeout = STALL_TIMEOUT + Duration::from_secs(piece.len() as u64 >> 18);
         let request = self
             .http()?
@@ -89,7 +108,7 @@ impl SignedClient {
         &self,
         address: &Url,
         range: Option<Range<u64>>,
-    ) -> Result<Option<Response>, String> {
+    ) -> Result<Option<Response>, SignedError> {
         let mut request = self.http()?.get(address.clone());
         if let Some(Range { start, end }) = range {
             request = request.header(header::RANGE, format!("bytes={start}-{}", end - 1));
@@ -119,26 +138,32 @@ impl SignedClient {
 }
 
 /// The next bytes of an object; `None` at its end.
-pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>, String> {
+pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>, SignedError> {
     let reason = match tokio::time::timeout(STALL_TIMEOUT, response.chunk()).await {
         Ok(Ok(chunk)) => return Ok(chunk),
         Ok(Err(error)) => web::reason(&error),
         Err(_) => format!("no data arrived for {} s", STALL_TIMEOUT.as_secs()),
     };
-    Err(unreachable(response.url(), &reason))
+    Err(unreachable(response.url(), &reason).into())
 }
 
 async fn send(
     address: &Url,
     request: RequestBuilder,
     timeout: Duration,
-) -> Result<Response, String> {
-    let reason = match tokio::time::timeout(timeout, request.send()).await {
-        Ok(Ok(response)) => return Ok(response),
-        Ok(Err(error)) => web::reason(&error),
-        Err(_) => format!("the request took longer than {} s", timeout.as_secs()),
-    };
-    Err(unreachable(address, &reason))
+) -> Result<Response, SignedError> {
+    match tokio::time::timeout(timeout, request.send()).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(error)) => Err(unreachable(address, &web::reason(&error)).into()),
+        // Connecting has a shorter timeout.
+        Err(_) => {
+            let reason = format!("the request took longer than {} s", timeout.as_secs());
+            Err(SignedError {
+                text: unreachable(address, &reason),
+                is_busy: true,
+            })
+        }
+    }
 }
 
 fn unreachable(address: &Url, reason: &str) -> String {
@@ -147,12 +172,17 @@ fn unreachable(address: &Url, reason: &str) -> String {
 }
 
 /// Describes an error response. Only its code is used, because its text may repeat the signature.
-async fn refusal(address: &Url, mut response: Response) -> String {
+async fn refusal(address: &Url, mut response: Response) -> SignedError {
     let (host, status) = (address.origin().ascii_serialization(), response.status());
     let body = next_chunk(&mut response).await.ok().flatten();
     let body = String::from_utf8_lossy(body.as_deref().unwrap_or_default());
     let code = error_code(&body).map_or_else(String::new, |code| format!(" ({code})"));
-    format!("the store at {host} responded with {status}{code}")
+    // Without a code, the response may be that of a proxy which cannot reach the store.
+    let is_own_fault = status.is_server_error() && !code.is_empty();
+    SignedError {
+        text: format!("the store at {host} responded with {status}{code}"),
+        is_busy: is_own_fault || status == StatusCode::TOO_MANY_REQUESTS,
+    }
 }
 
 /// The code in the XML of a store's error, such as `SlowDown`.

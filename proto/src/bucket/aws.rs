@@ -1,92 +1,195 @@
-//! Finds the settings for S3 in the order of the AWS tools: the environment, the profile in `~/.aws`, the role of the container or machine.
+//! Finds the settings for S3, and the credentials in the order of the AWS tools.
+
+mod profile;
+mod temporary;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bonfire_domain::view::time_of;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
-use object_store::{CredentialProvider, RetryConfig};
-use serde_json::Value;
-use tokio::process::Command;
-use tokio::sync::Mutex;
+use object_store::RetryConfig;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
-use super::{BucketError, Requests, Store, check_endpoint, explain, is_on};
-use crate::ini::ini_section;
-use crate::web::{Problem, Trust, variable};
+use self::profile::Profile;
+use self::temporary::{Container, Program};
+use super::renewal::Renewed;
+use super::{Bucket, BucketError, Requests, check_endpoint, explain, is_on, settings};
+use crate::web::{Trust, variable};
 
 const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; for a public bucket, set AWS_SKIP_SIGNATURE=true";
-/// Timeout for a program that prints credentials.
-const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
-/// Credentials are renewed this long before they expire.
-const RENEWAL: Duration = Duration::from_secs(5 * 60);
-/// Settings of profiles whose credentials only the program `aws` can get.
-const LOGINS: [&str; 4] = ["sso_session", "sso_start_url", "login_session", "role_arn"];
+const KEYS: [Key; 3] = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token];
+/// With these, the library would choose the credentials in its own order.
+const OTHER_CREDENTIALS: [Key; 5] = [
+    Key::WebIdentityTokenFile,
+    Key::RoleArn,
+    Key::ContainerCredentialsRelativeUri,
+    Key::ContainerCredentialsFullUri,
+    Key::ContainerAuthorizationTokenFile,
+];
 
-pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Arc<dyn Store>, BucketError> {
-    let mut builder = AmazonS3Builder::from_env().with_url(url).with_retry(retry);
-    let has = |builder: &AmazonS3Builder, key: Key| builder.get_config_value(&key).is_some();
-    let is_public = is_on(builder.get_config_value(&Key::SkipSignature));
-    let needs_credentials =
-        !is_public && !has(&builder, Key::AccessKeyId) && !has(&builder, Key::WebIdentityTokenFile);
-    let profile = Profile::read(needs_credentials)?;
-    let metadata = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT");
-    let metadata = metadata.or_else(|| profile.get("ec2_metadata_service_endpoint"));
-    for (key, value) in [
-        (Key::Region, profile.get("region")),
-        (Key::Endpoint, profile.get("endpoint_url")),
-        (
-            Key::MetadataEndpoint,
-            metadata.map(|url| url.trim_end_matches('/').to_owned()),
-        ),
-    ] {
-        if let Some(value) = value.filter(|_| !has(&builder, key)) {
-            builder = builder.with_config(key, value);
-        }
-    }
-    let mut program = None;
-    if needs_credentials {
-        program = profile.program();
-        let is_container = has(&builder, Key::ContainerCredentialsRelativeUri)
-            || has(&builder, Key::ContainerCredentialsFullUri);
-        if let Some(program) = &program {
-            builder = builder.with_credentials(Arc::<Program>::clone(program));
-        } else if profile.get("aws_access_key_id").is_some() {
-            for key in [Key::AccessKeyId, Key::SecretAccessKey, Key::Token] {
-                if let Some(value) = profile.get(key.as_ref()) {
-                    builder = builder.with_config(key, value);
-                }
-            }
-        } else if !is_container && is_on(variable("AWS_EC2_METADATA_DISABLED")) {
-            return Err(BucketError::new("no credentials were found", HINT));
-        }
-    }
-    check(&builder)?;
+/// Where the credentials come from.
+enum Credentials {
+    /// Keys or a web identity. Without settings, the role of the machine.
+    Settings(Vec<(Key, String)>),
+    Program(Program),
+    Container(Container),
+}
+
+pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, BucketError> {
+    let profile = Profile::read();
+    let mut builder = configure(&profile)?.with_url(url).with_retry(retry);
     let trust = match variable("AWS_CA_BUNDLE").or_else(|| profile.get("ca_bundle")) {
         Some(file) => Trust::file(file.as_ref())
             .map_err(|e| BucketError::new(e.to_string(), "correct AWS_CA_BUNDLE or ca_bundle"))?,
         None => Trust::system(),
     };
+    let is_public = is_on(builder.get_config_value(&Key::SkipSignature));
+    let credentials = match is_public {
+        true => Credentials::Settings(Vec::new()),
+        false => find_credentials(&profile, &trust)?,
+    };
+    let has_own_hint = !matches!(credentials, Credentials::Settings(_));
+    builder = match credentials {
+        Credentials::Settings(settings) => {
+            let settings = settings.into_iter();
+            settings.fold(builder, |b, (key, value)| b.with_config(key, value))
+        }
+        Credentials::Program(source) => builder.with_credentials(Arc::new(Renewed::new(source))),
+        Credentials::Container(source) => builder.with_credentials(Arc::new(Renewed::new(source))),
+    };
+    check(&builder)?;
     let store = builder.with_http_connector(Requests::new(&trust)?).build();
     let store = store.map_err(|e| BucketError::invalid_settings(&e, HINT))?;
-    if !is_public {
-        let found = store.credentials().get_credential().await;
-        found.map_err(|error| match program {
-            Some(_) => explain(&error),
-            None => BucketError::no_credentials(&error, HINT),
-        })?;
+    if is_public {
+        return Ok(Bucket::new(store).without_signer("AWS_SKIP_SIGNATURE is set"));
     }
-    Ok(Arc::new(store))
+    let found = store.credentials().get_credential().await;
+    found.map_err(|error| match has_own_hint {
+        true => explain(&error),
+        false => BucketError::no_credentials(&error, HINT),
+    })?;
+    let bucket = Bucket::new(store);
+    Ok(match variable("AWS_SERVER_SIDE_ENCRYPTION") {
+        Some(_) => bucket.without_signer("they would ignore AWS_SERVER_SIDE_ENCRYPTION"),
+        None => bucket,
+    })
+}
+
+/// All settings except the credentials.
+fn configure(profile: &Profile) -> Result<AmazonS3Builder, BucketError> {
+    let ignores = variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
+    let ignores = is_on(ignores.or_else(|| profile.get("ignore_configured_endpoint_urls")));
+    let endpoint = |service: &str, own: Option<String>| {
+        if ignores {
+            return Ok(None);
+        }
+        match own.or_else(|| variable("AWS_ENDPOINT_URL")) {
+            None => profile.endpoint(service),
+            given => Ok(given),
+        }
+    };
+    let s3 = variable("AWS_ENDPOINT_URL_S3").or_else(|| variable("AWS_ENDPOINT_URL"));
+    let s3 = endpoint("s3", s3.or_else(|| variable("AWS_ENDPOINT")))?;
+    let sts = endpoint("sts", variable("AWS_ENDPOINT_URL_STS"))?;
+    let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
+    let metadata = variable("AWS_METADATA_ENDPOINT")
+        .or_else(|| variable("AWS_EC2_METADATA_SERVICE_ENDPOINT"))
+        .or_else(|| profile.get("ec2_metadata_service_endpoint"))
+        .map(|url| url.trim_end_matches('/').to_owned());
+    let chosen = [
+        (Key::Region, region.or_else(|| profile.get("region"))),
+        (Key::Endpoint, None),
+        (Key::S3Endpoint, s3),
+        (Key::StsEndpoint, sts),
+        (Key::MetadataEndpoint, metadata),
+    ];
+    let mut builder = AmazonS3Builder::new();
+    for (key, value) in settings::<Key>("AWS_") {
+        let is_credential = KEYS.contains(&key) || OTHER_CREDENTIALS.contains(&key);
+        if !is_credential && chosen.iter().all(|(other, _)| *other != key) {
+            builder = builder.with_config(key, value);
+        }
+    }
+    for (key, value) in chosen {
+        if let Some(value) = value {
+            builder = builder.with_config(key, value);
+        }
+    }
+    Ok(builder)
+}
+
+fn find_credentials(profile: &Profile, trust: &Trust) -> Result<Credentials, BucketError> {
+    let mut environment = settings::<Key>("AWS_");
+    environment.retain(|(key, _)| KEYS.contains(key));
+    if variable("AWS_ACCESS_KEY_ID").is_some() {
+        return keys(environment, "the environment");
+    }
+    let has = |key: &str| profile.get(key).is_some();
+    let aws = || Ok(Credentials::Program(Program::aws(&profile.name)));
+    if has("role_arn") && !has("web_identity_token_file") {
+        return aws();
+    }
+    if let Some(identity) = web_identity(profile) {
+        return identity;
+    }
+    profile.check_exists()?;
+    let in_file = |section: &BTreeMap<String, String>| {
+        let value = |key: Key| Some((key, section.get(key.as_ref())?.clone()));
+        let found = KEYS.into_iter().filter_map(value);
+        let found: Vec<_> = found.filter(|(_, value)| !value.is_empty()).collect();
+        let has_id = found.iter().any(|(key, _)| *key == Key::AccessKeyId);
+        has_id.then(|| keys(found, &format!("the profile {}", profile.name)))
+    };
+    if has("sso_session") || has("sso_start_url") {
+        aws()
+    } else if let Some(keys) = in_file(&profile.credentials) {
+        keys
+    } else if has("login_session") {
+        aws()
+    } else if let Some(line) = profile.get("credential_process") {
+        let program = Program::of_profile(&profile.name, line);
+        Ok(Credentials::Program(program))
+    } else if let Some(keys) = in_file(&profile.config) {
+        keys
+    } else if let Some(container) = Container::find(trust)? {
+        Ok(Credentials::Container(container))
+    } else if is_on(variable("AWS_EC2_METADATA_DISABLED")) {
+        Err(BucketError::new("no credentials were found", HINT))
+    } else {
+        Ok(Credentials::Settings(Vec::new()))
+    }
+}
+
+fn keys(found: Vec<(Key, String)>, place: &str) -> Result<Credentials, BucketError> {
+    match found.iter().any(|(key, _)| *key == Key::SecretAccessKey) {
+        true => Ok(Credentials::Settings(found)),
+        false => Err(BucketError::new(
+            format!("{place} has AWS_ACCESS_KEY_ID without AWS_SECRET_ACCESS_KEY"),
+            "set both, or neither",
+        )),
+    }
+}
+
+fn web_identity(profile: &Profile) -> Option<Result<Credentials, BucketError>> {
+    let setting = |key: Key| {
+        let in_profile = || profile.get(key.as_ref().trim_start_matches("aws_"));
+        let value = variable(&key.as_ref().to_ascii_uppercase()).or_else(in_profile);
+        value.map(|value| (key, value))
+    };
+    let file = setting(Key::WebIdentityTokenFile)?;
+    let Some(role) = setting(Key::RoleArn) else {
+        let hint = "set AWS_ROLE_ARN, or role_arn in the profile";
+        return Some(Err(BucketError::new("the web identity has no role", hint)));
+    };
+    let settings = [file, role].into_iter();
+    let settings = settings.chain(setting(Key::RoleSessionName)).collect();
+    Some(Ok(Credentials::Settings(settings)))
 }
 
 /// Refuses settings at which the library would panic.
 fn check(builder: &AmazonS3Builder) -> Result<(), BucketError> {
     for (key, name) in [
-        (Key::Endpoint, "AWS_ENDPOINT_URL"),
-        (Key::S3Endpoint, "AWS_ENDPOINT_URL_S3"),
-        (Key::StsEndpoint, "AWS_ENDPOINT_URL_STS"),
+        (Key::S3Endpoint, "AWS_ENDPOINT_URL or AWS_ENDPOINT_URL_S3"),
+        (Key::StsEndpoint, "AWS_ENDPOINT_URL or AWS_ENDPOINT_URL_STS"),
         (Key::MetadataEndpoint, "AWS_EC2_METADATA_SERVICE_ENDPOINT"),
     ] {
         check_endpoint(name, builder.get_config_value(&key))?;
@@ -100,126 +203,4 @@ fn check(builder: &AmazonS3Builder) -> Result<(), BucketError> {
         }
     }
     Ok(())
-}
-
-struct Profile {
-    name: String,
-    settings: BTreeMap<String, String>,
-}
-
-impl Profile {
-    /// - `is_needed`: whether it is an error if the profile that the environment names does not exist.
-    fn read(is_needed: bool) -> Result<Profile, BucketError> {
-        let named = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
-        let name = named.as_deref().unwrap_or("default").to_owned();
-        let path = |setting: &str, file: &str| {
-            let usual = || std::env::home_dir().unwrap_or_default().join(file);
-            variable(setting).map_or_else(usual, PathBuf::from)
-        };
-        let files = [
-            path("AWS_CONFIG_FILE", ".aws/config"),
-            path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials"),
-        ];
-        let texts = files.each_ref().map(std::fs::read_to_string);
-        let [config, credentials] = texts.map(Result::unwrap_or_default);
-        let sections = [
-            ini_section(&config, "default").filter(|_| name == "default"),
-            ini_section(&config, &format!("profile {name}")),
-            ini_section(&credentials, &name),
-        ];
-        if is_needed && named.is_some() && sections.iter().all(Option::is_none) {
-            let [config, credentials] = files.each_ref().map(|file| file.display());
-            let problem = format!("the profile {name} is not in {config} or {credentials}");
-            return Err(BucketError::new(problem, "correct AWS_PROFILE"));
-        }
-        let settings = sections.into_iter().flatten().flatten().collect();
-        Ok(Profile { name, settings })
-    }
-
-    fn get(&self, key: &str) -> Option<String> {
-        self.settings.get(key).cloned()
-    }
-
-    /// The program that gets the credentials of this profile, if it needs one.
-    fn program(&self) -> Option<Arc<Program>> {
-        let name = &self.name;
-        let (words, hint) = if LOGINS.iter().any(|key| self.settings.contains_key(*key)) {
-            let words = ["aws", "configure", "export-credentials", "--profile", name];
-            let hint = format!(
-                "install version 2 of the program aws, and log in, for example with aws sso login --profile {name}"
-            );
-            (words.map(str::to_owned).to_vec(), hint)
-        } else if self.settings.contains_key("aws_access_key_id") {
-            return None;
-        } else {
-            let line = self.get("credential_process")?;
-            let hint = format!("check credential_process in the profile {name}");
-            (vec!["sh".to_owned(), "-c".to_owned(), line], hint)
-        };
-        Some(Arc::new(Program {
-            words,
-            hint,
-            current: Mutex::default(),
-        }))
-    }
-}
-
-/// A program that prints credentials as JSON.
-#[derive(Debug)]
-struct Program {
-    words: Vec<String>,
-    /// What to do if it fails.
-    hint: String,
-    /// The last credentials, and when they expire in milliseconds since 1970.
-    current: Mutex<Option<(Arc<AwsCredential>, u64)>>,
-}
-
-impl Program {
-    async fn run(&self) -> Result<(Arc<AwsCredential>, u64), String> {
-        let mut command = Command::new(&self.words[0]);
-        command.args(&self.words[1..]);
-        let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-        let output = tokio::time::timeout(PROGRAM_TIMEOUT, output).await;
-        let output = output.map_err(|_| "it did not end within a minute".to_owned())?;
-        let output = output.map_err(|e| format!("cannot start {}: {e}", self.words[0]))?;
-        if !output.status.success() {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            let last = errors.trim().lines().next_back();
-            return Err(last.map_or_else(|| output.status.to_string(), str::to_owned));
-        }
-        let printed: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        let text = |key: &str| printed[key].as_str().map(str::to_owned);
-        let needed = |key: &str| text(key).ok_or_else(|| format!("it printed no JSON with {key}"));
-        let credential = AwsCredential {
-            key_id: needed("AccessKeyId")?,
-            secret_key: needed("SecretAccessKey")?,
-            token: text("SessionToken"),
-        };
-        let expires = text("Expiration").and_then(|time| time_of(&time));
-        Ok((Arc::new(credential), expires.map_or(u64::MAX, |at| at.0)))
-    }
-}
-
-#[async_trait::async_trait]
-impl CredentialProvider for Program {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let mut current = self.current.lock().await;
-        if let Some((credential, expires)) = &*current
-            && SystemTime::now() + RENEWAL < UNIX_EPOCH + Duration::from_millis(*expires)
-        {
-            return Ok(Arc::clone(credential));
-        }
-        let failed = |why: String| object_store::Error::Generic {
-            store: "S3",
-            source: Box::new(Problem {
-                text: format!("the program for the credentials has failed: {why}"),
-                hint: Some(self.hint.clone()),
-                is_permanent: true,
-            }),
-        };
-        let renewed = self.run().await.map_err(failed)?;
-        Ok(Arc::clone(&current.insert(renewed).0))
-    }
 }

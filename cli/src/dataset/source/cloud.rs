@@ -26,15 +26,17 @@ pub async fn fetch(remote: &Remote, folder: &Path) -> Result<PathBuf, Failure> {
         e => refused(bucket::explain(&e)),
     };
     let key = |text: &str| Key::parse(text).map_err(|e| failed(e.into()));
-    let Bucket { store, path } = bucket::open(&remote.url).await.map_err(refused)?;
+    let Bucket { store, path, .. } = bucket::open(&remote.url).await.map_err(refused)?;
     let pattern = path.as_str();
     // The part of the pattern before the first wildcard.
     let prefix = pattern.split(['*', '?', '[']).next().unwrap_or_default();
-    let mut objects = Vec::new();
+    let (mut objects, mut denied) = (Vec::new(), None);
     if prefix == pattern && !pattern.is_empty() && !pattern.ends_with('/') {
         match store.head(&key(pattern)?).await {
             Ok(object) => objects.push(object),
             Err(object_store::Error::NotFound { .. }) => {}
+            // Some stores also answer this for the name of a folder.
+            Err(error @ object_store::Error::PermissionDenied { .. }) => denied = Some(error),
             Err(error) => return Err(failed(error)),
         }
     }
@@ -43,7 +45,7 @@ pub async fn fetch(remote: &Remote, folder: &Path) -> Result<PathBuf, Failure> {
         let start = if prefix == pattern { pattern } else { start };
         let mut list = store.list(Some(&key(start.trim_end_matches('/'))?));
         while let Some(object) = list.next().await {
-            let object = object.map_err(failed)?;
+            let object = object.map_err(|error| failed(denied.take().unwrap_or(error)))?;
             let is_wanted = prefix == pattern
                 || bonfire_domain::glob::matches(pattern, object.location.as_ref());
             if is_wanted && object.size > 0 {
@@ -58,9 +60,8 @@ pub async fn fetch(remote: &Remote, folder: &Path) -> Result<PathBuf, Failure> {
         }
     }
     if objects.is_empty() {
-        return Err(Failure::not_found(format!(
-            "there are no files at {source}"
-        )));
+        let no_files = || Failure::not_found(format!("there are no files at {source}"));
+        return Err(denied.map_or_else(no_files, failed));
     }
     let total: u64 = objects.iter().map(|object| object.size).sum();
     let mut transfer = Transfer::new(format!("reading {source}"), "bytes");

@@ -1,4 +1,5 @@
-//! `/v1/blobs/DIGEST` if the fleet has a store. Clients that ask for it get signed addresses. For others, the bytes pass through.
+//! `/v1/blobs/DIGEST` if the fleet has a store. Clients that ask for it get signed addresses, if there are any. Otherwise, the bytes pass
+//! through.
 
 use axum::Router;
 use axum::body::Body;
@@ -10,8 +11,8 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::blobs::header_text;
 use bonfire_proto::blobs::signed::{
-    BYTES_HEADER, CHECKSUM_HEADER, DIRECT_HEADER, PIECE_BYTES, PROBLEM_HEADER, STORE_HEADER,
-    piece_count,
+    BYTES_HEADER, CHECKSUM_HEADER, DETOUR_HEADER, DIRECT_HEADER, PIECE_BYTES, PROBLEM_HEADER,
+    STORE_HEADER, piece_count,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde::Deserialize;
@@ -23,7 +24,7 @@ use super::blobs::{
     next_chunk, parse_range, range_outside, response, too_large,
 };
 use crate::api::context::Context;
-use crate::blobs::store::{Area, BlobCopy, Reader, Store};
+use crate::blobs::store::{Area, BlobCopy, PieceUpload, Reader, Store};
 use crate::config::store::{FaultKind, StoreFault};
 
 /// Length of an MD5 digest in Base64.
@@ -68,6 +69,13 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 fn note_problem(store: &Store, headers: &HeaderMap) {
     if let Some(problem) = text(headers, PROBLEM_HEADER) {
         store.report(&header_text(problem));
+    }
+}
+
+/// Notes why the bytes of a client pass through. Call it when they do, because otherwise the store may be away for everybody.
+fn note_detour(store: &Store, headers: &HeaderMap) {
+    if let Some(problem) = text(headers, DETOUR_HEADER) {
+        store.note_detour(&header_text(problem));
     }
 }
 
@@ -116,8 +124,14 @@ async fn sign_piece(
     };
     let signed = store.sign_upload(copy, query.index, checksum).await;
     Ok(match signed.map_err(|f| fault_response(&store, &f))? {
-        None => StatusCode::NO_CONTENT.into_response(),
-        Some(address) => {
+        PieceUpload::NotNeeded => StatusCode::NO_CONTENT.into_response(),
+        // Earlier versions do not know the header. They wait, and show the text.
+        PieceUpload::Unsigned => {
+            let text = "the coordinator cannot sign addresses of the store (its log says why), and this version of bonfire needs them: upgrade it";
+            let refusal = response(StatusCode::SERVICE_UNAVAILABLE, 0, text);
+            ([(DIRECT_HEADER, "false")], refusal).into_response()
+        }
+        PieceUpload::SendTo(address) => {
             let location = [(header::LOCATION, address.as_str())];
             (StatusCode::ACCEPTED, location).into_response()
         }
@@ -175,6 +189,7 @@ async fn upload(
         }
     }
     writer.finish().await.map_err(failed)?;
+    note_detour(&store, &headers);
     context.metrics.blob_received.inc_by(bytes);
     Ok(response(StatusCode::CREATED, bytes, "stored"))
 }
@@ -208,16 +223,20 @@ async fn download(
     if method == Method::HEAD {
         return Ok(content_response(digest, copy.bytes, part, Body::empty()));
     }
-    if headers.contains_key(DIRECT_HEADER) {
-        let address = store.sign_download(area, copy, from / PIECE_BYTES).await;
+    let address = match headers.contains_key(DIRECT_HEADER) {
+        true => store.sign_download(area, copy, from / PIECE_BYTES).await,
+        false => Ok(None),
+    };
+    if let Some(address) = address.map_err(failed)? {
         let headers = [
-            ("location", address.map_err(failed)?.to_string()),
+            ("location", address.to_string()),
             (BYTES_HEADER, copy.bytes.to_string()),
         ];
         return Ok((StatusCode::TEMPORARY_REDIRECT, headers).into_response());
     }
     let body = body(store.reader(area, copy, from..from + bytes)).await;
     let body = body.map_err(failed)?;
+    note_detour(&store, &headers);
     context.metrics.blob_sent.inc_by(bytes);
     Ok(content_response(digest, copy.bytes, part, body))
 }

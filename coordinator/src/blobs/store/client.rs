@@ -1,21 +1,20 @@
 //! Requests for the objects below the prefix of a fleet. Each has a timeout, and each error is a [`StoreFault`].
 
+mod sign;
+
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_proto::backoff::Pauses;
-use bonfire_proto::blobs::signed::{CONTENT_MD5, SignedClient, checksum};
 use bonfire_proto::bucket::{self, Bucket};
-use bonfire_proto::web::Url;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Method};
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::signer::SignedUrlOptions;
 use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion};
 use tokio_stream::{Stream, StreamExt};
 
+use self::sign::Signing;
 use super::objects::Object;
 use crate::config::store::{FaultKind, StoreFault};
 
@@ -25,14 +24,10 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often the library repeats a request. After that, the error is shown, and clients repeat theirs.
 const RETRIES_MAX: usize = 4;
-/// How long a signed address is valid.
-const SIGNED_FOR: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of objects that are deleted with one request.
 const DELETE_MAX: usize = 1_000;
 /// Name of the object with which the rights are tested.
 pub(super) const PROBE: &str = "probe";
-const PROBE_ATTEMPTS: u32 = 6;
-const PROBE_PAUSES: Pauses = Pauses::new(Duration::from_millis(200), Duration::from_secs(1));
 /// Parts of the errors that waiting does not solve.
 const REFUSALS: [&str; 5] = [
     "400 Bad Request",
@@ -52,6 +47,7 @@ pub(super) struct Client {
     bucket: Bucket,
     /// Empty, or with a slash at its end.
     prefix: String,
+    signing: Arc<Signing>,
 }
 
 impl Client {
@@ -73,6 +69,7 @@ impl Client {
             address: address.to_owned(),
             bucket,
             prefix,
+            signing: Arc::default(),
         })
     }
 
@@ -80,31 +77,10 @@ impl Client {
     pub(super) async fn check_rights(&self) -> Result<(), StoreFault> {
         let content = Bytes::from_static(b"probe");
         self.put(PROBE, content.clone()).await?;
-        let (signed, checksum) = (SignedClient::default(), checksum(&content));
-        let write = self.sign_put(PROBE, &checksum).await?;
-        let read = self.sign_get(PROBE).await?;
-        let mut result = Ok(());
-        for attempt in 0..PROBE_ATTEMPTS {
-            if attempt > 0 {
-                tokio::time::sleep(PROBE_PAUSES.nth(attempt - 1)).await;
-            }
-            result = signed.put(&write, content.clone(), &checksum, 0).await;
-            if result.is_ok() {
-                result = signed.get(&read, None).await.map(drop);
-            }
-            if result.is_ok() {
-                break;
-            }
-        }
+        self.get(PROBE).await?;
+        self.check_signed(content).await;
         self.list(PROBE).await?;
-        self.delete(vec![PROBE.to_owned()]).await?;
-        result.map_err(|problem| {
-            let text = format!(
-                "cannot use signed addresses of {}: {problem}; check that the bucket's policy allows them, and that this machine's clock is right",
-                self.address
-            );
-            StoreFault::new(kind_of(&problem), text)
-        })
+        self.delete(vec![PROBE.to_owned()]).await
     }
 
     /// The objects whose names start with `start`.
@@ -158,6 +134,10 @@ impl Client {
         let read = async {
             let found = match self.bucket.store.get(&path).await {
                 Err(error) if is_missing_object(&error) => return Ok(None),
+                // Older versions of Ceph answer this for a missing object, if the rights are limited to a prefix.
+                Err(Error::PermissionDenied { .. }) if self.is_unlisted(name).await => {
+                    return Ok(None);
+                }
                 found => found?,
             };
             let (e_tag, version) = (found.meta.e_tag.clone(), found.meta.version.clone());
@@ -167,6 +147,12 @@ impl Client {
             )))
         };
         self.call("read from", TIMEOUT, read).await
+    }
+
+    /// Whether a listing shows that there is no object with this name.
+    async fn is_unlisted(&self, name: &str) -> bool {
+        let listed = self.list(name).await;
+        listed.is_ok_and(|objects| objects.iter().all(|object| object.name != name))
     }
 
     /// Starts to read a range of an object.
@@ -251,30 +237,6 @@ impl Client {
             self.call("delete from", LONG_TIMEOUT, deleted).await?;
         }
         Ok(())
-    }
-
-    pub(super) async fn sign_get(&self, name: &str) -> Result<Url, StoreFault> {
-        let path = self.path(name)?;
-        let signed = self.bucket.store.signed_url(Method::GET, &path, SIGNED_FOR);
-        self.call("sign addresses of", TIMEOUT, signed).await
-    }
-
-    /// An address that only accepts bytes with this checksum. Azure cannot sign that condition.
-    pub(super) async fn sign_put(&self, name: &str, checksum: &str) -> Result<Url, StoreFault> {
-        let (path, store) = (self.path(name)?, &self.bucket.store);
-        let checksum = HeaderValue::from_str(checksum).map_err(StoreFault::unavailable)?;
-        let options = SignedUrlOptions::new()
-            .with_signed_header(HeaderName::from_static(CONTENT_MD5), checksum);
-        let signed = async {
-            let signed = store.signed_url_opts(Method::PUT, &path, SIGNED_FOR, &options);
-            match signed.await {
-                Err(Error::NotSupported { .. }) => {
-                    store.signed_url(Method::PUT, &path, SIGNED_FOR).await
-                }
-                other => other,
-            }
-        };
-        self.call("sign addresses of", TIMEOUT, signed).await
     }
 
     fn path(&self, name: &str) -> Result<Path, StoreFault> {

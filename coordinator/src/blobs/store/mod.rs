@@ -1,7 +1,7 @@
 //! Blobs in an object store, such as S3 (decision 0031).
 //!
-//! Clients transfer the bytes themselves, by signed addresses. The leader finds blobs by listing the objects that start with their digest.
-//! Segments of metrics stay on the coordinators' disks.
+//! Clients transfer the bytes themselves, by signed addresses, where they can. The leader finds blobs by listing the objects that start with
+//! their digest. Segments of metrics stay on the coordinators' disks.
 
 mod cleanup;
 mod client;
@@ -14,6 +14,7 @@ mod stamps;
 mod transfer;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -50,6 +51,16 @@ struct Inner {
     known: Mutex<Known>,
     /// Limits the memory for uploads through the coordinator.
     writers: Arc<tokio::sync::Semaphore>,
+    is_detour_logged: AtomicBool,
+}
+
+/// What a client should do with a piece.
+pub(crate) enum PieceUpload {
+    SendTo(Url),
+    /// The blob is complete. So no address can change a finished copy.
+    NotNeeded,
+    /// Addresses cannot be signed, so it must send the whole blob to the coordinator.
+    Unsigned,
 }
 
 enum Access {
@@ -104,6 +115,7 @@ impl Store {
             access,
             known: Mutex::default(),
             writers: Arc::new(tokio::sync::Semaphore::new(transfer::WRITERS_MAX)),
+            is_detour_logged: AtomicBool::new(false),
         }))
     }
 
@@ -129,6 +141,16 @@ impl Store {
     pub(crate) fn report(&self, problem: &str) {
         if let Some(lease) = self.lease() {
             lease.report(problem);
+        }
+    }
+
+    /// Logs once that a client cannot use signed addresses, although the store works.
+    pub(crate) fn note_detour(&self, problem: &str) {
+        if !self.0.is_detour_logged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                problem,
+                "some workers or commands cannot use the store directly: their blobs pass through the coordinator"
+            );
         }
     }
 
@@ -216,37 +238,38 @@ impl Store {
         Ok(missing)
     }
 
-    /// An address for reading a piece.
+    /// An address for reading a piece, if addresses can be signed.
     pub(crate) async fn sign_download(
         &self,
         area: Area,
         copy: BlobCopy,
         index: u64,
-    ) -> Result<Url, StoreFault> {
+    ) -> Result<Option<Url>, StoreFault> {
         let client = self.client().await?;
         client.sign_get(&copy.name(area, index)).await
     }
 
-    /// An address for writing a piece with this checksum. `None` if the blob is complete, so no address can change a finished copy.
+    /// Signs an address for writing a piece with this checksum.
     pub(crate) async fn sign_upload(
         &self,
         copy: BlobCopy,
         index: u64,
         checksum: &str,
-    ) -> Result<Option<Url>, StoreFault> {
+    ) -> Result<PieceUpload, StoreFault> {
         let key = (Area::Blobs, copy.digest);
         self.note_wanted(Area::Blobs, copy.digest);
         let uploading = self.known().blobs.get(&key).and_then(|b| b.uploading);
         if uploading != Some(copy) {
             if self.look_up(Area::Blobs, copy.digest).await?.is_some() {
-                return Ok(None);
+                return Ok(PieceUpload::NotNeeded);
             }
             let mut known = self.known();
             let blob = known.blobs.entry(key).or_default();
             blob.uploading = blob.found.is_none().then_some(copy);
         }
         let (client, name) = (self.client().await?, copy.name(Area::Blobs, index));
-        client.sign_put(&name, checksum).await.map(Some)
+        let address = client.sign_put(&name, checksum).await?;
+        Ok(address.map_or(PieceUpload::Unsigned, PieceUpload::SendTo))
     }
 }
 

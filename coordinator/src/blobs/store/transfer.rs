@@ -1,4 +1,5 @@
-//! Blobs whose bytes pass through this process: for browsers, MLflow's client, older clients, and restores. Their digests are verified.
+//! Blobs whose bytes pass through this process: for browsers, MLflow's client, clients without signed addresses, and restores. Their
+//! digests are verified.
 
 use std::ops::Range;
 

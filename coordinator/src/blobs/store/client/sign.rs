@@ -1,0 +1,129 @@
+//! Signs the addresses with which clients use the store themselves. Without an address, their blobs pass through the coordinator.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bonfire_proto::backoff::Pauses;
+use bonfire_proto::blobs::signed::{CONTENT_MD5, SignedClient, checksum};
+use bonfire_proto::bucket::CLOCK_DIFFERENCE_MAX;
+use bonfire_proto::web::Url;
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Method};
+use object_store::Error;
+use object_store::signer::SignedUrlOptions;
+
+use super::{Client, PROBE, TIMEOUT, kind_of};
+use crate::config::store::{FaultKind, StoreFault};
+
+/// How long a signed address is valid. Ten minutes remain if the store's clock is ahead.
+const SIGNED_FOR: Duration = CLOCK_DIFFERENCE_MAX.saturating_add(Duration::from_secs(10 * 60));
+/// Time between a failure to sign and the next attempt.
+const SIGN_PAUSE: Duration = Duration::from_secs(60);
+const PROBE_ATTEMPTS: u32 = 3;
+const PROBE_PAUSES: Pauses = Pauses::new(Duration::from_millis(200), Duration::from_secs(1));
+
+#[derive(Default)]
+pub(super) struct Signing {
+    /// The store has refused signed addresses at the start.
+    is_refused: AtomicBool,
+    /// When signing has last failed. Some credentials need a service for that.
+    failed: Mutex<Option<Instant>>,
+    is_logged: AtomicBool,
+}
+
+impl Signing {
+    fn is_off(&self) -> bool {
+        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_refused.load(Ordering::Relaxed)
+            || failed.is_some_and(|at| at.elapsed() < SIGN_PAUSE)
+    }
+
+    fn note_failure(&self, problem: &str) {
+        *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        if !self.is_logged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                problem,
+                "there are no signed addresses of the store: blobs pass through the coordinator"
+            );
+        }
+    }
+}
+
+impl Client {
+    /// Writes and reads the probe as clients will. If the store refuses that, no more addresses are signed.
+    pub(super) async fn check_signed(&self, content: Bytes) {
+        let (signed, checksum) = (SignedClient::default(), checksum(&content));
+        let mut problem = String::new();
+        for attempt in 0..PROBE_ATTEMPTS {
+            if attempt > 0 {
+                tokio::time::sleep(PROBE_PAUSES.nth(attempt - 1)).await;
+            }
+            let write = self.sign_put(PROBE, &checksum).await;
+            let (Ok(Some(write)), Ok(Some(read))) = (write, self.sign_get(PROBE).await) else {
+                return;
+            };
+            let used = async {
+                signed.put(&write, content.clone(), &checksum, 0).await?;
+                signed.get(&read, None).await
+            };
+            match used.await {
+                Ok(_) => return,
+                Err(error) => problem = error.text,
+            }
+        }
+        if kind_of(&problem) == FaultKind::Denied {
+            self.signing.is_refused.store(true, Ordering::Relaxed);
+            self.signing.note_failure(&format!(
+                "{problem}; check that the bucket's policy allows signed addresses, and that this machine's clock is right"
+            ));
+        }
+    }
+
+    pub(in super::super) async fn sign_get(&self, name: &str) -> Result<Option<Url>, StoreFault> {
+        self.sign(Method::GET, name, SignedUrlOptions::new()).await
+    }
+
+    /// An address that only accepts bytes with this checksum. Azure cannot sign that condition.
+    pub(in super::super) async fn sign_put(
+        &self,
+        name: &str,
+        checksum: &str,
+    ) -> Result<Option<Url>, StoreFault> {
+        let checksum = HeaderValue::from_str(checksum).map_err(StoreFault::unavailable)?;
+        let options = SignedUrlOptions::new()
+            .with_signed_header(HeaderName::from_static(CONTENT_MD5), checksum);
+        self.sign(Method::PUT, name, options).await
+    }
+
+    /// `None` if addresses cannot be signed at present.
+    async fn sign(
+        &self,
+        method: Method,
+        name: &str,
+        options: SignedUrlOptions,
+    ) -> Result<Option<Url>, StoreFault> {
+        let path = self.path(name)?;
+        let signer = match &self.bucket.signer {
+            _ if self.signing.is_off() => return Ok(None),
+            Ok(signer) => signer,
+            Err(reason) => {
+                self.signing.note_failure(reason);
+                return Ok(None);
+            }
+        };
+        let signed = async {
+            let signed = signer.signed_url_opts(method.clone(), &path, SIGNED_FOR, &options);
+            match signed.await {
+                Err(Error::NotSupported { .. }) => {
+                    signer.signed_url(method, &path, SIGNED_FOR).await
+                }
+                other => other,
+            }
+        };
+        let signed = self.call("sign addresses of", TIMEOUT, signed).await;
+        Ok(signed
+            .inspect_err(|fault| self.signing.note_failure(&fault.text))
+            .ok())
+    }
+}
