@@ -118,7 +118,8 @@ deployments)
   exec cargo nextest run --workspace --locked --no-capture deployments_survive "$@"
   ;;
 slurm)
-  [ -x /usr/sbin/slurmctld ] || { apt-get update && apt-get install --yes --no-install-recommends slurmctld slurmd slurm-client munge iproute2; } >&2
+  [ -x /usr/sbin/slurmdbd ] ||
+    { apt-get update && apt-get install --yes --no-install-recommends slurmctld slurmd slurmdbd slurm-client munge iproute2 mariadb-server; } >&2
   scripts/python.sh -c '' # installs the packages, because the cluster has no network
   folder="$(mktemp -d)"
   trap 'tests/clusters/slurm.sh down "$folder"; rm -rf "$folder"' EXIT
