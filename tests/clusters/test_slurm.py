@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import subprocess
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -43,6 +44,46 @@ def slurm():
     yield Slurm()
     output("scancel", "--me")
     wait_for("an empty queue", lambda: not Slurm().jobs())
+
+
+@contextmanager
+def limit(name, value):
+    def change(value):
+        output("sacctmgr", "--immediate", "modify", "qos", "normal", "set", f"{name}={value}")
+
+    change(value)
+    try:
+        yield
+    finally:
+        change(-1)
+
+
+@contextmanager
+def controller_away():
+    output("scontrol", "shutdown", "slurmctld")
+    wait_for("the end of the controller", lambda: subprocess.run(["pgrep", "-x", "-r", "RSD", "slurmctld"]).returncode)
+    try:
+        yield
+    finally:
+        subprocess.run(["/usr/sbin/slurmctld"], check=True)
+
+
+@contextmanager
+def running(folder, spec, **variables):
+    """`run --pool`, and a function that waits until it has printed a text."""
+    command, log = [BONFIRE, "run", write_spec(folder, spec), "--pool", "pool.toml"], folder / "run.log"
+    with log.open("w") as file:
+        process = subprocess.Popen(command, cwd=folder, env=os.environ | variables, stdout=file, stderr=file)
+
+    def shows(text):
+        wait_for(text, lambda: text in log.read_text() or process.poll() is not None)
+        assert process.poll() is None, log.read_text()
+
+    try:
+        yield shows
+        assert process.wait(120) == 0, log.read_text()
+    finally:
+        process.kill()
 
 
 def pool(options, more="", idle="5s"):
@@ -105,6 +146,30 @@ def test_run_continues_after_a_kill_and_after_ctrl_c(tmp_path, slurm):
     output(*run, "--resume", cwd=tmp_path)
     attempts = json.loads(output(BONFIRE, "trial", "why", "last", "-o", "json", cwd=tmp_path))["attempts"]
     assert [attempt["from_step"] >= 80 for attempt in attempts] == [False, True], attempts
+    assert slurm.jobs() == {}
+
+
+def test_a_job_is_replaced_under_a_limit_on_submitted_jobs(tmp_path, slurm):
+    (tmp_path / "pool.toml").write_text(pool([], idle="5m"))
+    spec = f"""
+command: [sh, -c, 'cd {tmp_path}; touch begun; until [ -e go ]; do sleep 0.1; done; echo "{{\\"y\\": 1}}" >> $BONFIRE_METRICS']
+search: {{ objective: {{ metric: y, goal: maximize }}, limit: {{ trials: 4 }}, parameters: {{ x: {{ min: 0.0, max: 1.0 }} }} }}"""
+    # None of these may change what the pool's commands do.
+    variables = {"SCANCEL_PARTITION": "other", "SBATCH_WAIT": "1", "SBATCH_ARRAY_INX": "1-3"}
+    with limit("MaxSubmitJobsPerUser", 1), running(tmp_path, spec, **variables) as shows:
+        wait_for("a trial", (tmp_path / "begun").exists)
+        shows("QOSMaxSubmitJobPerUserLimit")
+        [first] = slurm.jobs()
+        slurm.cancel(first)
+        wait_for("another job", lambda: set(slurm.jobs()) - {first})
+        (tmp_path / "go").touch()
+    assert slurm.jobs() == {}
+
+
+def test_run_waits_for_a_controller_that_is_away(tmp_path, slurm):
+    (tmp_path / "pool.toml").write_text(pool([]))
+    with ExitStack() as stack, controller_away():
+        stack.enter_context(running(tmp_path, "command: ['true']"))("Unable to contact slurm controller")
     assert slurm.jobs() == {}
 
 
