@@ -1,153 +1,227 @@
-//! Reads the fields of an X.509 certificate (RFC 5280, 4.1) that rustls does not offer. It also reads certificates of version 1, which
-//! OpenSSL before 3.2 creates by default.
+//! Certificates and lists of revoked certificates, in the forms that webpki knows.
+//!
+//! webpki refuses some forms that curl and psql accept, and that many private servers have: version 1, a server that calls itself an
+//! authority, and a host that is only the common name. It gets a [`Restated`] copy of these, to which it applies all its rules.
+
+use std::net::IpAddr;
 
 use ring::digest::{self, SHA256, SHA384, SHA512};
-use rustls::pki_types::SignatureVerificationAlgorithm;
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+};
+use x509_cert::Version;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
+use x509_cert::crl::TbsCertList;
+use x509_cert::der::asn1::{Any, Ia5String, OctetString};
+use x509_cert::der::oid::db::{rfc4519, rfc5280, rfc5912};
+use x509_cert::der::oid::{AssociatedOid, ObjectIdentifier};
+use x509_cert::der::{self, Decode, DecodeOwned, Encode, Tag, Tagged};
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{
+    AuthorityKeyIdentifier, BasicConstraints, SubjectAltName, SubjectKeyIdentifier,
+};
 
-const VERSION_TAG: u8 = 0xa0;
-const EXTENSIONS_TAG: u8 = 0xa3;
-const UTC_TIME_TAG: u8 = 0x17;
-/// Object identifiers. Those of signatures lack their last number, which names the hash function.
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
-const RSA_SIGNATURE: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
-const ECDSA_SIGNATURE: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03];
-
-pub(super) struct Certificate<'a> {
-    pub is_version_1: bool,
-    pub has_alternative_names: bool,
-    /// The start and end of its validity in UTC, as `YYYYMMDDHHMMSS`.
-    pub validity: [String; 2],
-    /// The public key with its algorithm (`SubjectPublicKeyInfo`).
-    pub key_info: &'a [u8],
-    key_algorithm: &'a [u8],
-    key: &'a [u8],
-    issuer: &'a [u8],
-    subject: &'a [u8],
-    /// The part that the issuer has signed.
-    signed: &'a [u8],
-    signature_algorithm: &'a [u8],
-    signature: &'a [u8],
+#[derive(Debug)]
+pub(super) struct Certificate {
+    pub der: CertificateDer<'static>,
+    pub fields: TbsCertificateInner<Raw>,
 }
 
-impl<'a> Certificate<'a> {
-    pub fn parse(der: &'a [u8]) -> Option<Certificate<'a>> {
-        let mut parts = elements(elements(der).next()?.content);
-        let (signed, algorithm, signature) = (parts.next()?, parts.next()?, parts.next()?);
-        let mut fields = elements(signed.content).peekable();
-        let is_version_1 = fields.next_if(|field| field.tag == VERSION_TAG).is_none();
-        // The serial number and the algorithm come before the issuer.
-        let (issuer, validity) = (fields.nth(2)?, fields.next()?);
-        let (subject, key_info) = (fields.next()?, fields.next()?);
-        let mut times = elements(validity.content).map(time);
-        let mut key_parts = elements(key_info.content);
-        let extensions = fields.filter(|field| field.tag == EXTENSIONS_TAG);
-        let has_alternative_names = extensions
-            .flat_map(|field| elements(field.content))
-            .flat_map(|list| elements(list.content))
-            .any(|extension| value_of(extension.content, ALTERNATIVE_NAMES).is_some());
-        Some(Certificate {
-            is_version_1,
-            has_alternative_names,
-            validity: [times.next()??, times.next()??],
-            key_info: key_info.whole,
-            key_algorithm: key_parts.next()?.content,
-            // A string of bits begins with the number of unused ones.
-            key: key_parts.next()?.content.strip_prefix(&[0])?,
-            issuer: issuer.content,
-            subject: subject.content,
-            signed: signed.whole,
-            signature_algorithm: algorithm.content,
-            signature: signature.content.strip_prefix(&[0])?,
+impl Certificate {
+    pub fn parse(der: &[u8]) -> der::Result<Certificate> {
+        Ok(Certificate {
+            fields: CertificateInner::<Raw>::from_der(der)?.tbs_certificate,
+            der: der.to_vec().into(),
         })
     }
 
-    pub fn common_name(&self) -> Option<&'a [u8]> {
-        let mut attributes = elements(self.subject).flat_map(|set| elements(set.content));
-        attributes.find_map(|attribute| value_of(attribute.content, COMMON_NAME))
+    pub fn extensions(&self) -> &[Extension] {
+        self.fields.extensions.as_deref().unwrap_or_default()
     }
 
-    /// Whether the owner of this certificate has signed a message.
-    pub fn has_signed(
+    pub fn extension_of<T: DecodeOwned>(&self, id: ObjectIdentifier) -> der::Result<Option<T>> {
+        let found = self.extensions().iter().find(|e| e.extn_id == id);
+        let found = found.map(|e| T::from_der(e.extn_value.as_bytes()));
+        found.transpose()
+    }
+
+    pub fn extension<T: DecodeOwned + AssociatedOid>(&self) -> der::Result<Option<T>> {
+        self.extension_of(T::OID)
+    }
+
+    /// Whether the name, key identifier and serial number that it gives for its issuer are those of `issuer`. Verifies no signature.
+    pub fn names_as_issuer(&self, issuer: &Certificate) -> bool {
+        let wanted = self.extension::<AuthorityKeyIdentifier>();
+        let wanted = wanted.ok().flatten().unwrap_or_default();
+        let key = issuer.extension::<SubjectKeyIdentifier>().ok().flatten();
+        let (keys, serial) = (wanted.key_identifier.zip(key), &issuer.fields.serial_number);
+        self.fields.issuer == issuer.fields.subject
+            && keys.is_none_or(|(wanted, key)| wanted == key.0)
+            && (wanted.authority_cert_serial_number)
+                .is_none_or(|n| n.as_bytes() == serial.as_bytes())
+    }
+
+    /// Whether a chain ends here.
+    pub fn is_root(&self) -> bool {
+        self.names_as_issuer(self)
+    }
+
+    fn alternative_names(&self) -> der::Result<Vec<GeneralName>> {
+        let names = self.extension::<SubjectAltName>()?;
+        Ok(names.map(|names| names.0).unwrap_or_default())
+    }
+
+    fn common_names(&self) -> impl Iterator<Item = &str> {
+        let attributes = self.fields.subject.0.iter().flat_map(|part| part.0.iter());
+        let names = attributes.filter(|attribute| attribute.oid == rfc4519::CN);
+        names.map(|name| str::from_utf8(name.value.value()).unwrap_or_default())
+    }
+
+    /// The hosts for which it is valid. The common name counts only without others. Of several, curl and psql take different ones.
+    pub fn hosts(&self) -> der::Result<Vec<GeneralName>> {
+        let mut hosts = self.alternative_names()?;
+        hosts.retain(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)));
+        if hosts.is_empty()
+            && let [name] = self.common_names().collect::<Vec<_>>()[..]
+        {
+            hosts.extend(as_host(name));
+        }
+        Ok(hosts)
+    }
+
+    /// The names to which the name constraints of its authorities apply.
+    pub fn constrained_names(&self) -> der::Result<Vec<GeneralName>> {
+        let mut names = self.alternative_names()?;
+        if !names.iter().any(|n| matches!(n, GeneralName::DnsName(_))) {
+            let domains = self.common_names().filter(|name| name.contains('.'));
+            names.extend(domains.filter_map(as_domain));
+            names.extend(self.hosts()?);
+        }
+        Ok(names)
+    }
+
+    /// As a certificate of version 3, for a server with these names.
+    pub fn restated(&self, names: Vec<GeneralName>) -> der::Result<Restated> {
+        let mut extensions = self.extensions().to_vec();
+        extensions.retain(|e| ![BasicConstraints::OID, SubjectAltName::OID].contains(&e.extn_id));
+        if !names.is_empty() {
+            extensions.push(extension(SubjectAltName::OID, &names)?);
+        }
+        let fields = TbsCertificateInner {
+            version: Version::V3,
+            extensions: Some(extensions).filter(|all| !all.is_empty()),
+            ..self.fields.clone()
+        };
+        Restated::new(&self.der, fields.to_der()?)
+    }
+}
+
+fn as_host(name: &str) -> Option<GeneralName> {
+    let octets = match name.parse() {
+        Ok(IpAddr::V4(address)) => address.octets().to_vec(),
+        Ok(IpAddr::V6(address)) => address.octets().to_vec(),
+        Err(_) => return as_domain(name),
+    };
+    OctetString::new(octets).ok().map(GeneralName::IpAddress)
+}
+
+fn as_domain(name: &str) -> Option<GeneralName> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.*".contains(c);
+    let name = Some(name).filter(|name| !name.is_empty() && name.chars().all(is_allowed))?;
+    Ia5String::new(name).ok().map(GeneralName::DnsName)
+}
+
+fn extension(extn_id: ObjectIdentifier, value: &impl Encode) -> der::Result<Extension> {
+    Ok(Extension {
+        extn_id,
+        critical: false,
+        extn_value: OctetString::new(value.to_der()?)?,
+    })
+}
+
+/// A list of revoked certificates.
+#[derive(Debug)]
+pub(super) struct Revocations {
+    pub fields: TbsCertList,
+    /// Of version 2, with extensions. `openssl ca` writes version 1 by default.
+    pub restated: Restated,
+}
+
+impl Revocations {
+    pub fn parse(der: &[u8]) -> der::Result<Revocations> {
+        let [signed, _, _] = <[Any; 3]>::from_der(der)?;
+        let mut parts: Vec<Any> = signed.decode_as()?;
+        if parts.first().is_some_and(|part| part.tag() != Tag::Integer) {
+            parts.insert(0, Any::from_der(&Version::V2.to_der()?)?);
+        }
+        let mut fields = TbsCertList::from_der(&parts.to_der()?)?;
+        let number = extension(rfc5280::ID_CE_CRL_NUMBER, &0_u8)?;
+        fields.crl_extensions.get_or_insert(vec![number]);
+        let restated = Restated::new(der, fields.to_der()?)?;
+        Ok(Revocations { fields, restated })
+    }
+}
+
+/// A copy of a signed document with other fields, and with the signature of the original.
+#[derive(Debug)]
+pub(super) struct Restated {
+    pub der: Vec<u8>,
+    fields: Vec<u8>,
+    original_fields: Vec<u8>,
+}
+
+impl Restated {
+    fn new(original: &[u8], fields: Vec<u8>) -> der::Result<Restated> {
+        let [signed, algorithm, signature] = <[Any; 3]>::from_der(original)?;
+        Ok(Restated {
+            der: vec![Any::from_der(&fields)?, algorithm, signature].to_der()?,
+            fields,
+            original_fields: signed.to_der()?,
+        })
+    }
+}
+
+/// Verifies the signature of each of these copies on its original, and other signatures as usual.
+#[derive(Debug)]
+pub(super) struct OnOriginals<'a> {
+    pub algorithm: &'a dyn SignatureVerificationAlgorithm,
+    pub copies: &'a [&'a Restated],
+}
+
+impl SignatureVerificationAlgorithm for OnOriginals<'_> {
+    fn verify_signature(
         &self,
+        key: &[u8],
         message: &[u8],
         signature: &[u8],
-        algorithm: &dyn SignatureVerificationAlgorithm,
-    ) -> bool {
-        *algorithm.public_key_alg_id() == *self.key_algorithm
-            && (algorithm.verify_signature(self.key, message, signature)).is_ok()
+    ) -> Result<(), InvalidSignature> {
+        let copy = self.copies.iter().find(|copy| copy.fields == message);
+        let message = copy.map_or(message, |copy| copy.original_fields.as_slice());
+        self.algorithm.verify_signature(key, message, signature)
     }
 
-    pub fn is_issued_by(
-        &self,
-        issuer: &Certificate<'_>,
-        algorithms: &[&dyn SignatureVerificationAlgorithm],
-    ) -> bool {
-        self.issuer == issuer.subject
-            && algorithms.iter().any(|algorithm| {
-                *algorithm.signature_alg_id() == *self.signature_algorithm
-                    && issuer.has_signed(self.signed, self.signature, *algorithm)
-            })
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
     }
 }
 
 /// The hash of a server's certificate that ties a login to the connection (`tls-server-end-point`, RFC 5929, 4.1). `None` for other
 /// signatures than RSA (PKCS 1) and ECDSA.
 pub fn channel_binding(der: &[u8]) -> Option<Vec<u8>> {
-    let algorithm = elements(Certificate::parse(der)?.signature_algorithm).next()?;
-    let hash = match algorithm.content.split_last()? {
+    let hash = match Certificate::parse(der).ok()?.fields.signature.oid {
         // MD5 and SHA-1 are replaced by SHA-256.
-        (4 | 5 | 11, RSA_SIGNATURE) | (2, ECDSA_SIGNATURE) => &SHA256,
-        (12, RSA_SIGNATURE) | (3, ECDSA_SIGNATURE) => &SHA384,
-        (13, RSA_SIGNATURE) | (4, ECDSA_SIGNATURE) => &SHA512,
+        rfc5912::MD_5_WITH_RSA_ENCRYPTION
+        | rfc5912::SHA_1_WITH_RSA_ENCRYPTION
+        | rfc5912::SHA_256_WITH_RSA_ENCRYPTION
+        | rfc5912::ECDSA_WITH_SHA_256 => &SHA256,
+        rfc5912::SHA_384_WITH_RSA_ENCRYPTION | rfc5912::ECDSA_WITH_SHA_384 => &SHA384,
+        rfc5912::SHA_512_WITH_RSA_ENCRYPTION | rfc5912::ECDSA_WITH_SHA_512 => &SHA512,
         _ => return None,
     };
     Some(digest::digest(hash, der).as_ref().to_vec())
-}
-
-/// A value in the encoding DER.
-struct Element<'a> {
-    tag: u8,
-    content: &'a [u8],
-    /// With tag and length.
-    whole: &'a [u8],
-}
-
-/// The values that follow each other in these bytes, up to the first invalid one.
-fn elements(mut bytes: &[u8]) -> impl Iterator<Item = Element<'_>> {
-    std::iter::from_fn(move || {
-        let (start, length) = match *bytes.get(1)? {
-            length @ 0..=0x7f => (2, usize::from(length)),
-            first @ 0x81..=0x83 => {
-                let start = 2 + usize::from(first - 0x80);
-                let digits = bytes.get(2..start)?.iter();
-                (start, digits.fold(0, |n, b| (n << 8) | usize::from(*b)))
-            }
-            _ => return None,
-        };
-        let (whole, rest) = bytes.split_at_checked(start + length)?;
-        bytes = rest;
-        Some(Element {
-            tag: whole[0],
-            content: &whole[start..],
-            whole,
-        })
-    })
-}
-
-/// The last value after an object identifier, if it is this one.
-fn value_of<'a>(pair: &'a [u8], identifier: &[u8]) -> Option<&'a [u8]> {
-    let mut parts = elements(pair);
-    parts.next().filter(|first| first.content == identifier)?;
-    parts.last().map(|value| value.content)
-}
-
-fn time(element: Element<'_>) -> Option<String> {
-    let digits = str::from_utf8(element.content).ok()?.strip_suffix('Z')?;
-    let century = match element.tag {
-        UTC_TIME_TAG if digits < "50" => "20",
-        UTC_TIME_TAG => "19",
-        _ => "",
-    };
-    Some(format!("{century}{digits}")).filter(|time| time.len() == 14)
 }

@@ -1,36 +1,39 @@
-//! Decides whether the certificate of a server outside the fleet is accepted.
-//!
-//! rustls checks it first. curl and psql also accept some certificates that rustls refuses, and many private servers have these:
-//! self-signed ones, those of version 1, and those that name their host only as the common name. They are accepted here, too, if they are
-//! among the trusted certificates or signed directly by one of them.
+//! Decides whether the certificate of a server outside the fleet is accepted. The rules follow those of curl and psql.
 
-use std::path::Path;
+mod chain;
+mod refusal;
+
+use std::cmp::Reverse;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use bonfire_domain::WallMs;
-use bonfire_domain::view::time_text;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName,
+    SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, Error, SignatureScheme, SupportedProtocolVersion,
 };
+use webpki::{OwnedCertRevocationList, RawPublicKeyEntity};
 
-use super::certificate::Certificate;
-use super::{Problem, WebError, variable};
+use self::chain::{Authorities, Rules, check_name};
+use self::refusal::Refusal;
+pub use self::refusal::certificate_problem;
+use super::WebError;
+use super::certificate::{Certificate, Revocations};
 
 /// The variable that names a file with certificates to use instead of the system's.
 pub const CERTIFICATES: &str = "SSL_CERT_FILE";
 
 /// Is read for the first encrypted connection. The built-in authorities count, too, since small images have no certificates.
 static SYSTEM: LazyLock<Authorities> = LazyLock::new(|| {
-    let mut system = Authorities::new(rustls_native_certs::load_native_certs().certs);
+    let mut system = Authorities::new(&rustls_native_certs::load_native_certs().certs);
     let built_in = webpki_roots::TLS_SERVER_ROOTS.iter().cloned();
-    system.roots.extend(built_in);
+    system.anchors.extend(built_in);
     system
 });
 
@@ -46,27 +49,13 @@ pub enum Check {
 /// The certificates that a client trusts.
 #[derive(Clone, Debug)]
 pub struct Trust {
-    /// `None`: those of the system.
-    own: Option<Arc<Authorities>>,
+    /// A file and its certificates. `None`: those of the system.
+    own: Option<Arc<(PathBuf, Authorities)>>,
     check: Check,
+    needs_root: bool,
+    lists: Arc<[Revocations]>,
+    versions: Vec<&'static SupportedProtocolVersion>,
     algorithms: WebPkiSupportedAlgorithms,
-}
-
-#[derive(Debug)]
-struct Authorities {
-    roots: RootCertStore,
-    certificates: Vec<CertificateDer<'static>>,
-}
-
-impl Authorities {
-    fn new(certificates: Vec<CertificateDer<'static>>) -> Authorities {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
-        Authorities {
-            roots,
-            certificates,
-        }
-    }
 }
 
 impl Trust {
@@ -75,6 +64,9 @@ impl Trust {
         Trust {
             own: None,
             check: Check::IssuerAndName,
+            needs_root: false,
+            lists: Arc::default(),
+            versions: rustls::DEFAULT_VERSIONS.to_vec(),
             algorithms: crypto::ring::default_provider().signature_verification_algorithms,
         }
     }
@@ -84,19 +76,61 @@ impl Trust {
     /// # Errors
     /// The file cannot be read or has no certificates.
     pub fn file(path: &Path) -> Result<Trust, WebError> {
-        Ok(Trust::only(read_certificates(path)?))
+        Ok(Trust::only(path, &read_certificates(path)?))
     }
 
-    fn only(certificates: Vec<CertificateDer<'static>>) -> Trust {
+    fn only(path: &Path, certificates: &[CertificateDer<'_>]) -> Trust {
         Trust {
-            own: Some(Arc::new(Authorities::new(certificates))),
+            own: Some(Arc::new((path.to_owned(), Authorities::new(certificates)))),
             ..Trust::system()
         }
     }
 
+    /// As in the clients of PostgreSQL and MySQL, the chain must end in a trusted root. The name is always checked with the system's
+    /// authorities, since anybody can get a certificate from these.
     #[must_use]
-    pub fn checking(self, check: Check) -> Trust {
-        Trust { check, ..self }
+    pub fn for_database(self, check: Check) -> Trust {
+        let check = match (check, &self.own) {
+            (Check::Issuer, None) => Check::IssuerAndName,
+            _ => check,
+        };
+        Trust {
+            check,
+            needs_root: true,
+            ..self
+        }
+    }
+
+    /// Refuses the certificates that are revoked in these PEM files, and those whose authority has no current list there.
+    ///
+    /// # Errors
+    /// A file cannot be read, or has no lists that can be used.
+    pub fn without_revoked(self, files: &[PathBuf]) -> Result<Trust, WebError> {
+        let mut lists = Vec::new();
+        for path in files {
+            for der in
+                read_pem::<CertificateRevocationListDer<'_>>(path, "lists of revoked certificates")?
+            {
+                let list = Revocations::parse(&der).ok();
+                let list = list
+                    .filter(|list| OwnedCertRevocationList::from_der(&list.restated.der).is_ok());
+                lists.push(list.ok_or_else(|| {
+                    let file = path.display();
+                    WebError(format!(
+                        "{file} has a list that is malformed, indirect, or only a list of changes"
+                    ))
+                })?);
+            }
+        }
+        lists.sort_by_key(|list| Reverse(list.fields.this_update.to_unix_duration()));
+        let lists = lists.into();
+        Ok(Trust { lists, ..self })
+    }
+
+    /// Uses only these versions of TLS.
+    #[must_use]
+    pub fn with_versions(self, versions: Vec<&'static SupportedProtocolVersion>) -> Trust {
+        Trust { versions, ..self }
     }
 
     /// The settings for encrypted connections.
@@ -108,7 +142,7 @@ impl Trust {
     pub fn config(self, identity: Option<(&Path, &Path)>) -> Result<ClientConfig, WebError> {
         let provider = Arc::new(crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
+            .with_protocol_versions(&self.versions)
             .map_err(|e| WebError(format!("no encrypted connections: {e}")))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self));
@@ -129,87 +163,37 @@ impl Trust {
         Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
     }
 
-    fn authorities(&self) -> &Authorities {
-        self.own.as_deref().unwrap_or_else(|| &SYSTEM)
-    }
-
-    /// Whether this very certificate is trusted.
-    fn contains(&self, der: &CertificateDer<'_>) -> bool {
-        let mut trusted = self.authorities().certificates.iter();
-        trusted.any(|trusted| trusted[..] == der[..])
-    }
-
-    fn contains_issuer_of(&self, certificate: &Certificate<'_>) -> bool {
-        let trusted = self.authorities().certificates.iter();
-        let mut trusted = trusted.filter_map(|der| Certificate::parse(der));
-        trusted.any(|issuer| certificate.is_issued_by(&issuer, self.algorithms.all))
-    }
-
-    fn check_issuer(
+    fn verify(
         &self,
-        der: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        der: &[u8],
+        sent: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
         now: UnixTime,
-    ) -> Result<(), Error> {
-        let (roots, algorithms) = (&self.authorities().roots, self.algorithms.all);
-        let checked = ParsedCertificate::try_from(der).and_then(|parsed| {
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-        });
-        let Err(error) = checked else {
+    ) -> Result<(), Refusal> {
+        if self.check == Check::Nothing {
             return Ok(());
-        };
-        let certificate = Certificate::parse(der).ok_or_else(|| error.clone())?;
-        let is_trusted = self.contains(der)
-            || (certificate.is_version_1 && self.contains_issuer_of(&certificate));
-        if !is_trusted {
-            // rustls would name the form of these certificates, though what matters is that nobody trusts them.
-            let is_private =
-                certificate.is_version_1 || certificate.is_issued_by(&certificate, algorithms);
-            return Err(match is_private {
-                true => CertificateError::UnknownIssuer.into(),
-                false => error,
-            });
         }
-        let now = time_text(WallMs(now.as_secs().saturating_mul(1_000)));
-        let now: String = now.chars().filter(char::is_ascii_digit).take(14).collect();
-        match &certificate.validity {
-            [start, _] if now < *start => Err(CertificateError::NotValidYet.into()),
-            [_, end] if now > *end => Err(CertificateError::Expired.into()),
+        let server = Certificate::parse(der)?;
+        let rules = Rules {
+            trusted: self.own.as_ref().map_or_else(|| &*SYSTEM, |own| &own.1),
+            needs_root: self.needs_root,
+            lists: &self.lists,
+            algorithms: self.algorithms.all,
+            now,
+        };
+        rules.check(&server, sent)?;
+        match self.check {
+            Check::IssuerAndName => check_name(&server, name),
             _ => Ok(()),
         }
     }
+}
 
-    fn check_name(&self, der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
-        let private = Certificate::parse(der).filter(|certificate| {
-            !certificate.has_alternative_names
-                && (self.contains(der) || self.contains_issuer_of(certificate))
-        });
-        let Some(certificate) = private else {
-            return verify_server_name(&ParsedCertificate::try_from(der)?, name);
-        };
-        let common_name = String::from_utf8_lossy(certificate.common_name().unwrap_or_default());
-        let host = name.to_str();
-        let is_match = match (common_name.strip_prefix("*."), name) {
-            (Some(domain), ServerName::DnsName(_)) => host
-                .split_once('.')
-                .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain)),
-            _ => host.eq_ignore_ascii_case(&common_name),
-        };
-        match is_match {
-            true => Ok(()),
-            false => Err(CertificateError::NotValidForNameContext {
-                expected: name.to_owned(),
-                presented: vec![common_name.escape_debug().to_string()],
-            }
-            .into()),
-        }
-    }
+/// The key in a certificate of any version.
+fn key_of(der: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Refusal> {
+    Ok(webpki::spki_for_anchor(&webpki::anchor_from_trusted_cert(
+        der,
+    )?))
 }
 
 impl ServerCertVerifier for Trust {
@@ -221,13 +205,14 @@ impl ServerCertVerifier for Trust {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.check != Check::Nothing {
-            self.check_issuer(der, intermediates, now)?;
+        let Err(mut refusal) = self.verify(der, intermediates, name, now) else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        if let Some(own) = &self.own {
+            let hint = refusal::add_to(&own.0.display().to_string());
+            refusal.hint.get_or_insert(hint.into());
         }
-        if self.check == Check::IssuerAndName {
-            self.check_name(der, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
+        Err(refusal.into())
     }
 
     fn verify_tls12_signature(
@@ -236,17 +221,19 @@ impl ServerCertVerifier for Trust {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|c| c.is_version_1) else {
-            return crypto::verify_tls12_signature(message, der, signed, &self.algorithms);
-        };
+        let key = key_of(der)?;
+        let key = RawPublicKeyEntity::try_from(&key).map_err(Refusal::from)?;
         let schemes = self.algorithms.mapping.iter();
         let is_valid = schemes
             .filter(|(scheme, _)| *scheme == signed.scheme)
             .flat_map(|(_, algorithms)| algorithms.iter())
-            .any(|algorithm| certificate.has_signed(message, signed.signature(), *algorithm));
+            .any(|algorithm| {
+                key.verify_signature(*algorithm, message, signed.signature())
+                    .is_ok()
+            });
         match is_valid {
             true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+            false => Err(Refusal::NOT_OWNED.into()),
         }
     }
 
@@ -256,11 +243,13 @@ impl ServerCertVerifier for Trust {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = Certificate::parse(der).filter(|c| c.is_version_1) else {
-            return crypto::verify_tls13_signature(message, der, signed, &self.algorithms);
-        };
-        let key = certificate.key_info.into();
-        crypto::verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+        crypto::verify_tls13_signature_with_raw_key(
+            message,
+            &key_of(der)?,
+            signed,
+            &self.algorithms,
+        )
+        .map_err(|_| Refusal::NOT_OWNED.into())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -268,51 +257,16 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-/// Explains an error of a connection, if it is about the certificate of the server.
-///
-/// - `setting`: what names a file with trusted certificates.
-pub fn certificate_problem(error: &str, setting: &str) -> Option<Problem> {
-    let (_, detail) = error.split_once("invalid peer certificate: ")?;
-    let (text, hint) = if detail.contains("not valid for name") {
-        let hint = "use a host name that the certificate contains";
-        (detail.to_owned(), hint.to_owned())
-    } else if ["xpired", "NotValidYet", "not valid yet"]
-        .iter()
-        .any(|words| detail.contains(words))
-    {
-        let text = "the certificate of the server has expired, or is not valid yet";
-        let hint = "renew the certificate, or correct the clock of this machine";
-        (text.to_owned(), hint.to_owned())
-    } else {
-        let text = match detail.starts_with("UnknownIssuer") {
-            true => "the certificate of the server is not from a trusted authority".to_owned(),
-            false => format!("the certificate of the server is not accepted: {detail}"),
-        };
-        let file = variable(setting).map(|file| read_certificates(file.as_ref()));
-        let hint = match file {
-            Some(Err(error)) => format!("correct {setting}: {error}"),
-            Some(Ok(_)) => format!(
-                "add the certificate of the server, or of the authority that signed it, to the file in {setting}"
-            ),
-            None => format!(
-                "set {setting} to a file with the certificate of the server, or of the authority that signed it"
-            ),
-        };
-        (text, hint)
-    };
-    Some(Problem {
-        text,
-        hint: Some(hint),
-        is_permanent: true,
-    })
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, WebError> {
+    read_pem(path, "certificates")
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, WebError> {
+fn read_pem<T: PemObject>(path: &Path, what: &str) -> Result<Vec<T>, WebError> {
     let file = path.display();
     let bytes = std::fs::read(path).map_err(|e| WebError(format!("cannot read {file}: {e}")))?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let certificates = certificates.ok().filter(|all| !all.is_empty());
-    certificates.ok_or_else(|| WebError(format!("{file} has no certificates in the format PEM")))
+    let found: Result<Vec<T>, _> = T::pem_slice_iter(&bytes).collect();
+    let found = found.ok().filter(|all| !all.is_empty());
+    found.ok_or_else(|| WebError(format!("{file} has no {what} in the format PEM")))
 }
 
 #[cfg(test)]
@@ -337,7 +291,10 @@ mod tests {
 
     /// The explanation if the certificate is refused, and otherwise an empty text.
     fn refusal(trusted: usize, check: Check, server: usize, host: &str, now: u64) -> String {
-        let trust = Trust::only(vec![certificate(trusted)]).checking(check);
+        let trust = Trust {
+            check,
+            ..Trust::only(Path::new("trusted"), &[certificate(trusted)])
+        };
         let name = ServerName::try_from(host).unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
         match trust.verify_server_cert(&certificate(server), &[], &name, &[], now) {
@@ -380,16 +337,26 @@ mod tests {
     }
 
     #[test]
+    fn no_authority_of_the_system_is_left_out() {
+        let certificates = rustls_native_certs::load_native_certs().certs;
+        assert_eq!(
+            Authorities::new(&certificates).anchors.len(),
+            certificates.len()
+        );
+    }
+
+    #[test]
     fn a_changed_certificate_is_refused() {
-        let trust = Trust::only(vec![certificate(ROOT)]);
+        let trust = Trust::only(Path::new("trusted"), &[certificate(ROOT)]);
+        let name = ServerName::try_from("db.example.org").unwrap();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
         let whole = certificate(VERSION_1).to_vec();
-        let signed = 4..whole.len() - 90;
-        for at in signed {
+        assert!(trust.verify(&whole, &[], &name, now).is_ok());
+        for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             for bytes in [&changed[..], &whole[..at]] {
-                assert!(trust.check_issuer(&bytes.into(), &[], now).is_err(), "{at}");
+                assert!(trust.verify(bytes, &[], &name, now).is_err(), "{at}");
             }
         }
     }

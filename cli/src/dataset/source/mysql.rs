@@ -1,6 +1,7 @@
 //! Reads tables and queries from MySQL and MariaDB, in a consistent snapshot of their InnoDB tables.
 
 mod connect;
+mod tunnel;
 mod values;
 
 use std::collections::BTreeSet;

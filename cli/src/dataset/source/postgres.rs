@@ -6,6 +6,7 @@
 mod catalog;
 mod columns;
 mod connect;
+mod guards;
 mod settings;
 mod tls;
 

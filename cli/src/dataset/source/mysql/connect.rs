@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use bonfire_proto::web::{CERTIFICATES, certificate_problem, variable};
+use bonfire_proto::web::{Check, Trust, certificate_problem, variable};
 use mysql::{Conn, DriverError, Error, Opts, OptsBuilder, SslOpts};
+use rustls::ClientConfig;
 
+use super::tunnel;
 use crate::dataset::source::Remote;
 use crate::dataset::source::address::CHECK_HOST;
 use crate::output::errors::Failure;
@@ -16,12 +18,6 @@ const PASSWORD: &str = "MYSQL_PWD";
 const KEEPALIVE_MS: u32 = 60_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Where systems keep their certificates. The library reads only one file.
-const SYSTEM_CERTIFICATES: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-];
 
 /// The values of `ssl-mode`.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -47,23 +43,18 @@ pub fn connect(remote: &Remote) -> Result<Conn, Failure> {
         // Otherwise the library asks a server at 127.0.0.1 for the path of its socket, and connects to whatever listens there on this machine.
         .prefer_socket(false);
     let (mode, authority) = encryption(query).map_err(invalid)?;
-    if let Some(file) = authority.as_ref().filter(|file| !file.is_file()) {
-        return Err(invalid(format!("ssl-ca: {} is no file", file.display())));
-    }
-    let system = || {
-        let named = variable(CERTIFICATES).map(PathBuf::from).into_iter();
-        let mut files = named.chain(SYSTEM_CERTIFICATES.map(PathBuf::from));
-        files.find(|file| file.is_file())
-    };
-    let encrypted = SslOpts::default()
-        .with_root_cert_path(authority.or_else(system))
-        .with_danger_accept_invalid_certs(matches!(mode, Mode::Preferred | Mode::Required))
-        .with_danger_skip_domain_validation(mode == Mode::VerifyCa);
-    let encrypted = (mode != Mode::Disabled).then_some(encrypted);
+    let checked = checked_encryption(mode, authority.as_deref());
+    let checked = checked.map_err(|failure| failure.context(remote.display_name()))?;
     // The library would wait without end for a server that accepts the connection and says nothing, such as another kind of database.
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        let connection = match Conn::new(options.clone().ssl_opts(encrypted)) {
+        let unchecked = SslOpts::default().with_danger_accept_invalid_certs(true);
+        let connection = match checked {
+            Some(config) => tunnel::connect(options.clone(), config),
+            None if mode == Mode::Disabled => Conn::new(options.clone()),
+            None => Conn::new(options.clone().ssl_opts(unchecked)),
+        };
+        let connection = match connection {
             Err(Error::DriverError(DriverError::TlsNotSupported)) if mode == Mode::Preferred => {
                 Conn::new(options)
             }
@@ -75,6 +66,21 @@ pub fn connect(remote: &Remote) -> Result<Conn, Failure> {
     let timed_out = Err(Error::DriverError(DriverError::ConnectTimeout));
     let connection = receiver.recv_timeout(LOGIN_TIMEOUT).unwrap_or(timed_out);
     connection.map_err(|error| refused(remote, &error))
+}
+
+/// The settings for a connection that checks the server's certificate. `None` if nothing is checked.
+fn checked_encryption(
+    mode: Mode,
+    authority: Option<&Path>,
+) -> Result<Option<ClientConfig>, Failure> {
+    let check = match (mode, authority) {
+        (Mode::Disabled, _) | (Mode::Preferred | Mode::Required, None) => return Ok(None),
+        (Mode::VerifyIdentity, _) => Check::IssuerAndName,
+        _ => Check::Issuer,
+    };
+    let trust = authority.map_or_else(|| Ok(Trust::system()), Trust::file);
+    let trust = trust.map_err(|e| Failure::from(e).context("ssl-ca"))?;
+    Ok(Some(trust.for_database(check).config(None)?))
 }
 
 /// The mode and the file with the authority, from the settings after `?`.
@@ -108,17 +114,15 @@ fn encryption(query: &str) -> Result<(Mode, Option<PathBuf>), String> {
 
 /// An error of the server, or why it cannot be reached.
 pub fn refused(remote: &Remote, error: &Error) -> Failure {
-    let text = error.to_string();
-    let is_private = text.contains("CaUsedAsEndEntity") || text.contains("UnsupportedCertVersion");
+    let text = match error {
+        Error::IoError(cause) => cause.to_string(),
+        _ => error.to_string(),
+    };
     let failure = match (error, certificate_problem(&text, "?ssl-ca=")) {
         (Error::MySqlError(reported), _) => Failure {
             hint: login_hint(reported.code),
             ..Failure::invalid(reported.message.clone())
         },
-        (_, Some(_)) if is_private => {
-            let text = "the certificate of the server is self-signed or of version 1, and cannot be checked";
-            Failure::invalid(text).hint("to encrypt without a check, set ?ssl-mode=REQUIRED")
-        }
         (_, Some(problem)) => problem.into(),
         (Error::DriverError(DriverError::TlsNotSupported), _) => {
             Failure::invalid("the server does not encrypt").hint("set ?ssl-mode=DISABLED")

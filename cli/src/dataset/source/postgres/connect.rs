@@ -6,20 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_proto::ini::ini_section;
-use bonfire_proto::web::{Check, Trust, certificate_problem, variable};
+use bonfire_proto::web::{certificate_problem, variable};
 use rustls::ClientConfig;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};
 
-use super::settings::{self, Settings};
+use super::guards::{self, AUTHORITY};
+use super::settings::{self, Settings, in_home};
 use super::tls::Tls;
 use crate::dataset::source::Remote;
 use crate::dataset::source::address::CHECK_HOST;
 use crate::output::errors::Failure;
 use crate::output::note;
 
-/// File with the server's CA certificate.
-const AUTHORITY: &str = "PGSSLROOTCERT";
 const PASSWORD_HINT: &str = "set PGPASSWORD to the password, or add it to ~/.pgpass";
 const PORT: &str = "5432";
 /// Is added to the timeout, for the second address of a host whose first one is silent.
@@ -33,11 +32,10 @@ const DEFAULTS: [(&str, &str); 3] = [
     ("keepalives_idle", "60"),
 ];
 /// Settings of `psql` that make no difference here.
-const IGNORED: [&str; 4] = [
+const IGNORED: [&str; 3] = [
     "client_encoding",
     "fallback_application_name",
     "sslcompression",
-    "sslsni",
 ];
 
 pub async fn connect(remote: &Remote) -> Result<Client, Failure> {
@@ -68,10 +66,8 @@ fn configure(url: &str) -> Result<(Config, ClientConfig), Failure> {
     {
         settings.insert("password".to_owned(), password);
     }
-    let encryption = encryption(&mut settings)?;
-    settings.retain(|key, value| {
-        !IGNORED.contains(&key.as_str()) && (key != "gssencmode" || value == "require")
-    });
+    let encryption = guards::apply(&mut settings)?;
+    settings.retain(|key, _| !IGNORED.contains(&key.as_str()));
     let quoted = settings.iter().map(|(key, value)| {
         let value = value.replace('\\', "\\\\").replace('\'', "\\'");
         format!("{key}='{value}' ")
@@ -79,10 +75,6 @@ fn configure(url: &str) -> Result<(Config, ClientConfig), Failure> {
     let config = quoted.collect::<String>().parse::<Config>();
     let config = config.map_err(|e| Failure::invalid(describe(&e)))?;
     Ok((config, encryption))
-}
-
-fn in_home(file: &str) -> PathBuf {
-    std::env::home_dir().unwrap_or_default().join(file)
 }
 
 /// Adds the settings of the service that the address or the environment names.
@@ -147,54 +139,6 @@ fn stored_password(settings: &Settings, file: &Path) -> Option<String> {
         })
 }
 
-/// Takes the settings for encryption out of `settings`, and leaves an `sslmode` that the library knows.
-fn encryption(settings: &mut Settings) -> Result<ClientConfig, Failure> {
-    let mut file = |key: &str, usual: &str| {
-        let usual = Some(in_home(usual)).filter(|file| file.is_file());
-        settings.remove(key).map(PathBuf::from).or(usual)
-    };
-    let authority = file("sslrootcert", ".postgresql/root.crt");
-    let certificate = file("sslcert", ".postgresql/postgresql.crt");
-    let key = file("sslkey", ".postgresql/postgresql.key");
-    let is_system = authority.as_deref() == Some(Path::new("system"));
-    let mode = settings.remove("sslmode");
-    let mode = mode.as_deref();
-    // Without a certificate to compare with, `prefer` and `require` accept any server.
-    let if_known = authority.as_ref().map_or(Check::Nothing, |_| Check::Issuer);
-    let (mut mode, check) = match mode.unwrap_or(if is_system { "verify-full" } else { "prefer" }) {
-        "disable" => ("disable", Check::Nothing),
-        "allow" | "prefer" => ("prefer", if_known),
-        "require" => ("require", if_known),
-        "verify-ca" => ("require", Check::Issuer),
-        "verify-full" => ("require", Check::IssuerAndName),
-        other => {
-            let hint = "set it to disable, allow, prefer, require, verify-ca or verify-full";
-            return Err(Failure::invalid(format!("sslmode cannot be {other}")).hint(hint));
-        }
-    };
-    if settings["host"]
-        .split(',')
-        .all(|host| host.starts_with('/'))
-    {
-        mode = "disable";
-    }
-    settings.insert("sslmode".to_owned(), mode.to_owned());
-    let trust = match authority.filter(|_| !is_system && mode != "disable") {
-        Some(file) => {
-            let trust = Trust::file(&file).map_err(|e| Failure::from(e).context(AUTHORITY))?;
-            trust.checking(check)
-        }
-        None if check == Check::Nothing => Trust::system().checking(check),
-        // Anybody can get a certificate from a public authority, so the name must be checked, too.
-        None => Trust::system(),
-    };
-    let identity = certificate.as_deref().zip(key.as_deref());
-    let mut config = trust.config(identity.filter(|_| mode != "disable"))?;
-    // Servers require this with `sslnegotiation=direct`.
-    config.alpn_protocols = vec![b"postgresql".to_vec()];
-    Ok(config)
-}
-
 /// An error of the server, or why it cannot be reached.
 pub fn refused(remote: &Remote, error: &tokio_postgres::Error) -> Failure {
     let failure = match error.as_db_error() {
@@ -224,6 +168,9 @@ fn login_hint(reported: &tokio_postgres::error::DbError) -> Option<String> {
 fn not_connected(text: String) -> Failure {
     if let Some(problem) = certificate_problem(&text, AUTHORITY) {
         problem.into()
+    } else if text.contains("ProtocolVersion") || text.contains("peer is incompatible") {
+        Failure::invalid("the server has none of the allowed versions of TLS")
+            .hint("check ssl_min_protocol_version and ssl_max_protocol_version; versions before 1.2 are not supported")
     } else if text.contains("password") {
         Failure::invalid(text).hint(PASSWORD_HINT)
     } else if text.contains("does not support TLS") || text.contains("fatal alert") {

@@ -3,13 +3,14 @@
 //! Source: the manual of PostgreSQL, chapter "libpq".
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use percent_encoding::percent_decode_str;
 
 pub type Settings = BTreeMap<String, String>;
 
 /// Settings with the environment variables for them.
-const VARIABLES: [(&str, &str); 16] = [
+const VARIABLES: [(&str, &str); 26] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
     ("port", "PGPORT"),
@@ -26,7 +27,27 @@ const VARIABLES: [(&str, &str); 16] = [
     ("sslrootcert", "PGSSLROOTCERT"),
     ("sslcert", "PGSSLCERT"),
     ("sslkey", "PGSSLKEY"),
+    ("sslcertmode", "PGSSLCERTMODE"),
+    ("sslcrl", "PGSSLCRL"),
+    ("sslcrldir", "PGSSLCRLDIR"),
+    ("sslsni", "PGSSLSNI"),
+    ("sslnegotiation", "PGSSLNEGOTIATION"),
+    ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
+    ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
+    ("gssencmode", "PGGSSENCMODE"),
+    ("require_auth", "PGREQUIREAUTH"),
+    ("requirepeer", "PGREQUIREPEER"),
 ];
+
+/// A setting with its variable, for messages.
+pub fn both_names(key: &str) -> String {
+    let found = VARIABLES.iter().find(|(known, _)| *known == key);
+    found.map_or_else(|| key.to_owned(), |(_, name)| format!("{key} ({name})"))
+}
+
+pub fn in_home(file: &str) -> PathBuf {
+    std::env::home_dir().unwrap_or_default().join(file)
+}
 
 /// The settings in `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE`. Each part may be missing.
 pub fn in_address(url: &str) -> Result<Settings, String> {
@@ -75,6 +96,10 @@ pub fn add_variables(settings: &mut Settings, variable: impl Fn(&str) -> Option<
         if let Some(value) = variable(name) {
             settings.entry(key.to_owned()).or_insert(value);
         }
+    }
+    if variable("PGREQUIRESSL").is_some_and(|value| value.starts_with('1')) {
+        let mode = settings.entry("sslmode".to_owned());
+        mode.or_insert_with(|| "require".to_owned());
     }
 }
 
