@@ -152,8 +152,14 @@ def test_run_continues_after_a_kill_and_after_ctrl_c(tmp_path, slurm):
 def test_a_job_is_replaced_under_a_limit_on_submitted_jobs(tmp_path, slurm):
     (tmp_path / "pool.toml").write_text(pool([], idle="5m"))
     spec = f"""
-command: [sh, -c, 'cd {tmp_path}; touch begun; until [ -e go ]; do sleep 0.1; done; echo "{{\\"y\\": 1}}" >> $BONFIRE_METRICS']
-search: {{ objective: {{ metric: y, goal: maximize }}, limit: {{ trials: 4 }}, parameters: {{ x: {{ min: 0.0, max: 1.0 }} }} }}"""
+command:
+  - sh
+  - -c
+  - 'cd {tmp_path}; touch begun; until [ -e go ]; do sleep 0.1; done; echo "{{\\"y\\": 1}}" >> $BONFIRE_METRICS'
+search:
+  objective: {{ metric: y, goal: maximize }}
+  limit: {{ trials: 4 }}
+  parameters: {{ x: {{ min: 0.0, max: 1.0 }} }}"""
     # None of these may change what the pool's commands do.
     variables = {"SCANCEL_PARTITION": "other", "SBATCH_WAIT": "1", "SBATCH_ARRAY_INX": "1-3"}
     with limit("MaxSubmitJobsPerUser", 1), running(tmp_path, spec, **variables) as shows:
