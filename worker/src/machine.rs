@@ -1,10 +1,12 @@
 //! Describes this machine.
 
 use std::path::Path;
+use std::process::Command;
+use std::sync::LazyLock;
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::order::{SlotInfo, WorkerInfo};
-use bonfire_domain::placement::{CPU, PROGRAMS, TORCH, model_label};
+use bonfire_domain::placement::{CPU, PROGRAMS, PYTHON, TORCH, model_label};
 use nix::sys::statfs::{Statfs, statfs};
 
 use crate::cgroup;
@@ -84,6 +86,10 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
         slots.extend(vec![slot(&gpu.device); gpu.slots()]);
     }
     let mut labels = gpus::labels(gpus);
+    if config.programs {
+        static VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
+        labels.extend(VERSION.clone().map(|version| (PYTHON.to_owned(), version)));
+    }
     labels.extend(config.labels.clone());
     let runs_programs = if config.programs { "yes" } else { "no" };
     let models = bonfire_engine::registered().into_iter();
@@ -101,6 +107,14 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
         version: env!("CARGO_PKG_VERSION").to_owned(),
         numerics: bonfire_engine::numerics_class(),
     }
+}
+
+/// The version of `python3` without its last part, such as `3.12`.
+fn python_version() -> Option<String> {
+    let output = Command::new("python3").arg("-V").output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
+    let mut parts = text.strip_prefix("Python ")?.split('.');
+    Some(format!("{}.{}", parts.next()?, parts.next()?))
 }
 
 pub fn host_name() -> Option<String> {

@@ -2,7 +2,7 @@
 
 mod best;
 
-use bonfire_domain::placement::{GpuSupport, PROGRAMS, is_gpu_label};
+use bonfire_domain::placement::{GpuSupport, PROGRAMS, PYTHON, is_gpu_label};
 use bonfire_domain::view::{
     CheckpointDocument, DatasetDocument, SweepDocument, SweepRow, TrialRow, WorkerDocument,
 };
@@ -274,7 +274,7 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
             .labels
             .iter()
             .filter(|(key, value)| (key.as_str(), value.as_str()) != (PROGRAMS, "yes"))
-            .filter(|(key, _)| !is_gpu_label(key));
+            .filter(|(key, _)| !is_gpu_label(key) && key.as_str() != PYTHON);
         let labels: Vec<String> = labels.map(|(k, v)| format!("{k}={v}")).collect();
         labels.join(" ")
     };

@@ -25,6 +25,9 @@ pub use skip::Skip;
 /// Label of workers that run users' programs. Old workers lack it, and cannot run programs.
 pub const PROGRAMS: &str = "programs";
 
+/// Label with the version of a worker's `python3`, such as `3.12`. A pickled function only runs with the version that has pickled it.
+pub const PYTHON: &str = "python3";
+
 /// The label of workers that were built with LibTorch.
 pub const TORCH: &str = "torch";
 

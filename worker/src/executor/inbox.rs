@@ -87,6 +87,12 @@ impl Inbox {
         }
     }
 
+    /// Waits up to `time`, and returns whether there is an order.
+    pub fn wait_for_order(&self, time: Duration) -> bool {
+        let state = self.wait_while(time, |state| state.queue.is_empty());
+        !state.queue.is_empty()
+    }
+
     /// Whether to write a checkpoint first, if the attempt must end.
     pub fn requested_end(&self) -> Option<bool> {
         self.lock().end.or(sigterm::is_received().then_some(true))

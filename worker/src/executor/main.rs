@@ -66,6 +66,7 @@ pub fn executor_main() -> ExitCode {
         outbox,
         specs: SpecCache::default(),
         numerics: OnceCell::new(),
+        preloader: None,
     }
     .run()
 }
@@ -81,7 +82,7 @@ fn take_stdout() -> std::io::Result<File> {
 /// Kills this process and everything that it has started, because the agent is gone.
 fn kill_group() {
     // Programs may have process groups of their own.
-    program::kill_descendants();
+    program::kill_all();
     // Each executor has its own process group, so this kills this process, too.
     let _ = killpg(getpgrp(), Signal::SIGKILL);
     std::process::exit(1);
@@ -93,6 +94,8 @@ struct Executor {
     specs: SpecCache,
     /// Numerics class of this process. Determined when a trial needs it for the first time.
     numerics: OnceCell<String>,
+    /// Set if the last attempt ran a Python function.
+    preloader: Option<program::Preloader>,
 }
 
 impl Executor {
@@ -101,6 +104,9 @@ impl Executor {
             pid: std::process::id(),
         });
         loop {
+            if self.preloader.is_some() && !self.inbox.wait_for_order(program::IDLE_MAX) {
+                self.preloader = None;
+            }
             match self.inbox.next() {
                 ExecutorOrder::Setup { nice } => lower_priority(nice),
                 ExecutorOrder::Begin(begin) => {
@@ -135,8 +141,9 @@ impl Executor {
             outbox: &self.outbox,
         };
         if let (Some(program), Some(local)) = (&trial.spec.program, &trial.begin.program) {
-            return program::run(&trial, program, &sweep_spec, local);
+            return program::run(&trial, program, &sweep_spec, local, &mut self.preloader);
         }
+        self.preloader = None;
         match trial.spec.model {
             ModelSpec::Noop { x, sleep_ms } => noop::run(&trial, x, sleep_ms),
             _ => {
@@ -148,6 +155,7 @@ impl Executor {
     }
 
     fn prepare(&mut self, job: &PrepareJob) {
+        self.preloader = None;
         let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(job, &self.outbox)));
         let manifest = prepared.unwrap_or_else(|panic| Err(from_panic(panic.as_ref())));
         memory::return_freed();

@@ -21,7 +21,7 @@ use self::watch::RunningProgram;
 use super::cause::{Evidence, KillReason, decide_end};
 use super::frame::{Begin, ExecutorMessage, ExecutorOrder, LocalGpu};
 use super::process::{Process, ProcessOutput};
-use super::program::kill_leftovers;
+use super::program::{kill_leftovers, remove_preloader};
 use super::spawn::{Launch, Spawner};
 use super::usage::{Usage, UsageMeter};
 use crate::clock;
@@ -363,6 +363,7 @@ impl SlotState {
             let attempt = self.current.as_ref();
             if let Some(program) = attempt.and_then(|attempt| attempt.program.as_ref()) {
                 kill_leftovers(&program.spool);
+                remove_preloader(&program.spool, process.pid);
             }
             let end = self.decide_end(status, process.kernel_oom(), &process.lines.last());
             tracing::warn!(slot = self.slot.0, ?status, %end, "an executor has ended");

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::WorkerId;
 use crate::order::{SlotInfo, WorkerInfo};
 use crate::placement::{
-    CPU, GpuSupport, PROGRAMS, SLOTS_PER_GPU, Skip, TORCH, check_fit, model_label,
+    CPU, GpuSupport, PROGRAMS, PYTHON, SLOTS_PER_GPU, Skip, TORCH, check_fit, model_label,
 };
 use crate::spec::{ModelSpec, Spec};
 
@@ -40,6 +40,9 @@ impl Offer {
         }
         let abilities = abilities.into_iter().map(|label| (label, "yes".to_owned()));
         let mut labels: BTreeMap<String, String> = abilities.collect();
+        if let Some(version) = spec.resources.labels.get(PYTHON) {
+            labels.insert(PYTHON.to_owned(), version.clone());
+        }
         labels.extend(self.labels.clone());
         let slot = |device: &str| SlotInfo {
             device: device.to_owned(),

@@ -1,6 +1,6 @@
 //! Runs a command. Its end wakes up the thread that waits for it, and its output goes to the trial's log.
 
-use std::io;
+use std::io::{self, PipeWriter};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::slurm::SlurmJob;
 const LATER_LINES: usize = 3;
 
 pub(super) struct Child {
-    process: std::process::Child,
+    pid: u32,
     log: Option<Log>,
     has_ended: Arc<AtomicBool>,
     /// The result of [`kernel_oom_kills`] at the start of the command.
@@ -42,31 +42,43 @@ impl Child {
         secrets: Vec<String>,
         on_line: impl FnMut(&str) + Send + 'static,
     ) -> io::Result<Child> {
+        let spawn = move |output: PipeWriter| {
+            command
+                // Otherwise a script that signals its own process group, for example with `kill 0`, would end this process.
+                .process_group(0)
+                .stdin(Stdio::null())
+                .stdout(output.try_clone()?)
+                .stderr(output);
+            Ok(command.spawn()?.id())
+        };
+        Child::start_with(spawn, trial, secrets, on_line)
+    }
+
+    /// Like [`Child::start`]. `spawn` starts a child of this process that writes to the pipe, returns its id, and keeps no copy of the pipe.
+    pub fn start_with(
+        spawn: impl FnOnce(PipeWriter) -> io::Result<u32>,
+        trial: &Trial<'_>,
+        secrets: Vec<String>,
+        on_line: impl FnMut(&str) + Send + 'static,
+    ) -> io::Result<Child> {
         let (reader, writer) = io::pipe()?;
-        command
-            // Otherwise a script that signals its own process group, for example with `kill 0`, would end this process.
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stdout(writer.try_clone()?)
-            .stderr(writer);
         let earlier_oom_kills = kernel_oom_kills();
-        let process = command.spawn()?;
-        drop(command); // closes this process's copies of the pipe
         // All output counts as progress.
         let log = Log::start(reader, secrets, trial.outbox.progress_reporter(), on_line)?;
+        let pid = spawn(writer)?;
         let has_ended = Arc::new(AtomicBool::new(false));
         let (flag, inbox) = (Arc::clone(&has_ended), trial.inbox.clone());
-        let pid = Pid::from_raw(i32::try_from(process.id()).unwrap_or_default());
+        let id = Pid::from_raw(i32::try_from(pid).unwrap_or_default());
         let watcher = std::thread::Builder::new().name("child".into());
         watcher.spawn(move || {
             // WNOWAIT leaves the exit status for `Child::status`.
             let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT;
-            while waitid(Id::Pid(pid), flags) == Err(nix::errno::Errno::EINTR) {}
+            while waitid(Id::Pid(id), flags) == Err(nix::errno::Errno::EINTR) {}
             flag.store(true, Ordering::Release);
             inbox.wake();
         })?;
         Ok(Child {
-            process,
+            pid,
             log: Some(log),
             has_ended,
             earlier_oom_kills,
@@ -79,7 +91,7 @@ impl Child {
 
     pub fn signal(&self, signal: Signal) {
         if !self.has_ended() {
-            tree::send(self.process.id(), signal);
+            tree::send(self.pid, signal);
         }
     }
 
@@ -90,14 +102,27 @@ impl Child {
 
     /// The exit status, and whether the kernel has killed a process for lack of memory while the command was running.
     pub fn status(&mut self) -> (io::Result<ExitStatus>, bool) {
-        let status = self.process.wait();
-        (status, has_new_oom_kill(self.earlier_oom_kills))
+        (wait_for(self.pid), has_new_oom_kill(self.earlier_oom_kills))
     }
 
     /// Waits for the end of the output, and returns the last lines.
     pub fn finish_log(&mut self) -> Vec<String> {
         self.log.take().map_or_else(Vec::new, Log::finish)
     }
+}
+
+/// Collects the exit status of a child. nix cannot describe an end by a real-time signal.
+#[allow(unsafe_code)]
+fn wait_for(pid: u32) -> io::Result<ExitStatus> {
+    let (pid, mut status) = (i32::try_from(pid).map_err(io::Error::other)?, 0);
+    // SAFETY: the pointer is valid during the call.
+    while unsafe { libc::waitpid(pid, &raw mut status, 0) } < 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
+        }
+    }
+    Ok(ExitStatus::from_raw(status))
 }
 
 /// How long to wait after the end of a program for a SIGTERM that it may have had before this process. A program that saves at this signal

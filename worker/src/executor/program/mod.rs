@@ -17,6 +17,7 @@ mod module;
 mod objective;
 mod objective_values;
 mod position;
+mod preloader;
 mod printed;
 mod reported;
 mod shards;
@@ -51,6 +52,7 @@ use self::position::ReportedPosition;
 use self::reported::Reported;
 use self::shards::delete;
 use self::start::Started;
+use self::tree::kill_descendants;
 use super::frame::{LocalProgram, Runtime};
 use super::sigterm;
 use super::trial::{Position, Trial};
@@ -58,8 +60,9 @@ use crate::{clock, keep};
 
 pub use self::folder::{FILES_PART, metrics_file, work_folder};
 pub use self::log::has_secret;
+pub use self::preloader::{IDLE_MAX, Preloader, remove_preloader};
 pub use self::stacks::collect as collect_stacks;
-pub use self::tree::{descendants, kill_descendants, kill_leftovers, marked};
+pub use self::tree::{descendants, kill_all, kill_leftovers, marked};
 pub use self::variables::secrets_of;
 
 /// Environment variable with the path of the metrics file. All processes of a program have it, so they can be found by it.
@@ -80,12 +83,15 @@ pub(super) fn run(
     program: &Program,
     sweep: &Spec,
     local: &LocalProgram,
+    preloader: &mut Option<Preloader>,
 ) -> AttemptEnd {
     // If the agent ends, the signal would only kill this process. Without the signal, this process notices the closed pipe and kills the
     // program, too.
     let _ = set_pdeathsig(None);
     let _ = set_child_subreaper(true);
-    let end = Run::start(trial, program, sweep, local).map_or_else(|end| end, Run::wait);
+    Preloader::select(preloader, trial, program, local);
+    let run = Run::start(trial, program, sweep, local, preloader.as_mut());
+    let end = run.map_or_else(|end| end, Run::wait);
     kill_descendants();
     let _ = set_pdeathsig(Signal::SIGKILL);
     // Further lines repeat those that are already in the log.
@@ -156,8 +162,9 @@ impl<'a> Run<'a> {
         program: &'a Program,
         sweep: &Spec,
         local: &LocalProgram,
+        preloader: Option<&mut Preloader>,
     ) -> Result<Run<'a>, AttemptEnd> {
-        let started = start::start(trial, program, sweep, local)?;
+        let started = start::start(trial, program, sweep, local, preloader)?;
         let from = trial.begin.order.from.as_ref();
         trial.report_started(from.map_or(0, |from| from.step));
         trial.outbox.flush();

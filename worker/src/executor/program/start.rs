@@ -19,6 +19,7 @@ use super::child::{Child, decide_end};
 use super::container::{Container, ImageSource, Images, named_paths};
 use super::environment::Environment;
 use super::folder::{self, Folder, Origin};
+use super::preloader::Preloader;
 use super::printed::Printed;
 use super::shards::Shards;
 use super::tree::kill_descendants;
@@ -71,9 +72,10 @@ pub(super) fn start(
     program: &Program,
     sweep: &Spec,
     local: &LocalProgram,
+    preloader: Option<&mut Preloader>,
 ) -> Result<Started, AttemptEnd> {
     let mut launch = Launch::new(trial, program, local)?;
-    let environment = launch.add_files()?;
+    let environment = launch.add_files(preloader.as_deref())?;
     // Restored files count as written by the program.
     note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
     let origin = launch.add_inputs()?;
@@ -110,7 +112,7 @@ pub(super) fn start(
     };
     command.current_dir(&launch.folder.work);
     cores.restrict(&mut command);
-    let child = launch.spawn(command)?;
+    let child = launch.spawn(command, preloader, &cores)?;
     Ok(Started {
         folder: launch.folder,
         variables: launch.variables,
@@ -173,11 +175,19 @@ impl<'a> Launch<'a> {
     }
 
     /// Fills the working directory. Runs `setup` if this worker has not done so yet.
-    fn add_files(&mut self) -> Result<Option<Environment>, AttemptEnd> {
+    fn add_files(
+        &mut self,
+        preloader: Option<&Preloader>,
+    ) -> Result<Option<Environment>, AttemptEnd> {
         let (trial, archive) = (self.trial, self.local.archive.as_ref());
+        let work = self.folder.work.clone();
+        let fill_with = |fill: &dyn Fn(&Path) -> io::Result<()>| match preloader {
+            Some(preloader) => preloader.copy_files(&work, fill),
+            None => fill(&work),
+        };
         let Some(setup) = &self.program.setup else {
             if let Some(archive) = archive {
-                folder::unpack(archive, &self.folder.work)
+                fill_with(&|to| folder::unpack(archive, to))
                     .map_err(io_failed("unpack the files"))?;
             }
             return Ok(None);
@@ -194,9 +204,7 @@ impl<'a> Launch<'a> {
             &mut run,
         );
         let created = created.map_err(|e| self.failed_step("setup", &e))?;
-        created
-            .copy_files(&self.folder.work)
-            .map_err(io_failed("copy the files"))?;
+        fill_with(&|to| created.copy_files(to)).map_err(io_failed("copy the files"))?;
         if let Some(installed) = created.installed() {
             eprintln!("installed: {installed}");
         }
@@ -244,13 +252,16 @@ impl<'a> Launch<'a> {
         let seed = trial.spec.program_seed(&order.parameters);
         let seed_variable = variables.0.entry("BONFIRE_SEED".to_owned());
         seed_variable.or_insert_with(|| seed.to_string());
-        let params = json!({
+        let mut params = json!({
             "seed": value_json(&seed),
             "parameters": parameters_json(&order.parameters),
             "epochs": has_length.then_some(trial.spec.train.epochs),
             "trial": order.label,
             "attempt": order.id.attempt.without_member().0,
         });
+        if let Some(from) = &order.from {
+            params["from_epoch"] = json!(from.epoch);
+        }
         fs::write(&folder.params, params.to_string()).map_err(io_failed("write the parameters"))?;
         Ok(origin)
     }
@@ -369,7 +380,12 @@ impl<'a> Launch<'a> {
         command
     }
 
-    fn spawn(&self, command: Command) -> Result<Child, AttemptEnd> {
+    fn spawn(
+        &self,
+        command: Command,
+        preloader: Option<&mut Preloader>,
+        cores: &Cores,
+    ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let mut printed = Printed::new(metrics.map_err(|e| failed(Failure::Unusable, e))?);
         let file = File::options().append(true).open(&self.folder.metrics);
@@ -383,11 +399,28 @@ impl<'a> Launch<'a> {
             }
         };
         let executable = command.get_program().to_owned();
-        Child::start(command, self.trial, self.secrets.clone(), on_line).map_err(|e| {
-            failed(
+        let (trial, secrets) = (self.trial, self.secrets.clone());
+        let started = match preloader {
+            Some(preloader) => {
+                let fork = |output: io::PipeWriter| {
+                    preloader.start_trial(
+                        trial,
+                        command,
+                        &self.variables,
+                        &cores.numbers(),
+                        &output,
+                    )
+                };
+                Child::start_with(fork, trial, secrets, on_line)
+            }
+            None => Child::start(command, trial, secrets, on_line),
+        };
+        started.map_err(|e| match trial.requested_end() {
+            Some(save) => AttemptEnd::on_order(save),
+            None => failed(
                 Failure::Unusable,
                 format!("cannot start {executable:?}: {e}"),
-            )
+            ),
         })
     }
 }

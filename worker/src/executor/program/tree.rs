@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -15,7 +16,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum number of checks. A process that hangs in a driver cannot be killed.
 const CHECKS_MAX: u32 = 500;
 
-/// The children of a process.
+/// The child that outlives attempts, or 0.
+static SPARED: AtomicU32 = AtomicU32::new(0);
+
+/// From now on, this child and its descendants do not count as processes of an attempt.
+pub(super) fn spare(child: Option<u32>) {
+    SPARED.store(child.unwrap_or(0), Ordering::Release);
+}
+
+/// The children of a process, except the spared one.
 fn children(pid: u32) -> Vec<u32> {
     let threads = fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
@@ -28,7 +37,9 @@ fn children(pid: u32) -> Vec<u32> {
         let numbers = list.split_whitespace().map(str::parse);
         numbers.collect::<Vec<_>>()
     });
-    numbers.filter_map(Result::ok).collect()
+    let spared = SPARED.load(Ordering::Acquire);
+    let pids = numbers.filter_map(Result::ok);
+    pids.filter(|pid| *pid != spared).collect()
 }
 
 /// The children of a process, their children, and so on.
@@ -62,6 +73,12 @@ pub fn kill_descendants() {
         reap();
         std::thread::sleep(CHECK_INTERVAL);
     }
+}
+
+/// Like [`kill_descendants`], but spares none.
+pub fn kill_all() {
+    spare(None);
+    kill_descendants();
 }
 
 /// The processes whose environment contains the path of a metrics file below `spool`.
