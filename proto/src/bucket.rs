@@ -16,6 +16,7 @@ use object_store::multipart::MultipartStore;
 use object_store::signer::Signer;
 use object_store::{ObjectStore, RetryConfig};
 
+pub(crate) use self::aws::s3_trust;
 use self::requests::Requests;
 use crate::web::{Problem, Url, WebError};
 

@@ -11,6 +11,7 @@ use http::{StatusCode, header};
 use md5::{Digest as _, Md5};
 
 use super::STALL_TIMEOUT;
+use crate::bucket::s3_trust;
 use crate::web::{self, RequestBuilder, Response, Url};
 
 /// A store keeps a blob as objects of this size, its pieces. Only the last one is smaller.
@@ -90,7 +91,7 @@ impl SignedClient {
     ) -> Result<(), SignedError> {
         let timeout = STALL_TIMEOUT + Duration::from_secs(piece.len() as u64 >> 18);
         let request = self
-            .http()?
+            .http(address)?
             .put(address.clone())
             .header(header::CONTENT_LENGTH, piece.len())
             .header(CONTENT_MD5, checksum)
@@ -109,7 +110,7 @@ impl SignedClient {
         address: &Url,
         range: Option<Range<u64>>,
     ) -> Result<Option<Response>, SignedError> {
-        let mut request = self.http()?.get(address.clone());
+        let mut request = self.http(address)?.get(address.clone());
         if let Some(Range { start, end }) = range {
             request = request.header(header::RANGE, format!("bytes={start}-{}", end - 1));
         }
@@ -121,8 +122,18 @@ impl SignedClient {
         }
     }
 
-    fn http(&self) -> Result<&web::Client, String> {
-        let create = || web::client().map_err(|e| e.to_string());
+    /// Trusts the same certificates as the reading of a dataset from this kind of store. A fleet has only one store.
+    fn http(&self, address: &Url) -> Result<&web::Client, String> {
+        let create = || {
+            let is_s3 = address
+                .query_pairs()
+                .any(|(name, _)| name == "X-Amz-Signature");
+            let builder = match is_s3 {
+                true => web::builder_with(s3_trust().map_err(|e| e.to_string())?),
+                false => web::builder(),
+            };
+            builder.and_then(web::build).map_err(|e| e.to_string())
+        };
         self.http.get_or_init(create).as_ref().map_err(Clone::clone)
     }
 

@@ -34,14 +34,19 @@ enum Credentials {
     Container(Container),
 }
 
+/// The certificates that are trusted for S3.
+pub(crate) fn s3_trust() -> Result<Trust, BucketError> {
+    match variable("AWS_CA_BUNDLE").or_else(|| Profile::read().get("ca_bundle")) {
+        Some(file) => Trust::file(file.as_ref())
+            .map_err(|e| BucketError::new(e.to_string(), "correct AWS_CA_BUNDLE or ca_bundle")),
+        None => Ok(Trust::system()),
+    }
+}
+
 pub(super) async fn open(url: &str, retry: RetryConfig) -> Result<Bucket, BucketError> {
     let profile = Profile::read();
     let mut builder = configure(&profile)?.with_url(url).with_retry(retry);
-    let trust = match variable("AWS_CA_BUNDLE").or_else(|| profile.get("ca_bundle")) {
-        Some(file) => Trust::file(file.as_ref())
-            .map_err(|e| BucketError::new(e.to_string(), "correct AWS_CA_BUNDLE or ca_bundle"))?,
-        None => Trust::system(),
-    };
+    let trust = s3_trust()?;
     let is_public = is_on(builder.get_config_value(&Key::SkipSignature));
     let credentials = match is_public {
         true => Credentials::Settings(Vec::new()),
