@@ -9,11 +9,12 @@
 
 You can also start the script by hand: then it prints its metrics and saves nothing.
 
-`bonfire.run` starts a sweep from a script or notebook.
+From a script or notebook, `bonfire.tune` tunes a function, and `bonfire.run` runs a spec.
 """
 
 from __future__ import annotations
 
+import importlib
 import json
 import os
 import shutil
@@ -24,14 +25,41 @@ import time
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from ._sweep import Result, run
 
+# Trials do not need these, so they are imported at their first use.
+_LAZY = {
+    "Range": "_space",
+    "Sweep": "_results",
+    "TrialError": "_tune",
+    "load": "_results",
+    "tune": "_tune",
+}
+if TYPE_CHECKING:
+    from ._results import Sweep, load
+    from ._space import Range
+    from ._tune import TrialError, tune
+else:
+
+    def __getattr__(name: str) -> Any:
+        if name not in _LAZY:
+            raise AttributeError(f"module 'bonfire' has no attribute {name!r}")
+        return getattr(importlib.import_module(f".{_LAZY[name]}", __name__), name)
+
+    def __dir__() -> list[str]:
+        return [*globals(), *_LAZY]
+
+
 __all__ = [
+    "Range",
     "Result",
+    "Sweep",
+    "TrialError",
     "data",
     "epochs",
+    "load",
     "log",
     "params",
     "resume",
@@ -40,6 +68,7 @@ __all__ = [
     "seed",
     "serve",
     "should_stop",
+    "tune",
 ]
 
 _FICLONE = 0x40049409  # ioctl of Linux: share a file's blocks until one of both changes
@@ -76,6 +105,7 @@ _terminated = threading.Event()
 _watched = False
 _count = 0
 _shards = 0
+_last_epoch: float | None = None
 _skipped: set[str] = set()
 
 params: dict[str, Any] = _Params(_plan.get("parameters", {}))
@@ -268,6 +298,8 @@ def _is_first() -> bool:
 
 
 def _position(epoch: float | None, step: int | None) -> dict[str, Any]:
+    global _last_epoch
+    _last_epoch = _last_epoch if epoch is None else epoch
     position = {"epoch": epoch, "step": step}
     return {name: value for name, value in position.items() if value is not None}
 

@@ -6,10 +6,18 @@ use std::path::{Path, PathBuf};
 use super::variables::Variables;
 
 /// Names and contents of the files in `python/bonfire`.
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 13] = [
     ("__init__.py", include_str!("module/__init__.py")),
+    ("_fingerprint.py", include_str!("module/_fingerprint.py")),
+    ("_function.py", include_str!("module/_function.py")),
     ("_optimizers.py", include_str!("module/_optimizers.py")),
+    ("_preload.py", include_str!("module/_preload.py")),
+    ("_progress.py", include_str!("module/_progress.py")),
+    ("_results.py", include_str!("module/_results.py")),
+    ("_space.py", include_str!("module/_space.py")),
     ("_sweep.py", include_str!("module/_sweep.py")),
+    ("_trial.py", include_str!("module/_trial.py")),
+    ("_tune.py", include_str!("module/_tune.py")),
     ("lightning.py", include_str!("module/lightning.py")),
     ("transformers.py", include_str!("module/transformers.py")),
 ];
