@@ -135,8 +135,8 @@ impl Client {
             let found = match self.bucket.store.get(&path).await {
                 Err(error) if is_missing_object(&error) => return Ok(None),
                 // Older versions of Ceph answer this for a missing object, if the rights are limited to a prefix.
-                Err(Error::PermissionDenied { .. }) if self.is_unlisted(name).await => {
-                    return Ok(None);
+                Err(error @ Error::PermissionDenied { .. }) => {
+                    return self.is_unlisted(name).await.then_some(None).ok_or(error);
                 }
                 found => found?,
             };

@@ -112,7 +112,12 @@ impl Signer for AzureSigner {
         }
         address
             .query_pairs_mut()
-            .extend_pairs([("sv", VERSION), ("sr", "b"), ("sp", right), ("se", &end)])
+            .extend_pairs([
+                ("sv", VERSION),
+                ("sr", "b"),
+                ("sp", right),
+                ("se", end.as_str()),
+            ])
             .extend_pairs(&key.parameters)
             .append_pair("sig", &signature);
         Ok(address)
