@@ -16,6 +16,14 @@ if [ "${1:-}" = tables ]; then
   OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 RAYON_NUM_THREADS=1 exec "$python" bench/peers/tables.py "${@:2}"
 fi
 
+if [ "${1:-}" = function ]; then
+  # Further arguments are --pairs N and --trials N. BONFIRE_BIN may name a binary that is already built.
+  [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
+  python="$(bench/peers/install.sh function)"
+  exec "$python" bench/peers/short_trials.py "${@:2}"
+fi
+
 if [ "${1:-}" = store ]; then
   # Further arguments are --pairs N and --mib SIZE. BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2

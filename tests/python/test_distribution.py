@@ -2,13 +2,17 @@
 
 import json
 import os
+import re
+import signal
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
+from jupyter_client import KernelManager
 
-from fleet import BONFIRE
+from fleet import BONFIRE, fleet
 
 SCRIPT = Path(__file__).parents[2] / "scripts" / "package.sh"
 
@@ -29,18 +33,108 @@ def dist(tmp_path_factory) -> Path:
     return folder
 
 
-def test_the_wheel_runs_the_main_example(dist, tmp_path):
+def install(dist, folder) -> Path:
     (wheel,) = dist.glob("bonfire_train-*.whl")
-    run(sys.executable, "-m", "venv", tmp_path / "env")
-    scripts = tmp_path / "env" / "bin"
+    run(sys.executable, "-m", "venv", folder / "env")
+    scripts = folder / "env" / "bin"
     run(scripts / "pip", "install", "--no-index", wheel)
+    return scripts
 
+
+def test_the_wheel_runs_the_main_example(dist, tmp_path):
+    scripts = install(dist, tmp_path)
     run(scripts / "bonfire", "init", "--example", "digits", cwd=tmp_path)
     sweep = json.loads(run(scripts / "bonfire", "run", "digits.yaml", "-o", "json", cwd=tmp_path))
     assert sweep["state"] == "completed"
     assert sweep["best"]["value"] > 0.95
     module = run(scripts / "python", "-I", "-c", "import bonfire; print(bonfire.log.__code__.co_filename)")
     assert module.startswith(str(tmp_path / "env"))
+
+
+class Kernel:
+    """A Jupyter kernel of the Python in `scripts`."""
+
+    def __init__(self, scripts, folder):
+        self.manager = KernelManager(transport="ipc", ip=str(folder / "k"))
+        self.manager.kernel_spec.argv[0] = str(scripts / "python")
+        self.manager.start_kernel(cwd=folder, env={"PATH": os.defpath, "HOME": str(folder)})
+        self.client = self.manager.client()
+        self.client.start_channels()
+        self.client.wait_for_ready(120)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.client.stop_channels()
+        self.manager.shutdown_kernel(now=True)
+
+    def outputs(self, code):
+        request = self.client.execute(code, stop_on_error=False)
+        while True:
+            message = self.client.get_iopub_msg(timeout=300)
+            if message["parent_header"].get("msg_id") == request:
+                if message["content"].get("execution_state") == "idle":
+                    return
+                yield message["content"]
+
+    def run(self, code):
+        """The forms of the cell's value."""
+        outputs = list(self.outputs(code))
+        assert not [output["traceback"] for output in outputs if "ename" in output]
+        return next((o["data"] for o in outputs if "data" in o and "execution_count" in o), None)
+
+    def value(self, code):
+        return json.loads(self.run(f"import json; json.dumps({code})")["text/plain"][1:-1])
+
+    def run_until(self, code, trials):
+        """Returns the further outputs when the progress bar has so many trials and a best value."""
+        outputs = self.outputs(code)
+        for output in outputs:
+            bar = re.match(r'<progress value="(\d+)".* best value', output.get("data", {}).get("text/html", ""))
+            if bar and int(bar[1]) >= trials:
+                return outputs
+        raise AssertionError(f"the cell has ended before {trials} trials")
+
+
+def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist, tmp_path, monkeypatch):
+    scripts = install(dist, tmp_path)
+    missing = "import bonfire; bonfire.tune(lambda x: x, {'x': [1]}, goal='minimize')"
+    done = subprocess.run([scripts / "python", "-I", "-c", missing], cwd=tmp_path, capture_output=True, text=True)
+    assert "pip install 'bonfire-train[tune]'" in done.stderr
+    (packages,) = scripts.parent.glob("lib/*/site-packages")
+    (packages / "of_the_tests.pth").write_text(sysconfig.get_path("purelib"))
+    notebook = json.loads((SCRIPT.parents[1] / "examples/notebook/digits.ipynb").read_text())
+    cells = {cell["id"]: "".join(cell["source"]) for cell in notebook["cells"]}
+    # So that the sweep does not end between two updates of the bar.
+    cells["function"] = cells["function"].replace("    done = 0", "    __import__('time').sleep(0.3); done = 0")
+    ended = "{t['trial']: [t['value'], t['attempts']] for t in bonfire.load().trials if t['state'] == 'completed'}"
+
+    with Kernel(scripts, tmp_path) as kernel:
+        kernel.run(cells["function"])
+        assert kernel.value("bonfire.__file__").startswith(str(packages))
+        rest = kernel.run_until(cells["tune"], 2)
+        kernel.manager.interrupt_kernel()
+        assert [output["ename"] for output in rest if "ename" in output] == ["KeyboardInterrupt"]
+        name, state, count = kernel.value("[(s := bonfire.load()).name, s.state, len(s.trials)]")
+        assert state == "paused"
+        kernel.run_until(cells["tune"], count + 1)
+        kernel.manager.signal_kernel(signal.SIGKILL)
+    with Kernel(scripts, tmp_path) as kernel:
+        kernel.run(cells["function"])
+        before = kernel.value(ended)
+        assert f"{name}: completed, 24 trials" in kernel.run(cells["tune"])["text/html"]
+        assert before and before.items() <= kernel.value(ended).items()
+        assert kernel.value("sweep.best['value']") > 0.95
+        assert "<table" in kernel.run(cells["curves"])["text/html"]
+        assert kernel.run(cells["model"])["text/plain"] == "True"
+
+        monkeypatch.setenv("PATH", str(scripts), prepend=os.pathsep)
+        with fleet(tmp_path / "fleet", "--workers", "2") as running:
+            kernel.run(f"coordinator, token_file = {running.url!r}, {str(running.data / 'token')!r}")
+            page = kernel.run(cells["fleet"])["text/html"]
+            assert f'href="{running.url}/sweeps/{kernel.value("sweep.name")}"' in page and running.token not in page
+            assert kernel.value("[sweep.state, len({t['worker'] for t in sweep.trials})]") == ["completed", 2]
 
 
 def test_the_archive_has_the_binary_completions_and_licences(dist, tmp_path):
