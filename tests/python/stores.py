@@ -1,8 +1,10 @@
 """A fleet with a store. Between them are proxies that count bytes and cause faults."""
 
+import base64
 import http.client
 import json
 import logging
+import os
 import socket
 import socketserver
 import subprocess
@@ -10,13 +12,16 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
+import pytest
 from moto.server import ThreadedMotoServer
 
 from fleet import BONFIRE
 from ports import free_ports
 from seaweed import BUCKET, WITHOUT_CREDENTIALS, client, with_credentials
 
+AZURE_KEY = base64.b64encode(b"test-secret").decode()
 SLOW_DOWN = b"<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>"
 
 
@@ -32,6 +37,25 @@ def moto():
         yield port
     finally:
         server.stop()
+
+
+@contextmanager
+def azurite(folder, *more):
+    """Runs until the end of the block, with the account `test`. Gives its port."""
+    program = Path(BONFIRE).parents[1] / "azurite/node_modules/.bin/azurite-blob"
+    if not program.exists():
+        pytest.skip("there is no azurite; scripts/test.sh says how to install it")
+    port = free_ports(1)[0]
+    command = [program, "--blobHost", "127.0.0.1", "--blobPort", str(port), "--inMemoryPersistence"]
+    command += ["--silent", "--disableTelemetry", "--skipApiVersionCheck", *more]
+    environment = {**os.environ, "AZURITE_ACCOUNTS": f"test:{AZURE_KEY}"}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment, cwd=folder) as server:
+        try:
+            while "listens" not in server.stdout.readline():
+                assert server.poll() is None
+            yield port
+        finally:
+            server.kill()
 
 
 def until(condition, seconds=180):

@@ -121,6 +121,7 @@ def test_buckets_without_credentials(user):
         mocks = {"AWS_ENDPOINT": store.url, "AWS_EC2_METADATA_SERVICE_ENDPOINT": metadata.url}
         mocks |= {"GOOGLE_BASE_URL": store.url, "GCE_METADATA_HOST": host, "GCE_METADATA_IP": host}
         mocks |= {"AZURE_ENDPOINT": store.url, "AZURE_MSI_ENDPOINT": metadata.url, "AZURE_STORAGE_ACCOUNT": "a"}
+        mocks["PATH"] = user.home  # without the program az
         for scheme, setting in [("s3", "AWS_PROFILE"), ("gs", "gcloud auth"), ("az", "AZURE_STORAGE_KEY")]:
             error = user.error(f"{scheme}://shop/a.csv", **mocks)
             assert "no credentials were found" in error and setting in error

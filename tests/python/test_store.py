@@ -7,7 +7,6 @@ import json
 import os
 import random
 import shutil
-import subprocess
 import sys
 import threading
 import time
@@ -19,10 +18,9 @@ from urllib.request import Request, urlopen
 import pytest
 from azure.storage.blob import BlobServiceClient
 
-from coordinators import BONFIRE, coordinators
-from ports import free_ports
+from coordinators import coordinators
 from seaweed import BUCKET, WITHOUT_CREDENTIALS, seaweed
-from stores import SLOW_DOWN, StoreFleet, moto, until
+from stores import AZURE_KEY, SLOW_DOWN, StoreFleet, azurite, moto, until
 
 IS_SOAK = "BONFIRE_STORE_KILLS" in os.environ
 KILLS = int(os.environ.get("BONFIRE_STORE_KILLS", "4"))
@@ -136,29 +134,18 @@ def test_run_with_a_store_gives_the_same_weights(fleet):
 
 
 def test_a_store_in_azure(fleet):
-    azurite = Path(BONFIRE).parents[1] / "azurite/node_modules/.bin/azurite-blob"
-    if not azurite.exists():
-        pytest.skip("there is no azurite; scripts/test.sh says how to install it")
-    port, key = free_ports(1)[0], base64.b64encode(b"test-secret").decode()
-    command = [azurite, "--blobHost", "127.0.0.1", "--blobPort", str(port), "--inMemoryPersistence"]
-    command += ["--silent", "--disableTelemetry", "--skipApiVersionCheck"]
-    account = f"AccountName=test;AccountKey={key};BlobEndpoint=http://127.0.0.1:{port}/test"
-    environment = {**os.environ, "AZURITE_ACCOUNTS": f"test:{key}"}
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment, cwd=fleet.folder) as server:
-        try:
-            while "listens" not in server.stdout.readline():
-                assert server.poll() is None
-            container = BlobServiceClient.from_connection_string(account).create_container("fleets")
-            fleet.store = "az://fleets/a"
-            fleet.credentials = {**WITHOUT_CREDENTIALS, "AZURE_STORAGE_CONNECTION_STRING": account}
-            fleet.coordinator()
-            fleet.worker()
-            fleet.run("run", program(fleet, 5 * MIB, epochs=2))
-            check_checkpoints(fleet, 5 * MIB)
-            fleet.run("sweep", "delete", "last")
-            until(lambda: list(container.list_blob_names()) == ["a/fleet.json"])
-        finally:
-            server.kill()
+    with azurite(fleet.folder) as port:
+        account = f"AccountName=test;AccountKey={AZURE_KEY};BlobEndpoint=http://127.0.0.1:{port}/test"
+        container = BlobServiceClient.from_connection_string(account).create_container("fleets")
+        fleet.store = "az://fleets/a"
+        fleet.credentials = {**WITHOUT_CREDENTIALS, "AZURE_STORAGE_CONNECTION_STRING": account}
+        fleet.coordinator()
+        fleet.worker()
+        fleet.run("run", program(fleet, 5 * MIB, epochs=2))
+        check_checkpoints(fleet, 5 * MIB)
+        fleet.run("sweep", "delete", "last")
+        until(lambda: list(container.list_blob_names()) == ["a/fleet.json"])
+        assert "pass through" not in fleet.logs()
 
 
 def test_checkpoints_do_not_pass_through_the_coordinator(fleet):
