@@ -125,6 +125,6 @@ class Fingerprint:
                 raise
             return []
         if isinstance(parts, str):
-            return self._named(pickle.whichmodule(value, parts), parts)
+            return self._named(getattr(value, "__module__", None), parts)
         # The fourth and the fifth are iterators over items.
         return [list(p) if i in (3, 4) and p else p for i, p in enumerate(parts)]

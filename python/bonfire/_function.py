@@ -10,6 +10,7 @@ import importlib.util
 import io
 import json
 import linecache
+import marshal
 import os
 import site
 import sys
@@ -55,7 +56,7 @@ def pack(
             "Create such objects inside the function"
         ) from None
     with (own / "function.pickle").open("wb") as file:
-        cloudpickle.dump((function, choices), file, protocol=5)
+        _dump(cloudpickle.Pickler, (function, choices), file)
     imported = {name for code in fingerprint.codes for name in _imports(code)}
     modules, libraries, text = _find_modules(fingerprint.modules | imported)
     sent = dict(_walk(files))
@@ -85,6 +86,17 @@ def pack(
     }
     (own / "plan.json").write_text(json.dumps(plan), "utf-8")
     return digest.hexdigest()
+
+
+def _dump(base: Any, value: object, file: io.BufferedWriter) -> None:
+    """cloudpickle leaves the file names out of code, but tracebacks need them."""
+
+    def reduce(pickler: Any, part: object) -> Any:
+        if isinstance(part, CodeType):
+            return marshal.loads, (marshal.dumps(part),)
+        return base.reducer_override(pickler, part)
+
+    type("Pickler", (base,), {"reducer_override": reduce})(file, protocol=5).dump(value)
 
 
 def name_files(files: Iterable[str | os.PathLike[str]]) -> dict[str, Path]:
@@ -173,7 +185,7 @@ def _own_path(name: str) -> Path | None:
         spec = importlib.util.find_spec(name)
     except (ImportError, ValueError):
         return None
-    places = list(spec.submodule_search_locations or [spec.origin]) if spec else []
+    places = list(spec.submodule_search_locations or [spec.origin or ""]) if spec else []
     if not places or not places[0] or not os.path.exists(places[0]):
         return None
     path = Path(places[0]).absolute()
