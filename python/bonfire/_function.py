@@ -185,7 +185,9 @@ def _own_path(name: str) -> Path | None:
         spec = importlib.util.find_spec(name)
     except (ImportError, ValueError):
         return None
-    places = list(spec.submodule_search_locations or [spec.origin or ""]) if spec else []
+    places = (
+        list(spec.submodule_search_locations or [spec.origin or ""]) if spec else []
+    )
     if not places or not places[0] or not os.path.exists(places[0]):
         return None
     path = Path(places[0]).absolute()
