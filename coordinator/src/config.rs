@@ -3,7 +3,6 @@
 pub(crate) mod data_dir;
 pub(crate) mod error;
 pub(crate) mod pools;
-pub(crate) mod retrainer;
 pub(crate) mod store;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,7 +14,6 @@ use rustls::pki_types::ServerName;
 use serde::Deserialize;
 
 use pools::{PoolConfig, RawPool, check_pools};
-use retrainer::Retrainer;
 use store::parse_store_address;
 
 /// The default port for workers and clients.
@@ -55,8 +53,6 @@ pub struct CoordinatorConfig {
     pub limits: Limits,
     /// Where the leader asks for workers.
     pub pools: Vec<PoolConfig>,
-    /// Without it, alerts start no retraining.
-    pub retrainer: Option<Retrainer>,
 }
 
 /// Limits on sizes, numbers and times.
@@ -212,7 +208,6 @@ impl CoordinatorConfig {
             anew: false,
             token: None,
             pools: Vec::new(),
-            retrainer: None,
             limits: file.limits,
         }
     }

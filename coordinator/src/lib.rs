@@ -37,7 +37,6 @@ pub use blobs::store::{RestoredStore, STORE_FILE, restore_store, store_of};
 pub use config::data_dir::{ADDRESS, RESTORING, discover};
 pub use config::error::{RunError, StartError};
 pub use config::pools::{PoolConfig, read_pool_file};
-pub use config::retrainer::{Retrainer, Retraining};
 pub use config::store::{StoreFault, parse_store_address};
 pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
 pub use observe::metrics::escape_label;

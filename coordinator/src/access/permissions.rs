@@ -19,6 +19,8 @@ pub(crate) enum Party {
         model: String,
         deployment: Option<String>,
     },
+    /// A running attempt that does a job for the retraining of a deployment.
+    Job { deployment: String },
 }
 
 /// Routes and calls that need the same permission.
@@ -41,6 +43,10 @@ pub(crate) enum Group {
     ReportModel,
     /// Announce a server of the deployment that the path names.
     Announce,
+    /// Add versions of datasets and feature views.
+    AddRows,
+    /// Send the result of a job for the deployment that the path names.
+    ReportJob,
     /// Submit and control work, decide what is served, and delete.
     Control,
     /// Change the group of coordinators, and read the addresses for alerts.
@@ -81,11 +87,14 @@ const ROUTES: &[(Group, &str, &str)] = &[
     // All changes of a rollout except for reports of servers also need `Control`. Only the body shows which change it is.
     (Group::ReportModel, "POST",       "/v1/rollouts|monitoring/*"),
     (Group::Announce,    "POST",       "/v1/deployments/*/replicas"),
+    (Group::ReportJob,   "POST",       "/v1/deployments/*/retrainings/*"),
+    (Group::AddRows,     "POST",       "/bonfire.v1.Control/AddDataset"),
+    (Group::AddRows,     "PUT",        "/v1/features/*"),
+    (Group::Control,     "POST",       "/v1/deployments/*/retrainings"),
     (Group::Control,     "POST",       "/bonfire.v1.Control/Submit|ControlSweep|ControlTrial|Fork|Ask|Tell"),
-    (Group::Control,     "POST",       "/bonfire.v1.Control/AddDataset|AddArtifact|DeleteCheckpoint|Admit"),
+    (Group::Control,     "POST",       "/bonfire.v1.Control/AddArtifact|DeleteCheckpoint|Admit"),
     (Group::Control,     "POST",       "/v1/sweeps|trials/**"),
     (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
-    (Group::Control,     "PUT",        "/v1/features/*"),
     (Group::Control,     "DELETE",     "/v1/datasets|features/*"),
     // The address of a source may contain a key.
     (Group::Control,     "GET PUT",    "/v1/sources/*"),
@@ -136,22 +145,23 @@ impl Party {
     /// Whether it may use a group.
     pub(crate) fn may(&self, group: Group) -> bool {
         use Group::{
-            Announce, Connect, Control, Log, Public, Read, ReadModels, ReportModel, UploadBlobs,
+            AddRows, Announce, Connect, Control, Log, Public, Read, ReadModels, ReportJob, ReportModel, UploadBlobs,
             Work,
         };
         #[rustfmt::skip]
         let groups: &[Group] = match self {
             Party::Owner               => return true,
-            Party::Token(Role::User)   => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, Control],
+            Party::Token(Role::User)   => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, AddRows, Control],
             Party::Token(Role::Read)   => &[Connect, Read, ReadModels],
             Party::Token(Role::Worker) => &[Connect, UploadBlobs, Work],
             Party::Trial { .. }        => &[ReadModels, Log],
             Party::Server { .. }       => &[ReadModels, ReportModel, Announce],
+            Party::Job { .. }          => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, ReportJob],
         };
         group == Public || groups.contains(&group)
     }
 
-    /// Whether it may make a request of this group. A server may only report about its own model and deployment.
+    /// Whether it may make a request of this group. Servers and jobs may only report about their own model and deployment.
     pub(crate) fn may_request(&self, group: Group, path: &str) -> bool {
         let named = || path.split('/').nth(3).map(decode);
         self.may(group)
@@ -160,6 +170,7 @@ impl Party {
                     named().as_ref() == Some(model)
                 }
                 (Party::Server { deployment, .. }, Group::Announce) => named() == *deployment,
+                (Party::Job { deployment }, Group::ReportJob) => named().as_ref() == Some(deployment),
                 _ => true,
             }
     }
@@ -250,6 +261,28 @@ mod tests {
         check("POST /v1/rollouts/other", "user");
         check("POST /v1/deployments/d/replicas", "user server");
         check("POST /v1/deployments/e/replicas", "user");
+    }
+
+    #[test]
+    fn jobs_add_rows_and_report_but_decide_nothing() {
+        let job = Party::Job {
+            deployment: "d".to_owned(),
+        };
+        for (request, is_allowed) in [
+            ("POST /bonfire.v1.Control/AddDataset", true),
+            ("POST /v1/deployments/d/retrainings/1", true),
+            ("POST /v1/deployments/e/retrainings/1", false),
+            ("POST /v1/deployments/d/retrainings", false),
+            ("POST /bonfire.v1.Control/Submit", false),
+            ("POST /api/2.0/mlflow/registered-models/alias", false),
+            ("GET /v1/sources/s", false),
+        ] {
+            let (method, path) = request.split_once(' ').unwrap();
+            let group = group(&method.parse().unwrap(), path).unwrap();
+            assert_eq!(job.may_request(group, path), is_allowed, "{request}");
+        }
+        check("POST /v1/deployments/d/retrainings", "user");
+        check("POST /v1/deployments/d/retrainings/1", "");
     }
 
     #[test]

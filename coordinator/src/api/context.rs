@@ -16,7 +16,6 @@ use crate::blobs::janitor::Janitor;
 use crate::config::Limits;
 use crate::duties::pools::PoolsHandle;
 use crate::duties::replicas::Replicas;
-use crate::duties::retrain::Retrainings;
 use crate::observe::clock::Clock;
 use crate::observe::health::Health;
 use crate::observe::metrics::{Levels, Metrics};
@@ -40,7 +39,6 @@ pub(crate) struct Context {
     /// Running servers of deployed models, and an HTTP client for them.
     pub(crate) replicas: Replicas,
     pub(crate) http: Http,
-    pub(crate) retrainings: Option<Retrainings>,
     /// The disk was full when a blob was uploaded within the last minute, and no later upload has succeeded.
     pub(crate) is_full: Arc<AtomicBool>,
     pub(crate) health: Health,

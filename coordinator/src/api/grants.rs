@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bonfire_domain::retraining::JOB_TAG;
 use bonfire_domain::select::DEPLOYMENT;
 use bonfire_domain::view::run_id;
 use bonfire_domain::{AttemptId, Cluster, WorkerId};
@@ -26,6 +27,11 @@ pub(crate) fn party(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> Optio
             Party::Server {
                 model: model.split('@').next().unwrap_or_default().to_owned(),
                 deployment: sweep.spec.tracking.tags.get(DEPLOYMENT).cloned(),
+            }
+        }
+        [program, noun, verb, ..] if [program, noun, verb] == ["bonfire", "deployment", "job"] => {
+            Party::Job {
+                deployment: sweep.spec.tracking.tags.get(JOB_TAG)?.clone(),
             }
         }
         _ => Party::Trial {

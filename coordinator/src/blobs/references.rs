@@ -97,6 +97,9 @@ pub(crate) fn of_deployment(deployment: &Deployment) -> Vec<Digest> {
         last_alerts_ms: _,
         alert_interval_ms: _,
         retraining: _,
+        // Their specs only have blobs of `retrain`, or of the sweep that has searched.
+        retrainings: _,
+        revision: _,
     } = deployment;
     let spec = bonfire_records::Retrain::read(retrain.as_ref()).spec;
     let spec = spec.and_then(|spec| Spec::from_canonical(&spec).ok());

@@ -31,7 +31,7 @@ use crate::config::CoordinatorConfig;
 use crate::config::error::{RunError, StartError};
 use crate::duties::pools::{self, PoolsHandle, PoolsParts};
 use crate::duties::replicas::Replicas;
-use crate::duties::retrain::Retrainings;
+use crate::duties::retrain::Retrainer;
 use crate::duties::{deployments, notify};
 use crate::observe::clock::Clock;
 use crate::observe::health::{Component, Health};
@@ -133,11 +133,6 @@ impl LeaderServices {
             clock: parts.clock.clone(),
             metrics: parts.metrics.clone(),
         };
-        let retrainings = parts.config.retrainer.clone().map(|retrainer| Retrainings {
-            retrainer,
-            data: disk.data.path().to_owned(),
-            stop: stop.clone(),
-        });
         let trial_runs = TrialRuns::new(
             parts.app.clone(),
             tracker.clone(),
@@ -148,7 +143,6 @@ impl LeaderServices {
             pools,
             stack_requests: StackRequests::default(),
             replicas: Replicas::new(parts.clock.now().now.0),
-            retrainings,
             http: http::serving::client(),
             is_full: Arc::default(),
             app: parts.app,
@@ -264,7 +258,7 @@ impl LeaderServices {
     }
 }
 
-/// Starts the tasks that look after blobs, notifications and deployments.
+/// Starts the tasks that look after blobs, notifications, deployments and retrainings.
 fn spawn_duties(
     context: &Context,
     messages: mpsc::UnboundedReceiver<LoopMessage>,
@@ -282,19 +276,22 @@ fn spawn_duties(
         .clone()
         .handle_messages(tracker.clone(), messages, stop.clone());
     let servers = deployments::run(app.clone(), runs.clone(), replicas.clone(), stop.clone());
+    let retrainer = Retrainer {
+        app: app.clone(),
+        runs: runs.clone(),
+        clock: context.clock.clone(),
+    };
     let mut tasks = vec![
         tokio::spawn(deletions),
         tokio::spawn(janitor.clone().delete_orphans(stop.clone())),
         tokio::spawn(notify::follow(app.clone(), stop.clone())),
         tokio::spawn(servers),
+        tokio::spawn(retrainer.run(stop.clone())),
     ];
     if let Some(store) = context.blobs.store.clone() {
         tasks.push(tokio::spawn(
             store.hold(context.nodes.is_some(), stop.clone()),
         ));
-    }
-    if let Some(retrainings) = context.retrainings.clone() {
-        tasks.push(tokio::spawn(retrainings.resume(runs.clone())));
     }
     tasks
 }

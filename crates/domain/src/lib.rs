@@ -20,6 +20,7 @@ pub mod pace;
 pub mod placement;
 pub mod pool;
 pub mod reason;
+pub mod retraining;
 pub mod select;
 pub mod session;
 pub mod stacks;

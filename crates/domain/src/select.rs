@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::cluster::{Cluster, Sweep};
 use crate::id::{SweepId, TrialId, WorkerId};
+use crate::placement::is_server;
+use crate::retraining::is_job;
 
 /// Why a name matches nothing, or more than one.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -99,13 +101,13 @@ pub fn choose<'a>(
 
 pub use crate::spec::DEPLOYMENT_TAG as DEPLOYMENT;
 
-/// Finds a sweep by name, unique prefix or `last`, which is the newest one that is not a deployment.
+/// Finds a sweep by name, unique prefix or `last`, which is the newest one that is not a deployment or a job of a retraining.
 pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     if text == "last"
         && let Some(newest) = cluster
             .sweeps()
             .rev()
-            .find(|sweep| !sweep.spec.tracking.tags.contains_key(DEPLOYMENT))
+            .find(|sweep| !is_server(&sweep.spec) && !is_job(&sweep.spec))
     {
         return Ok(newest.id);
     }

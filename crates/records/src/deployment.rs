@@ -11,6 +11,8 @@ use crate::check;
 use crate::error::{RunsError, invalid, not_found};
 use crate::monitor::{self, Report};
 use crate::read;
+use crate::registry::{self, ModelWrite};
+use crate::rollout::{self, RolloutWrite};
 use crate::write::WriteResult;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -29,9 +31,15 @@ pub struct Deployment {
     /// A [`Retrain`], as the client has sent it.
     #[serde(default)]
     pub retrain: Option<Value>,
-    /// The sweep of the current retraining. Empty if there is none.
+    /// The sweep of the current retraining. Empty if there is none. Only earlier versions store it.
     #[serde(default)]
     pub retraining: String,
+    /// The leader's records of the newest retrainings, the oldest first. Only [`ServingWrite::Retrain`] changes them.
+    #[serde(default)]
+    pub retrainings: Vec<Value>,
+    /// Number of changes of `retrainings`.
+    #[serde(default)]
+    pub revision: u64,
 }
 
 /// How to train again after an alert.
@@ -64,6 +72,8 @@ impl Deployment {
             alert_interval_ms: day(),
             retrain: None,
             retraining: String::new(),
+            retrainings: Vec::new(),
+            revision: 0,
         }
     }
 
@@ -156,8 +166,7 @@ pub enum ServingWrite {
         time: i64,
     },
     Put(Box<Deployment>),
-    /// Records the time of an alert, or of the start of retraining. The result is [`WriteResult::Nothing`] if the last one of this kind was
-    /// too recent.
+    /// Records the time of an alert. The result is [`WriteResult::Nothing`] if the last one of this kind was too recent.
     Alert {
         deployment: String,
         #[serde(default)]
@@ -165,6 +174,58 @@ pub enum ServingWrite {
         time: i64,
     },
     Delete(String),
+    /// Replaces the retrainings of a deployment. Nothing happens, and the result is [`WriteResult::Nothing`], if they have changed since
+    /// `revision`.
+    Retrain {
+        deployment: String,
+        revision: u64,
+        retrainings: Vec<Value>,
+        with: Option<Box<RetrainEffect>>,
+    },
+}
+
+/// What happens together with a change of a retraining, or not at all.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum RetrainEffect {
+    /// An alert has started it at this time.
+    Alert(i64),
+    /// The number of the new version becomes the `version` of the last retraining.
+    Register(ModelWrite),
+    RollOut(RolloutWrite),
+}
+
+/// The key of [`Deployment::last_alerts_ms`] for the start of a retraining.
+pub const RETRAIN_ALERT: &str = "retrain";
+
+fn store(connection: &Connection, deployment: &Deployment) -> Result<(), RunsError> {
+    let json = serde_json::to_string(deployment).unwrap_or_default();
+    let sql = "INSERT OR REPLACE INTO deployments VALUES (?1, ?2)";
+    connection.execute(sql, (&deployment.name, json))?;
+    Ok(())
+}
+
+fn apply_effect(
+    connection: &Connection,
+    deployment: &mut Deployment,
+    effect: RetrainEffect,
+) -> Result<(), RunsError> {
+    match effect {
+        RetrainEffect::Alert(time) => {
+            let alerts = &mut deployment.last_alerts_ms;
+            alerts.insert(RETRAIN_ALERT.to_owned(), time);
+        }
+        RetrainEffect::Register(write) => {
+            if let WriteResult::Number(version) = registry::apply(connection, write)?
+                && let Some(Value::Object(last)) = deployment.retrainings.last_mut()
+            {
+                last.insert("version".to_owned(), version.into());
+            }
+        }
+        RetrainEffect::RollOut(write) => {
+            rollout::apply(connection, write)?;
+        }
+    }
+    Ok(())
 }
 
 pub(crate) fn apply(
@@ -177,11 +238,29 @@ pub(crate) fn apply(
             report,
             time,
         } => return monitor::apply(connection, &model, report, time),
-        ServingWrite::Put(new) => {
+        ServingWrite::Put(mut new) => {
             check::name("deployment", &new.name, 64)?;
-            let json = serde_json::to_string(&new).unwrap_or_default();
-            let sql = "INSERT OR REPLACE INTO deployments VALUES (?1, ?2)";
-            connection.execute(sql, (&new.name, json))?;
+            let old = deployment(connection, &new.name).ok();
+            let kept = old.map(|old| (old.retrainings, old.revision));
+            (new.retrainings, new.revision) = kept.unwrap_or_default();
+            store(connection, &new)?;
+        }
+        ServingWrite::Retrain {
+            deployment: name,
+            revision,
+            retrainings,
+            with,
+        } => {
+            let mut found = deployment(connection, &name)?;
+            if found.revision == revision {
+                (found.retrainings, found.revision) = (retrainings, revision + 1);
+                found.retraining.clear();
+                if let Some(effect) = with {
+                    apply_effect(connection, &mut found, *effect)?;
+                }
+                store(connection, &found)?;
+                return Ok(WriteResult::Number(found.revision.cast_signed()));
+            }
         }
         ServingWrite::Alert {
             deployment: name,
@@ -191,7 +270,7 @@ pub(crate) fn apply(
             let mut found = deployment(connection, &name)?;
             if found.may_alert(&kind, time) {
                 found.last_alerts_ms.insert(kind, time);
-                apply(connection, ServingWrite::Put(Box::new(found)))?;
+                store(connection, &found)?;
                 return Ok(WriteResult::Number(time));
             }
         }

@@ -139,7 +139,7 @@ pub enum Write {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteResult {
     Nothing,
-    /// Number of the new experiment or version, or the time of an alert.
+    /// Number of the new experiment or version, the time of an alert, or the new revision of a deployment.
     Number(i64),
 }
 

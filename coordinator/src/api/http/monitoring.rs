@@ -5,7 +5,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use bonfire_domain::spec::Notify;
 use bonfire_records::{
-    self as runs, Deployment, MonitorReport, Report, RunsError, ServingWrite, Write, WriteResult,
+    self as runs, Deployment, MonitorReport, RETRAIN_ALERT, Report, RetrainEffect, RunsError, ServingWrite, Write, WriteResult,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::HttpError;
 use crate::api::context::Context;
 use crate::duties::notify;
+use crate::duties::retrain::Stored;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -146,16 +147,16 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
     let found = context.runs.read(move |db| {
         let mut watched = runs::deployments(db)?;
         watched.retain(|deployment| deployment.model == model && deployment.spec.monitor.is_some());
-        let is_rolling_out = runs::rollout(db, &model).is_ok_and(|rollout| rollout.is_open());
         let report = |deployment: &Deployment| {
             let report = |version| runs::monitor_report(db, &model, version, time - HOUR_MS).ok();
             // The servers may run another version than the deployment's file says.
             report(deployment.version(db).ok()?).or_else(|| report(None))
         };
-        Ok((find_alerts(watched, report), is_rolling_out))
+        Ok(find_alerts(watched, report))
     });
-    let (alerts, is_rolling_out) = found.await?;
-    for (deployment, messages) in alerts {
+    for (deployment, messages) in found.await? {
+        let cause = messages.last().and_then(|body| body["event"].as_str());
+        let cause = cause.unwrap_or_default().to_owned();
         for body in messages {
             let event = body["event"].as_str().unwrap_or_default();
             if record(context, &deployment, event, time).await? {
@@ -163,19 +164,31 @@ async fn check_thresholds(context: &Context, model: String, time: i64) -> Result
                 send(&deployment, body);
             }
         }
-        // During a rollout, no retraining starts. If it is still needed afterwards, a later check starts it.
-        if !is_rolling_out
-            && deployment.retrain.is_some()
-            && let Some(retrainings) = &context.retrainings
-            && record(context, &deployment, "retrain", time).await?
-        {
-            retrainings.start(&deployment.name);
+        if deployment.retrain.is_some() && deployment.may_alert(RETRAIN_ALERT, time) {
+            retrain(context, deployment, &cause, time).await?;
         }
     }
     Ok(())
 }
 
-/// Records an alert or the start of retraining. Returns false if the last one of this kind was too recent.
+/// Starts a retraining, except during another one or a rollout. If it is still needed afterwards, a later check starts it.
+async fn retrain(
+    context: &Context,
+    deployment: Deployment,
+    cause: &str,
+    time: i64,
+) -> Result<(), RunsError> {
+    let stored = context.runs.read(|db| Stored::read(db, deployment)).await?;
+    if stored.rollout.iter().all(|rollout| rollout.end.is_some())
+        && let Some(wanted) = stored.wanted(cause, time)
+    {
+        let alert = Some(RetrainEffect::Alert(time));
+        stored.write(&context.runs, wanted, alert).await?;
+    }
+    Ok(())
+}
+
+/// Records an alert. Returns false if the last one of this kind was too recent.
 async fn record(
     context: &Context,
     deployment: &Deployment,
@@ -243,6 +256,8 @@ mod tests {
             alert_interval_ms: DAY_MS,
             retrain: None,
             retraining: String::new(),
+retrainings: Vec::new(),
+revision: 0,
         }
     }
 

@@ -11,6 +11,7 @@ use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use bonfire_domain::deployment::Wanted;
 use bonfire_domain::leader::Review;
+use bonfire_domain::retraining::Retraining;
 use bonfire_domain::{AttemptId, select};
 use bonfire_records::{self as runs, Code, Deployment, Refusal, RunsError, ServingWrite, Write};
 use bytes::Bytes;
@@ -29,8 +30,8 @@ use crate::api::context::Context;
 use crate::api::hidden_addresses;
 use crate::blobs::references;
 use crate::blobs::store::Area;
-use crate::duties::deployments;
 use crate::duties::replicas::Replica;
+use crate::duties::{deployments, retrain};
 
 /// Maximum size of a request. The servers have the same limit.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -84,6 +85,9 @@ async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDo
     if require(Group::Administer, "reading addresses").is_err() {
         hidden_addresses::hide(&mut deployment);
     }
+    if let Some(sweep) = retrain::current_sweep(&deployment) {
+        deployment.retraining = sweep;
+    }
     let server = |replica: Replica| ServerDocument {
         address: replica.address,
         version: replica.version,
@@ -131,6 +135,14 @@ async fn put(
     if let Err(error) = hidden_addresses::restore(&context, &mut new).await {
         let (code, message) = (Code::Invalid, error.to_string());
         return Err(RunsError::from(Refusal { code, message }).into());
+    }
+    // Clients send back the sweep of a retraining that the leader has a record of. It must not be taken for one of an earlier version.
+    if let Ok(old) = find(&context, name.clone()).await {
+        let records = Retraining::read_all(&old.retrainings);
+        let is_sent = |one: &Retraining| one.sweep.as_ref() == Some(&new.retraining);
+        if records.iter().any(is_sent) {
+            new.retraining.clear();
+        }
     }
     let checking = context.blobs.checks.begin().await;
     check_new_blobs(&context, &new).await?;

@@ -1,0 +1,77 @@
+//! `/v1/deployments/NAME/retrainings`: users start a retraining, and its jobs send their results.
+
+use axum::extract::{Path, State};
+use axum::routing::post;
+use axum::{Json, Router};
+use bonfire_domain::retraining::{JobResult, Retraining};
+use bonfire_records::{self as runs, Code, Refusal, RunsError};
+use serde_json::{Value, json};
+
+use super::HttpError;
+use crate::api::context::Context;
+use crate::duties::retrain::Stored;
+
+pub(super) fn routes() -> Router<Context> {
+    Router::new()
+        .route("/v1/deployments/{name}/retrainings", post(start))
+        .route("/v1/deployments/{name}/retrainings/{number}", post(report))
+}
+
+async fn read(context: &Context, name: String) -> Result<Stored, RunsError> {
+    let read = move |db: &_| Stored::read(db, runs::deployment(db, &name)?);
+    context.runs.read(read).await
+}
+
+fn invalid(message: String) -> HttpError {
+    let code = Code::Invalid;
+    RunsError::from(Refusal { code, message }).into()
+}
+
+/// Returns the new retraining, or the one that is already on its way to a new version.
+async fn start(
+    State(context): State<Context>,
+    Path(name): Path<String>,
+) -> Result<Json<Retraining>, HttpError> {
+    loop {
+        let stored = read(&context, name.clone()).await?;
+        let (deployment, rollout) = (&stored.deployment, stored.rollout.as_ref());
+        let model = &deployment.model;
+        if deployment.retrain.is_none() {
+            return Err(invalid(format!(
+                "{name} has no spec for retraining: add monitor: {{ on_drift: {{ run: SPEC }} }} to its file, and apply it"
+            )));
+        }
+        let is_open = |rollout: &&bonfire_domain::retraining::Rollout| rollout.end.is_none();
+        if let Some(rollout) = rollout.filter(is_open).filter(|_| deployment.spec.selector().is_some()) {
+            let version = rollout.version;
+            return Err(invalid(format!(
+                "version {version} of {model} is being rolled out: wait until the rollout has ended, or end it with bonfire rollout abort {model}"
+            )));
+        }
+        let Some(wanted) = stored.wanted("command", context.milliseconds()) else {
+            return Ok(Json(stored.retrainings.last().cloned().unwrap_or_default()));
+        };
+        if stored.write(&context.runs, wanted.clone(), None).await? {
+            return Ok(Json(wanted));
+        }
+    }
+}
+
+/// Stores the result of a job, unless the retraining has it already or has ended.
+async fn report(
+    State(context): State<Context>,
+    Path((name, number)): Path<(String, u32)>,
+    Json(result): Json<JobResult>,
+) -> Result<Json<Value>, HttpError> {
+    loop {
+        let stored = read(&context, name.clone()).await?;
+        let last = stored.retrainings.last().filter(|last| last.number == number);
+        let next = last.and_then(|last| last.accept(result.clone(), context.milliseconds()));
+        let Some(next) = next else {
+            return Ok(Json(json!({})));
+        };
+        if stored.write(&context.runs, next, None).await? {
+            return Ok(Json(json!({})));
+        }
+    }
+}

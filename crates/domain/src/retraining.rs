@@ -1,0 +1,266 @@
+//! The record of a retraining: how far a deployment has got with replacing its model. [`decide`] says what the leader does next.
+//!
+//! Work that needs rows or weights is a [`Job`], which runs on a worker as a trial and sends a [`JobResult`].
+
+mod decide;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::decide::{Rollout, RolloutSettings, Situation, Step, decide, remove_job};
+use crate::id::Digest;
+use crate::spec::{Goal, Spec};
+
+/// Tag of the sweeps of jobs. Its value is the name of the deployment.
+pub const JOB_TAG: &str = "bonfire.retraining";
+/// Number of retrainings that a deployment remembers.
+const KEPT_MAX: usize = 20;
+
+/// The states in their order. Without rows for a comparison, `Packaging` follows `Searching`. Each state may lead to `Ended`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    #[default]
+    Wanted,
+    Chosen,
+    Searching,
+    Judging,
+    Judged,
+    Refitting,
+    Packaging,
+    Packaged,
+    Registered,
+    #[serde(rename = "rolling out")]
+    RollingOut,
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Job {
+    /// Chooses the rows and columns, and holds out rows for the comparison.
+    Choose,
+    /// Evaluates the served and the new model on these rows.
+    Judge,
+    /// Stores the files of the new version.
+    Package,
+}
+
+/// Whether the trial of this spec is a job.
+pub fn is_job(spec: &Spec) -> bool {
+    spec.tracking.tags.contains_key(JOB_TAG)
+}
+
+/// The dataset versions of a retraining, each as `NAME@` and the complete digest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Data {
+    /// The newest version of the dataset in the spec.
+    pub dataset: String,
+    pub rows: u64,
+    /// The same rows with the features of `data.join`.
+    pub all: String,
+    /// The newest labelled rows, which the search does not get.
+    pub held_out: Option<String>,
+    pub held_out_rows: u64,
+}
+
+/// A metric of the served and the new model on the rows that were held out.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Comparison {
+    pub metric: String,
+    pub goal: Goal,
+    pub served: f64,
+    pub new: f64,
+}
+
+impl Comparison {
+    pub fn is_better(&self) -> bool {
+        match self.goal {
+            Goal::Maximize => self.new > self.served,
+            Goal::Minimize => self.new < self.served,
+        }
+    }
+
+    pub fn is_worse(&self) -> bool {
+        !self.is_better() && self.new != self.served
+    }
+}
+
+/// A sweep that a job has prepared.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NextSweep {
+    /// A canonical spec.
+    pub spec: String,
+    pub dataset: Option<Digest>,
+}
+
+/// The stored files of a model, which become a version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Package {
+    pub source: String,
+    pub run: String,
+    pub tags: Vec<(String, String)>,
+}
+
+/// What a job sends to the leader. In a `Result`, the error says why the models are not compared.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobResult {
+    Chosen {
+        data: Data,
+        not_compared: Option<String>,
+        search: NextSweep,
+    },
+    Judged {
+        comparison: Result<Comparison, String>,
+        refit: NextSweep,
+    },
+    Packaged(Package),
+    Failed(String),
+}
+
+/// Part of the document of a deployment. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Retraining {
+    /// Counts the retrainings of a deployment, from 1.
+    pub number: u32,
+    pub started: i64,
+    /// `drift` or `quality` for an alert, or `command`.
+    pub cause: String,
+    pub state: State,
+    /// The version that it is to replace.
+    pub served: Option<i64>,
+    pub data: Option<Data>,
+    /// The sweeps that search, and that train the best trial on all rows.
+    pub sweep: Option<String>,
+    pub refit: Option<String>,
+    pub comparison: Option<Comparison>,
+    /// Why there is no comparison.
+    pub not_compared: Option<String>,
+    /// The version that it has registered.
+    pub version: Option<i64>,
+    /// Whether this version has taken over.
+    pub replaced: bool,
+    pub ended: Option<i64>,
+    /// Why it has ended.
+    pub reason: Option<String>,
+    /// What a job has prepared for the next step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<NextSweep>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    package: Option<Package>,
+}
+
+impl Retraining {
+    /// Reads the retrainings of a deployment, the oldest first. Leaves out those of a later version that cannot be read.
+    pub fn read_all(stored: &[Value]) -> Vec<Retraining> {
+        let read = |one| Retraining::deserialize(one).ok();
+        stored.iter().filter_map(read).collect()
+    }
+
+    /// A new retraining after `earlier` ones. `None` if the last one has not ended.
+    pub fn wanted(
+        earlier: &[Retraining],
+        cause: &str,
+        served: Option<i64>,
+        time: i64,
+    ) -> Option<Retraining> {
+        let last = earlier.last();
+        last.is_none_or(Retraining::has_ended).then(|| Retraining {
+            number: last.map_or(1, |last| last.number + 1),
+            started: time,
+            cause: cause.to_owned(),
+            served,
+            ..Retraining::default()
+        })
+    }
+
+    /// Continues with the search that an earlier version of bonfire has started.
+    #[must_use]
+    pub fn adopt(self, sweep: &str) -> Retraining {
+        Retraining {
+            state: State::Searching,
+            sweep: Some(sweep.to_owned()),
+            not_compared: Some("an earlier version of bonfire has started the search".to_owned()),
+            ..self
+        }
+    }
+
+    /// The retrainings of a deployment after this one was added or changed.
+    pub fn after(self, earlier: &[Retraining]) -> Vec<Retraining> {
+        let others = earlier.iter().filter(|other| other.number != self.number);
+        let mut all: Vec<Retraining> = others.cloned().collect();
+        all.drain(..all.len().saturating_sub(KEPT_MAX - 1));
+        all.push(self);
+        all
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.state == State::Ended
+    }
+
+    /// The job for whose result it waits.
+    pub fn job(&self) -> Option<Job> {
+        match self.state {
+            State::Wanted => Some(Job::Choose),
+            State::Judging => Some(Job::Judge),
+            State::Packaging => Some(Job::Package),
+            _ => None,
+        }
+    }
+
+    /// The sweep with the model that is to be registered.
+    pub fn last_sweep(&self) -> Option<&str> {
+        self.refit.as_deref().or(self.sweep.as_deref())
+    }
+
+    /// The record with the result of a job. `None` if it does not wait for such a result, for example because that was sent twice.
+    pub fn accept(&self, result: JobResult, time: i64) -> Option<Retraining> {
+        let mut next = self.clone();
+        match (self.job()?, result) {
+            (_, JobResult::Failed(reason)) => return Some(self.end(reason, time)),
+            (
+                Job::Choose,
+                JobResult::Chosen {
+                    data,
+                    not_compared,
+                    search,
+                },
+            ) => {
+                (next.state, next.data) = (State::Chosen, Some(data));
+                (next.not_compared, next.next) = (not_compared, Some(search));
+            }
+            (Job::Judge, JobResult::Judged { comparison, refit }) => {
+                (next.state, next.next) = (State::Judged, Some(refit));
+                next.not_compared = comparison.as_ref().err().cloned();
+                next.comparison = comparison.ok();
+            }
+            (Job::Package, JobResult::Packaged(package)) => {
+                (next.state, next.package) = (State::Packaged, Some(package));
+            }
+            _ => return None,
+        }
+        Some(next)
+    }
+
+    #[must_use]
+    pub fn end(&self, reason: impl Into<String>, time: i64) -> Retraining {
+        Retraining {
+            ended: Some(time),
+            reason: Some(reason.into()),
+            ..self.in_state(State::Ended)
+        }
+    }
+
+    /// What a job has prepared is only for the step out of one state.
+    fn in_state(&self, state: State) -> Retraining {
+        Retraining {
+            state,
+            next: None,
+            package: None,
+            ..self.clone()
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! Decides the next step of a retraining.
+//!
+//! Each step may be repeated by a leader that does not know whether it has happened. Sweeps are submitted with a request that follows from
+//! the record, so the log creates each once. A version is registered in the same write that stores the record, and that write is refused
+//! if the record has changed since it was read.
+
+use serde_json::json;
+
+use super::{JOB_TAG, Job, Package, Retraining, State};
+use crate::cluster::{Cluster, Sweep, SweepState};
+use crate::command::{Command, SweepAction};
+use crate::id::{Digest, WallMs};
+use crate::origin::Origin;
+use crate::spec::{DeploymentSpec, Notify, Spec, check};
+
+/// The share of different predictions at which a rollout is rolled back, unless labels have shown that the new version is better.
+const DIFFER_PERCENT: u8 = 10;
+
+/// What the leader knows about a deployment.
+pub struct Situation<'a> {
+    pub cluster: &'a Cluster,
+    pub name: &'a str,
+    pub deployment: &'a DeploymentSpec,
+    /// The canonical spec of `monitor.on_drift.run`.
+    pub spec: Option<&'a str>,
+    /// The version that the deployment serves now.
+    pub served: Option<i64>,
+    /// The newest rollout of the model.
+    pub rollout: Option<&'a Rollout>,
+    pub origin: &'a Origin,
+    pub at: WallMs,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rollout {
+    pub version: i64,
+    pub is_promoted: bool,
+    /// How it has ended; `None` while it has not.
+    pub end: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RolloutSettings {
+    pub alias: String,
+    pub version: i64,
+    /// Shares in percent.
+    pub steps: Vec<u8>,
+    pub differ: u8,
+    pub shadow: bool,
+    pub step_time_ms: Option<u64>,
+}
+
+/// If a step is refused for another reason than a name that is taken, the retraining ends with that reason.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    Submit(Command),
+    /// The only step that may be refused without consequences.
+    Resume(Command),
+    Store(Retraining),
+    /// Stores the record, with the number of the version that the same write registers.
+    Register(Retraining, Package),
+    /// Stores the record, and starts a rollout in the same write.
+    RollOut(Retraining, RolloutSettings),
+}
+
+/// The next step; `None` if there is nothing to do now.
+pub fn decide(retraining: &Retraining, now: &Situation<'_>) -> Option<Step> {
+    let step = match retraining.state {
+        State::Wanted | State::Judging | State::Packaging => run_job(retraining, now),
+        State::Chosen | State::Judged => start_sweep(retraining, now),
+        State::Searching | State::Refitting => await_sweep(retraining, now),
+        State::Packaged => register(retraining, now),
+        State::Registered => roll_out(retraining, now),
+        State::RollingOut => Ok(await_rollout(retraining, now)),
+        State::Ended => Ok(None),
+    };
+    step.unwrap_or_else(|reason| Some(Step::Store(retraining.end(reason, now.time()))))
+}
+
+/// The command that stops or deletes the sweep of a job that is no longer needed. One that has failed stays, for its log.
+pub fn remove_job(retraining: &Retraining, now: &Situation<'_>) -> Option<Command> {
+    let jobs = [Job::Choose, Job::Judge, Job::Package].into_iter();
+    let mut done = jobs.filter(|job| retraining.job() != Some(*job));
+    done.find_map(|job| {
+        let sweep = now.sweep(retraining, job.name())?;
+        let action = match sweep.state {
+            SweepState::Running | SweepState::Paused => SweepAction::Cancel { save: false },
+            SweepState::Completed | SweepState::Cancelled => SweepAction::Delete,
+            SweepState::Stopping { .. } | SweepState::Failed => return None,
+        };
+        Some(now.control(sweep, action))
+    })
+}
+
+/// A step, nothing, or the reason why the retraining ends.
+type Decision = Result<Option<Step>, String>;
+
+impl Job {
+    fn name(self) -> &'static str {
+        match self {
+            Job::Choose => "choose",
+            Job::Judge => "judge",
+            Job::Package => "package",
+        }
+    }
+}
+
+impl Situation<'_> {
+    fn time(&self) -> i64 {
+        i64::try_from(self.at.0).unwrap_or(i64::MAX)
+    }
+
+    /// - `purpose`: differs between the sweeps of a retraining.
+    fn request(&self, retraining: &Retraining, purpose: &str) -> u64 {
+        let (name, number, started) = (self.name, retraining.number, retraining.started);
+        let digest = Digest::of(format!("{name} {number} {started} {purpose}").as_bytes());
+        u64::from_str_radix(&digest.hex()[..16], 16).unwrap_or_default()
+    }
+
+    fn sweep(&self, retraining: &Retraining, purpose: &str) -> Option<&Sweep> {
+        let request = self.request(retraining, purpose);
+        self.cluster.sweep_requested(request)
+    }
+
+    fn submit(&self, request: u64, spec: &Spec, dataset: Option<Digest>) -> Step {
+        Step::Submit(Command::SubmitSweep {
+            request,
+            // With the log index in it, a name that is taken only delays the start.
+            name: format!("{}-{}", spec.name, self.cluster.applied().0),
+            spec: spec.canonical(),
+            dataset,
+            origin: self.origin.clone(),
+            at: self.at,
+        })
+    }
+
+    fn control(&self, sweep: &Sweep, action: SweepAction) -> Command {
+        let (sweep, at) = (sweep.id, self.at);
+        Command::ControlSweep { sweep, action, at }
+    }
+
+    fn stored_spec(&self) -> Result<Spec, String> {
+        let none = "the deployment no longer has monitor.on_drift";
+        Spec::from_canonical(self.spec.ok_or(none)?).map_err(|_| {
+            "the spec of monitor.on_drift.run cannot be read: apply the deployment again".to_owned()
+        })
+    }
+
+    /// A new version was only compared with the one that was served, and must not replace a user's later choice.
+    fn check_served(&self, retraining: &Retraining) -> Result<(), String> {
+        match self.served {
+            served if served == retraining.served => Ok(()),
+            Some(served) => Err(format!("version {served} has taken over meanwhile")),
+            None => Err(format!("{} no longer exists", self.deployment.model)),
+        }
+    }
+}
+
+fn run_job(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+    let Some(job) = retraining.job() else {
+        return Ok(None);
+    };
+    let Some(sweep) = now.sweep(retraining, job.name()) else {
+        let spec = job_spec(retraining, job, now)?;
+        let request = now.request(retraining, job.name());
+        return Ok(Some(now.submit(request, &spec, None)));
+    };
+    match sweep.state {
+        // A command such as `run` pauses the sweeps that it finds in its data directory.
+        SweepState::Paused => Ok(Some(Step::Resume(now.control(sweep, SweepAction::Resume)))),
+        _ if sweep.state.is_terminal() => Err(describe_end(sweep)),
+        _ => Ok(None),
+    }
+}
+
+fn job_spec(retraining: &Retraining, job: Job, now: &Situation<'_>) -> Result<Spec, String> {
+    let name = now.name;
+    let spec = json!({
+        "kind": "sweep",
+        "version": 1,
+        "name": format!("retrain-{name}-{}", job.name()),
+        "command": ["bonfire", "deployment", "job", "--", name, retraining.number.to_string()],
+        "files": [],
+        "retry": { "attempts": 3, "lost": 1_000 },
+        "tracking": { "tags": { JOB_TAG: name } },
+    });
+    let mut spec = check(spec.to_string().as_bytes(), &[])
+        .map_err(|problems| Vec::from_iter(problems.iter().map(ToString::to_string)).join("; "))?;
+    // The workers that may train the model also have the binary of a custom one.
+    spec.resources.labels = now.stored_spec()?.resources.labels;
+    Ok(spec)
+}
+
+fn describe_end(sweep: &Sweep) -> String {
+    let (name, state) = (&sweep.name, sweep.state.name());
+    match &sweep.reason {
+        Some(reason) => format!("{name} is {state}: {reason}"),
+        None => format!("{name} is {state}"),
+    }
+}
+
+/// Submits the search or the refit that a job has prepared. Programs and addresses only come from the spec that a user has applied.
+fn start_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+    if let Some(comparison) = retraining.comparison.as_ref().filter(|c| c.is_worse()) {
+        let metric = &comparison.metric;
+        return Err(format!("the new model has a worse {metric}"));
+    }
+    let is_search = retraining.state == State::Chosen;
+    let purpose = if is_search { "search" } else { "refit" };
+    if let Some(sweep) = now.sweep(retraining, purpose) {
+        let name = Some(sweep.name.clone());
+        return Ok(Some(Step::Store(match is_search {
+            true => Retraining {
+                sweep: name,
+                ..retraining.in_state(State::Searching)
+            },
+            false => Retraining {
+                refit: name,
+                ..retraining.in_state(State::Refitting)
+            },
+        })));
+    }
+    let unreadable = || format!("a worker has sent a spec for the {purpose} that cannot be read");
+    let next = retraining.next.as_ref().ok_or_else(unreadable)?;
+    let mut spec = Spec::from_canonical(&next.spec).map_err(|_| unreadable())?;
+    let stored = now.stored_spec()?;
+    if spec.program != stored.program {
+        return Err("the deployment was applied with another program meanwhile".to_owned());
+    }
+    if is_search {
+        spec.tracking = stored.tracking;
+    } else {
+        spec.tracking.notify = Notify::default();
+        let tags = &mut spec.tracking.tags;
+        tags.retain(|key, _| !key.starts_with("bonfire."));
+    }
+    let request = now.request(retraining, purpose);
+    Ok(Some(now.submit(request, &spec, next.dataset)))
+}
+
+fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+    let name = retraining.last_sweep().unwrap_or_default();
+    let sweep = now.cluster.sweep_named(name);
+    let sweep = sweep.and_then(|id| now.cluster.sweep(id));
+    let sweep = sweep.ok_or_else(|| format!("{name} is deleted"))?;
+    let has_held_out = retraining.data.iter().any(|data| data.held_out.is_some());
+    let next = match sweep.state {
+        SweepState::Completed if retraining.state == State::Searching && has_held_out => {
+            State::Judging
+        }
+        SweepState::Completed => State::Packaging,
+        _ if sweep.state.is_terminal() => return Err(describe_end(sweep)),
+        _ => return Ok(None),
+    };
+    Ok(Some(Step::Store(retraining.in_state(next))))
+}
+
+fn register(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+    now.check_served(retraining)?;
+    let package = retraining.package.clone();
+    let package = package.ok_or("the files of the new version are unknown")?;
+    let registered = match now.deployment.selector() {
+        Some(_) => retraining.in_state(State::Registered),
+        None => Retraining {
+            replaced: true,
+            ..retraining.end("the servers switch to the newest version", now.time())
+        },
+    };
+    Ok(Some(Step::Register(registered, package)))
+}
+
+fn roll_out(retraining: &Retraining, now: &Situation<'_>) -> Decision {
+    now.check_served(retraining)?;
+    let settings = now.deployment.selector().zip(now.deployment.on_drift());
+    let ((alias, on_drift), version) = settings
+        .zip(retraining.version)
+        .ok_or("the deployment no longer has an alias and monitor.on_drift")?;
+    if now.rollout.is_some_and(|rollout| rollout.end.is_none()) {
+        return Ok(None); // a model has one rollout at a time
+    }
+    let is_better = retraining.comparison.iter().any(|c| c.is_better());
+    let differ = if is_better { 100 } else { DIFFER_PERCENT };
+    let settings = RolloutSettings {
+        alias: alias.to_owned(),
+        version,
+        steps: on_drift.canary(),
+        differ: on_drift.differ.unwrap_or(differ),
+        shadow: on_drift.shadow.unwrap_or(false),
+        step_time_ms: on_drift.step_time.map(|time| time.0),
+    };
+    let rolling_out = retraining.in_state(State::RollingOut);
+    Ok(Some(Step::RollOut(rolling_out, settings)))
+}
+
+fn await_rollout(retraining: &Retraining, now: &Situation<'_>) -> Option<Step> {
+    let is_own = |rollout: &&Rollout| Some(rollout.version) == retraining.version;
+    let (replaced, reason) = match now.rollout.filter(is_own) {
+        Some(rollout) => (rollout.is_promoted, rollout.end.as_deref()?),
+        None => (now.served == retraining.version, "its rollout has ended"),
+    };
+    let ended = retraining.end(reason, now.time());
+    Some(Step::Store(Retraining { replaced, ..ended }))
+}
