@@ -27,7 +27,7 @@
 #   slurm  pools and job scripts on a real Slurm in namespaces of its own (needs root; installs Debian's packages)
 #   kubernetes  pools and configs/kubernetes on the real control plane, with a stand-in for the kubelet (installs it with micromamba)
 #   pools  the simulation of a pool with BONFIRE_SIM_WORKERS workers (1,000), and the share of their time that is idle
-#   deployments  BONFIRE_SIM_SCHEDULES (2,000) simulated deployments that change while processes crash and messages are lost
+#   deployments  BONFIRE_SIM_SCHEDULES (2,000) simulated deployments that change, and as many that are retrained, while processes crash and messages are lost
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
 #   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for five generations of GPUs
 #   gpu-steps  the lints of that build, and a part of both; CI runs this after the tests
@@ -115,7 +115,7 @@ pools)
   ;;
 deployments)
   export BONFIRE_SIM_SCHEDULES="${BONFIRE_SIM_SCHEDULES:-2000}"
-  exec cargo nextest run --workspace --locked --no-capture deployments_survive "$@"
+  exec cargo nextest run --workspace --locked --no-capture deployments_survive retrainings_survive "$@"
   ;;
 slurm)
   [ -x /usr/sbin/slurmdbd ] ||

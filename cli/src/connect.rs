@@ -127,20 +127,20 @@ impl Link {
         })
     }
 
-    /// Connects to the coordinator of `up` or `coordinator` from its own process, and waits until it answers.
-    pub async fn to_own_fleet(data: PathBuf) -> Link {
-        loop {
-            if let Ok(Some(fleet)) = connect_to_running(&data).await {
-                return Link {
-                    fleet,
-                    local: Local(None),
-                    origin: Origin::Directory(data),
-                    owner: Owner::Fleet,
-                    flags: String::new(),
-                };
-            }
-            tokio::time::sleep(RECONNECT_PAUSE).await;
-        }
+    /// The fleet as the job of a retraining reaches it: through its worker. `None` if this process is not part of a trial.
+    pub fn of_job() -> Option<Link> {
+        let (address, secret) = web::worker_proxy()?;
+        let token = Token::parse(&secret.trim_start_matches('/').repeat(2)).ok()?;
+        Some(Link {
+            fleet: Fleet::at(&address, &token).ok()?,
+            local: Local(None),
+            origin: Origin::Remote {
+                addresses: vec![address],
+                token,
+            },
+            owner: Owner::Fleet,
+            flags: String::new(),
+        })
     }
 
     /// Reconnects after the coordinator has ended. `may_open`: this process may open the data directory itself if nobody else uses it,

@@ -1,6 +1,7 @@
 //! `deployment`: models that are served on the fleet.
 
 mod alerts;
+mod job;
 mod needs;
 mod retrain;
 
@@ -22,7 +23,7 @@ use crate::output::table::{self, Left, Right};
 use crate::output::{note, print_result, text};
 
 pub use self::needs::prepare_for;
-pub use self::retrain::{retrainer, sweep_file};
+pub use self::retrain::sweep_file;
 
 /// `apply` gives up if no server has become ready or ended for this long, or if a new one has failed this often.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -176,12 +177,13 @@ fn show_if_new(text: String, shown: &mut String) {
 }
 
 pub async fn run(global: &Global, command: &DeploymentCommand) -> Outcome {
-    let link = Link::open(global, IfMissing::Fail).await?;
+    let link = Link::open(global, IfMissing::Fail);
     match command {
-        DeploymentCommand::List => list(&link.api()).await,
-        DeploymentCommand::Show { name } => show(&link.api(), name).await,
-        DeploymentCommand::Retrain { name } => retrain::run(&link, name).await,
-        DeploymentCommand::Delete { name } => delete(&link.api(), name).await,
+        DeploymentCommand::List => list(&link.await?.api()).await,
+        DeploymentCommand::Show { name } => show(&link.await?.api(), name).await,
+        DeploymentCommand::Retrain { name } => retrain::run(&mut link.await?, name).await,
+        DeploymentCommand::Delete { name } => delete(&link.await?.api(), name).await,
+        DeploymentCommand::Job { name, number } => job::run(name, *number).await,
     }
 }
 
@@ -215,7 +217,8 @@ async fn show(api: &Api, name: &str) -> Outcome {
             ],
         );
         let model = &document.deployment.spec.model;
-        format!("{name} serves {model}: {}\n{servers}", describe(&document))
+        let (state, retrainings) = (describe(&document), retrain::describe_all(&document));
+        format!("{name} serves {model}: {state}\n{servers}{retrainings}")
     })
 }
 

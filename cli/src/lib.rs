@@ -101,7 +101,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
     let global = &cli.global;
     match &cli.command {
         Command::Run(args) => sweep::run::run(global, args).await,
-        Command::Up(args) => fleet::up::up(global, args, deployment::retrainer()).await,
+        Command::Up(args) => fleet::up::up(global, args).await,
         Command::Open(args) => fleet::open::run(global, args).await,
         Command::Import(ImportCommand::Mlflow(args)) => mlflow::import(global, args).await,
         Command::Gc(args) => mlflow::gc::run(global, args).await,
@@ -116,7 +116,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Deployment(command) => deployment::run(global, command).await,
         Command::Package(args) => model::package::package(global, args).await,
         Command::Coordinator(args) => match &args.command {
-            None => fleet::up::coordinator(global, args, deployment::retrainer()).await,
+            None => fleet::up::coordinator(global, args).await,
             Some(CoordinatorCommand::Backup { file }) => fleet::backup::backup(global, file),
             Some(CoordinatorCommand::Restore { file, store }) => {
                 fleet::restore::restore(global, file, store.as_deref()).await

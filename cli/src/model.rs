@@ -28,11 +28,11 @@ use std::path::Path;
 use crate::args::{Global, ModelCommand};
 use crate::output::errors::{Failure, Outcome};
 
-pub use deploy::{check_no_rollout, control_rollout, deploy, start_rollout};
-pub use evaluate::evaluate;
+pub use deploy::{control_rollout, deploy};
+pub use evaluate::{Evaluation, evaluate, evaluate_written_rows};
 pub use explain::explain;
 pub use predict::predict;
-pub use registry::register_version;
+pub use registry::{store_files, time};
 pub use threshold::ClassRule;
 pub use trained::TrainedModel;
 pub use versions::{find_description, find_version, read_version, registered};

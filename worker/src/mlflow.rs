@@ -2,6 +2,8 @@
 //!
 //! Each program gets an address on this machine that contains a secret. Calls to it are forwarded to the coordinator, with the trial as the
 //! run, and have the permissions of the attempt. Metrics are also written to the trial's metrics file, so that the search can use them.
+//!
+//! The jobs of retrainings use the fleet's own client, which sends the secret as its token. All their calls are forwarded, also those of gRPC.
 
 mod steps;
 
@@ -18,13 +20,13 @@ use bonfire_domain::view::run_id;
 use bonfire_domain::{AttemptId, WorkerId};
 use bonfire_proto::forwarded_for;
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::combinators::BoxBody;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -43,13 +45,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(3_600);
 const GET_EXPERIMENT: &str = "/api/2.0/mlflow/experiments/get-by-name?";
 const GET_RUN: &str = "/api/2.0/mlflow/runs/get?";
 
-type Body = BoxBody<Bytes, io::Error>;
+type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 /// A program that may log.
 struct Client {
     run: String,
     /// Tells the coordinator for which attempt a call is made.
     attempt: HeaderValue,
+    is_job: bool,
     metrics_file: PathBuf,
     steps: StepNumbers,
     created: Instant,
@@ -106,6 +109,7 @@ impl MlflowProxy {
     /// Creates an address for a trial, and returns the environment variables for MLflow's client.
     ///
     /// - `from`: the checkpoint from which the trial continues.
+    /// - `is_job`: whether it is the job of a retraining.
     ///
     /// # Errors
     /// The system has no random numbers.
@@ -115,6 +119,7 @@ impl MlflowProxy {
         (worker, id): (WorkerId, AttemptId),
         from: Option<&Checkpoint>,
         metrics_file: PathBuf,
+        is_job: bool,
     ) -> io::Result<Vec<(String, String)>> {
         let secret = format!("{:016x}{:016x}", machine::random()?, machine::random()?);
         let run = run_id(trial);
@@ -134,6 +139,7 @@ impl MlflowProxy {
         let client = Client {
             run,
             attempt: forwarded_for::write(worker, id),
+            is_job,
             metrics_file,
             steps: StepNumbers::after(from),
             created: Instant::now(),
@@ -169,7 +175,12 @@ async fn serve(
             async move { Ok::<_, Infallible>(respond(request, &clients, upstream).await) }
         });
         // The client may disconnect at any time.
-        tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        tokio::spawn(async move {
+            let builder = auto::Builder::new(TokioExecutor::new());
+            let _ = builder
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
+        });
     }
 }
 
@@ -181,10 +192,19 @@ fn is_allowed(path: &str) -> bool {
         || (path.starts_with("/v1/deployments/") && path.ends_with("/replicas"))
 }
 
+/// The secret of the job that has sent a request, if it is one. A token has twice the length, so it has the secret twice.
+fn job_secret(request: &Request<Incoming>, clients: &Clients) -> Option<String> {
+    let bearer = request.headers().get(header::AUTHORIZATION)?;
+    let token = bearer.to_str().ok()?.strip_prefix("Bearer ")?;
+    let secret = token.get(..token.len() / 2)?;
+    let is_job = lock(clients).get(secret)?.is_job;
+    is_job.then(|| secret.to_owned())
+}
+
 fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Body> {
     let body = json!({ "error_code": code, "message": message }).to_string();
     let body = Full::new(Bytes::from(body)).map_err(|never| match never {});
-    let mut response = Response::new(body.boxed());
+    let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
     response
 }
@@ -198,18 +218,22 @@ async fn respond(
         .uri()
         .path_and_query()
         .map_or("", |path| path.as_str());
-    let (secret, path) = path
-        .trim_start_matches('/')
-        .split_once('/')
-        .unwrap_or_default();
-    let (secret, path) = (secret.to_owned(), format!("/{path}"));
+    let job = job_secret(&request, clients);
+    let (secret, path) = match &job {
+        Some(secret) => (secret.clone(), path.to_owned()),
+        None => {
+            let parts = path.trim_start_matches('/').split_once('/');
+            let (secret, path) = parts.unwrap_or_default();
+            (secret.to_owned(), format!("/{path}"))
+        }
+    };
     let identity = |client: &Client| (client.run.clone(), client.attempt.clone());
     let client = lock(clients).get(&secret).map(identity);
     let Some((run, attempt)) = client else {
         let message = "the trial with this address has ended";
         return error_response(StatusCode::FORBIDDEN, "PERMISSION_DENIED", message);
     };
-    if !is_allowed(&path) {
+    if job.is_none() && !is_allowed(&path) {
         let message = "only calls of MLflow's client and of bonfire serve are forwarded";
         return error_response(StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND", message);
     }
@@ -236,6 +260,12 @@ async fn respond(
         }
     }
     request.headers_mut().insert(forwarded_for::HEADER, attempt);
+    if job.is_some() && request.version() == Version::HTTP_2 {
+        return match coordinator.fleet.forward(request).await {
+            Some(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),
+            None => unavailable(),
+        };
+    }
     let logs_metrics = request.method() == Method::POST
         && (path.ends_with("/runs/log-metric") || path.ends_with("/runs/log-batch"));
     let response = match logs_metrics {
@@ -264,7 +294,7 @@ async fn respond(
         }
     };
     match response {
-        Ok(response) => response.map(|body| body.map_err(io::Error::other).boxed()),
+        Ok(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),
         Err(_) => unavailable(),
     }
 }
@@ -298,6 +328,7 @@ mod tests {
         let mut client = Client {
             run: "a-1".to_owned(),
             attempt: HeaderValue::from_static(""),
+            is_job: false,
             metrics_file: PathBuf::new(),
             steps: StepNumbers::default(),
             created: Instant::now(),

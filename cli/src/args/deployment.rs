@@ -15,18 +15,21 @@ pub enum DeploymentCommand {
     /// List deployments
     #[command(after_help = "Example:\n  bonfire deployment list")]
     List,
-    /// Show the servers of a deployment
+    /// Show the servers and the retrainings of a deployment
     #[command(after_help = "Example:\n  bonfire deployment show digits")]
     Show {
         /// Name of the deployment
         name: String,
     },
-    /// Run the sweep in monitor.on_drift.run on the newest data now, and roll out its best model
+    /// Run the sweep in monitor.on_drift.run on the newest data now, and roll out its best model unless that is worse
     #[command(after_help = "Example:\n  bonfire deployment retrain digits")]
     Retrain {
         /// Name of the deployment
         name: String,
     },
+    /// What a worker does for a retraining
+    #[command(hide = true)]
+    Job { name: String, number: u32 },
     /// Delete a deployment and stop its servers
     #[command(after_help = "Example:\n  bonfire deployment delete digits")]
     Delete {

@@ -68,6 +68,15 @@ pub async fn read_body(mut body: Incoming) -> Result<Bytes, String> {
     Ok(bytes.freeze())
 }
 
+/// The address of the worker's proxy, and the path with the secret of this trial. `None` if this process is not part of a trial.
+pub(super) fn worker_proxy() -> Option<(String, String)> {
+    std::env::var_os("BONFIRE_METRICS")?;
+    let uri = std::env::var("MLFLOW_TRACKING_URI").ok()?;
+    let address = uri.strip_prefix("http://")?;
+    let (host, secret) = address.split_at(address.find('/').unwrap_or(address.len()));
+    Some((host.to_owned(), secret.to_owned()))
+}
+
 /// The coordinator's HTTP API. Cheap to clone.
 #[derive(Clone)]
 pub struct Api {
@@ -86,15 +95,12 @@ impl Api {
 
     /// The coordinator as its trials reach it: through their worker, which has the token. `None` if this process is not part of a trial.
     pub fn of_trial() -> Option<Api> {
-        std::env::var_os("BONFIRE_METRICS")?;
-        let uri = std::env::var("MLFLOW_TRACKING_URI").ok()?;
-        let address = uri.strip_prefix("http://")?;
         // Errors show the address of a client, but not the path with the secret.
-        let (host, secret) = address.split_at(address.find('/').unwrap_or(address.len()));
-        let fleet = Fleet::at(host, &Token::from_bits([0; 32])).ok()?;
+        let (host, prefix) = worker_proxy()?;
+        let fleet = Fleet::at(&host, &Token::from_bits([0; 32])).ok()?;
         Some(Api {
             http: fleet.blobs(),
-            prefix: secret.to_owned(),
+            prefix,
         })
     }
 

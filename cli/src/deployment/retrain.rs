@@ -1,27 +1,22 @@
-//! `deployment retrain`: trains a new version on the newest data, and rolls it out gradually.
+//! `deployment retrain`, and what `apply` and `deployment show` do for retraining. The leader takes the steps.
 
 use std::path::Path;
 
-use bonfire_coordinator::Retrainer;
 use bonfire_coordinator::bodies::{DeploymentDocument, Retrain};
-use bonfire_domain::spec::{DeploymentSpec, Spec, SplitBy};
-use bonfire_domain::validate::complete;
-use bonfire_domain::view::SweepRow;
+use bonfire_domain::retraining::{Retraining, State};
+use bonfire_domain::spec::DeploymentSpec;
 use http::Method;
 use serde::Serialize;
 
-use super::{api_path, check_running};
-use crate::args::{Deploy, SpecArgs};
+use super::{POLL_PAUSE, api_path, check_running, show_if_new};
+use crate::args::SpecArgs;
 use crate::connect::signals::Signals;
-use crate::connect::web::Api;
-use crate::connect::{Link, documents};
-use crate::dataset::feature;
+use crate::connect::{Link, RECONNECTING, documents};
 use crate::model;
 use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{note, print_result};
-use crate::sweep::origin;
+use crate::output::{note, print_result, table, text};
 use crate::sweep::spec_file::SpecFile;
-use crate::sweep::submit::{self, Submission};
+use crate::sweep::submit;
 
 /// `deployment retrain -o json`.
 #[derive(Serialize)]
@@ -75,136 +70,140 @@ pub fn sweep_file(
     Ok(Some((file, dataset)))
 }
 
-/// Lets a coordinator in this process retrain after an alert.
-pub fn retrainer() -> Retrainer {
-    Retrainer::new(|data, name| {
-        Box::pin(async move {
-            let done = retrain(&Link::to_own_fleet(data).await, &name).await;
-            done.map(drop).map_err(|failure| failure.text)
-        })
-    })
-}
-
-pub async fn run(link: &Link, name: &str) -> Outcome {
-    let document = retrain(link, name).await?;
-    print_result(&document, || {
-        let Retrained { model, version, .. } = &document;
-        format!("version {version} of {model} takes over step by step")
-    })
-}
-
-async fn retrain(link: &Link, name: &str) -> Result<Retrained, Failure> {
-    let api = link.api();
-    let document: DeploymentDocument = api.get(&api_path(name)).await?;
+pub async fn run(link: &mut Link, name: &str) -> Outcome {
+    let deployment = read(link, name).await?.deployment;
     check_running(link, "train the model")?;
-    let mut sweep = document.deployment.retraining.clone();
-    if sweep.is_empty() {
-        let (model, alias) = served_model(&document);
-        if !alias.is_empty() {
-            model::check_no_rollout(&api, model).await?;
+    let mut is_joined = Retraining::read_all(&deployment.retrainings)
+        .last()
+        .is_some_and(|last| !last.has_ended());
+    let retraining = loop {
+        let path = format!("{}/retrainings", api_path(name));
+        let started: Retraining = link.api().call(Method::POST, &path).await?;
+        let retraining = follow(link, name, started.number).await?;
+        if !is_joined || has_newest_data(link, &retraining).await? {
+            break retraining;
         }
-        let retrain = Retrain::read(document.deployment.retrain.as_ref());
-        sweep = submit_again(link, name, &retrain).await?;
-        set_retraining(&api, name, &sweep).await?;
-    }
-    note(&format!("{sweep} trains on the newest data"));
-    let state = match wait_for_end(link, &sweep).await {
-        // Otherwise this deployment could never be trained again.
-        Err(failure) if failure.exit == Exit::NotFound => "deleted".to_owned(),
-        result => result?,
+        note(
+            "this retraining had started before the newest data was added, so another one follows",
+        );
+        is_joined = false;
     };
-    // The next alert may start another sweep, whatever the result of this one is.
-    let document = set_retraining(&api, name, "").await?;
-    if state != "completed" {
-        let text = format!("{sweep} is {state}: nothing is rolled out");
-        return Err(Failure::failed(text));
-    }
-    let (model, alias) = served_model(&document);
-    let version = model::register_version(link, &sweep, model).await?;
-    // Without an alias, servers switch to the newest version by themselves.
-    if !alias.is_empty() {
-        let on_drift = document.deployment.spec.on_drift();
-        let step_time = on_drift.and_then(|on| on.step_time);
-        let args = Deploy {
-            model: format!("{model}@{version}"),
-            canary: on_drift.map_or_else(|| vec![5, 25, 100], |on| on.canary()),
-            alias: alias.to_owned(),
-            shadow: on_drift.and_then(|on| on.shadow).unwrap_or(false),
-            differ: on_drift.and_then(|on| on.differ).unwrap_or(10),
-            step_time: step_time.map(|time| std::time::Duration::from_millis(time.0)),
-        };
-        let started = model::start_rollout(&api, model, version, &args).await;
-        started.map_err(|failure| {
-            failure.hint(format!(
-                "roll out version {version} later: bonfire deploy {model}@{version} --alias {alias}"
-            ))
-        })?;
-    }
-    Ok(Retrained {
-        model: model.to_owned(),
+    let is_released = retraining.replaced || retraining.state == State::RollingOut;
+    let Some(version) = retraining.version.filter(|_| is_released) else {
+        let reason = retraining.reason.unwrap_or_default();
+        let hint = format!("bonfire deployment show {name}{}", link.flags());
+        return Err(Failure::failed(format!("nothing is rolled out: {reason}")).hint(hint));
+    };
+    let document = Retrained {
+        model: deployment.model,
         version,
-        sweep,
+        sweep: retraining.last_sweep().unwrap_or_default().to_owned(),
+    };
+    let how = match deployment.spec.selector() {
+        Some(_) => " step by step",
+        None => "",
+    };
+    print_result(&document, || {
+        format!("version {version} of {} takes over{how}", document.model)
     })
 }
 
-/// Records the sweep of the current retraining. The deployment is read again first, because an alert may have changed it meanwhile.
-async fn set_retraining(api: &Api, name: &str, sweep: &str) -> Result<DeploymentDocument, Failure> {
-    let path = api_path(name);
-    let mut document: DeploymentDocument = api.get(&path).await?;
-    sweep.clone_into(&mut document.deployment.retraining);
-    // The whole document, because earlier coordinators also store its `sweep`.
-    api.call_with(Method::PUT, &path, &document).await
+async fn read(link: &Link, name: &str) -> Result<DeploymentDocument, Failure> {
+    link.api().get(&api_path(name)).await
 }
 
-/// The name of the model that a deployment serves, and the part after `@`, which may be empty.
-fn served_model(document: &DeploymentDocument) -> (&str, &str) {
-    let model = &document.deployment.spec.model;
-    model.split_once('@').unwrap_or((model, ""))
+async fn has_newest_data(link: &Link, retraining: &Retraining) -> Result<bool, Failure> {
+    let data = retraining.data.as_ref();
+    let Some((name, version)) = data.and_then(|data| data.dataset.split_once('@')) else {
+        return Ok(false);
+    };
+    let newest = documents::version_manifest(&link.fleet, name, None).await?;
+    Ok(newest.version.hex() == version)
 }
 
-/// Waits for the end of a sweep, and returns its state.
-async fn wait_for_end(link: &Link, sweep: &str) -> Result<String, Failure> {
-    let mut watch = link.fleet.watch(&documents::summary_path(sweep)).await?;
-    while let Some(document) = watch.next().await? {
-        let row: SweepRow = documents::read(&document.json)?;
-        if row.state != "running" && row.state != "paused" {
-            return Ok(row.state);
+/// Shows the progress until a rollout has started or the retraining has ended. The leader goes on if this command ends.
+async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, Failure> {
+    let (mut shown, mut compared) = (String::new(), String::new());
+    loop {
+        match read(link, name).await {
+            Ok(document) => {
+                let all = Retraining::read_all(&document.deployment.retrainings);
+                let found = all.into_iter().find(|one| one.number == number);
+                let found =
+                    found.ok_or_else(|| Failure::not_found(format!("{name} is deleted")))?;
+                if let Some(comparison) = describe_comparison(&found) {
+                    show_if_new(comparison, &mut compared);
+                }
+                if matches!(found.state, State::RollingOut | State::Ended) {
+                    return Ok(found);
+                }
+                show_if_new(describe_state(&found), &mut shown);
+            }
+            Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Failed) => {
+                show_if_new(RECONNECTING.to_owned(), &mut shown);
+                let hint = "the retraining continues when the coordinator is back";
+                let waited = link.wait_for_coordinator("", false).await;
+                waited.map_err(|failure| failure.hint(hint))?;
+            }
+            Err(failure) => return Err(failure),
         }
+        tokio::time::sleep(POLL_PAUSE).await;
     }
-    Err(Failure::unreachable(
-        "the connection to the coordinator was lost",
+}
+
+fn describe_state(retraining: &Retraining) -> String {
+    let sweep = retraining.last_sweep().unwrap_or_default();
+    let version = retraining.version.unwrap_or_default();
+    match retraining.state {
+        State::Wanted | State::Chosen => "choosing the rows, which needs a free slot".to_owned(),
+        State::Searching => format!("{sweep} trains on the newest data"),
+        State::Judging | State::Judged => "comparing the new model with the served one".to_owned(),
+        State::Refitting => format!("{sweep} trains the new model again on all rows"),
+        State::Packaging | State::Packaged => "registering the new version".to_owned(),
+        State::Registered => format!("version {version} waits for another rollout to end"),
+        State::RollingOut => format!("version {version} is being rolled out"),
+        State::Ended => retraining.reason.clone().unwrap_or_default(),
+    }
+}
+
+fn describe_comparison(retraining: &Retraining) -> Option<String> {
+    let Some((comparison, data)) = retraining.comparison.as_ref().zip(retraining.data.as_ref())
+    else {
+        let why = retraining.not_compared.as_ref()?;
+        return Some(format!("the models are not compared on labels: {why}"));
+    };
+    Some(format!(
+        "{} on the newest {}: {} for the new model, {} for version {}",
+        comparison.metric,
+        text::count(data.held_out_rows, "row"),
+        text::number(comparison.new),
+        text::number(comparison.served),
+        retraining.served.unwrap_or_default(),
     ))
 }
 
-/// Submits the spec of a deployment with the newest version of its dataset. Returns the name of the sweep.
-async fn submit_again(link: &Link, name: &str, retrain: &Retrain) -> Result<String, Failure> {
-    let (Some(spec), Some(dataset)) = (retrain.spec.as_deref(), retrain.dataset.as_deref()) else {
-        let failure = Failure::invalid(format!("{name} has no spec for retraining"));
-        let hint = "add monitor: { on_drift: { run: SPEC } } to its file, and apply it";
-        return Err(failure.hint(hint));
+/// The retrainings of a deployment, the newest first.
+pub fn describe_all(document: &DeploymentDocument) -> String {
+    let all = Retraining::read_all(&document.deployment.retrainings);
+    let describe = |one: &Retraining| {
+        let data = one.data.as_ref().map(|data| {
+            let (name, version) = data.dataset.split_once('@').unwrap_or_default();
+            format!("{name}@{version:.12}, {}", text::count(data.rows, "row"))
+        });
+        let sweeps: Vec<&str> = one.sweep.iter().chain(&one.refit).map(|s| &**s).collect();
+        let started = format!("{} ({})", model::time(one.started), one.cause);
+        let state = if one.has_ended() { "ended" } else { "now" };
+        let facts = [
+            ("started", Some(started)),
+            ("data", data),
+            ("sweeps", (!sweeps.is_empty()).then(|| sweeps.join(", "))),
+            ("result", describe_comparison(one)),
+            ("version", one.version.map(|version| version.to_string())),
+            (state, Some(describe_state(one))),
+        ];
+        let known = facts.map(|(key, value)| Some((key, value?)));
+        let facts = table::facts(&Vec::from_iter(known.into_iter().flatten()));
+        format!("\nretraining {}\n{facts}", one.number)
     };
-    let mut spec = Spec::from_canonical(spec)
-        .map_err(|_| Failure::failed(format!("the spec of {name} is from a later version")))?;
-    let mut manifest = documents::version_manifest(&link.fleet, dataset, None).await?;
-    if let Some(data) = &mut spec.data {
-        if data.split.by == SplitBy::Time {
-            // The requests for a model of an earlier version need not have the time.
-            data.dates.get_or_insert_default();
-        }
-        let mut dataset = dataset.to_owned();
-        if !data.join.is_empty() {
-            data.valid.clone_from(&retrain.valid);
-            let mut signals = Signals::watch()?;
-            (dataset, manifest) =
-                feature::join(link, &dataset, &manifest, data, &mut signals).await?;
-        }
-        data.dataset = format!("{dataset}@{}", manifest.version.short());
-    }
-    let submission = Submission {
-        spec: complete(&spec, &manifest.columns, manifest.rows),
-        dataset: Some(manifest.version),
-        valid: None,
-        origin: origin::of(Path::new("")),
-    };
-    submit::submit(&link.fleet, &submission).await
+    all.iter().rev().map(describe).collect()
 }

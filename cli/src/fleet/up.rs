@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use bonfire_coordinator::{CoordinatorConfig, Retrainer, WORKER_TOKEN, raise_open_files_limit};
+use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN, raise_open_files_limit};
 use bonfire_proto::Token;
 use bonfire_proto::address::{normalize, of_coordinator};
 use bonfire_worker::{WorkerConfig, WorkerEnd, WorkerError, may_be_shared};
@@ -24,12 +24,11 @@ const FOLDERS_MAX: u32 = 1_024;
 ///
 /// # Errors
 /// The data directory or the port is in use, or a worker cannot run.
-pub async fn up(global: &Global, args: &Up, retrainer: Retrainer) -> Outcome {
+pub async fn up(global: &Global, args: &Up) -> Outcome {
     let mut signals = Signals::watch()?;
     let data = global.data_dir();
     let mut config = CoordinatorConfig::new(&data);
     config.listen.set_port(args.port);
-    config.retrainer = Some(retrainer);
     let coordinator = signals
         .run_unless_stopped(LocalCoordinator::start(config))
         .await?;
@@ -42,7 +41,7 @@ pub async fn up(global: &Global, args: &Up, retrainer: Retrainer) -> Outcome {
 ///
 /// # Errors
 /// The configuration is invalid, or the data directory or the port is in use.
-pub async fn coordinator(global: &Global, args: &Coordinator, retrainer: Retrainer) -> Outcome {
+pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     let mut signals = Signals::watch()?;
     let mut config = match &args.config {
         None => CoordinatorConfig::new(global.data_dir()),
@@ -66,7 +65,6 @@ pub async fn coordinator(global: &Global, args: &Coordinator, retrainer: Retrain
         config.join.clone_from(&args.join);
     }
     config.anew = args.anew;
-    config.retrainer = Some(retrainer);
     if !config.join.is_empty() {
         config.token = given_token(global)?;
     } else if config.anew {

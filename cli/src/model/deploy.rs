@@ -62,30 +62,11 @@ pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
     Ok(Exit::Done)
 }
 
-/// Checks that no version of a model is being rolled out, because there can be only one rollout at a time.
-///
-/// # Errors
-/// There is a rollout.
-pub async fn check_no_rollout(api: &Api, model: &str) -> Result<(), Failure> {
-    let rollout = match find(api, model).await {
-        Err(failure) if failure.exit == Exit::NotFound => return Ok(()),
-        found => found?.rollout,
-    };
-    if !rollout.is_open() {
-        return Ok(());
-    }
-    let version = rollout.version;
-    let text = format!("version {version} of {model} is being rolled out");
-    Err(Failure::invalid(text).hint(format!(
-        "wait until the rollout has ended, or end it with: bonfire rollout abort {model}"
-    )))
-}
-
 /// Starts a rollout.
 ///
 /// # Errors
 /// The version cannot be served, or there is another rollout.
-pub async fn start_rollout(
+async fn start_rollout(
     api: &Api,
     model: &str,
     version: i64,

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::class_figures::{ClassCounter, ClassFigures};
 use super::mistakes::{Mistakes, Predicted};
 use super::overlap::Overlap;
+use super::trained::read_as_written;
 use super::{ClassRule, TrainedModel, check_output, explain, report};
 use crate::args::{Evaluate, Global};
 use crate::output::errors::{Failure, Outcome};
@@ -98,6 +99,17 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     }
     notices(&evaluation.notes);
     print_result(&evaluation, || describe(&evaluation))
+}
+
+/// Measures a model on the rows of a dataset that were written as CSV.
+///
+/// # Errors
+/// The model cannot read the rows.
+pub fn evaluate_written_rows(trained: &TrainedModel, file: &Path) -> Result<Evaluation, Failure> {
+    let mut columns = trained.labelled_columns()?;
+    read_as_written(&mut columns);
+    let model = (trained, &mut trained.predictor(&columns)?);
+    measure(model, &columns, file, Overlap::default(), false)
 }
 
 fn describe(evaluation: &Evaluation) -> String {

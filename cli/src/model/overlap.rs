@@ -18,6 +18,7 @@ const BYTES_MAX: u64 = 256 << 20;
 const CONSEQUENCE: &str = "so the metrics are probably better than on new rows";
 
 /// Counts the rows of a file that are also among the training rows.
+#[derive(Default)]
 pub struct Overlap {
     /// `None` if the training rows are not available.
     copies: Option<(Copies, Equality)>,

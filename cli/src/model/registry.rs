@@ -4,6 +4,7 @@ use bonfire_coordinator::bodies::mlflow::{
     AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
 };
 use bonfire_coordinator::bodies::{AliasChange, RegisteredModel, Version};
+use bonfire_domain::retraining::Package;
 use bonfire_domain::view::{run_id, time_text};
 use bonfire_domain::{Digest, WallMs};
 use bytes::Bytes;
@@ -41,7 +42,7 @@ struct ModelDocument {
 pub async fn register(global: &Global, args: &Register) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let name = &args.name;
-    let added = add_version(&link, &args.trial, name, args.threshold, None).await?;
+    let added = add_version(&link, &args.trial, name, args.threshold).await?;
     let number = &added.version.version;
     if let Some(alias) = &args.alias {
         set_alias(&link, name, number, alias, None).await?;
@@ -51,40 +52,37 @@ pub async fn register(global: &Global, args: &Register) -> Outcome {
     })
 }
 
-/// Adds a version and returns its number. Its threshold is chosen in the same way as that of the newest version.
-///
-/// # Errors
-/// The trial cannot be served, or the threshold would be for another class.
-pub async fn register_version(link: &Link, trial: &str, name: &str) -> Result<i64, Failure> {
-    let newest = super::registered(&link.api(), name).await.ok();
-    let threshold = newest.as_ref().and_then(TrainedModel::chosen_threshold);
-    let class = newest.as_ref().and_then(TrainedModel::threshold_class);
-    let added = add_version(link, trial, name, threshold, class).await?;
-    let version = added.version.version.parse().ok();
-    version.ok_or_else(|| Failure::failed("the new version has no number"))
-}
-
-/// - `class`: the class that the threshold must be for.
 async fn add_version(
     link: &Link,
     trial: &str,
     name: &str,
     threshold: Option<Threshold>,
-    class: Option<&str>,
 ) -> Result<AddedVersion, Failure> {
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
-    if let Some((old, new)) = class.zip(trained.threshold_class())
-        && old != new
-    {
-        let text = format!(
-            "the threshold of {name} is for the class {old:?}, but the positive class of {trial} is {new:?}"
-        );
-        return Err(
-            Failure::invalid(text).hint(format!("set data.positive to {old:?} in its spec"))
-        );
-    }
     output::notices(trained.threshold_note().as_slice());
+    let package = store_files(link, &trained, name).await?;
+    let tags = package.tags.iter();
+    let tags = Vec::from_iter(tags.map(|(key, value)| json!({ "key": key, "value": value })));
+    let body =
+        json!({ "name": name, "source": package.source, "run_id": package.run, "tags": tags });
+    let path = mlflow_path("model-versions/create");
+    let created: VersionResponse = link.api().post(&path, &body).await?;
+    Ok(AddedVersion {
+        version: created.model_version,
+        trial: trained.description.trial,
+    })
+}
+
+/// Stores the files for a new version of the model `name`.
+///
+/// # Errors
+/// It cannot be served.
+pub async fn store_files(
+    link: &Link,
+    trained: &TrainedModel,
+    name: &str,
+) -> Result<Package, Failure> {
     // Only models that can be served are registered.
     trained.check_servable()?;
     trained.check_views(&link.api()).await?;
@@ -115,18 +113,15 @@ async fn add_version(
     trained.store_image(link, &folder).await?;
     let trial = trained.description.trial.as_str();
     let value = json!(trained.description.value).to_string();
-    let body = json!({
-        "name": name,
-        "source": format!("mlflow-artifacts:/{folder}"),
-        "run_id": run_id(trial),
-        "tags": [{ "key": "bonfire.trial", "value": trial }, { "key": "bonfire.value", "value": value }, { "key": "bonfire.metric", "value": trained.objective_title() }],
-    });
-    let created: VersionResponse = api
-        .post(&mlflow_path("model-versions/create"), &body)
-        .await?;
-    Ok(AddedVersion {
-        version: created.model_version,
-        trial: trial.to_owned(),
+    let tags = [
+        ("bonfire.trial", trial.to_owned()),
+        ("bonfire.value", value),
+        ("bonfire.metric", trained.objective_title()),
+    ];
+    Ok(Package {
+        source: format!("mlflow-artifacts:/{folder}"),
+        run: run_id(trial),
+        tags: tags.map(|(key, value)| (key.to_owned(), value)).into(),
     })
 }
 

@@ -129,18 +129,32 @@ impl TrainedModel {
         Ok(())
     }
 
-    /// How the threshold in the description was asked for.
-    pub fn chosen_threshold(&self) -> Option<Threshold> {
-        let stored = self.description.threshold.as_ref()?;
-        Some(match stored.validation {
+    /// Chooses the threshold in the same way as that of an earlier version was chosen.
+    ///
+    /// # Errors
+    /// As [`TrainedModel::set_threshold`], or the threshold would be for another class.
+    pub async fn set_threshold_as(
+        &mut self,
+        link: &Link,
+        earlier: &TrainedModel,
+    ) -> Result<(), Failure> {
+        let Some(old) = &earlier.description.threshold else {
+            return Ok(());
+        };
+        let threshold = match old.validation {
             Some(_) => Threshold::BestF1,
-            None => Threshold::Probability(stored.probability),
-        })
-    }
-
-    /// The class of the threshold in the description.
-    pub fn threshold_class(&self) -> Option<&str> {
-        Some(&self.description.threshold.as_ref()?.class)
+            None => Threshold::Probability(old.probability),
+        };
+        self.set_threshold(Some(link), Some(threshold)).await?;
+        let new = self.description.threshold.as_ref().map(|new| &new.class);
+        let Some(new) = new.filter(|new| **new != old.class) else {
+            return Ok(());
+        };
+        let (model, old, trial) = (&earlier.name, &old.class, &self.name);
+        let text = format!(
+            "the threshold of {model} is for the class {old:?}, but the positive class of {trial} is {new:?}"
+        );
+        Err(Failure::invalid(text).hint(format!("set data.positive to {old:?} in its spec")))
     }
 
     /// A sentence about the threshold, if there is one.

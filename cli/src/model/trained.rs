@@ -166,6 +166,14 @@ impl TrainedModel {
         Err(unknown())
     }
 
+    /// The best trial of a sweep, also if a registered model has the same name.
+    ///
+    /// # Errors
+    /// The sweep has no checkpoint.
+    pub async fn best_of(link: &Link, sweep: &str) -> Result<TrainedModel, Failure> {
+        fetch(link, sweep, true).await
+    }
+
     /// Checks that the model can be served.
     ///
     /// # Errors
@@ -301,13 +309,7 @@ impl TrainedModel {
             ..ImportOptions::of(&data)
         };
         let joined = feature::join_file(&link, file, &data, options, folder.path()).await?;
-        columns.reading = Reading {
-            header: Some(true),
-            null_values: columns.reading.null_values.take(),
-            delimiter: Some(",".to_owned()),
-            decimal: Some(".".to_owned()),
-            ..Reading::default()
-        };
+        read_as_written(columns);
         Ok((joined, Some(folder)))
     }
 
@@ -318,6 +320,17 @@ impl TrainedModel {
         Predictor::open(&spec, &columns.input, &columns.output, &self.weights)
             .map_err(|e| Failure::failed(format!("{} cannot be used: {e}", self.name)))
     }
+}
+
+/// Makes a model read CSV as bonfire writes it, and not as its training files were.
+pub(super) fn read_as_written(columns: &mut ModelColumns) {
+    columns.reading = Reading {
+        header: Some(true),
+        null_values: columns.reading.null_values.take(),
+        delimiter: Some(",".to_owned()),
+        decimal: Some(".".to_owned()),
+        ..Reading::default()
+    };
 }
 
 /// Reads and describes a checkpoint.

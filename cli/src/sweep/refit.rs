@@ -27,10 +27,8 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
         let fleet = &front.link.fleet;
         let best = documents::checkpoint(fleet, &args.trial, !args.trial.contains('@')).await?;
         let trial = documents::trial(fleet, &best.trial).await?;
-        // A checkpoint within the first epoch has completed none.
-        let epochs = u32::try_from(best.epoch).unwrap_or(u32::MAX).max(1);
         let submission = Submission {
-            spec: on_all_rows(spec_of(&trial)?, &best.trial, epochs),
+            spec: on_all_rows(spec_of(&trial)?, &best.trial, best.epoch),
             dataset: trial.dataset.as_deref().and_then(Digest::parse),
             valid: None,
             origin: origin::of(Path::new(".")),
@@ -50,7 +48,7 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
         note(&format!(
             "{name} trains {} again on all rows, for {}. No rows are left to measure it, so its value is the training loss",
             best.trial,
-            text::count(epochs.into(), "epoch")
+            text::count(submission.spec.train.epochs.into(), "epoch")
         ));
         let ending = front.follow(&name, Some(1), Interrupt::Pause).await?;
         let resume = format!("bonfire sweep resume {name}{}", front.link.flags());
@@ -80,11 +78,13 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Failure> {
     }
 }
 
-fn on_all_rows(mut spec: Spec, trial: &str, epochs: u32) -> Spec {
+/// The spec that trains `trial` again on all rows, up to the epoch of its best checkpoint.
+pub fn on_all_rows(mut spec: Spec, trial: &str, epoch: u64) -> Spec {
     spec.remove_split();
     spec.name.truncate(NAME_MAX - SUFFIX.len());
     spec.name.push_str(SUFFIX);
-    spec.train.epochs = epochs;
+    // A checkpoint within the first epoch has completed none.
+    spec.train.epochs = u32::try_from(epoch).unwrap_or(u32::MAX).max(1);
     // Only the last checkpoint gets a value, so it is the best one.
     spec.train.evaluate = Period::Never;
     let tracking = &mut spec.tracking;

@@ -96,8 +96,8 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Control,     "POST",       "/v1/sweeps|trials/**"),
     (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
     (Group::Control,     "DELETE",     "/v1/datasets|features/*"),
-    // The address of a source may contain a key.
-    (Group::Control,     "GET PUT",    "/v1/sources/*"),
+    // The address of a source may contain a key. So everything but the results of feature views also needs `Control`.
+    (Group::AddRows,     "GET PUT",    "/v1/sources/*"),
     (Group::Control,     "GET",        "/v1/sources/*/consent"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/experiments/update|delete|restore|delete-experiment-tag"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/runs/delete|restore"),
@@ -145,8 +145,8 @@ impl Party {
     /// Whether it may use a group.
     pub(crate) fn may(&self, group: Group) -> bool {
         use Group::{
-            AddRows, Announce, Connect, Control, Log, Public, Read, ReadModels, ReportJob, ReportModel, UploadBlobs,
-            Work,
+            AddRows, Announce, Connect, Control, Log, Public, Read, ReadModels, ReportJob,
+            ReportModel, UploadBlobs, Work,
         };
         #[rustfmt::skip]
         let groups: &[Group] = match self {
@@ -170,7 +170,9 @@ impl Party {
                     named().as_ref() == Some(model)
                 }
                 (Party::Server { deployment, .. }, Group::Announce) => named() == *deployment,
-                (Party::Job { deployment }, Group::ReportJob) => named().as_ref() == Some(deployment),
+                (Party::Job { deployment }, Group::ReportJob) => {
+                    named().as_ref() == Some(deployment)
+                }
                 _ => true,
             }
     }
@@ -275,7 +277,7 @@ mod tests {
             ("POST /v1/deployments/d/retrainings", false),
             ("POST /bonfire.v1.Control/Submit", false),
             ("POST /api/2.0/mlflow/registered-models/alias", false),
-            ("GET /v1/sources/s", false),
+            ("GET /v1/sources/s/consent", false),
         ] {
             let (method, path) = request.split_once(' ').unwrap();
             let group = group(&method.parse().unwrap(), path).unwrap();

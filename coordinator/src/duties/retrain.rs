@@ -81,7 +81,12 @@ impl Stored {
         };
         let is_stored = runs.write(Write::Serving(write)).await? != WriteResult::Nothing;
         if is_stored && is_in_vain {
-            tracing::warn!(deployment, number, reason, "a retraining has not replaced the model");
+            tracing::warn!(
+                deployment,
+                number,
+                reason,
+                "a retraining has not replaced the model"
+            );
         } else if is_stored {
             tracing::info!(deployment, number, ?state, "a retraining has taken a step");
         }

@@ -76,14 +76,11 @@ pub struct Comparison {
 
 impl Comparison {
     pub fn is_better(&self) -> bool {
-        match self.goal {
-            Goal::Maximize => self.new > self.served,
-            Goal::Minimize => self.new < self.served,
-        }
+        self.goal.better(self.new, self.served)
     }
 
     pub fn is_worse(&self) -> bool {
-        !self.is_better() && self.new != self.served
+        self.goal.better(self.served, self.new)
     }
 }
 

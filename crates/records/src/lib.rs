@@ -24,7 +24,9 @@ mod trials;
 mod write;
 
 pub use check::{PARAMETER_MAX, TAG_MAX};
-pub use deployment::{Deployment, RETRAIN_ALERT, Retrain, RetrainEffect, ServingWrite, deployment, deployments};
+pub use deployment::{
+    Deployment, RETRAIN_ALERT, Retrain, RetrainEffect, ServingWrite, deployment, deployments,
+};
 pub use error::{Code, Refusal, RunsError};
 pub use features::{FeaturesWrite, NewestRow, features};
 pub use garbage::{Garbage, garbage};

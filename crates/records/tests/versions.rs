@@ -225,8 +225,8 @@ fn deployment_of(model: &str) -> Deployment {
         alert_interval_ms: 1_000,
         retrain: None,
         retraining: String::new(),
-retrainings: Vec::new(),
-revision: 0,
+        retrainings: Vec::new(),
+        revision: 0,
     }
 }
 

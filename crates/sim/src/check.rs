@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bonfire_domain::cluster::{Sweep, Trial, TrialState};
 use bonfire_domain::placement::is_server;
 use bonfire_domain::reason::Reason;
+use bonfire_domain::retraining::is_job;
 use bonfire_domain::search::{Assignment, SchedulerKind, explore};
 use bonfire_domain::spec::ModelSpec;
 use bonfire_domain::{Cluster, Digest, Suggester, SweepId};
@@ -27,7 +28,9 @@ pub(crate) fn is_over(world: &World<'_>) -> bool {
     let faults_are_over = world.queue.now() > world.scenario.faults.until_ms;
     let all_submitted = world.acknowledged.len() == world.specs.len();
     let is_deployed = !world.scenario.deployment.is_empty() && !world.deployment.is_over;
-    let all_ended = !is_deployed && cluster.sweeps().all(|s| s.state.is_terminal());
+    let retrainings = world.scenario.retrainings.len();
+    let is_retrained = retrainings == 0 || world.retrainings.have_ended(retrainings, cluster);
+    let all_ended = !is_deployed && is_retrained && cluster.sweeps().all(|s| s.state.is_terminal());
     let blobs = cluster.library().blobs();
     let blobs_are_deleted = blobs.garbage().is_empty() && blobs.condemned().is_empty();
     let workers_are_idle = world.workers.iter().all(|w| w.session.is_idle());
@@ -133,6 +136,10 @@ fn check_slots(world: &World<'_>, sweep: &Sweep) -> Result<(), String> {
     Ok(())
 }
 
+fn is_search(sweep: &Sweep) -> bool {
+    !is_server(&sweep.spec) && !is_job(&sweep.spec)
+}
+
 /// Checks at the end of the run.
 pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
     check_while_running(world)?;
@@ -153,7 +160,7 @@ pub(crate) fn check_at_end(world: &mut World<'_>) -> Result<(), String> {
             return Err(format!("worker {} still runs something", worker.id.0));
         }
     }
-    for sweep in cluster.sweeps().filter(|s| !is_server(&s.spec)) {
+    for sweep in cluster.sweeps().filter(|s| is_search(s)) {
         let limit = sweep.spec.search.as_ref().and_then(|s| s.limit.trials);
         let kind = sweep.scheduler().kind();
         // The number of forks depends on the faults, but each population member, or its replacement, completes once.
@@ -241,7 +248,7 @@ fn check_no_leaked_blobs(world: &World<'_>) -> Result<(), String> {
 /// I6 and I10: the parameters are those that the sampler gives in a run without faults, and the values are those that the trial computes.
 /// Samplers that use results are not checked, because results arrive in another order.
 fn check_results(world: &World<'_>, cluster: &Cluster) -> Result<(), String> {
-    for sweep in cluster.sweeps().filter(|s| !is_server(&s.spec)) {
+    for sweep in cluster.sweeps().filter(|s| is_search(s)) {
         let mut reference = Suggester::new();
         reference.add_sweep(SweepId(0), &sweep.spec, sweep.sources());
         let (expected, _) = reference.suggest(SweepId(0), 0, sweep.next);

@@ -27,6 +27,8 @@ pub enum PlantedBug {
     ReplaysDeletions,
     /// A server of a deployment counts as ready once it has a slot.
     TakesStartedForReady,
+    /// A retraining registers its version even if its record has changed since it was read.
+    RegistersWithoutRevision,
 }
 
 impl PlantedBug {
@@ -125,6 +127,8 @@ pub struct Scenario {
     /// The files of a deployment, each with the time at which it is applied; null deletes it. The models `hangs` and `fails` never become
     /// ready. When the faults are over and the last file is reached, the deployment is deleted.
     pub deployment: Vec<(u64, serde_json::Value)>,
+    /// From when alerts ask for each retraining. They search with the first of `specs`.
+    pub retrainings: Vec<u64>,
     pub faults: Faults,
     /// Whether a user pauses and resumes the first sweep.
     pub pause: bool,
@@ -146,6 +150,7 @@ impl Scenario {
             specs: vec![asha_spec(18), plain_spec(12)],
             submit_every_ms: 0,
             deployment: Vec::new(),
+            retrainings: Vec::new(),
             faults: Faults::ROUGH,
             pause: seed.is_multiple_of(3),
             bug: None,

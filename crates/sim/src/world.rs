@@ -5,6 +5,7 @@ mod clients;
 mod deployment;
 mod network;
 mod node_side;
+mod retraining;
 mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::blobs::Disk;
 use self::clients::Clients;
 use self::deployment::Deployment;
+use self::retraining::Retrainings;
 use bonfire_consensus::{Input as LogInput, MemoryLog};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::leader::{Action, Input, Time};
@@ -58,6 +60,8 @@ pub struct Report {
     pub forks: u32,
     /// Servers that the leader has stopped before the end of the faults.
     pub servers_stopped: u32,
+    /// Versions that retrainings have registered.
+    pub versions: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -172,6 +176,7 @@ pub(crate) struct World<'a> {
     next_incarnation: u64,
     clients: Clients,
     pub deployment: Deployment,
+    pub retrainings: Retrainings,
     pub specs: Vec<spec::Spec>,
     /// Sweeps whose creation was acknowledged.
     pub acknowledged: BTreeSet<String>,
@@ -212,6 +217,7 @@ impl<'a> World<'a> {
             next_incarnation: 0,
             clients: Clients::default(),
             deployment: Deployment::default(),
+            retrainings: Retrainings::default(),
             specs: specs?,
             acknowledged: BTreeSet::new(),
             report: Report::default(),
@@ -313,6 +319,7 @@ impl<'a> World<'a> {
                     self.step_session(worker_index, SessionInput::Tick)?;
                 }
                 self.tick_deployment()?;
+                self.tick_retrainings()?;
             }
             Event::InjectFaults => {
                 self.queue.after(1_000, Event::InjectFaults);

@@ -1,6 +1,6 @@
 //! A deployment whose file changes again and again, while processes crash and messages are lost.
 //!
-//! Checked in each run, apart from the invariants of all fleets: I18, I19, I20.
+//! Checked in each run, apart from the invariants of all fleets: I18 to I20, and for its retrainings I21 and I22.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_sim::{Faults, PlantedBug, Scenario, plain_spec, run};
@@ -58,10 +58,49 @@ fn scenario(seed: u64) -> Scenario {
 }
 
 /// `scripts/soak.sh deployments` sets 2,000 schedules.
+fn schedules() -> u32 {
+    std::env::var("BONFIRE_SIM_SCHEDULES").map_or(100, |text| text.parse().unwrap())
+}
+
+/// Three retrainings, on the same fleets and with the same faults.
+fn retrainings(seed: u64) -> Scenario {
+    Scenario {
+        specs: vec![plain_spec(2)],
+        deployment: Vec::new(),
+        retrainings: vec![0, 10_000, 30_000],
+        ..scenario(seed)
+    }
+}
+
+#[test]
+fn retrainings_survive_crashes_and_lost_messages() {
+    let (schedules, mut versions, mut crashes) = (schedules(), 0, 0);
+    for seed in 0..schedules {
+        let report =
+            run(&retrainings(seed.into())).unwrap_or_else(|violation| panic!("{violation}"));
+        versions += report.versions;
+        crashes += report.node_crashes + report.worker_crashes + report.executor_kills;
+    }
+    eprintln!("{schedules} schedules: {crashes} crashes, {versions} versions registered");
+    assert!(versions.min(crashes) > schedules);
+}
+
+#[test]
+fn a_leader_that_registers_from_an_outdated_record_is_found() {
+    let violation = (0..100).find_map(|seed| {
+        let bug = Some(PlantedBug::RegistersWithoutRevision);
+        run(&Scenario {
+            bug,
+            ..retrainings(seed)
+        })
+        .err()
+    });
+    assert!(violation.unwrap().what.starts_with("I21"));
+}
+
 #[test]
 fn deployments_survive_crashes_and_lost_messages() {
-    let schedules: u32 =
-        std::env::var("BONFIRE_SIM_SCHEDULES").map_or(100, |text| text.parse().unwrap());
+    let schedules = schedules();
     let (mut stopped, mut crashes, mut lost) = (0, 0, 0);
     for seed in 0..schedules {
         let report = run(&scenario(seed.into())).unwrap_or_else(|violation| panic!("{violation}"));

@@ -83,6 +83,19 @@ impl Fleet {
         HttpClient::new(&self.address, &self.token, connector, self.retry_time)
     }
 
+    /// Sends another client's gRPC call to the coordinator, with the token of this client. `None` if the coordinator does not respond.
+    pub async fn forward(
+        &self,
+        call: http::Request<hyper::body::Incoming>,
+    ) -> Option<
+        http::Response<impl hyper::body::Body<Data = bytes::Bytes, Error = Status> + Send + use<>>,
+    > {
+        let call = call.map(tonic::body::Body::new);
+        tower::ServiceExt::oneshot(self.channel.clone(), call)
+            .await
+            .ok()
+    }
+
     pub async fn hello(&self) -> Result<Hello, ClientError> {
         let reply = self
             .call_with_retries(|| async move {

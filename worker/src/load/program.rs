@@ -5,7 +5,8 @@ use std::path::Path;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::StartOrder;
-use bonfire_domain::spec::Program;
+use bonfire_domain::retraining::is_job;
+use bonfire_domain::spec::{Program, Spec};
 
 use super::{Loader, from_data_error, on_cache, total_bytes};
 use crate::cache::{Cache, Pin};
@@ -50,6 +51,7 @@ impl Loader {
                 (self.host.worker, order.id),
                 from,
                 metrics_file,
+                Spec::from_canonical(&order.spec).is_ok_and(|spec| is_job(&spec)),
             )
         };
         let variables = self.host.mlflow.as_ref().map(add).transpose();

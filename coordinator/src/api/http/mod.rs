@@ -8,6 +8,7 @@ mod features;
 mod mlflow;
 mod monitoring;
 pub(crate) mod pages;
+mod retrainings;
 mod rollouts;
 mod runs;
 pub(crate) mod serving;
@@ -49,6 +50,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(coordinators::routes())
         .merge(mlflow::routes())
         .merge(pages::routes())
+        .merge(retrainings::routes())
         .merge(rollouts::routes())
         .merge(runs::routes())
         .merge(monitoring::routes())

@@ -5,7 +5,8 @@ use axum::routing::get;
 use axum::{Json, Router};
 use bonfire_domain::spec::Notify;
 use bonfire_records::{
-    self as runs, Deployment, MonitorReport, RETRAIN_ALERT, Report, RetrainEffect, RunsError, ServingWrite, Write, WriteResult,
+    self as runs, Deployment, MonitorReport, RETRAIN_ALERT, Report, RetrainEffect, RunsError,
+    ServingWrite, Write, WriteResult,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -256,8 +257,8 @@ mod tests {
             alert_interval_ms: DAY_MS,
             retrain: None,
             retraining: String::new(),
-retrainings: Vec::new(),
-revision: 0,
+            retrainings: Vec::new(),
+            revision: 0,
         }
     }
 

@@ -42,7 +42,10 @@ async fn start(
             )));
         }
         let is_open = |rollout: &&bonfire_domain::retraining::Rollout| rollout.end.is_none();
-        if let Some(rollout) = rollout.filter(is_open).filter(|_| deployment.spec.selector().is_some()) {
+        if let Some(rollout) = rollout
+            .filter(is_open)
+            .filter(|_| deployment.spec.selector().is_some())
+        {
             let version = rollout.version;
             return Err(invalid(format!(
                 "version {version} of {model} is being rolled out: wait until the rollout has ended, or end it with bonfire rollout abort {model}"
@@ -65,7 +68,10 @@ async fn report(
 ) -> Result<Json<Value>, HttpError> {
     loop {
         let stored = read(&context, name.clone()).await?;
-        let last = stored.retrainings.last().filter(|last| last.number == number);
+        let last = stored
+            .retrainings
+            .last()
+            .filter(|last| last.number == number);
         let next = last.and_then(|last| last.accept(result.clone(), context.milliseconds()));
         let Some(next) = next else {
             return Ok(Json(json!({})));

@@ -1,12 +1,15 @@
 //! `GET` and `PUT /v1/sources/DATASET`: where a dataset comes from. `GET /v1/sources/DATASET/consent`: what users need to accept it.
 
 use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use bonfire_records::{self as runs, DataWrite, Write};
 use serde_json::Value;
 
 use super::HttpError;
+use crate::access::permissions::Group;
+use crate::api::auth::require;
 use crate::api::bodies::SourceConsent;
 use crate::api::context::Context;
 
@@ -16,22 +19,40 @@ pub(super) fn routes() -> Router<Context> {
         .route("/v1/sources/{dataset}/consent", get(consent))
 }
 
-async fn show(
-    State(context): State<Context>,
-    Path(dataset): Path<String>,
-) -> Result<Json<Value>, HttpError> {
-    let found = context.runs.read(move |db| runs::source(db, &dataset));
-    Ok(Json(found.await?))
+async fn show(State(context): State<Context>, Path(dataset): Path<String>) -> Response {
+    match context
+        .runs
+        .read(move |db| runs::source(db, &dataset))
+        .await
+    {
+        Ok(found) => match require(Group::Control, "reading a source") {
+            Err(error) if !runs::is_view(&found) => error.response(false),
+            _ => Json(found).into_response(),
+        },
+        Err(error) => HttpError::from(error).into_response(),
+    }
 }
 
 async fn put(
     State(context): State<Context>,
     Path(dataset): Path<String>,
     Json(source): Json<Value>,
-) -> Result<Json<Value>, HttpError> {
+) -> Result<Response, HttpError> {
+    if let Err(error) = require(Group::Control, "changing a source") {
+        let name = dataset.clone();
+        let old = context.runs.read(move |db| runs::source(db, &name)).await?;
+        if !is_result_of(&source, &old) {
+            return Ok(error.response(false));
+        }
+    }
     let write = Write::Data(DataWrite::Source(dataset, source.clone()));
     context.runs.write(write).await?;
-    Ok(Json(source))
+    Ok(Json(source).into_response())
+}
+
+/// Whether both are the same feature view, which a retraining may have computed again.
+fn is_result_of(new: &Value, old: &Value) -> bool {
+    runs::is_view(old) && runs::is_view(new) && new["view"] == old["view"]
 }
 
 /// This is no field of the source, because an earlier coordinator returns any field that a user has stored.

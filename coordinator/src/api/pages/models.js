@@ -138,6 +138,24 @@ const DEPLOYMENT_COLUMNS = [
   { name: "Sweep", get: (one) => one.sweep, show: (one) => one.sweep && sweepLink(one.sweep) },
 ];
 
+/** What the labels say about the new model of a retraining. */
+function comparisonOf({ comparison, data, served, not_compared }) {
+  if (!comparison) return not_compared && `not compared: ${not_compared}`;
+  const rows = count(data.held_out_rows, "row");
+  return `${comparison.metric} ${number(comparison.new)}, version ${served} has ${number(comparison.served)} (${rows})`;
+}
+
+const RETRAINING_COLUMNS = [
+  { name: "Deployment", class: "name", get: (one) => one.deployment },
+  { name: "Started", get: (one) => one.started, show: (one) => when(one.started), descends: true },
+  { name: "Cause", get: (one) => one.cause },
+  { name: "Data", get: (one) => one.data && `${one.data.dataset.replace(/(@.{12}).*/, "$1")}, ${count(one.data.rows, "row")}` },
+  { name: "Sweep", get: (one) => one.sweep, show: (one) => one.sweep && sweepLink(one.sweep) },
+  { name: "Result", get: comparisonOf },
+  { name: "Version", get: (one) => one.version },
+  { name: "State", get: (one) => one.reason ?? one.state },
+];
+
 const HISTORY_COLUMNS = [
   { name: "Alias", get: (one) => one.alias },
   { name: "Version", get: (one) => one.version ?? "removed" },
@@ -190,10 +208,16 @@ export function modelPage(name) {
     return table("Versions", columns, versions, { ...options, none: empty("This model has no version yet.") });
   }
 
+  function retrainingsCard() {
+    const all = deployments.flatMap((of) => of.retrainings.map((one) => ({ ...one, deployment: of.name })));
+    return all.length > 0 && card("Retrainings", table("Retrainings", RETRAINING_COLUMNS, all, { sort: "-Started", size: 10 }));
+  }
+
   const view = () => [
     heading(name, { above: [link("/models", "Models")], beside: quiet(model.description) }),
     card("Versions", versionsTable()),
     deployments.length > 0 && card("Deployments", grid("Deployments", DEPLOYMENT_COLUMNS, deployments)),
+    retrainingsCard(),
     details && h("div", { class: "pair" }, modelCard(details), driftCard(details)),
     changes.length > 0 && card("History of aliases", table("Aliases", HISTORY_COLUMNS, changes, { size: 10 })),
   ];

@@ -38,6 +38,7 @@ impl World<'_> {
                 }
                 SessionAction::Begin { slot, order } => {
                     self.begin_server(worker_index, slot, &order);
+                    self.begin_job(worker_index, slot, &order);
                     let attempt = RunningAttempt::begin(&order);
                     self.begin(worker_index, slot, attempt)?;
                 }
@@ -182,6 +183,7 @@ impl World<'_> {
 
     pub(super) fn kill_executor(&mut self, worker_index: usize, slot: Slot) -> Result<(), String> {
         self.deployment.kill(worker_index, slot, self.queue.now());
+        self.retrainings.kill(worker_index, slot);
         self.next_incarnation += 1;
         let incarnation = self.next_incarnation;
         if let Some(executor) = self.workers[worker_index].slot(slot) {
@@ -204,6 +206,7 @@ impl World<'_> {
         self.report.worker_crashes += 1;
         for slot in (0..self.scenario.slots).map(Slot) {
             self.deployment.kill(worker_index, slot, self.queue.now());
+            self.retrainings.kill(worker_index, slot);
         }
         let connection = self.workers[worker_index].connection.take();
         let worker = self.workers[worker_index].id;

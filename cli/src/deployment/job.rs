@@ -1,0 +1,95 @@
+//! `deployment job`: the parts of a retraining that need rows or weights. The leader starts it as a trial.
+
+mod choose;
+mod held_out;
+mod judge;
+
+use std::time::Duration;
+
+use bonfire_coordinator::bodies::{Deployment, DeploymentDocument};
+use bonfire_domain::retraining::{Job, JobResult, Retraining};
+use http::Method;
+
+use super::api_path;
+use crate::connect::Link;
+use crate::model::{self, TrainedModel};
+use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::note;
+
+/// A job that fails this often while the coordinator answers ends the retraining.
+const FAILURES_MAX: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Works until the retraining has the result, or no longer waits for one. Waits for the coordinator as long as the trial runs.
+pub async fn run(name: &str, number: u32) -> Outcome {
+    let link = Link::of_job().ok_or_else(|| {
+        let hint = format!("to start a retraining: bonfire deployment retrain {name}");
+        Failure::invalid("only workers run this command").hint(hint)
+    })?;
+    let (api, path) = (link.api(), api_path(name));
+    let mut failures = 0;
+    loop {
+        let deployment = match api.get::<DeploymentDocument>(&path).await {
+            Ok(document) => document.deployment,
+            Err(failure) if failure.exit == Exit::NotFound => return Ok(Exit::Done),
+            Err(_) => {
+                // The last failure may have had the same cause.
+                failures = 0;
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
+            }
+        };
+        let last = Retraining::read_all(&deployment.retrainings).pop();
+        let last = last.filter(|last| last.number == number);
+        let Some((job, retraining)) = last.and_then(|last| Some((last.job()?, last))) else {
+            return Ok(Exit::Done);
+        };
+        let result = match work(&link, job, &deployment, &retraining).await {
+            Ok(result) => Some(result),
+            Err(failure) => {
+                note(&failure.to_string());
+                failures += 1;
+                (failures >= FAILURES_MAX).then(|| match failure.hint {
+                    Some(hint) => JobResult::Failed(format!("{}; {hint}", failure.text)),
+                    None => JobResult::Failed(failure.text),
+                })
+            }
+        };
+        if let Some(result) = result {
+            let path = format!("{path}/retrainings/{number}");
+            match api.change(Method::POST, &path, &result).await {
+                Ok(()) => return Ok(Exit::Done),
+                Err(failure) if failure.exit == Exit::Invalid => return Err(failure),
+                Err(failure) => note(&failure.to_string()),
+            }
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn work(
+    link: &Link,
+    job: Job,
+    deployment: &Deployment,
+    retraining: &Retraining,
+) -> Result<JobResult, Failure> {
+    let name = &deployment.model;
+    let version = retraining.served;
+    let version =
+        version.ok_or_else(|| Failure::not_found(format!("{name} has no such version")))?;
+    let served = model::registered(&link.api(), &format!("{name}@{version}")).await?;
+    let best = async || {
+        let sweep = retraining.last_sweep().unwrap_or_default();
+        let mut best = TrainedModel::best_of(link, sweep).await?;
+        best.set_threshold_as(link, &served).await?;
+        Ok::<_, Failure>(best)
+    };
+    match job {
+        Job::Choose => choose::choose(link, deployment, &served).await,
+        Job::Judge => judge::judge(link, retraining, &served, &best().await?).await,
+        Job::Package => {
+            let package = model::store_files(link, &best().await?, name).await?;
+            Ok(JobResult::Packaged(package))
+        }
+    }
+}

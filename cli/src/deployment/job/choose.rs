@@ -1,0 +1,121 @@
+//! Chooses the rows and the columns with which a retraining searches.
+
+use bonfire_coordinator::bodies::{Deployment, Retrain};
+use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::glob;
+use bonfire_domain::retraining::{Data, JobResult, NextSweep};
+use bonfire_domain::spec::{DataSpec, Spec, SplitBy};
+use bonfire_domain::validate::{complete, feature_columns};
+
+use super::held_out;
+use crate::connect::signals::Signals;
+use crate::connect::{Link, documents};
+use crate::dataset::feature;
+use crate::model::TrainedModel;
+use crate::output::errors::Failure;
+
+pub(super) async fn choose(
+    link: &Link,
+    deployment: &Deployment,
+    served: &TrainedModel,
+) -> Result<JobResult, Failure> {
+    let retrain = Retrain::read(deployment.retrain.as_ref());
+    let (Some(spec), Some(name)) = (&retrain.spec, &retrain.dataset) else {
+        return Err(Failure::invalid(
+            "the deployment no longer has monitor.on_drift",
+        ));
+    };
+    let mut spec = Spec::from_canonical(spec)
+        .map_err(|_| Failure::failed("the spec for retraining is from a later version"))?;
+    let newest = documents::version_manifest(&link.fleet, name, None).await?;
+    let (mut joined_name, mut all) = (name.clone(), newest.clone());
+    let is_program = spec.program.is_some() || served.is_program();
+    if let Some(data) = &mut spec.data {
+        if data.split.by == SplitBy::Time {
+            // The requests for a model of an earlier version need not have the time.
+            data.dates.get_or_insert_default();
+        }
+        if !data.join.is_empty() {
+            data.valid.clone_from(&retrain.valid);
+            let signals = &mut Signals::watch()?;
+            (joined_name, all) = feature::join(link, name, &newest, data, signals).await?;
+        }
+    }
+    let mut spec = complete(&spec, &all.columns, all.rows);
+    if let Some(data) = spec.data.as_mut().filter(|_| !is_program) {
+        keep_columns_of(served, data, &newest, &all)?;
+    }
+    let split = match spec.data.as_ref().filter(|_| !is_program) {
+        Some(data) => held_out::split(link, (name, &all), data, served).await?,
+        None => Err("bonfire cannot evaluate the model of a program".to_owned()),
+    };
+    let (training, version) = match &split {
+        Ok(split) => (&split.training.0, split.training.1.version),
+        Err(_) => (&joined_name, all.version),
+    };
+    if let Some(data) = &mut spec.data {
+        data.dataset = format!("{training}@{}", version.short());
+    }
+    let held_out = split.as_ref().ok().map(|split| &split.held_out);
+    Ok(JobResult::Chosen {
+        data: Data {
+            dataset: format!("{name}@{}", newest.version.hex()),
+            rows: newest.rows,
+            all: format!("{joined_name}@{}", all.version.hex()),
+            held_out: held_out.map(|(name, rows)| format!("{name}@{}", rows.version.hex())),
+            held_out_rows: held_out.map_or(0, |(_, rows)| rows.rows),
+        },
+        search: NextSweep {
+            spec: spec.canonical(),
+            dataset: Some(version),
+        },
+        not_compared: split.err(),
+    })
+}
+
+/// Makes the new model read the columns of the served one, so that it answers the same requests. Others count only if the spec lists them: by
+/// name in `data.features`, or as a further view in `data.join`.
+///
+/// - `newest`, `all`: the rows without and with the features of views.
+fn keep_columns_of(
+    served: &TrainedModel,
+    data: &mut DataSpec,
+    newest: &DatasetManifest,
+    all: &DatasetManifest,
+) -> Result<(), Failure> {
+    if data.image.is_some() || data.text.is_some() {
+        return Ok(()); // the spec names the only column
+    }
+    let (columns, views) = (served.columns()?, served.description.joined_views());
+    let reads: Vec<&str> = columns.columns().iter().map(|(name, _)| *name).collect();
+    let has = |columns: &[Column], name: &str| columns.iter().any(|column| column.name == name);
+    let is_given_up = |name: &str| data.drop.contains(&glob::escape(name));
+    let is_missing = |name: &&&str| !has(&all.columns, name) && !is_given_up(name);
+    let has_same_views = views.iter().all(|view| data.join.contains(view));
+    if let Some(missing) = reads.iter().find(is_missing)
+        && data.features.is_empty()
+        && has_same_views
+    {
+        let text =
+            format!("the newest rows have no column {missing:?}, which the served version reads");
+        let hint = "add it again, or list the columns in data.features and apply the deployment";
+        return Err(Failure::invalid(text).hint(hint));
+    }
+    let has_new_view = data.join.iter().any(|view| !views.contains(view));
+    let listed = data.features.clone();
+    let is_kept = |name: &str| {
+        reads.contains(&name)
+            || listed
+                .iter()
+                .any(|entry| entry == name || *entry == glob::escape(name))
+            || (has_new_view && !has(&newest.columns, name))
+    };
+    if let Some(dates) = &mut data.dates {
+        dates.retain(|name| is_kept(name));
+    }
+    let features = feature_columns(data, &all.columns).into_iter();
+    let others = features.filter(|column| !is_kept(&column.name));
+    let others: Vec<String> = others.map(|column| glob::escape(&column.name)).collect();
+    data.drop.extend(others);
+    Ok(())
+}
