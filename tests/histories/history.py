@@ -39,6 +39,7 @@ STEPS = {
     "register": 3,
     "alias": 1,
     "deploy": 2,
+    "retrain": 2,
     "delete": 5,
     "collect": 2,
     "rotate": 1,
@@ -85,12 +86,15 @@ class History(RealFleet):
         self.run("predict", model, "rows.csv", "predicted.csv")
         return (self.folder / "predicted.csv").read_text()
 
-    def submit(self, number: int, epochs: int) -> str:
+    def write_spec(self, number: int, epochs: int) -> None:
         spec = {"kind": "sweep", "version": 1, "name": self.name("sweep"), "task": "classification"}
         spec |= {"data": {"dataset": "./rows.csv", "label": "label"}, "model": {"kind": "linear"}}
         spec |= {"train": {"epochs": epochs, "seed": number}, "checkpoint": {"every": "20 epochs"}}
         spec |= {"search": {"limit": {"trials": 1}, "parameters": {"optimizer.lr": {"min": 0.01, "max": 0.1}}}}
         (self.folder / "spec.yaml").write_text(json.dumps(spec))
+
+    def submit(self, number: int, epochs: int) -> str:
+        self.write_spec(number, epochs)
         return str(self.run("sweep", "submit", "spec.yaml")["sweep"])
 
     def wait_for(self, sweep: str, *states: str) -> None:
@@ -189,6 +193,29 @@ class History(RealFleet):
             )
             self.run("apply", "deployment.yaml")
             self.known.deployments[name] = model
+
+    def retrain(self, number: int) -> None:
+        """A fault comes between the start and the end. Earlier versions may lose the result then."""
+        if self.binary != BONFIRE or not (sweep := self.completed(number)):
+            return
+        name = self.name("retrained")
+        self.run("model", "register", f"{sweep}/0", name)
+        self.known.models[f"{name}@1"] = self.predictions(f"{sweep}/0")
+        self.write_spec(number, epochs=3)
+        file = {"kind": "deployment", "name": name, "model": name, "replicas": 0}
+        file["monitor"] = {"drift": 0.2, "on_drift": {"run": "spec.yaml"}}
+        (self.folder / "deployment.yaml").write_text(json.dumps(file))
+        self.run("apply", "deployment.yaml")
+        self.request("POST", f"/v1/deployments/{name}/retrainings")
+        time.sleep(number % 7 / 4)
+        [self.kill, self.rotate, self.restart][number % 3](number // 3)
+        until(lambda: self.run("deployment", "show", name)["retrainings"][0]["state"] == "ended")
+        [record] = self.run("deployment", "show", name)["retrainings"]
+        assert record["version"] == len(self.run("model", "show", name)["versions"]) == 2, record
+        self.known.sweeps[record["sweep"]] = self.weights(record["sweep"])
+        self.known.models[f"{name}@2"] = self.predictions(f"{record['sweep']}/0")
+        until(lambda: not [row for row in self.run("sweep", "list") if "bonfire.retraining" in row["tags"]])
+        self.run("deployment", "delete", name)
 
     def deletions(self) -> list[Callable[[], None]]:
         """One function for each thing that may be deleted now."""

@@ -86,3 +86,8 @@ def test_histories(first_seed, store_port):
         check(seed, 24 if MINUTES else 8, store_port)
         if time.monotonic() > end:
             break
+
+
+def test_a_retraining_with_a_store_outlasts_a_rotated_token(store_port):
+    problem = failure(1, [("train", 0), ("retrain", 1)], store_port)
+    assert not problem, problem

@@ -1,0 +1,171 @@
+"""What a retraining trains on, and when its model may replace the served one. scikit-learn checks the comparison."""
+
+import csv
+import json
+import random
+import subprocess
+
+import pytest
+from sklearn.metrics import accuracy_score, mean_squared_error
+
+from fleet import BONFIRE, fleet
+from stores import until
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with fleet(tmp_path_factory.mktemp("retraining") / "data", "--workers", "2") as running:
+        yield running
+
+
+def table(count, label, first=0):
+    chance = random.Random(first)
+    points = [(day, round(chance.gauss(0, 1), 6), round(chance.gauss(0, 1), 6)) for day in range(first, first + count)]
+    return [{"day": day, "x": x, "y": y, "label": label(x, y)} for day, x, y in points]
+
+
+def by_sum(x, y):
+    return "yes" if x + y > 0 else "no"
+
+
+def by_x(x, _):
+    return "yes" if x > 0 else "no"
+
+
+class Served:
+    """A model with its dataset and a deployment without servers, which all have the same name."""
+
+    def __init__(self, server, folder, rows, alias="", **spec):
+        self.server, self.folder, self.name = server, folder, folder.name.removeprefix("test_")
+        self.model = self.name + (alias and f"@{alias}")
+        self.spec = {"kind": "sweep", "version": 1, "name": "s", "task": "classification", "model": {"kind": "linear"}}
+        self.spec |= {"optimizer": {"lr": 0.1}, "train": {"epochs": 10}} | spec
+        self.spec["data"] = {"dataset": self.name, "label": "label", "drop": ["day"], **spec.get("data", {})}
+        self.add(rows)
+        server.run("run", self.write("spec.yaml", self.spec))
+        server.run("model", "register", "best", self.name, *(["--alias", alias] if alias else []))
+        self.apply()
+
+    def write(self, name, document):
+        (self.folder / name).write_text(json.dumps(document))
+        return str(self.folder / name)
+
+    def json(self, *words):
+        return json.loads(self.server.run(*words, "-o", "json"))
+
+    def add(self, rows):
+        with (self.folder / "rows.csv").open("w", newline="") as file:
+            writer = csv.DictWriter(file, list(rows[0]))
+            writer.writeheader()
+            writer.writerows(rows)
+        self.server.run("dataset", "add", str(self.folder / "rows.csv"), "--name", self.name)
+
+    def apply(self, **on_drift):
+        self.write("spec.yaml", self.spec)
+        file = {"kind": "deployment", "name": self.name, "model": self.model, "replicas": 0}
+        file["monitor"] = {"drift": 0.2, "on_drift": {"run": "spec.yaml", **on_drift}}
+        self.server.run("apply", self.write("deployment.yaml", file))
+
+    def retrain(self):
+        self.server.run("deployment", "retrain", self.name)
+        return self.last()
+
+    def last(self):
+        return self.json("deployment", "show", self.name)["retrainings"][-1]
+
+    def read(self, *words):
+        """The rows of the file that a command writes."""
+        self.server.run(*words, str(self.folder / "out.csv"))
+        with (self.folder / "out.csv").open(newline="") as file:
+            return list(csv.DictReader(file))
+
+    def held_out(self, record):
+        rows = self.read("dataset", "export", record["data"]["held_out"])
+        (self.folder / "out.csv").rename(self.folder / "held-out.csv")
+        return rows
+
+    def predict(self, model):
+        return [row["prediction"] for row in self.read("predict", model, str(self.folder / "held-out.csv"))]
+
+    def description(self, version):
+        self.server.run("checkpoint", "export", f"{self.name}@{version}", str(self.folder / "model.safetensors"))
+        return json.loads((self.folder / "model.json").read_text())
+
+    def columns(self, version):
+        return [encoding["column"] for encoding in self.description(version)["preprocessing"]]
+
+
+def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
+    old, new = table(200, by_sum), table(1000, by_x, first=200)
+    served = Served(server, tmp_path, old, alias="live")
+    served.add(old + new)
+    record = served.retrain()
+
+    held_out = served.held_out(record)
+    assert [int(row["day"]) for row in held_out] == list(range(960, 1200))
+    labels, comparison = [row["label"] for row in held_out], record["comparison"]
+    assert comparison["served"] == pytest.approx(accuracy_score(labels, served.predict(f"{served.name}@1")))
+    assert comparison["new"] == pytest.approx(accuracy_score(labels, served.predict(record["sweep"])))
+    assert comparison["new"] > 0.9 > comparison["served"]
+    searched = served.json("sweep", "show", record["sweep"])["dataset"]
+    searched = served.read("dataset", "export", f"{served.name}.training@{searched}")
+    assert [int(row["day"]) for row in searched] == list(range(960))
+
+    description = served.description(2)
+    assert description["dataset_version"] == record["data"]["dataset"].split("@")[1]
+    assert description["spec"]["data"]["split"]["by"] == "none"
+    rollout = served.json("rollout", "status", served.name)
+    assert (rollout["version"], rollout["differ"], record["state"]) == (2, 1.0, "rolling out")
+    server.run("rollout", "abort", served.name)
+    until(lambda: served.last()["state"] == "ended")
+    shown = server.run("deployment", "show", served.name)
+    assert "accuracy on the newest 240 rows" in shown and "was aborted" in shown and "1,200 rows" in shown, shown
+    until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]])
+
+
+def test_a_worse_model_is_not_registered(server, tmp_path):
+    old = table(200, lambda x, y: x + y)
+    served = Served(
+        server, tmp_path, old, task="regression", data={"split": {"by": "time", "column": "day"}, "drop": []}
+    )
+    # The newest rows come first, and only the rows before them have wrong labels.
+    served.add(table(100, lambda x, y: x + y, first=900) + old + table(300, lambda x, y: -x, first=200))
+    with pytest.raises(AssertionError, match="nothing is rolled out: the new model has a worse rmse"):
+        served.retrain()
+    record = served.last()
+    held_out = served.held_out(record)
+    assert sorted(int(row["day"]) for row in held_out) == [*range(480, 500), *range(900, 1000)]
+    labels, predictions = [float(row["label"]) for row in held_out], list(map(float, served.predict(served.name)))
+    assert record["comparison"]["served"] == pytest.approx(mean_squared_error(labels, predictions) ** 0.5, rel=1e-4)
+    assert (record["refit"], len(served.json("model", "show", served.name)["versions"])) == (None, 1)
+
+
+def test_only_the_spec_changes_the_columns(server, tmp_path):
+    old = table(200, by_sum)
+    served = Served(server, tmp_path, old)
+    served.add([row | {"extra": row["day"] % 7, "other": row["day"] % 5} for row in old])
+    record = served.retrain()
+    assert served.columns(2) == ["x", "y"]
+    assert "0 are new to the served version" in record["not_compared"] and record["replaced"]
+
+    served.add([{"day": row["day"], "x": row["x"], "extra": row["day"] % 7, "label": row["label"]} for row in old])
+    with pytest.raises(AssertionError, match='no column "y", which the served version reads'):
+        served.retrain()
+    served.spec["data"] |= {"features": ["x", "extra"], "drop": []}
+    served.apply()
+    served.retrain()
+    assert served.columns(3) == ["x", "extra"]
+
+
+def test_it_goes_on_without_its_command_and_with_the_settings_of_the_file(server, tmp_path):
+    served = Served(server, tmp_path, table(200, by_sum), alias="live")
+    served.apply(canary=[50, 100], differ=30, shadow=True, step_time="1h")
+    command = [BONFIRE, "deployment", "retrain", served.name, "--data", server.data]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        process.stderr.readline()
+        process.kill()
+    until(lambda: served.last()["state"] == "rolling out")
+    rollout = served.json("rollout", "status", served.name)
+    assert [rollout[key] for key in ("steps", "differ", "shadow", "step_time")] == [[50, 100], 0.3, True, 3_600_000]
+    server.run("rollout", "promote", served.name)
+    until(lambda: served.last()["replaced"])
