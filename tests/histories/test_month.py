@@ -1,4 +1,4 @@
-"""A month in small: the data drifts, labels arrive, and the fleet replaces its model while its leader is killed twice."""
+"""A month in small: the data drifts, labels arrive, and the model is replaced while the leader is killed twice."""
 
 import http.client
 import json
