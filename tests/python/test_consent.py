@@ -54,7 +54,9 @@ class User:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with fleet(tmp_path_factory.mktemp("consent") / "data", "--workers", "1") as running:
+    folder = tmp_path_factory.mktemp("consent")
+    with fleet(folder / "data", "--workers", "1") as running:
+        running.folder = folder
         yield running
 
 
