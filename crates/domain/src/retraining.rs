@@ -11,7 +11,8 @@ use serde_json::Value;
 
 pub use self::decide::{Rollout, RolloutSettings, Situation, Step, decide, remove_job};
 use crate::id::Digest;
-use crate::spec::{Goal, Spec};
+use crate::search::Goal;
+use crate::spec::Spec;
 
 /// Tag of the sweeps of jobs. Its value is the name of the deployment.
 pub const JOB_TAG: &str = "bonfire.retraining";

@@ -3,7 +3,8 @@
 use bonfire_data::TableWriter;
 use bonfire_domain::retraining::{Comparison, JobResult, NextSweep, Retraining};
 use bonfire_domain::scoring::Metric;
-use bonfire_domain::spec::{Goal, Objective};
+use bonfire_domain::search::Goal;
+use bonfire_domain::spec::Objective;
 
 use crate::connect::Link;
 use crate::dataset::{files, manifest_of};

@@ -12,8 +12,9 @@ use bonfire_domain::retraining::{
     Comparison, Data, Job, JobResult, NextSweep, Package, Retraining, Rollout, Situation, Step,
     decide, is_job, remove_job,
 };
+use bonfire_domain::search::Goal;
 use bonfire_domain::session::ExecutorEvent;
-use bonfire_domain::spec::{Goal, Spec, StoredDeploymentSpec};
+use bonfire_domain::spec::{Spec, StoredDeploymentSpec};
 use bonfire_domain::{AttemptId, Cluster, Slot};
 use serde_json::json;
 
