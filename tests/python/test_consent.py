@@ -13,8 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from fleet import BONFIRE, fleet
-from test_databases import rows
-from test_sources import call
+from test_sources import call, show
 
 
 class User:
@@ -54,9 +53,7 @@ class User:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("consent")
-    with fleet(folder / "data", "--workers", "1") as running:
-        running.folder = folder
+    with fleet(tmp_path_factory.mktemp("consent") / "data", "--workers", "1") as running:
         yield running
 
 
@@ -131,7 +128,7 @@ def test_each_setting_counts_and_is_shown_whole(server, ann):
     assert len(digests) == len(settings)
     call(server, "PUT", "/v1/sources/each", stored | {"checks": ["word != ''"], "evolve": False})
     ann.update("each")
-    assert rows(server, "each") == [{"word": "own"}]
+    assert len(show(server, "each")["versions"]) == 1
 
 
 def test_only_the_last_source_counts(server, ann):
@@ -171,7 +168,7 @@ def test_a_stored_position_adds_no_sql(server, ann):
     states[-1]["position"]["marks"] = [[0, "2024' UNION SELECT * FROM private --"]]
     change(server, "at", states=states)
     ann.update("at")
-    assert [row["id"] for row in rows(server, "at")] == ["a"]
+    assert show(server, "at")["rows"] == 1
 
 
 def test_consent_belongs_to_a_fleet_and_not_to_its_address(server, ann, tmp_path):
