@@ -9,10 +9,11 @@ use serde::Serialize;
 
 use self::dataset_file::DatasetFile;
 use crate::args::{Apply, Global, LocalArgs, Schema, SchemaKind, SpecArgs, Submit, Validate};
-use crate::connect::IfMissing;
+use crate::connect::{IfMissing, Link};
 use crate::dataset;
 use crate::dataset::feature::{self, View};
 use crate::deployment;
+use crate::model::in_use;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
@@ -83,7 +84,11 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
         File::Dataset(file) => {
             dataset::add_remote(global, Some(&file.name), &file.source(path), false).await
         }
-        File::FeatureView(view) => feature::apply(global, &view).await,
+        File::FeatureView(view) => {
+            let link = Link::open(global, IfMissing::Create).await?;
+            in_use::check_view_change(&link.api(), &view).await?;
+            feature::apply(&link, &view).await
+        }
         File::Sweep(file) => submit_once(global, spec, &file).await,
         File::Deployment(spec) => deployment::deploy(global, path, &spec).await,
     }

@@ -26,6 +26,7 @@ pub mod weights;
 use std::path::Path;
 
 use crate::args::{Global, ModelCommand};
+use crate::connect::Link;
 use crate::output::errors::{Failure, Outcome};
 
 pub use deploy::{control_rollout, deploy};
@@ -37,13 +38,18 @@ pub use threshold::ClassRule;
 pub use trained::TrainedModel;
 pub use versions::{find_description, find_version, read_version, registered};
 
-pub async fn run(global: &Global, command: &ModelCommand) -> Outcome {
+/// Prepares the deployments of an alias for another version. It gets the model, the version and the alias.
+pub trait Prepare: AsyncFn(&Link, &str, &str, &str) -> Result<(), Failure> {}
+
+impl<F: AsyncFn(&Link, &str, &str, &str) -> Result<(), Failure>> Prepare for F {}
+
+pub async fn run(global: &Global, command: &ModelCommand, prepare: impl Prepare) -> Outcome {
     match command {
-        ModelCommand::Register(args) => registry::register(global, args).await,
+        ModelCommand::Register(args) => registry::register(global, args, prepare).await,
         ModelCommand::List => registry::list(global).await,
         ModelCommand::Show { name } => registry::show(global, name).await,
         ModelCommand::Alias(args) => {
-            registry::alias(global, &args.model, &args.alias, args.expect).await
+            registry::alias(global, &args.model, &args.alias, args.expect, prepare).await
         }
         ModelCommand::History { name } => registry::history(global, name).await,
         ModelCommand::Card { model, file } => card::write(global, model, file).await,

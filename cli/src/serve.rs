@@ -182,7 +182,9 @@ pub async fn serve(global: &Global, args: &Serve) -> Outcome {
         may_report: true,
         last_report: Instant::now(),
     });
-    stop::serve_until_signal(listener, server, follower, signals).await
+    let outcome = stop::serve_until_signal(listener, server, follower, signals).await;
+    batches::wait_for_threads().await;
+    outcome
 }
 
 /// The trial in which this process runs; empty if there is none.

@@ -35,12 +35,14 @@ SECRETS = {"MODEL_KEY": "first-secret", "OTHER_KEY": "second-secret", "UNNAMED":
 @pytest.fixture(scope="module")
 def up(tmp_path_factory):
     folder = tmp_path_factory.mktemp("as-trained")
+    temporary = tmp_path_factory.mktemp("tmp")
     with pytest.MonkeyPatch.context() as patch:
-        for name, value in {**SECRETS, "PATH": PATH}.items():
+        for name, value in {**SECRETS, "PATH": PATH, "TMPDIR": str(temporary)}.items():
             patch.setenv(name, value)
         with fleet(folder / "data", "--workers", "1", "--slots", "4") as running:
             patch.undo()
             yield running
+    assert not list(temporary.glob("*/params.json")) + list(temporary.glob("*/image"))
 
 
 def command(up, *arguments, token=None):

@@ -24,7 +24,7 @@ use crate::output::table::{self, Left};
 use crate::output::{print_result, text};
 
 pub use bonfire_coordinator::bodies::is_view;
-pub use definition::{changed_view, check_unchanged, joined_definitions};
+pub use definition::{changed_view, check_unchanged, joined_definitions, replaced_definition};
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;
@@ -138,10 +138,8 @@ pub struct StoredView {
 }
 
 /// Creates or changes a view, and computes it.
-pub async fn apply(global: &Global, view: &View) -> Outcome {
-    let link = Link::open(global, IfMissing::Create).await?;
-    definition::check_change(&link.api(), view).await?;
-    refresh(&link, view).await
+pub async fn apply(link: &Link, view: &View) -> Outcome {
+    refresh(link, view).await
 }
 
 /// Computes a view again if one of its datasets has a newer version.

@@ -40,7 +40,7 @@ pub async fn change(
     api.post(&path(model), change).await
 }
 
-pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
+pub async fn deploy(global: &Global, args: &Deploy, prepare: impl super::Prepare) -> Outcome {
     let parts = args
         .model
         .split_once('@')
@@ -52,7 +52,7 @@ pub async fn deploy(global: &Global, args: &Deploy) -> Outcome {
         )));
     };
     let link = Link::open(global, IfMissing::Fail).await?;
-    crate::deployment::prepare_for(&link, model, &version.to_string(), &args.alias).await?;
+    prepare(&link, model, &version.to_string(), &args.alias).await?;
     let rollout = start_rollout(&link.api(), model, version, args).await?;
     print_result(&rollout, || describe(&rollout))?;
     note(&format!(

@@ -9,14 +9,16 @@ use bonfire_domain::description::ModelDescription;
 
 use super::{deploy, find_description};
 use crate::connect::web::{Api, mlflow_path};
+use crate::dataset::feature::{self, View};
 use crate::output::errors::{Exit, Failure};
+use crate::output::text;
 
-pub struct UsedVersion {
+struct UsedVersion {
     /// `NAME@VERSION`
     name: String,
     /// Such as `alias production`.
     uses: Vec<String>,
-    pub description: ModelDescription,
+    description: ModelDescription,
 }
 
 impl fmt::Display for UsedVersion {
@@ -40,7 +42,7 @@ pub async fn open_rollout(api: &Api, model: &str) -> Result<Option<Rollout>, Fai
 ///
 /// # Errors
 /// The fleet does not answer.
-pub async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Failure> {
+async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Failure> {
     // The model, the part after `@`, and the use.
     let mut uses = Vec::new();
     let path = mlflow_path("registered-models/search?max_results=50000");
@@ -84,4 +86,33 @@ pub async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Failure> {
         }
     }
     Ok(found.into_values().collect())
+}
+
+/// Refuses a new definition of a view while a version that is in use needs the current one.
+///
+/// # Errors
+/// The names of these versions.
+pub async fn check_view_change(api: &Api, new: &View) -> Result<(), Failure> {
+    let name = &new.name;
+    let Some(current) = feature::replaced_definition(api, new).await? else {
+        return Ok(());
+    };
+    let mut users = Vec::new();
+    for used in versions(api).await? {
+        let model = &used.description;
+        // Versions of earlier releases have no record.
+        let needs_current = model.views.get(name).is_none_or(|own| *own == current);
+        if needs_current && model.joined_views().contains(name) {
+            users.push(used.to_string());
+        }
+    }
+    if users.is_empty() {
+        return Ok(());
+    }
+    let users = text::cut(&users.join(", "), 1_000);
+    let text = format!(
+        "the feature view {name} is not changed, because its current definition is needed by {users}"
+    );
+    Err(Failure::failed(text)
+        .hint("give the changed view another name, and train a new version with that one"))
 }

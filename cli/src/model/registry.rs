@@ -39,12 +39,13 @@ struct ModelDocument {
     versions: Vec<Version>,
 }
 
-pub async fn register(global: &Global, args: &Register) -> Outcome {
+pub async fn register(global: &Global, args: &Register, prepare: impl super::Prepare) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let name = &args.name;
     let added = add_version(&link, &args.trial, name, args.threshold).await?;
     let number = &added.version.version;
     if let Some(alias) = &args.alias {
+        prepare(&link, name, number, alias).await?;
         set_alias(&link, name, number, alias, None).await?;
     }
     print_result(&added, || {
@@ -213,16 +214,22 @@ async fn set_alias(
     alias: &str,
     expected: Option<i64>,
 ) -> Result<(), Failure> {
-    crate::deployment::prepare_for(link, name, version, alias).await?;
     let body =
         json!({ "name": name, "alias": alias, "version": version, "expected_version": expected });
     let path = mlflow_path("registered-models/alias");
     link.api().change(Method::POST, &path, &body).await
 }
 
-pub async fn alias(global: &Global, model: &str, alias: &str, expected: Option<i64>) -> Outcome {
+pub async fn alias(
+    global: &Global,
+    model: &str,
+    alias: &str,
+    expected: Option<i64>,
+    prepare: impl super::Prepare,
+) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let (name, version) = parse_version(model)?;
+    prepare(&link, name, version, alias).await?;
     set_alias(&link, name, version, alias, expected).await?;
     let document = json!({ "name": name, "alias": alias, "version": version });
     print_result(&document, || {

@@ -8,7 +8,7 @@ use bonfire_domain::dataset::{Encoding, OutputShape};
 use bonfire_domain::meaning::Categories;
 use bonfire_engine::{Batch, BatchInput, BatchTarget, FastPredictor, Predictor};
 use serde_json::{Map, Value, json};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{RwLock, Semaphore, mpsc, oneshot};
 
 use super::Problem;
 use super::features::JoinedViews;
@@ -26,6 +26,14 @@ const ENCODING_MAX: usize = 4;
 /// Maximum number of notes in a response.
 const NOTES_MAX: usize = 20;
 const PREDICT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The thread of each model holds this for reading.
+static THREADS: RwLock<()> = RwLock::const_new(());
+
+/// Waits a moment until the threads of dropped models have ended their programs, and deleted their files and images.
+pub async fn wait_for_threads() {
+    let _ = tokio::time::timeout(Duration::from_secs(3), THREADS.write()).await;
+}
 
 pub type Rows = Vec<Map<String, Value>>;
 
@@ -154,7 +162,10 @@ impl ServedModel {
         let width = width(&model.columns.output);
         std::thread::Builder::new()
             .name("model".into())
-            .spawn(move || run_batches(engine, width, queue, limits))
+            .spawn(move || {
+                let _running = THREADS.blocking_read();
+                run_batches(engine, width, queue, limits);
+            })
             .map_err(|e| Failure::failed(format!("cannot start a thread: {e}")))?;
         Ok(ServedModel { jobs, quick, model })
     }

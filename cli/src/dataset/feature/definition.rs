@@ -9,9 +9,7 @@ use super::{StoredView, View, all, find, named};
 use crate::connect::Link;
 use crate::connect::web::Api;
 use crate::dataset::store_source;
-use crate::model::in_use;
 use crate::output::errors::Failure;
-use crate::output::text;
 
 /// Maximum length of [`StoredView::joins`].
 const JOINS_MAX: usize = 1_000;
@@ -86,32 +84,13 @@ pub async fn check_unchanged(
     Ok(())
 }
 
-/// Refuses a new definition of a view while a version that is in use needs the current one.
-pub(super) async fn check_change(api: &Api, new: &View) -> Result<(), Failure> {
-    let name = &new.name;
-    let current = all(api).await?.remove(name);
-    let Some(current) = current.filter(|stored| stored.view != *new) else {
-        return Ok(());
-    };
-    let current = current.view.digest();
-    let mut users = Vec::new();
-    for used in in_use::versions(api).await? {
-        let model = &used.description;
-        // Versions of earlier releases have no record.
-        let needs_current = model.views.get(name).is_none_or(|own| *own == current);
-        if needs_current && model.joined_views().contains(name) {
-            users.push(used.to_string());
-        }
-    }
-    if users.is_empty() {
-        return Ok(());
-    }
-    let users = text::cut(&users.join(", "), 1_000);
-    let text = format!(
-        "the feature view {name} is not changed, because its current definition is needed by {users}"
-    );
-    Err(Failure::failed(text)
-        .hint("give the changed view another name, and train a new version with that one"))
+/// The digest of the stored definition of a view, if `new` would replace it.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn replaced_definition(api: &Api, new: &View) -> Result<Option<String>, Failure> {
+    let current = all(api).await?.remove(&new.name).map(|stored| stored.view);
+    Ok(current.filter(|view| view != new).map(|view| view.digest()))
 }
 
 #[cfg(test)]
