@@ -171,7 +171,7 @@ impl World<'_> {
             if let Some(next) = result.and_then(|result| last.accept(result, 0)) {
                 self.retrainings.write(Step::Store(next))?;
             }
-            end = AttemptEnd::Completed;
+            end = AttemptEnd::Reached;
         }
         self.retrainings.jobs.remove(&place);
         let event = ExecutorEvent::Report(WorkerEvent::Ended { id, end });
