@@ -285,7 +285,8 @@ def test_a_store_with_a_private_authority(maker, tmp_path):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, certificate.with_suffix(".key"))
     (tmp_path / "config").write_text(f"[default]\nca_bundle = {root}\n")
-    (tmp_path / "a.csv").write_text("id,size\n1,7\n2,8\n")
+    # A blob of up to 1 MiB would pass through the coordinator.
+    (tmp_path / "a.csv").write_text("id,text\n" + "".join(f"{n},{os.urandom(500).hex()}\n" for n in range(3000)))
     with moto() as port, Proxy(port) as proxy, closing(StoreFleet(tmp_path, port)) as stored:
         signed = []
         proxy.fault = lambda exchange: signed.append(exchange.is_signed and exchange.is_piece)
