@@ -43,7 +43,7 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
     let retrain = retrain::prepare(&link, path, new).await?;
     // A model that cannot be served is refused before anything changes.
     let trained = model::registered(&link.api(), &new.model).await?;
-    let new = &needs::complete(&link.api(), new, &trained).await?;
+    let new = &needs::complete(&link.api(), new, &trained, retrain.as_ref()).await?;
     let stored = store(&link.api(), new, retrain).await?;
     let document = watch(&link, new, stored).await?;
     alerts::warn(&link.api(), new, &trained).await;

@@ -88,7 +88,7 @@ async fn work(
         Job::Choose => choose::choose(link, deployment, &served).await,
         Job::Judge => judge::judge(link, retraining, &served, &best().await?).await,
         Job::Package => {
-            let package = model::store_files(link, &best().await?, name).await?;
+            let package = model::store_files(link, &mut best().await?, name).await?;
             Ok(JobResult::Packaged(package))
         }
     }

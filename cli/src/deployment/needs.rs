@@ -3,9 +3,9 @@
 //! Servers get only the secrets in the stored file of their deployment, which only users can change. A program that registers a version
 //! cannot ask for more.
 
-use bonfire_coordinator::bodies::DeploymentDocument;
+use bonfire_coordinator::bodies::{DeploymentDocument, Retrain};
 use bonfire_domain::description::ModelDescription;
-use bonfire_domain::spec::DeploymentSpec;
+use bonfire_domain::spec::{DeploymentSpec, Spec};
 use http::Method;
 
 use super::{api_path, watch};
@@ -19,6 +19,14 @@ use crate::output::note;
 /// Adds the secrets of a version that a deployment does not set yet. Returns whether there were any.
 fn add_secrets(spec: &mut DeploymentSpec, model: &ModelDescription) -> bool {
     let needs = model.program.iter().flat_map(|needs| &needs.secrets);
+    add_names(spec, needs, &model.trial)
+}
+
+fn add_names<'a>(
+    spec: &mut DeploymentSpec,
+    needs: impl Iterator<Item = &'a String>,
+    whose: &str,
+) -> bool {
     let is_missing = |name: &&String| !spec.secrets.contains(name) && !spec.env.contains_key(*name);
     let missing: Vec<String> = needs.filter(is_missing).cloned().collect();
     if missing.is_empty() || spec.replicas == 0 {
@@ -27,7 +35,7 @@ fn add_secrets(spec: &mut DeploymentSpec, model: &ModelDescription) -> bool {
     note(&format!(
         "the servers of {} get the secrets of {} from their workers: {}",
         spec.name,
-        model.trial,
+        whose,
         missing.join(", ")
     ));
     spec.secrets.extend(missing);
@@ -36,7 +44,7 @@ fn add_secrets(spec: &mut DeploymentSpec, model: &ModelDescription) -> bool {
     true
 }
 
-/// The file of a deployment with the secrets of its version, and of one that is being rolled out.
+/// The file of a deployment with the secrets of its version, of one that is being rolled out, and of those that retraining will make.
 ///
 /// # Errors
 /// The version cannot be served.
@@ -44,11 +52,16 @@ pub(super) async fn complete(
     api: &Api,
     file: &DeploymentSpec,
     trained: &TrainedModel,
+    retrain: Option<&Retrain>,
 ) -> Result<DeploymentSpec, Failure> {
     trained.check_servable()?;
     trained.check_views(api).await?;
     let mut spec = file.clone();
     add_secrets(&mut spec, &trained.description);
+    let next = retrain.and_then(|retrain| Spec::from_canonical(retrain.spec.as_ref()?).ok());
+    if let Some(program) = next.and_then(|next| next.program) {
+        add_names(&mut spec, program.secrets.iter(), "monitor.on_drift.run");
+    }
     if let Some(rollout) = in_use::open_rollout(api, &trained.name).await?
         && file.selector() == Some(rollout.alias.as_str())
         && let Some((_, next)) =

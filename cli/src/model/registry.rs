@@ -62,7 +62,7 @@ async fn add_version(
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
     output::notices(trained.threshold_note().as_slice());
-    let package = store_files(link, &trained, name).await?;
+    let package = store_files(link, &mut trained, name).await?;
     let tags = package.tags.iter();
     let tags = Vec::from_iter(tags.map(|(key, value)| json!({ "key": key, "value": value })));
     let body =
@@ -81,7 +81,7 @@ async fn add_version(
 /// It cannot be served.
 pub async fn store_files(
     link: &Link,
-    trained: &TrainedModel,
+    trained: &mut TrainedModel,
     name: &str,
 ) -> Result<Package, Failure> {
     // Only models that can be served are registered.

@@ -146,8 +146,7 @@ impl TrainedModel {
             None => Threshold::Probability(old.probability),
         };
         self.set_threshold(Some(link), Some(threshold)).await?;
-        let new = self.description.threshold.as_ref().map(|new| &new.class);
-        let Some(new) = new.filter(|new| **new != old.class) else {
+        let Some(new) = self.threshold_class().filter(|new| *new != old.class) else {
             return Ok(());
         };
         let (model, old, trial) = (&earlier.name, &old.class, &self.name);
@@ -155,6 +154,11 @@ impl TrainedModel {
             "the threshold of {model} is for the class {old:?}, but the positive class of {trial} is {new:?}"
         );
         Err(Failure::invalid(text).hint(format!("set data.positive to {old:?} in its spec")))
+    }
+
+    /// The class of the threshold in the description.
+    pub fn threshold_class(&self) -> Option<&str> {
+        Some(&self.description.threshold.as_ref()?.class)
     }
 
     /// A sentence about the threshold, if there is one.
