@@ -107,7 +107,7 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     assert comparison["served"] == pytest.approx(accuracy_score(labels, served.predict(f"{served.name}@1")))
     assert comparison["new"] == pytest.approx(accuracy_score(labels, served.predict(record["sweep"])))
     assert comparison["new"] > 0.9 > comparison["served"]
-    searched = served.json("sweep", "show", record["sweep"])["dataset"]
+    [searched] = [row["dataset"] for row in served.json("sweep", "list") if row["sweep"] == record["sweep"]]
     searched = served.read("dataset", "export", f"{served.name}.training@{searched}")
     assert [int(row["day"]) for row in searched] == list(range(960))
 
