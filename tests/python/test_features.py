@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import time
 import urllib.request
 
 import pytest
@@ -134,6 +135,13 @@ def test_a_served_model_looks_features_up(server):
             view = VIEW.replace("ttl: 90d\n", "")
             (server.folder / "activity.yaml").write_text(view)
             server.run("apply", str(server.folder / "activity.yaml"))
+            # The changed view needs a version that was trained with it.
+            server.run("run", str(server.folder / "churn.yaml"), "--quiet")
+            server.run("model", "register", "last", "churn")
+            deadline = time.monotonic() + 60
+            while 'version="2"' not in urllib.request.urlopen(f"{address}/metrics").read().decode():
+                assert time.monotonic() < deadline
+                time.sleep(0.1)
             newest = json.loads(server.run("feature", "get", "activity", "--entity", "1", "-o", "json"))
             assert ask({"customer": 1}) == ask({"spent": newest["spent"], "code": "008"})
             assert ask({"customer": 1, "spent": 5, "code": "007"}) == ask({"spent": 5, "code": "007"})
