@@ -5,7 +5,7 @@ import os
 import time
 from datetime import UTC, datetime
 from unittest import mock
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 import botocore.session
 import pytest
@@ -45,7 +45,11 @@ class Cloud(Quiet):
         self.url = urlsplit(self.path)
         self.form = dict(parse_qsl(self.url.query) + parse_qsl(self.body))
         self.server.requests.append(self)
-        found = OBJECT if self.url.path.endswith("a.csv") else self.server.answers.get(self.url.path, (404, {}, b""))
+        found = (
+            OBJECT
+            if unquote(self.url.path).endswith("a.csv")
+            else self.server.answers.get(self.url.path, (404, {}, b""))
+        )
         found = found(self) if callable(found) else found
         status, headers, body = found if isinstance(found, tuple) else (200, {}, found)
         self.reply(status, headers, body if isinstance(body, bytes) else json.dumps(body).encode())

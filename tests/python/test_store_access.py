@@ -41,12 +41,14 @@ def log(fleet, name):
 
 
 def add_and_export(fleet, environment=None):
-    rows = "amount,label\n1,a\n2,b\n"
-    (fleet.folder / "orders.csv").write_text(rows)
+    # More than a MiB, because a command sends smaller blobs to the coordinator before it knows of the store.
+    chance = random.Random(1)
+    rows = ["note", *(f"n{chance.randbytes(1000).hex()}" for _ in range(1500))]
+    (fleet.folder / "orders.csv").write_text("\n".join(rows))
     place = ["--coordinator", fleet.address, "--token", fleet.token] if environment else []
     fleet.run("dataset", "add", "orders.csv", *place, environment=environment)
     fleet.run("dataset", "export", "orders", "out.csv", *place, environment=environment)
-    assert len((fleet.folder / "out.csv").read_text().splitlines()) == 3
+    assert (fleet.folder / "out.csv").read_text().splitlines() == rows
 
 
 def signed_query(fleet):
@@ -117,7 +119,7 @@ def test_a_bucket_that_refuses_signed_addresses(fleet):
 def test_a_store_that_denies_access_to_missing_objects(fleet):
     def like_ceph(request):
         status, body, headers = request.forward()
-        if request.command == "HEAD":  # the proxy cannot repeat its length
+        if request.command == "HEAD":  # the response has no body
             return request.respond(403 if status == 404 else status, b"")
         return request.respond(403, DENIED) if status == 404 else request.respond(status, body, headers)
 
