@@ -29,6 +29,12 @@ FOLDER = ".bonfire-function"
 SCRIPT = f"{FOLDER}/_preload.py"
 PYTHON = "{}.{}".format(*sys.version_info)
 _NEVER_SENT = {".git", ".env", "__pycache__", ".ipynb_checkpoints"}
+# Instructions that begin a function or belong to an import. None has an effect that a module could see.
+_AROUND_IMPORTS = {
+    *("RESUME", "COPY_FREE_VARS", "MAKE_CELL", "RETURN_GENERATOR", "GEN_START"),
+    *("LOAD_CONST", "LOAD_SMALL_INT", "IMPORT_FROM", "STORE_FAST", "STORE_DEREF"),
+    *("POP_TOP", "SWAP", "ROT_TWO", "NOP"),
+}
 
 
 def pack(
@@ -78,6 +84,7 @@ def pack(
         "python": PYTHON,
         "metrics": metrics,
         "modules": sorted(modules),
+        "first_imports": list(_first_imports(function)),
         # Code that sets variables may have to do so before an import.
         "libraries": [] if uses_environment else sorted(libraries),
         "uses_environment": uses_environment,
@@ -151,6 +158,23 @@ def _digest_of(path: Path) -> bytes:
 def _imports(code: CodeType) -> Iterator[str]:
     steps = dis.get_instructions(code)
     return (step.argval for step in steps if step.opname == "IMPORT_NAME")
+
+
+def _first_imports(function: object) -> Iterator[tuple[str, Any]]:
+    """The imports with which a function begins: each module, and the names taken from it.
+
+    Later imports may depend on what the function has done, as in `config.lr = lr; import train`.
+    """
+    code = getattr(getattr(function, "func", function), "__code__", None)
+    values: list[Any] = []
+    for step in dis.get_instructions(code) if code else ():
+        # The two values before an import are its number of dots and its names.
+        if step.opname == "IMPORT_NAME" and values[-2] == 0:
+            yield step.argval, values[-1]
+        elif step.opname in _AROUND_IMPORTS:
+            values.append(step.argval)
+        else:
+            return
 
 
 def _find_modules(names: set[str]) -> tuple[dict[str, dict[str, Path]], set[str], str]:

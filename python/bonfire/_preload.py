@@ -140,6 +140,9 @@ class _Preloader:
         payload, problem = None, None
         try:
             payload = _load()
+            with suppress(ModuleNotFoundError):  # the function may do without it
+                for module, names in self.plan["first_imports"]:
+                    __import__(module, fromlist=names)
         except BaseException as error:  # noqa: BLE001, a real error comes again in the trial
             problem = f"raises {type(error).__name__} outside a trial"
         for number, path in _open_files().items():

@@ -110,6 +110,14 @@ def test_a_slot_imports_once_and_a_crash_or_leak_ends_one_trial(bonfire, tmp_pat
         time.sleep(0.05)
 
 
+def test_a_later_import_sees_what_the_function_has_done(bonfire):
+    Path("config.py").write_text("x = 0")
+    Path("train.py").write_text("from config import x")
+    text = "import bonfire\ndef f(x):\n import config\n config.x = x\n import train\n return train.x\n"
+    script(f"{text}bonfire.tune(f, dict(x=[1, 2, 3]), **{GRID})")
+    assert values(bonfire.load()) == [1, 2, 3]
+
+
 @pytest.mark.parametrize(
     "module",
     [
