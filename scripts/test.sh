@@ -54,4 +54,4 @@ export BONFIRE_TORCH
 unset PYTHONDONTWRITEBYTECODE
 # The tests wait about half of their time. Each file stays in one process, because its tests share fleets and servers.
 scripts/python.sh -m pytest --quiet --numprocesses $((2 * $(nproc))) --maxprocesses 8 --dist loadfile --no-loadscope-reorder \
-  -o pythonpath=tests/python tests/histories tests/python
+  -o pythonpath=tests/python -o tmp_path_retention_policy=failed tests/histories tests/python

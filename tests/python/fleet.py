@@ -29,6 +29,7 @@ class Fleet:
 @contextmanager
 def fleet(data: Path, *arguments: str, binary: str = BONFIRE) -> Iterator[Fleet]:
     """Runs until the end of the block."""
+    (data / "address").unlink(missing_ok=True)  # a killed process leaves it behind
     with (data.parent / f"{data.name}.log").open("w") as log:
         command = [binary, "up", "--data", str(data), "--port", "0", *arguments]
         process = subprocess.Popen(command, stdout=log, stderr=log)

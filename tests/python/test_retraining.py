@@ -119,7 +119,7 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     server.run("rollout", "abort", served.name)
     until(lambda: served.last()["state"] == "ended")
     shown = server.run("deployment", "show", served.name)
-    assert "accuracy on the newest 240 rows" in shown and "was aborted" in shown and "1,200 rows" in shown, shown
+    assert "accuracy on the newest 240 rows" in shown and "was aborted" in shown and "1200 rows" in shown, shown
     until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]])
 
 

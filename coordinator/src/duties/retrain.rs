@@ -46,7 +46,10 @@ impl Stored {
             served: deployment.version(db)?,
             rollout: rollout.map(|rollout| {
                 let last = rollout.events.last().map_or("", |event| &event.what);
-                let end = format!("the new version was {}: {last}", rollout.state.name());
+                let end = match rollout.state.name() {
+                    state if state == last => format!("the new version was {state}"),
+                    state => format!("the new version was {state}: {last}"),
+                };
                 retraining::Rollout {
                     version: rollout.version,
                     is_promoted: rollout.state == RolloutState::Promoted,

@@ -1,6 +1,6 @@
 //! A deployment whose file changes again and again, while processes crash and messages are lost.
 //!
-//! Checked in each run, apart from the invariants of all fleets: I18 to I20, and for its retrainings I21 and I22.
+//! Checked in each run, apart from the invariants of all fleets: I18, I19, I20, and for its retrainings I21 and I22.
 #![allow(clippy::unwrap_used)]
 
 use bonfire_sim::{Faults, PlantedBug, Scenario, plain_spec, run};

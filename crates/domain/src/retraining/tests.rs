@@ -131,7 +131,7 @@ fn a_job_cannot_choose_a_program_or_an_address() {
     };
     let other = chosen("command: [other]\nfiles: []");
     assert!(reason(&other).unwrap().contains("another program"));
-    let notifies = chosen("command: [train]\nfiles: []\ntracking: { notify: { url: 'http://a' } }");
+    let notifies = chosen("command: [train]\nfiles: []\nnotify: { url: 'http://a' }");
     let Some(Step::Submit(Command::SubmitSweep { spec: text, .. })) =
         step(&notifies, json!({ "run": "a" }), None)
     else {
