@@ -106,6 +106,11 @@ def tune(
     content["search"]["parameters"] = parameters
     connection = Connection(coordinator, token_file, data)
     progress = Progress(quiet)
+    for key, entry in parameters.items():
+        if json.dumps([entry.get("min"), entry.get("max")], default=_plain) == "[0, 1]":
+            progress.warn(
+                f"warning: {key} is only 0 or 1; Range(0.0, 1.0) has the numbers between them"
+            )
     if "image" not in content and "PATH" not in content.get("env", ()):
         _merge(content, {"resources.labels": {"python3": _function.PYTHON}})
         _check_workers(connection, progress, has_pool=pool is not None)

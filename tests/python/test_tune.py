@@ -229,3 +229,10 @@ print(bonfire.tune(objective, {"x": [1, 2]}, goal="minimize", sampler="grid", wo
     name = script(text, python, PYTHONPATH=path)
     assert values(bonfire.load(name)) == [12, 24]
     assert script(text, python, PYTHONPATH=path) == name
+
+
+def test_a_range_of_only_0_and_1_is_pointed_out(bonfire, capsys):
+    space = {"dropout": bonfire.Range(0, 1), "share": bonfire.Range(0.0, 1.0)}
+    bonfire.tune(lambda dropout, share: share, space, trials=1, goal="minimize", quiet=True)
+    warnings = capsys.readouterr().err
+    assert "dropout is only 0 or 1" in warnings and "share is" not in warnings
