@@ -101,7 +101,7 @@ fn each_mistake_is_one_problem() {
         ),
         (
             "monitor: { drift: 0.2, on_drift: { run: a, step_time: 400d } }",
-            "4:44: monitor.on_drift.step_time: must be at most 365d",
+            "4:55: monitor.on_drift.step_time: must be at most 365d",
         ),
         (
             "monitor: { drift: 0.2, on_drift: a.yaml }",
