@@ -148,6 +148,7 @@ def test_a_program_has_its_parameters_variables_and_secrets(up, tmp_path):
     wait(lambda: value(up, url) == 9)
     assert value(up, url, show="len(os.environ['MODEL_KEY'])") == len("first-secret")
     assert value(up, url, x=-1) == "ValueError: *** *** None"
+    wait(lambda: json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"][0]["version"] == "2")
     before = json.loads(up.run("deployment", "show", "own", "-o", "json"))
     assert "MODEL_KEY" in deploy(up, tmp_path, "own@production", secrets=["OTHER_KEY"])
     assert json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"] == before["replicas"]
