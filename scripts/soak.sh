@@ -30,7 +30,7 @@
 #   deployments  BONFIRE_SIM_SCHEDULES (2,000) simulated deployments that change, and as many that are retrained, while processes crash and messages are lost
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
 #   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for five generations of GPUs
-#   gpu-steps  the lints of that build, and a part of both; CI runs this after the tests
+#   gpu-steps  the lints of that build, and a part of both; the workflow for GitHub runs this in a job of its own
 #   torch  built-in models with LibTorch, from $LIBTORCH (see docs/gpu.md)
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -25,3 +25,17 @@ jobs:
       - run: .ci/run
         env:
           BONFIRE_ADVISORIES: "1"
+
+  # The build with GPUs takes half an hour on two cores, which does not fit into .ci/run.
+  gpu:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv mesa-vulkan-drivers
+      - run: rustup component add clippy
+      - run: scripts/soak.sh gpu-steps
+        env:
+          CI: "true"
