@@ -77,6 +77,18 @@ impl Encoder {
         Ok(encoder)
     }
 
+    /// Notes about the texts that were cut so far.
+    pub fn cut_notes(&self) -> Vec<String> {
+        let note = |(tokenizer, column): (&Tokenizer, &ColumnEncoder)| {
+            tokenizer.cut_note(column.encoding.column())
+        };
+        self.tokenizer
+            .iter()
+            .zip(&self.columns)
+            .filter_map(note)
+            .collect()
+    }
+
     /// Leaves room for features that were computed in advance, and writes nothing.
     pub fn of_features(width: u32) -> Encoder {
         Encoder {

@@ -354,6 +354,7 @@ impl EncodedRows {
             .chain(unreadable)
             .chain(more)
             .chain(self.weight_note())
+            .chain(self.encoder.cut_notes())
             .collect()
     }
 

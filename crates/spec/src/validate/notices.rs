@@ -7,9 +7,6 @@ use crate::dataset::{Column, ONE_HOT_MAX};
 use crate::glob;
 use crate::spec::{ColumnKind, DataSpec, Missing, Spec, Task};
 
-/// The usual length of a token of English text.
-const TOKEN_BYTES: u64 = 4;
-
 /// Drops columns from which no model can learn, if `data.features` is not set.
 ///
 /// - `many_categories`: whether the models can read any number of categories.
@@ -101,18 +98,6 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
                 column.name
             ));
         }
-    }
-    if let (Some(text), [column], true) =
-        (&completed.text, &features[..], spec.model.is_pretrained())
-    {
-        let (mean, read) = (
-            column.bytes.unwrap_or(0) / rows.max(1),
-            TOKEN_BYTES * u64::from(text.context),
-        );
-        found.extend((mean > read).then(|| format!(
-            "the texts in {:?} have {mean} bytes on average, but only their first {} tokens are read, which are roughly {read} bytes (data.text.context)",
-            column.name, text.context
-        )));
     }
     if data.missing == Missing::Fill && spec.task != Some(Task::LanguageModel) {
         found.extend(missing_values(

@@ -49,7 +49,9 @@ const NETWORK: FieldType = FieldType::Record(&[
     ("weights", VALUES),
     ("tokenizer", VALUES),
     ("resnet", VALUES),
+    ("transformers_resnet", VALUES),
     ("bert", VALUES),
+    ("encoder", VALUES),
 ]);
 
 /// Options of custom models.
