@@ -8,7 +8,7 @@ use burn::nn::attention::{MultiHeadAttention, MultiHeadAttentionConfig};
 use burn::nn::{Dropout, Linear, LinearConfig};
 use burn::tensor::{Bool, Device, FloatDType, Tensor};
 
-use crate::kernels::{Mask, dropout, gelu, layer_norm, linear, self_attention};
+use crate::kernels::{Mask, add, cast, dropout, gelu, layer_norm, linear, self_attention};
 
 /// The beginnings of paths here, each with its published form.
 type Names = &'static [(&'static str, &'static str)];
@@ -184,11 +184,11 @@ impl Layer {
         if let Some(dropping) = dropping {
             result = dropout(dropping, result);
         }
-        let mut result = result.cast(FloatDType::F32);
+        let mut result = cast(result, FloatDType::F32);
         if let Some(scale) = scale {
             result = result * scale.val().unsqueeze::<3>();
         }
-        normalised(x + result, !is_first)
+        normalised(add(x, result), !is_first)
     }
 }
 

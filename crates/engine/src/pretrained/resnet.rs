@@ -15,7 +15,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 
 use super::Body;
 use crate::error::TrainError;
-use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
+use crate::kernels::{cast, max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
 use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
@@ -112,7 +112,7 @@ impl Conv {
         let bias = self.bias.val() - self.running_mean.val() * scale.clone();
         let shape = self.kernel.val().dims();
         let kernel = scale_columns(self.kernel.val().reshape([-1, shape[3] as i32]), scale);
-        let kernel = kernel.cast(x.dtype()).reshape(shape);
+        let kernel = cast(kernel, x.dtype().into()).reshape(shape);
         padded_conv2d(x, kernel, bias, self.stride)
     }
 }
