@@ -38,22 +38,24 @@ pub struct WithNetwork {
 /// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
 pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
     let (mut found, mut files) = (file.clone(), Vec::new());
+    let at = |path: &str, failure: Failure| match failure.exit {
+        Exit::Invalid | Exit::NotFound => {
+            let hint = failure.hint.map(|hint| format!("; {hint}"));
+            let message = format!("{}{}", failure.text, hint.unwrap_or_default());
+            file.problems(vec![Problem::at_path(path, message)])
+        }
+        _ => failure,
+    };
     if let ModelSpec::Pretrained(model) = &mut found.spec.model {
         files = read(model, file.folder())
             .await
-            .map_err(|failure| match failure.exit {
-                Exit::Invalid | Exit::NotFound => {
-                    let hint = failure
-                        .hint
-                        .map(|hint| format!("; {hint}"))
-                        .unwrap_or_default();
-                    file.problems(vec![Problem::at_path(
-                        "model.name",
-                        format!("{}{hint}", failure.text),
-                    )])
-                }
-                _ => failure,
-            })?;
+            .map_err(|failure| at("model.name", failure))?;
+    }
+    for (column, embedding) in found.spec.data.iter_mut().flat_map(|data| &mut data.embed) {
+        let mut model = embedding.as_model();
+        let read = read(&mut model, file.folder()).await;
+        files.extend(read.map_err(|failure| at(&format!("data.embed.{column}.name"), failure))?);
+        (embedding.name, embedding.network) = (model.name, model.network);
     }
     Ok(WithNetwork { file: found, files })
 }
@@ -71,7 +73,7 @@ pub async fn upload(
         found = find(file) => found?,
         () = signals.next() => return Err(interrupted()),
     };
-    if found.file.spec.model.is_pretrained() {
+    if found.file.spec.model.is_pretrained() || found.file.spec.embeds_columns() {
         found.file.check_data()?;
     }
     for file in found.files {

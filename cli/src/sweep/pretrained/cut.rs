@@ -33,7 +33,18 @@ fn texts_of(spec: &Spec) -> Vec<Texts<'_>> {
             tokenizer: network.tokenizer?,
         })
     };
-    of_model().into_iter().collect()
+    let embedded = spec.data.iter().flat_map(|data| &data.embed);
+    let embedded = embedded.filter_map(|(column, embedding)| {
+        let network = embedding.network.as_deref()?;
+        Some(Texts {
+            column,
+            context: embedding.input(column).1?.context,
+            setting: format!("data.embed.{column}.context"),
+            network,
+            tokenizer: network.tokenizer?,
+        })
+    });
+    of_model().into_iter().chain(embedded).collect()
 }
 
 /// The notes for some of the `rows` rows of a file.

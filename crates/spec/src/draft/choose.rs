@@ -25,6 +25,8 @@ const PHRASE_CHARS_MIN: usize = 5;
 /// The input of the model.
 pub(super) enum Input<'a> {
     Table,
+    /// A table with these columns of texts and images.
+    Mixed(Vec<&'a Column>),
     Image(&'a Column),
     Text(&'a Column),
 }
@@ -90,8 +92,19 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         }
         _ => Input::Table,
     };
+    let candidates = dropped.iter().map(|(column, _)| *column);
+    let embedded = embedded_columns(candidates, &input, table.rows);
+    let has_others = dropped.len() + dates < others.len();
+    let input = match embedded.len() {
+        0 => input,
+        1 if !has_others && !matches!(input, Input::Table) => input,
+        _ => {
+            dropped.retain(|(column, _)| !embedded.contains(column));
+            Input::Mixed(embedded)
+        }
+    };
     dropped.retain(|(column, _)| !is_for_trees(column));
-    if !matches!(input, Input::Table) {
+    if matches!(input, Input::Image(_) | Input::Text(_)) {
         dropped.clear(); // no other column is used anyway
     }
     if let Rows::First(rows) = table.rows {
@@ -115,6 +128,30 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         input,
         dropped,
     })
+}
+
+/// The columns that are worth a pretrained network. Short phrases, such as titles, only count beside sentences or images, or if there is
+/// nothing else to learn from: in a table of numbers, they are usually names.
+///
+/// - `unusable`: the columns that a model cannot read as they are.
+/// - `input`: the choice without such networks.
+fn embedded_columns<'a>(
+    unusable: impl Iterator<Item = &'a Column>,
+    input: &Input<'a>,
+    rows: Rows,
+) -> Vec<&'a Column> {
+    let is_readable = |column: &&Column| {
+        column.nulls < rows.count()
+            && (column.has_encoded_images()
+                || (has_phrases(column) && !has_many_categories(column, rows)))
+    };
+    let columns: Vec<&Column> = unusable.filter(is_readable).collect();
+    let is_worthwhile = match input {
+        Input::Image(column) => column.has_encoded_images(),
+        Input::Text(_) => true,
+        _ => columns.iter().any(|c| c.kind != ColumnKind::Categorical),
+    };
+    if is_worthwhile { columns } else { Vec::new() }
 }
 
 /// Whether a column has more than [`CATEGORIES_MAX`] values that repeat, such as shops or postcodes.
@@ -262,7 +299,7 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
     }
     match column.kind {
         ColumnKind::Text => {
-            Some("is text; a pretrained model can learn from it, with data.text".into())
+            Some("is text; a pretrained model can learn from it, with data.embed".into())
         }
         ColumnKind::Image => Some("has images; a cnn can learn from them, with data.image".into()),
         ColumnKind::Numeric => {

@@ -43,7 +43,7 @@ macro_rules! of_pretrained {
 const VALUES: FieldType = FieldType::Map {
     of: &FieldType::Any,
 };
-const NETWORK: FieldType = FieldType::Record(&[
+pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("source", FieldType::Text),
     ("license", FieldType::Text),
     ("weights", VALUES),
