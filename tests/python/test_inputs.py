@@ -169,10 +169,9 @@ def test_columns_that_are_not_used_are_named(here):
     note(here.run("evaluate", "best", "t.csv"), 'not inputs of the model: "id", "x", "y"')
 
 
-def test_init_reads_the_longest_text_or_says_why_not(here):
+def test_init_reads_the_texts_or_says_why_not(here):
     rng = np.random.default_rng(0)
     tables = {
-        "news": ({"title": sentences(0, 9), "body": sentences(1, 20)}, "body", "title"),
         "dated": ({"message": sentences(0, 9), "at": pd.date_range("2024-01-01", periods=60)}, "message", "at"),
         "chinese": ({"review": ["".join(rng.choice(list("天地人山水火"), 9)) for _ in range(60)]}, "review", None),
     }
@@ -181,6 +180,9 @@ def test_init_reads_the_longest_text_or_says_why_not(here):
         said = here.run("init", f"{name}.csv")
         assert f"text: {{ column: {text}," in (here.path / f"{name}.yaml").read_text()
         assert re.findall(r'column "(\w+)" is not used', said) == ([unused] if unused else [])
+    table()[["label"]].assign(title=sentences(0, 9), body=sentences(1, 20)).to_csv(here.path / "news.csv", index=False)
+    assert "is not used" not in here.run("init", "news.csv")
+    assert re.findall(r"(\w+): { name: ", (here.path / "news.yaml").read_text()) == ["title", "body"]
     table()[["label"]].assign(photo=[f"{i}.jpg" for i in range(60)]).to_csv(here.path / "list.csv", index=False)
     said = here.refusal("init", "list.csv")
     assert "relative to the table" in note(said, '"photo"') and "--label" not in said
