@@ -1,4 +1,4 @@
-"""A public table with texts and numbers: the FAA's reports of aircraft that hit wildlife, as R's package openintro has them."""
+"""A public table with texts and numbers: the FAA's reports of wildlife strikes, from R's package openintro."""
 
 import json
 import os

@@ -156,9 +156,10 @@ def test_columns_that_are_not_used_are_named(here):
     rows = table().assign(body=sentences(0, 12), id=[f"n{i}" for i in range(60)])
     rows.to_csv(here.path / "t.csv", index=False)
     said = here.run("init", "t.csv")
-    note(said, '"body" is not used', "text")
+    assert "body: { name: " in (here.path / "t.yaml").read_text() and '"body"' not in said
     note(said, '"id" is not used', "every row")
-    note(here.run("validate", "t.yaml"), '("body", "id")', "data.drop")
+    note(here.run("validate", spec(here, "dataset: t.csv")), '"body" is not used', "text", "data.embed")
+    note(here.run("validate", spec(here, "dataset: t.csv, drop: [body, id]")), '("body", "id")', "data.drop")
     note(here.run("validate", spec(here, "dataset: t.csv, features: [x]")), '("y", "body", "id")', "data.features")
     both = spec(here, "dataset: t.csv, text: { column: body }, features: [body, x]", "{ kind: transformer, width: 16 }")
     for verb in ["validate", "run"]:

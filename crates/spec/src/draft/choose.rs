@@ -320,7 +320,11 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
                 "has names of image files that are not read; write their paths relative to the table, such as images/1.jpg".into(),
             ),
             _ if all_differ || (column.distinct.is_some() && identifies_rows(column, rows)) => {
-                Some("has a different text in every row".into())
+                let hint = match has_phrases(column) {
+                    true => "; a pretrained model can learn from it, with data.embed",
+                    false => "",
+                };
+                Some(format!("has a different text in every row{hint}"))
             }
             Some(distinct) if distinct <= CATEGORIES_MAX => None,
             Some(distinct) => Some(format!(
