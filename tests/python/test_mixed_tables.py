@@ -157,21 +157,25 @@ def test_a_sweep_and_a_registered_model_keep_their_networks(here):
         here.run("model", "register", "best", "prices")
         here.run("sweep", "delete", "last")
         assert here.predict("prices") == pytest.approx(expected)
-        card = here.run("model", "card", "prices")
+        here.run("model", "card", "prices", "card.md")
+        card = (here.path / "card.md").read_text()
         assert "Network of photo" in card and "12 features of the first 24 tokens" in card
 
 
 def test_empty_cells_that_training_never_had_get_a_note(here):
     filled = here.rows[(here.rows["title"] != "") & (here.rows["photo"] != "")]
     filled.to_csv(here.path / "rows.csv", index=False)
-    here.run("run", here.write("mlp"))
+    here.run("run", here.write(split={"by": "none"}), "--set=train.epochs=150", "--set=checkpoint.every=never")
     here.new.assign(title=" ", photo="").to_csv(here.path / "empty.csv", index=False)
     found = here.json("predict", "best", "empty.csv")
     assert [note.split(":")[0] for note in found["notes"]] == ['column "title"', 'column "photo"']
     assert "missing in 40 of 40 rows" in found["notes"][0]
     # They count as average ones.
-    expected = filled["price"].mean() + 3 * 1.5 - 3 * here.new["body"].map({t: n for n, t in enumerate([*TEXTS, ""])})
-    assert root_mean_squared_error(expected, here.predict("best", "empty.csv")) < 2.5
+    known, average = inputs(filled), inputs(here.new)
+    for column in [slice(3, 16), slice(29, 42)]:
+        average[:, column] = known[:, column].mean(axis=0)
+    expected = LinearRegression().fit(known, filled["price"]).predict(average)
+    assert here.predict("best", "empty.csv") == pytest.approx(expected, abs=0.1)
     here.new.assign(photo="gone.png").to_csv(here.path / "gone.csv", index=False)
     assert "gone.png" in here.refusal("predict", "best", "gone.csv")
     assert "other columns beside the images" in here.refusal("predict", "best", "0.png")
@@ -224,7 +228,10 @@ def test_a_retraining_keeps_the_networks(tmp_path):
     def rows(count, first, wanted):
         """The label says whether the text has the wanted colour."""
         texts = [(day, CLASSES[day % 3]) for day in range(first, first + count)]
-        return [{"day": d, "x": d / 7, "text": f"the {c}", "label": "yes" if c == wanted else "no"} for d, c in texts]
+        return [
+            {"day": d, "x": d * 0.618 % 1, "text": f"the {c}", "label": "yes" if c == wanted else "no"}
+            for d, c in texts
+        ]
 
     folder = tmp_path / "test_colours"
     embed = {"text": {"name": str(write_bert(folder / "bert"))}}
