@@ -1,11 +1,13 @@
 //! Reads the files of a network from a folder or from the hub.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::network::{Architecture, CONFIG, ConfigFiles, PREPROCESSOR};
 use bonfire_engine::pretrained::{check_weights, merge_shards};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::hub::{self, Snapshot};
@@ -23,6 +25,11 @@ const OTHER_BYTES_MAX: u64 = 64 << 20;
 pub enum Source {
     Folder(PathBuf),
     Hub(Snapshot),
+}
+
+#[derive(Deserialize)]
+struct Index {
+    weight_map: BTreeMap<String, String>,
 }
 
 /// A file for the fleet.
@@ -57,7 +64,9 @@ impl Source {
                 }
                 _ => self.find(&name).await?,
             };
-            let values = path.map(|path| read_json(&name, &path)).transpose()?;
+            let values = path
+                .map(|path| read_json::<Value>(&name, &path))
+                .transpose()?;
             files.0.insert(name, values.unwrap_or_default());
         }
         Ok(files)
@@ -86,16 +95,8 @@ impl Source {
     }
 
     async fn merged_shards(&self, index: &Path) -> Result<Vec<u8>, Failure> {
-        let values = read_json(INDEX, index)?;
-        let map = values["weight_map"].as_object();
-        let names: Option<BTreeSet<&str>> =
-            map.and_then(|map| map.values().map(Value::as_str).collect());
-        let names = names.ok_or_else(|| {
-            damaged(
-                &format!("{INDEX} has no weight_map with names of files"),
-                index,
-            )
-        })?;
+        let Index { weight_map } = read_json(INDEX, index)?;
+        let names: BTreeSet<&str> = weight_map.values().map(String::as_str).collect();
         let (mut paths, mut shards, mut left) = (Vec::new(), Vec::new(), WEIGHTS_BYTES_MAX);
         for name in names {
             check_name(name)?;
@@ -157,11 +158,12 @@ fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
     std::fs::read(path).map_err(failed)
 }
 
-fn read_json(name: &str, path: &Path) -> Result<Value, Failure> {
+fn read_json<T: DeserializeOwned>(name: &str, path: &Path) -> Result<T, Failure> {
     let content = read(path, OTHER_BYTES_MAX)?;
     // Editors on Windows may begin a file with a byte order mark.
     let json = content
         .strip_prefix("\u{feff}".as_bytes())
         .unwrap_or(&content);
-    serde_json::from_slice(json).map_err(|e| damaged(&format!("{name} is not JSON: {e}"), path))
+    serde_json::from_slice(json)
+        .map_err(|e| damaged(&format!("{name} cannot be read as JSON: {e}"), path))
 }
