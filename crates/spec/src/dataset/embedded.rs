@@ -10,6 +10,7 @@ const STD_FOR_TREES: f64 = 64.0;
 /// The inputs are `(feature - centre) * scale` for each feature, and then a 0. An empty cell has zeros, and then a 1.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Embedded {
+    pub column: String,
     /// How the column becomes the input of the network.
     pub input: Box<Encoding>,
     /// The mean of each feature in the training rows.
@@ -39,6 +40,7 @@ impl Embedded {
         let square = centre.iter().map(|x| x * x).sum::<f64>() / centre.len() as f64;
         let is_constant = variance <= 1e-10 * square;
         Embedded {
+            column: input.column().to_owned(),
             input: Box::new(input),
             centre,
             scale: if is_constant {

@@ -75,7 +75,7 @@ impl Encoding {
             | Encoding::Number { column, .. }
             | Encoding::Category { column, .. }
             | Encoding::Date { column, .. } => column,
-            Encoding::Embedded(embedded) => embedded.input.column(),
+            Encoding::Embedded(embedded) => &embedded.column,
         }
     }
 

@@ -146,10 +146,15 @@ fn embedded_columns<'a>(
                 || (has_phrases(column) && !has_many_categories(column, rows)))
     };
     let columns: Vec<&Column> = unusable.filter(is_readable).collect();
+    // Sentences are read as categories if some of them repeat, such as `No damage`.
+    let is_long = |column: &&Column| {
+        column.kind != ColumnKind::Categorical
+            || column.bytes.unwrap_or(0) > PHRASE_BYTES_MAX * (rows.count() - column.nulls)
+    };
     let is_worthwhile = match input {
         Input::Image(column) => column.has_encoded_images(),
         Input::Text(_) => true,
-        _ => columns.iter().any(|c| c.kind != ColumnKind::Categorical),
+        _ => columns.iter().any(is_long),
     };
     if is_worthwhile { columns } else { Vec::new() }
 }
@@ -297,6 +302,10 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
     if column.first_infinite.is_some() {
         return Some("has infinite numbers".into());
     }
+    let hint = match has_phrases(column) {
+        true => "; a pretrained model can learn from it, with data.embed",
+        false => "",
+    };
     match column.kind {
         ColumnKind::Text => {
             Some("is text; a pretrained model can learn from it, with data.embed".into())
@@ -320,15 +329,11 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
                 "has names of image files that are not read; write their paths relative to the table, such as images/1.jpg".into(),
             ),
             _ if all_differ || (column.distinct.is_some() && identifies_rows(column, rows)) => {
-                let hint = match has_phrases(column) {
-                    true => "; a pretrained model can learn from it, with data.embed",
-                    false => "",
-                };
                 Some(format!("has a different text in every row{hint}"))
             }
             Some(distinct) if distinct <= CATEGORIES_MAX => None,
             Some(distinct) => Some(format!(
-                "has {distinct} different texts, too many to learn from"
+                "has {distinct} different texts, too many to learn from{hint}"
             )),
             None => Some("has too many different texts to learn from".into()),
         },

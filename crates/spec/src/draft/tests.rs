@@ -239,11 +239,16 @@ fn texts_and_images_beside_other_columns_are_embedded() {
         width: crate::dataset::ENCODED,
         ..column("photo", ColumnKind::Image, 0)
     };
+    let remarks = Column {
+        bytes: Some(60 * ROWS),
+        ..phrases("remarks", ColumnKind::Categorical)
+    };
     for (columns, expected) in [
         (vec![title.clone(), body.clone()], &["a.b: c", "title"][..]),
         (vec![body, number("a")], &["a.b: c"]),
         (vec![photo.clone(), title.clone()], &["photo", "title"]),
         (vec![photo.clone(), number("a")], &["photo"]),
+        (vec![remarks, number("a")], &["remarks"]),
         (vec![photo], &[]),
         (vec![title, number("a")], &[]),
     ] {
