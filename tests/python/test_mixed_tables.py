@@ -102,7 +102,8 @@ def test_all_commands_take_the_original_columns(here, kind):
     error = root_mean_squared_error(here.new["price"], predicted)
     assert error < 1
     evaluated = here.json("evaluate", "best", "new.csv", "--html", "report.html")
-    assert evaluated["metrics"]["rmse"] == pytest.approx(error, rel=1e-4) and not evaluated["notes"]
+    assert evaluated["metrics"]["rmse"] == pytest.approx(error, rel=1e-4)
+    assert ["cut after 24 tokens" in note for note in evaluated["notes"]] == [True, True]
 
     # The first has the stored features of these rows, the second computes them.
     stored, computed = here.json("explain", "best"), here.json("explain", "best", "new.csv")
@@ -168,7 +169,7 @@ def test_empty_cells_that_training_never_had_get_a_note(here):
     here.run("run", here.write(split={"by": "none"}), "--set=train.epochs=150", "--set=checkpoint.every=never")
     here.new.assign(title=" ", photo="").to_csv(here.path / "empty.csv", index=False)
     found = here.json("predict", "best", "empty.csv")
-    assert [note.split(":")[0] for note in found["notes"]] == ['column "title"', 'column "photo"']
+    assert [note.split(":")[0] for note in found["notes"][:2]] == ['column "title"', 'column "photo"']
     assert "missing in 40 of 40 rows" in found["notes"][0]
     # They count as average ones.
     known, average = inputs(filled), inputs(here.new)

@@ -358,11 +358,14 @@ impl EncodedRows {
         let more = self.unreadable.len().saturating_sub(UNREADABLE_MAX);
         let more =
             (more > 0).then(|| format!("{more} more images cannot be read, and are left out"));
+        let networks = self.model.networks.iter();
+        let cut = networks.filter_map(|(column, one)| one.tokenizer.as_ref()?.cut_note(column));
         notes
             .chain(unreadable)
             .chain(more)
             .chain(self.weight_note())
             .chain(self.encoder.cut_notes())
+            .chain(cut)
             .collect()
     }
 
