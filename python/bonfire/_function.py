@@ -7,11 +7,13 @@ import dis
 import hashlib
 import importlib
 import importlib.util
+import inspect
 import io
 import json
 import linecache
 import marshal
 import os
+import re
 import site
 import sys
 import sysconfig
@@ -43,8 +45,13 @@ def pack(
     choices: Choices,
     metrics: list[str],
     files: dict[str, Path],
+    variables: set[str],
+    warn: Callable[[str], None],
 ) -> str:
-    """Returns the fingerprint of all that is sent. files: by their names in a trial's folder."""
+    """Returns the fingerprint of all that is sent.
+
+    files: by their names in a trial's folder. variables: the environment variables that trials get.
+    """
     try:
         cloudpickle = importlib.import_module("cloudpickle")
     except ImportError:
@@ -65,6 +72,14 @@ def pack(
         _dump(cloudpickle.Pickler, (function, choices), file)
     imported = {name for code in fingerprint.codes for name in _imports(code)}
     modules, libraries, text = _find_modules(fingerprint.modules | imported)
+    sources = _sources(fingerprint.codes)
+    own_lines = (line for lines in sources.values() for line in lines.values())
+    for problem in (
+        *_ignored_return(function),
+        *_changed_constants(set(modules)),
+        *_missing_variables("".join([text, *own_lines]), variables),
+    ):
+        warn(f"warning: {problem}")
     sent = dict(_walk(files))
     for name, source in modules.items():
         sent.update(_walk(source, only_python=name not in _packages(source)))
@@ -89,10 +104,62 @@ def pack(
         "libraries": [] if uses_environment else sorted(libraries),
         "uses_environment": uses_environment,
         "reads_trial_variables": "BONFIRE_" in text,
-        "sources": _sources(fingerprint.codes),
+        "sources": sources,
     }
     (own / "plan.json").write_text(json.dumps(plan), "utf-8")
     return digest.hexdigest()
+
+
+def _ignored_return(function: Callable[..., object]) -> Iterator[str]:
+    if not inspect.isgeneratorfunction(function):
+        return
+    code = getattr(getattr(function, "func", function), "__code__", None)
+    is_none = False
+    for step in dis.get_instructions(code) if code else ():
+        if step.opname.endswith("_CONST") or step.opname.startswith("LOAD_"):
+            is_none = step.opname.endswith("_CONST") and step.argval is None
+        if step.opname in ("RETURN_VALUE", "RETURN_CONST") and not is_none:
+            yield "the function yields, so what it returns does not count; yield that value"
+            return
+
+
+def _changed_constants(own: set[str]) -> Iterator[str]:
+    """Names in the user's modules whose value is no longer the literal in the file."""
+    for name, module in list(sys.modules.items()):
+        if name.split(".")[0] not in own:
+            continue
+        try:
+            tree = ast.parse(Path(module.__file__ or "").read_bytes())
+        except (AttributeError, OSError, SyntaxError, ValueError):
+            continue
+        names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
+        assigned = [node.id for node in names if isinstance(node.ctx, ast.Store)]
+        for node in tree.body:
+            if not isinstance(node, (ast.Assign, ast.AnnAssign)):
+                continue
+            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+            if not isinstance(target, ast.Name) or assigned.count(target.id) != 1:
+                continue
+            try:
+                written = ast.literal_eval(node.value) if node.value else {}
+            except (ValueError, TypeError):
+                continue
+            if isinstance(written, (dict, list, set)) and not written:
+                continue  # a cache or a registry
+            if repr(vars(module).get(target.id, written)) != repr(written):
+                yield (
+                    f"{name}.{target.id} was changed, but trials load {name} from its file, "
+                    f"where it is {written!r:.60}; set it inside the function"
+                )
+
+
+def _missing_variables(code: str, passed: set[str]) -> Iterator[str]:
+    read = re.findall(
+        r"""(?:environ\.get\(|getenv\(|environ\[)["'](\w+)["'](?!\] *=[^=])""", code
+    )
+    for name in sorted(set(read) & os.environ.keys() - passed - {"PATH", "HOME"}):
+        if not name.startswith("BONFIRE_"):
+            yield f'trials may not get the variable {name}; pass it with spec={{"env": ["{name}"]}}'
 
 
 def _dump(base: Any, value: object, file: io.BufferedWriter) -> None:

@@ -142,7 +142,12 @@ class Sweep:
     def files(self, trial: int | None = None, to: AnyPath | None = None) -> Path:
         """Download the folder with the files that a trial wrote. Otherwise like `checkpoint`."""
         name, target = self._trial(trial), _target(to, "files")
-        self._connection.text("trial", "artifact", "get", name, ".", str(target))
+        try:
+            self._connection.text("trial", "artifact", "get", name, ".", str(target))
+        except LookupError:
+            raise LookupError(
+                f"{name} has no files; checkpoint() gives what it passed to bonfire.save"
+            ) from None
         return target
 
     def log(self, trial: int | None = None) -> str:

@@ -118,7 +118,11 @@ def tune(
     with tempfile.TemporaryDirectory(prefix="bonfire-") as temporary:
         folder = Path(temporary, "files")
         folder.mkdir()
-        sent = _function.pack(folder, function, choices, list(goals), named)
+        passed = [*content.get("env", ()), *content.get("secrets", ())]
+        variables = {entry.split("=")[0] for entry in passed}
+        sent = _function.pack(
+            folder, function, choices, list(goals), named, variables, progress.warn
+        )
         # With the fingerprint in the command, --resume only finds sweeps of the same function.
         both = json.dumps([sent, parameters], default=_plain, sort_keys=True)
         fingerprint = hashlib.sha256(both.encode()).hexdigest()[:32]

@@ -236,3 +236,29 @@ def test_a_range_of_only_0_and_1_is_pointed_out(bonfire, capsys):
     bonfire.tune(lambda dropout, share: share, space, trials=1, goal="minimize", quiet=True)
     warnings = capsys.readouterr().err
     assert "dropout is only 0 or 1" in warnings and "share is" not in warnings
+
+
+def test_what_trials_would_not_see_is_pointed_out(bonfire, capsys, monkeypatch):
+    Path("knobs.py").write_text("import os\nK = 1\nSAME = 2\nA, B = os.getenv('SCALE_A'), os.getenv('SCALE_B')\n")
+    monkeypatch.syspath_prepend(".")
+    monkeypatch.setenv("SCALE_A", "3")
+    monkeypatch.setenv("SCALE_B", "4")
+    knobs = importlib.import_module("knobs")
+    knobs.K = 5
+
+    def returns(x):
+        yield knobs.K
+        return x + 1
+
+    def only_yields(x):
+        if x < 0:
+            return
+        yield x
+
+    sweep = bonfire.tune(returns, {"x": [1]}, spec={"env": ["SCALE_B"]}, quiet=True, **GRID)
+    first, second, third = [line for line in capsys.readouterr().err.splitlines() if line.startswith("warning")]
+    assert "what it returns does not count" in first and "knobs.K was changed" in second and "SCALE_A" in third
+    with pytest.raises(LookupError, match=r"checkpoint\(\) gives"):
+        sweep.files()
+    bonfire.tune(only_yields, {"x": [1]}, quiet=True, **GRID)
+    assert "warning" not in capsys.readouterr().err
