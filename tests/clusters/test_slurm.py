@@ -162,9 +162,10 @@ search:
   parameters: {{ x: {{ min: 0.0, max: 1.0 }} }}"""
     # None of these may change what the pool's commands do.
     variables = {"SCANCEL_PARTITION": "other", "SBATCH_WAIT": "1", "SBATCH_ARRAY_INX": "1-3"}
-    with limit("MaxSubmitJobsPerUser", 1), running(tmp_path, spec, **variables) as shows:
+    with limit("MaxSubmitJobsPerUser", 1), running(tmp_path, spec, **variables):
         wait_for("a trial", (tmp_path / "begun").exists)
-        shows("QOSMaxSubmitJobPerUserLimit")
+        status = [BONFIRE, "fleet", "status", "--data", str(tmp_path / "bonfire-data")]
+        wait_for("the limit", lambda: "QOSMaxSubmitJobPerUserLimit" in output(*status))
         [first] = slurm.jobs()
         slurm.cancel(first)
         wait_for("another job", lambda: set(slurm.jobs()) - {first})
