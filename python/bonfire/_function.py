@@ -148,8 +148,8 @@ def _changed_constants(own: set[str]) -> Iterator[str]:
                 continue  # a cache or a registry
             if repr(vars(module).get(target.id, written)) != repr(written):
                 yield (
-                    f"{name}.{target.id} was changed, but trials load {name} from its file, "
-                    f"where it is {written!r:.60}; set it inside the function"
+                    f"{name}.{target.id} was changed, but trials get the value in the file, "
+                    f"{written!r:.60}; set it inside the function"
                 )
 
 
