@@ -74,7 +74,7 @@ pub(super) async fn choose(
 }
 
 /// Makes the new model read the columns of the served one, so that it answers the same requests. Others count only if the spec lists them: by
-/// name in `data.features`, or as a further view in `data.join`.
+/// name in `data.features` or `data.embed`, or as a further view in `data.join`.
 ///
 /// - `newest`, `all`: the rows without and with the features of views.
 fn keep_columns_of(
@@ -102,9 +102,10 @@ fn keep_columns_of(
         return Err(Failure::invalid(text).hint(hint));
     }
     let has_new_view = data.join.iter().any(|view| !views.contains(view));
-    let listed = data.features.clone();
+    let (listed, embedded) = (data.features.clone(), data.embed.clone());
     let is_kept = |name: &str| {
         reads.contains(&name)
+            || embedded.contains_key(name)
             || listed
                 .iter()
                 .any(|entry| entry == name || *entry == glob::escape(name))
