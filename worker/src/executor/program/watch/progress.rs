@@ -234,7 +234,11 @@ impl Progress {
         let files = files.filter(|(file, stamp)| {
             file.starts_with(path) && self.before.get(*file) != Some(*stamp)
         });
-        let times = files.map(|(_, stamp)| stamp.changed);
+        let times = files.map(|(file, stamp)| match self.before.get(file) {
+            // A file that is being truncated has its new size before its new time, for as long as the disk is busy.
+            Some(old) if old.changed == stamp.changed => now,
+            _ => stamp.changed,
+        });
         let start = earlier.as_ref().map(|save| save.start);
         self.save = Some(Save {
             path: path.to_owned(),

@@ -6,8 +6,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs a story, and compares its complete checkpoints: the path, the sizes of its files, and its place.
 ///
-/// `a=5` writes the file `a` anew, `a+5` appends to it, `value` is an evaluation, `epoch` a printed one, a number waits for so many milliseconds, `blind` lets a
-/// second pass without a look, `signal` is SIGTERM, and `exit` an end with exit code 0.
+/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `epoch` a printed
+/// one, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
+/// exit code 0.
 #[track_caller]
 fn check(story: &str, expected: &[&str]) {
     let mut progress = Progress::new(Files::new(), None, true);
@@ -35,6 +36,8 @@ fn check(story: &str, expected: &[&str]) {
                 changed: now,
             };
             files.insert(name.into(), stamp);
+        } else if let Some(name) = word.strip_suffix('!') {
+            files.get_mut(Path::new(name)).unwrap().bytes = 0;
         } else if word == "value" {
             step += 1;
             progress.add_evaluation(Evaluation {
@@ -87,6 +90,14 @@ fn a_checkpoint_belongs_to_the_evaluation_before_or_after_it() {
     check("a=5 value 500 a=5 value 500 a=2 100", &expected);
     check("a=5 200 value 900 a=5 200 value 900 a=2 100", &expected);
     check("value 200 a=5 900 value 200 a=5 900 value 100", &expected);
+}
+
+#[test]
+fn a_file_that_is_emptied_before_its_time_changes_belongs_to_the_next_evaluation() {
+    check(
+        "a=5 100 value 2000 a! 100 a+5 100 value 100 exit",
+        &["a [5] at 1", "a [5] at 2"],
+    );
 }
 
 #[test]
