@@ -123,6 +123,18 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]])
 
 
+def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
+    old = table(200, by_sum)
+    served = Served(server, tmp_path, old)
+    served.add(old + table(400, by_x, first=200))
+    assert served.retrain()["comparison"]
+    record = served.retrain()
+    assert "0 are new to the served version" in record["not_compared"] and record["refit"] and record["replaced"]
+    description = served.description(3)
+    assert description["spec"]["data"]["split"]["by"] == "none"
+    assert description["dataset_version"] == served.description(2)["dataset_version"]
+
+
 def test_a_worse_model_is_not_registered(server, tmp_path):
     old = table(200, lambda x, y: x + y)
     served = Served(

@@ -64,6 +64,9 @@ pub(super) async fn choose(
             all: format!("{joined_name}@{}", all.version.hex()),
             held_out: held_out.map(|(name, rows)| format!("{name}@{}", rows.version.hex())),
             held_out_rows: held_out.map_or(0, |(_, rows)| rows.rows),
+            served_is_refitted: !is_program
+                && spec.has_validation()
+                && served.spec().is_ok_and(|spec| !spec.has_validation()),
         },
         search: NextSweep {
             spec: spec.canonical(),

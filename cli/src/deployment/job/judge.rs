@@ -19,17 +19,11 @@ pub(super) async fn judge(
     new: &TrainedModel,
 ) -> Result<JobResult, Failure> {
     let data = retraining.data.clone().unwrap_or_default();
-    let held_out = manifest_of(link, &data.held_out.unwrap_or_default()).await?;
-    let (scratch, _lock) = link.scratch()?;
-    let (folder, file) = (scratch.path(), scratch.path().join("held-out.csv"));
-    files::fetch(link, &held_out, folder).await?;
-    files::write_rows(&held_out, folder, TableWriter::create(&file)?)?;
-    let (spec, of_new) = (new.spec()?, evaluate_written_rows(new, &file)?);
-    let comparison = match evaluate_written_rows(served, &file) {
-        Ok(of_served) => compare(&spec.objective, &of_served, &of_new),
-        Err(failure) => Err(format!("the served version fails: {}", failure.text)),
+    let spec = new.spec()?;
+    let comparison = match &data.held_out {
+        Some(held_out) => compare_on(link, held_out, &spec.objective, served, new).await?,
+        None => Err(retraining.not_compared.clone().unwrap_or_default()),
     };
-
     let all = manifest_of(link, &data.all).await?.version;
     let mut refit = on_all_rows(spec, &new.description.trial, new.description.epoch);
     if let Some(rows) = &mut refit.data {
@@ -41,6 +35,26 @@ pub(super) async fn judge(
         dataset: Some(all),
     };
     Ok(JobResult::Judged { comparison, refit })
+}
+
+/// The inner error says why the models cannot be compared.
+async fn compare_on(
+    link: &Link,
+    held_out: &str,
+    objective: &Objective,
+    served: &TrainedModel,
+    new: &TrainedModel,
+) -> Result<Result<Comparison, String>, Failure> {
+    let held_out = manifest_of(link, held_out).await?;
+    let (scratch, _lock) = link.scratch()?;
+    let (folder, file) = (scratch.path(), scratch.path().join("held-out.csv"));
+    files::fetch(link, &held_out, folder).await?;
+    files::write_rows(&held_out, folder, TableWriter::create(&file)?)?;
+    let of_new = evaluate_written_rows(new, &file)?;
+    Ok(match evaluate_written_rows(served, &file) {
+        Ok(of_served) => compare(objective, &of_served, &of_new),
+        Err(failure) => Err(format!("the served version fails: {}", failure.text)),
+    })
 }
 
 /// Compares by the objective of the search. If it does not mean the same for both models, compares by the accuracy or the RMSE.
