@@ -244,3 +244,73 @@ fn chunks(length: usize) -> impl Iterator<Item = Range<usize>> {
     let starts = (0..length.max(1)).step_by(CHUNK);
     starts.map(move |start| start..length.min(start + CHUNK))
 }
+
+impl crate::Part for Sums {
+    fn absorb(&mut self, right: Sums) -> Result<(), crate::ReduceError> {
+        self.values.absorb(right.values)?;
+        let pairs = self.scalars.iter_mut().zip(right.scalars);
+        pairs.for_each(|(left, right)| *left += right);
+        Ok(())
+    }
+}
+
+impl Group {
+    /// Sums the layers of the last shard of a stack of dense layers as they arrive, from the last to the first.
+    ///
+    /// # Errors
+    /// As [`Group::all_reduce_shards`].
+    pub fn all_reduce_layers(
+        &mut self,
+        (tag, shards, length): (u64, u32, usize),
+        earlier: &[(Range<u32>, Sums)],
+        last: u32,
+        layers: mpsc::Receiver<Vec<f32>>,
+        scalars: &mpsc::Receiver<Vec<f64>>,
+    ) -> Result<Option<Sums>, GroupError> {
+        let mut total = Sums {
+            values: vec![0.0; length],
+            scalars: Vec::new(),
+        };
+        let (mut end, mut bucket) = (length, Vec::new());
+        for mut layer in layers {
+            layer.append(&mut bucket);
+            let range = end - layer.len()..end;
+            let is_last = range.start == 0;
+            if !is_last && layer.len() < 1 << 16 {
+                bucket = layer;
+                continue;
+            }
+            let mut tree = crate::Tree::new(shards)?;
+            for (node, sums) in earlier {
+                let values = sums.values[range.clone()].to_vec();
+                let scalars = if is_last {
+                    sums.scalars.clone()
+                } else {
+                    Vec::new()
+                };
+                tree.add_node(node.clone(), Sums { values, scalars })?;
+            }
+            let scalars = if is_last {
+                scalars.recv().unwrap_or_default()
+            } else {
+                Vec::new()
+            };
+            tree.add(
+                last,
+                Sums {
+                    values: layer,
+                    scalars,
+                },
+            )?;
+            if let Some(sum) =
+                self.all_reduce_shards(tag, shards, range.len(), tree.into_nodes())?
+            {
+                total.values[range.clone()].copy_from_slice(&sum.values);
+                total.scalars = sum.scalars;
+            }
+            end = range.start;
+        }
+        assert_eq!(end, 0);
+        Ok(Some(total))
+    }
+}
