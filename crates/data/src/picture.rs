@@ -182,6 +182,10 @@ pub(crate) fn write_square(
         Interpolation::Bilinear => FilterType::Triangle,
         Interpolation::Bicubic => FilterType::CatmullRom,
     };
+    if resizing != Resizing::Timm {
+        // Pillow and torchvision resize the rows first, and round them. Stored models of timm keep their single rounding.
+        image = image.resize_exact(width, image.height(), filter);
+    }
     let square = centre(
         &image.resize_exact(width, height, filter),
         [size; 2],
