@@ -71,6 +71,19 @@ def test_other_preprocessing_has_other_features_and_leaves_stored_models_alone(h
     assert (here.probabilities("first", new) == predicted).all()
 
 
+@pytest.mark.parametrize("family", ["distilbert", "resnet", "vit"])
+def test_features_in_bf16_are_stored_apart_and_give_a_similar_model(here, family):
+    run, new = ["run", here.spec(family), *HEAD, "--set=train.epochs=2"], here.write_new(family)
+    predicted, prepared = [], []
+    for precision in ["f32", "bf16", "f32"]:
+        here.run(*run, f"--set=train.precision={precision}")
+        predicted.append(here.probabilities("last", new))
+        prepared.append("computes features" in here.run("trial", "logs", "last"))
+    assert prepared == [True, True, False]
+    assert 0 < np.abs(predicted[1] - predicted[0]).max() < 0.02
+    assert (predicted[2] == predicted[0]).all()
+
+
 def test_a_plain_bert_is_stored_as_earlier_versions_read_it(here):
     run = ["run", here.spec("bert"), *HEAD, "--set=train.epochs=1"]
     tiny_networks.write_modules(here.path / "bert", {"pooling_mode_mean_tokens": True})

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bonfire_data::{ColumnNetwork, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{BlobRef, Embedded, Encoding};
-use bonfire_domain::spec::{DataSpec, DeviceSpec};
+use bonfire_domain::spec::{DataSpec, DeviceSpec, Precision};
 use bonfire_engine::BatchInput;
 use bonfire_engine::pretrained::Frozen;
 use safetensors::SafeTensors;
@@ -87,7 +87,13 @@ pub fn open(
             Some((_, body)) => Arc::clone(body),
             None => {
                 let weights = file(network.weights.digest)?;
-                let body = Frozen::open(&network.architecture, &key.1, weights, &DeviceSpec::Cpu);
+                let body = Frozen::open(
+                    &network.architecture,
+                    &key.1,
+                    weights,
+                    &DeviceSpec::Cpu,
+                    Precision::F32,
+                );
                 Arc::new(body.map_err(|e| e.to_string())?)
             }
         };

@@ -11,7 +11,7 @@ use bonfire_data::Tokenizer;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::network::{CONFIG, Network, NetworkInput};
-use bonfire_domain::spec::{ModelSpec, PretrainedSpec, Problem};
+use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, TrainedPart};
 
 use self::hub::Snapshot;
 use self::source::{NetworkFile, Source, damaged};
@@ -38,6 +38,7 @@ pub struct WithNetwork {
 /// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
 pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
     let (mut found, mut files) = (file.clone(), Vec::new());
+    let precision = file.spec.train.precision;
     let at = |path: &str, failure: Failure| match failure.exit {
         Exit::Invalid | Exit::NotFound => {
             let hint = failure.hint.map(|hint| format!("; {hint}"));
@@ -47,13 +48,13 @@ pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
         _ => failure,
     };
     if let ModelSpec::Pretrained(model) = &mut found.spec.model {
-        files = read(model, file.folder())
+        files = read(model, file.folder(), precision)
             .await
             .map_err(|failure| at("model.name", failure))?;
     }
     for (column, embedding) in found.spec.data.iter_mut().flat_map(|data| &mut data.embed) {
         let mut model = embedding.as_model();
-        let read = read(&mut model, file.folder()).await;
+        let read = read(&mut model, file.folder(), precision).await;
         files.extend(read.map_err(|failure| at(&format!("data.embed.{column}.name"), failure))?);
         (embedding.name, embedding.network) = (model.name, model.network);
     }
@@ -93,7 +94,11 @@ pub async fn upload(
 /// Sets the network of a model, and adds the revision to its name. Returns the weights and the tokenizer.
 ///
 /// - `folder`: to which a path in the name is relative.
-async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<NetworkFile>, Failure> {
+async fn read(
+    model: &mut PretrainedSpec,
+    folder: &Path,
+    precision: Precision,
+) -> Result<Vec<NetworkFile>, Failure> {
     let (name, revision) = model.name.split_once('@').unwrap_or((&model.name, "main"));
     let source = match folder.join(&model.name) {
         path if path.is_dir() => Source::Folder(path),
@@ -182,6 +187,7 @@ async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<NetworkFi
         license: card.and_then(|(_, card)| license(&String::from_utf8_lossy(&card))),
         weights: weights_blob,
         tokenizer,
+        features_in_bf16: precision == Precision::Bf16 && model.train == TrainedPart::Head,
         architecture,
     }));
     Ok(files)

@@ -11,10 +11,10 @@ mod vision;
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::InputShape;
 use bonfire_spec::network::{Architecture, Embeddings, Encoder};
-use bonfire_spec::spec::{DeviceSpec, PretrainedSpec, TrainedPart};
+use bonfire_spec::spec::{DeviceSpec, Precision, PretrainedSpec, TrainedPart};
 use burn::module::{Initializer, Module, ModuleDisplay};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
-use burn::tensor::{Device, Tensor};
+use burn::tensor::{Device, FloatDType, Tensor};
 
 use self::published::PublishedFile;
 pub(crate) use self::published::head_of;
@@ -22,10 +22,10 @@ pub use self::published::{export, merge_shards, random_weights, tokenizer_of};
 use self::resnet::Resnet;
 use self::text::TextEncoder;
 use self::vision::ImageEncoder;
-use crate::device;
 use crate::device::read::read_floats;
+use crate::device::{self, half};
 use crate::error::{SavedError, TrainError};
-use crate::kernels::{dropout, linear};
+use crate::kernels::{cast, cast_parameters, dropout, linear};
 use crate::metrics::loss_function::LossFunction;
 use crate::networks::module::replace_floats;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
@@ -202,7 +202,7 @@ const GPU_SCALE: usize = 4;
 
 type Compute = dyn Fn(&BatchInput, usize) -> Result<Vec<f32>, TrainError> + Send + Sync;
 
-/// A body that is not trained. It computes features in f32.
+/// A body that is not trained.
 pub struct Frozen(Box<Compute>);
 
 impl Frozen {
@@ -215,22 +215,30 @@ impl Frozen {
         input: &InputShape,
         weights: &[u8],
         device: &DeviceSpec,
+        precision: Precision,
     ) -> Result<Frozen, TrainError> {
         check_input(architecture, input)?;
         let file = PublishedFile::open(weights)?;
         let device = device::open(device)?.inner();
+        let format = half::format(precision, &device).map_err(TrainError::Backend)?;
         with_body!(architecture, |new| {
             let body = new(&device);
             let values = file.values_for(&body)?;
-            Ok(Frozen::of(
-                replace_floats(body, values),
-                input.clone(),
-                device,
-            ))
+            let body = replace_floats(body, values);
+            Ok(Frozen::of(body, input.clone(), device, format))
         })
     }
 
-    fn of<B: Body>(body: B, shape: InputShape, device: Device) -> Frozen {
+    /// - `format`: that of the products, unless it is f32.
+    fn of<B: Body>(
+        mut body: B,
+        shape: InputShape,
+        device: Device,
+        format: Option<FloatDType>,
+    ) -> Frozen {
+        if let Some(format) = format {
+            body = cast_parameters(&body, format, B::ROUNDED);
+        }
         let scale = if device::is_cpu(&device) {
             1
         } else {
@@ -244,8 +252,12 @@ impl Frozen {
             };
             check_length("input", length, rows, width(&shape)).map_err(invalid)?;
             B::features(input, width(&shape), scale, &|input, rows| {
-                let input = B::Input::on(&device, input, rows, &shape).map_err(invalid)?;
-                read_floats(body.forward(input, &mut Pass::default()))
+                let mut input = B::Input::on(&device, input, rows, &shape).map_err(invalid)?;
+                if let Some(format) = format {
+                    input = input.cast(format);
+                }
+                let features = body.forward(input, &mut Pass::default());
+                read_floats(cast(features, FloatDType::F32))
             })
         }))
     }

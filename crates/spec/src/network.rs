@@ -10,7 +10,7 @@ pub use self::config::{CONFIG, ConfigFiles};
 pub use self::images::PREPROCESSOR;
 pub use self::sentences::MODULES;
 use crate::dataset::BlobRef;
-use crate::spec::is_default;
+use crate::spec::{Precision, is_default};
 
 /// The smallest and the largest side of an image for a model, in pixels.
 pub const IMAGE_SIZES: (u32, u32) = (8, 1_024);
@@ -33,8 +33,21 @@ pub struct Network {
     /// `tokenizer.json`, for a network that reads texts. It includes [`Architecture::text_preprocessing`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokenizer: Option<BlobRef>,
+    /// Whether its stored features are computed in bf16.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub features_in_bf16: bool,
     #[serde(flatten)]
     pub architecture: Architecture,
+}
+
+impl Network {
+    /// The precision of its stored features.
+    pub fn precision(&self) -> Precision {
+        match self.features_in_bf16 {
+            true => Precision::Bf16,
+            false => Precision::F32,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

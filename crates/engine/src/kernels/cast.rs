@@ -44,8 +44,12 @@ impl ModuleMapper for Cast {
     }
 
     fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-        // A running variance, which has no gradient, may be too large for f16.
-        if param.is_require_grad() && (self.is_in_product || self.rounded == Rounded::All) {
+        let is_rounded = match self.rounded {
+            Rounded::Products => self.is_in_product,
+            // A running variance, which has no gradient, may be too large for f16.
+            Rounded::All => param.is_require_grad(),
+        };
+        if is_rounded {
             return param.map(|values| cast(values, self.format));
         }
         param

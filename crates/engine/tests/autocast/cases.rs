@@ -137,6 +137,7 @@ fn pretrained(architecture: Architecture) -> ModelSpec {
                 bytes: 0,
             },
             tokenizer: None,
+            features_in_bf16: false,
             architecture,
         })),
     })

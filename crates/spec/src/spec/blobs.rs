@@ -26,7 +26,7 @@ impl Spec {
 impl Network {
     #[rustfmt::skip]
     pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
-        let Network { weights, tokenizer, source: _, license: _, architecture: _ } = self;
+        let Network { weights, tokenizer, source: _, license: _, features_in_bf16: _, architecture: _ } = self;
         std::iter::once(*weights).chain(*tokenizer)
     }
 }
