@@ -12,7 +12,7 @@ from PIL import Image
 import tiny_networks
 from judges.outside import PyTorch
 from network import web_server
-from test_pretrained import COMMIT, HEAD, Folder
+from test_pretrained import COMMIT, FEATURES, HEAD, Folder
 from tiny_networks import COLOURS, CROPPED, OF_IMAGES, OF_TEXTS, OF_TIMM, TEXTS, picture, published_weights, write_json
 
 
@@ -74,12 +74,14 @@ def test_other_preprocessing_has_other_features_and_leaves_stored_models_alone(h
 @pytest.mark.parametrize("family", ["distilbert", "resnet", "vit"])
 def test_features_in_bf16_are_stored_apart_and_give_a_similar_model(here, family):
     run, new = ["run", here.spec(family), *HEAD, "--set=train.epochs=2"], here.write_new(family)
-    predicted, prepared = [], []
+    predicted, stored = [], []
     for precision in ["f32", "bf16", "f32"]:
         here.run(*run, f"--set=train.precision={precision}")
         predicted.append(here.probabilities("last", new))
-        prepared.append("computes features" in here.run("trial", "logs", "last"))
-    assert prepared == [True, True, False]
+        # A row has its features and a target.
+        size = 120 * (len(FEATURES[family][0]) + 1) * 4
+        stored.append({file.name for file in here.path.glob("bonfire-data/blobs/*") if file.stat().st_size == size})
+    assert stored[0] and len(stored[1]) == 2 * len(stored[0]) and stored[2] == stored[1]
     assert 0 < np.abs(predicted[1] - predicted[0]).max() < 0.02
     assert (predicted[2] == predicted[0]).all()
 
