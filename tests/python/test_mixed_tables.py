@@ -103,7 +103,10 @@ def test_all_commands_take_the_original_columns(here, kind):
     assert error < 1
     evaluated = here.json("evaluate", "best", "new.csv", "--html", "report.html")
     assert evaluated["metrics"]["rmse"] == pytest.approx(error, rel=1e-4)
-    assert ["cut after 24 tokens" in note for note in evaluated["notes"]] == [True, True]
+    long = {column: (here.new[column] == max(TEXTS, key=len)).sum() for column in ["body", "title"]}
+    assert evaluated["notes"] == [
+        f'{count} texts in "{column}" were cut after 24 tokens, as in training' for column, count in long.items()
+    ]
 
     # The first has the stored features of these rows, the second computes them.
     stored, computed = here.json("explain", "best"), here.json("explain", "best", "new.csv")

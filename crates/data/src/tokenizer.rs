@@ -73,6 +73,10 @@ impl Tokenizer {
         self.cut.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn add_cut(&self, texts: u64) {
+        self.cut.fetch_add(texts, Ordering::Relaxed);
+    }
+
     /// A note if it has cut texts, which are those of this column.
     pub(crate) fn cut_note(&self, column: &str) -> Option<String> {
         let (texts, context) = (self.texts_cut(), self.context);
@@ -97,7 +101,7 @@ impl Tokenizer {
         let encoded =
             encoded.map_err(|e| format!("the text cannot be divided into tokens: {e}"))?;
         if read.len() < text.len() || !encoded.get_overflowing().is_empty() {
-            self.cut.fetch_add(1, Ordering::Relaxed);
+            self.add_cut(1);
         }
         let tokens = encoded.get_ids().iter().map(|id| id.cast_signed());
         let tokens = tokens.chain(std::iter::repeat(NO_TOKEN));

@@ -165,6 +165,9 @@ impl ColumnNetwork {
                 write(row, Some(features));
             }
         }
+        if let Some((own, used)) = self.tokenizer.as_ref().zip(encoder.tokenizer.as_ref()) {
+            own.add_cut(used.texts_cut());
+        }
         Ok(())
     }
 }
