@@ -72,6 +72,7 @@ fn dense<P: Packed, const D: usize>(
             let dbias = needs_bias.then(|| panels.column_sums());
             FINISHED_LAYERS.with_borrow(|sender| {
                 if let (Some(sender), Some(dweight), Some(dbias)) = (sender, &dweight, &dbias) {
+                    let dweight: &[f32] = bytemuck::cast_slice(dweight);
                     let _ = sender.send([&dweight[..], &dbias[..]].concat());
                 }
             });
