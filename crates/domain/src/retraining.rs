@@ -64,6 +64,9 @@ pub struct Data {
     /// The newest labelled rows, which the search does not get.
     pub held_out: Option<String>,
     pub held_out_rows: u64,
+    /// The same rows with the features of the served version, if it has other views.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_out_of_served: Option<String>,
     /// Whether the served version was trained on all its rows. Then the new one is refitted too, even if no rows are held out.
     #[serde(default)]
     pub served_is_refitted: bool,
