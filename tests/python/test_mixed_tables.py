@@ -171,6 +171,8 @@ def test_empty_cells_that_training_never_had_get_a_note(here):
     filled.to_csv(here.path / "rows.csv", index=False)
     here.run("run", here.write(split={"by": "none"}), "--set=train.epochs=150", "--set=checkpoint.every=never")
     here.new.assign(title=" ", photo="").to_csv(here.path / "empty.csv", index=False)
+    here.new.assign(title="None", photo="").to_json(here.path / "none.jsonl", orient="records", lines=True)
+    assert (here.predict("best", "none.jsonl") == here.predict("best", "empty.csv")).all()
     found = here.json("predict", "best", "empty.csv")
     assert [note.split(":")[0] for note in found["notes"][:2]] == ['column "title"', 'column "photo"']
     assert "missing in 40 of 40 rows" in found["notes"][0]

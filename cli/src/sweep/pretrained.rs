@@ -131,15 +131,7 @@ async fn read(
             unused.join(", ")
         ));
     }
-    let mut weights = source.weights(&architecture).await?.ok_or_else(|| {
-        lacks(source::WEIGHTS).hint("bonfire never reads pickles such as pytorch_model.bin; save the weights as safetensors")
-    })?;
-    let weights_blob = blob_of(&weights.content);
-    if weights.path.is_some() {
-        // They are uploaded from their file.
-        weights.content = Vec::new();
-    }
-    let (mut files, mut tokenizer) = (vec![weights], None);
+    let (mut files, mut tokenizer) = (Vec::new(), None);
     if let NetworkInput::Text {
         positions,
         vocabulary,
@@ -166,6 +158,15 @@ async fn read(
         tokenizer = Some(blob_of(&content));
         files.push(NetworkFile { path, content });
     }
+    let mut weights = source.weights(&architecture).await?.ok_or_else(|| {
+        lacks(source::WEIGHTS).hint("bonfire never reads pickles such as pytorch_model.bin; save the weights as safetensors")
+    })?;
+    let weights_blob = blob_of(&weights.content);
+    if weights.path.is_some() {
+        // They are uploaded from their file.
+        weights.content = Vec::new();
+    }
+    files.push(weights);
     // A model can be used without its card.
     let card = source.read(README).await.ok().flatten();
     if let Source::Hub(snapshot) = &source {

@@ -12,16 +12,18 @@ use crate::arrow::array::RecordBatch;
 use crate::block::Values;
 use crate::error::DataError;
 use crate::input_format::{InputFormat, floats};
+use crate::nulls::ALWAYS_NULL;
 use crate::tokenizer::Tokenizer;
 
 /// Maximum number of new images and texts that a network gets at a time.
 const IMAGES_MAX: usize = 32;
 const TEXTS_MAX: usize = 256;
 
-/// Whether a cell has no image, or no text but blanks.
+/// Whether a cell has no image or no text. Words such as `NA` count as none in every format, since they do in CSV.
 pub(super) fn is_empty(values: &Values<'_>, row: usize) -> bool {
+    let is_blank = |text: &str| text.is_empty() || ALWAYS_NULL.contains(&text);
     values.is_null(row)
-        || matches!(values, Values::Texts(texts) if texts.value(row).trim().is_empty())
+        || matches!(values, Values::Texts(texts) if is_blank(texts.value(row).trim()))
 }
 
 impl Job<'_> {

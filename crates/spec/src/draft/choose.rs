@@ -302,6 +302,8 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
     if column.first_infinite.is_some() {
         return Some("has infinite numbers".into());
     }
+    let are_rare_phrases =
+        |distinct| rows >= ID_ROWS_MIN && 2 * distinct > rows && has_phrases(column);
     let hint = match has_phrases(column) {
         true => "; a pretrained model can learn from it, with data.embed",
         false => "",
@@ -331,7 +333,7 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
             _ if all_differ || (column.distinct.is_some() && identifies_rows(column, rows)) => {
                 Some(format!("has a different text in every row{hint}"))
             }
-            Some(distinct) if distinct <= CATEGORIES_MAX => None,
+            Some(distinct) if distinct <= CATEGORIES_MAX && !are_rare_phrases(distinct) => None,
             Some(distinct) => Some(format!(
                 "has {distinct} different texts, too many to learn from{hint}"
             )),

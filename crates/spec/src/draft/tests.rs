@@ -234,6 +234,10 @@ fn texts_and_images_beside_other_columns_are_embedded() {
         ..column(name, kind, ROWS)
     };
     let title = phrases("title", ColumnKind::Categorical);
+    let repeated = Column {
+        distinct: Some(ROWS - 50),
+        ..title.clone()
+    };
     let body = phrases("a.b: c", ColumnKind::Text);
     let photo = Column {
         width: crate::dataset::ENCODED,
@@ -245,6 +249,7 @@ fn texts_and_images_beside_other_columns_are_embedded() {
     };
     for (columns, expected) in [
         (vec![title.clone(), body.clone()], &["a.b: c", "title"][..]),
+        (vec![repeated, body.clone()], &["a.b: c", "title"]),
         (vec![body, number("a")], &["a.b: c"]),
         (vec![photo.clone(), title.clone()], &["photo", "title"]),
         (vec![photo.clone(), number("a")], &["photo"]),
