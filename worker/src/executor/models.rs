@@ -255,35 +255,6 @@ impl Models {
             added.map_err(from_train_error)?;
             training_group.count_work(started.elapsed(), for_data);
             training_group.reduce_quantised(step, sizes, gradients, strategy.rounds_sum)
-        } else if std::env::var_os("BONFIRE_OVERLAP").is_some() {
-            use std::sync::mpsc::channel;
-            let mut batches: Vec<_> = batches.collect();
-            let last = batches.pop().unwrap();
-            let earlier = add_shards(trainer, own_step, batches.into_iter(), shards, report);
-            let earlier = earlier.map_err(from_train_error)?.into_iter();
-            let earlier: Vec<_> = earlier.map(|(node, sum)| (node, sum.into_sums())).collect();
-            let ((layer, layers), (scalar, scalars)) = (channel(), channel());
-            let (group, shard, earlier) = (training_group.group().unwrap(), last.0, &earlier);
-            let (sum, worked) = std::thread::scope(|scope| {
-                let exchange = scope.spawn(move || {
-                    group.all_reduce_layers(
-                        (step, shards, sizes.1),
-                        earlier,
-                        shard,
-                        layers,
-                        &scalars,
-                    )
-                });
-                bonfire_engine::kernels::FINISHED_LAYERS.set(Some(layer));
-                let own = add_shards(trainer, own_step, std::iter::once(last), shards, report);
-                bonfire_engine::kernels::FINISHED_LAYERS.set(None);
-                let _ = scalar.send(own.unwrap().remove(0).1.into_sums().scalars);
-                let worked = started.elapsed();
-                (exchange.join().unwrap(), worked)
-            });
-            training_group.count_work(worked, for_data);
-            training_group.waited(started.elapsed() - worked);
-            sum.map(|sum| sum.map(|sum| bonfire_engine::ShardGradient::from_sums(sum, sizes.0)))
         } else {
             let gradients = add_shards(trainer, own_step, batches, shards, report);
             downloaded?;

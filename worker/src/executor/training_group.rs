@@ -138,7 +138,7 @@ impl TrainingGroup {
         })))
     }
 
-    pub fn group(&mut self) -> Result<&mut Group, GroupError> {
+    fn group(&mut self) -> Result<&mut Group, GroupError> {
         let not_connected = || GroupError::Connect(std::io::ErrorKind::NotConnected.into());
         self.group.as_mut().ok_or_else(not_connected)
     }
@@ -189,10 +189,6 @@ impl TrainingGroup {
         self.count_work(reading, Duration::ZERO);
         self.count_waiting(started.elapsed().saturating_sub(reading));
         Ok(sum.map(|sum| sum.map(|sum| ShardGradient::from_sums(sum, parameters))))
-    }
-
-    pub fn waited(&mut self, time: Duration) {
-        self.count_waiting(time);
     }
 
     /// Like [`TrainingGroup::reduce`], with gradients quantised to int8. These cannot be added before they are sent.

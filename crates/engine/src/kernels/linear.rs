@@ -16,12 +16,6 @@ use crate::device::half::{is_half, layer_in_f32};
 /// With fewer rows, packing the weights takes longer than burn's product.
 const ROWS_MIN: usize = 8;
 
-thread_local! {
-    /// Gets the gradient of each dense layer as soon as it is computed.
-    pub static FINISHED_LAYERS: std::cell::RefCell<Option<std::sync::mpsc::Sender<Vec<f32>>>> =
-        const { std::cell::RefCell::new(None) };
-}
-
 /// `layer.forward(x)`. burn computes it for fewer than 8 rows. If the weights have 16 bits, `x` is rounded to them.
 pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     let weight = layer.weight.val();
@@ -68,15 +62,8 @@ fn dense<P: Packed, const D: usize>(
             let dx =
                 |dy: Matrix<'_, P::Value>| product(dy, &P::of_transposed(&weight, outputs), None);
             let dweight = |x: Matrix<'_, P::Value>| product(x.transposed(), &panels, None);
-            let dweight = needs_weight.then(|| with_rows(&x, inputs, dweight));
-            let dbias = needs_bias.then(|| panels.column_sums());
-            FINISHED_LAYERS.with_borrow(|sender| {
-                if let (Some(sender), Some(dweight), Some(dbias)) = (sender, &dweight, &dbias) {
-                    let dweight: &[f32] = bytemuck::cast_slice(dweight);
-                    let _ = sender.send([&dweight[..], &dbias[..]].concat());
-                }
-            });
-            let (dweight, dbias) = (dweight.map(flat), dbias.map(flat));
+            let dweight = needs_weight.then(|| flat(with_rows(&x, inputs, dweight)));
+            let dbias = needs_bias.then(|| flat(panels.column_sums()));
             drop(panels);
             let dx = needs_x.then(|| flat(with_rows(&dy, outputs, dx)));
             [dx, dweight, dbias]
