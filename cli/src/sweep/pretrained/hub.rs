@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::hex;
@@ -20,7 +21,7 @@ use super::settings::Settings;
 use crate::connect::web::escape;
 use crate::dataset::source::{HttpServer, credentials};
 use crate::output::errors::{Exit, Failure, cannot_write};
-use crate::output::note;
+use crate::output::{note, say};
 
 /// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
 const COMMIT_DIGITS: usize = 40;
@@ -35,6 +36,8 @@ pub struct Snapshot {
     /// The folder of the model in the cache.
     cache: PathBuf,
     origin: Origin,
+    /// Copies of small files that a read-only cache lacks.
+    uncached: Mutex<Vec<NamedTempFile>>,
 }
 
 /// How the commit was found.
@@ -82,6 +85,7 @@ impl Snapshot {
                 .join(format!("models--{}", name.replace('/', "--"))),
             settings,
             origin: Origin::Spec,
+            uncached: Mutex::default(),
         };
         if !is_hex(revision, COMMIT_DIGITS) || !snapshot.path(CONFIG).is_file() {
             (snapshot.commit, snapshot.origin) = snapshot.resolve().await?;
@@ -190,6 +194,7 @@ impl Snapshot {
         if self.origin != Origin::Cache {
             let hurry = (self.origin == Origin::Spec).then_some(self.settings.hurry);
             match self.head(name, hurry).await {
+                Ok(_) if self.temporary_file().is_err() => return self.copy(name).await.map(Some),
                 Ok(headers) => return self.download(name, &headers).await.map(|()| Some(path)),
                 Err(refusal) if refusal.failure.exit == Exit::NotFound => {
                     // The tools of the hub trust this mark, so a firewall's answer must not make one.
@@ -204,11 +209,24 @@ impl Snapshot {
                 Err(_) => {}
             }
         }
-        note(&format!(
-            "the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
+        // Also with --quiet, because the model may be another one than with the hub.
+        say(&format!(
+            "warning: the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
             self.name
         ));
         Ok(None)
+    }
+
+    /// Downloads a file without the cache.
+    async fn copy(&self, name: &str) -> Result<PathBuf, Failure> {
+        let file = NamedTempFile::new().map_err(cannot_write(&std::env::temp_dir()))?;
+        let (mut server, path) = (self.server(name)?, file.path().to_owned());
+        let url = server.access.url.clone();
+        let downloaded = server.download(&url, &path).await;
+        downloaded.map_err(|failure| self.explain(failure, None))?;
+        let mut kept = self.uncached.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.push(file);
+        Ok(path)
     }
 
     /// Where the cache has a file, if it has it.
