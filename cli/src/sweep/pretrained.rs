@@ -103,7 +103,7 @@ async fn read(
     let source = match folder.join(&model.name) {
         path if path.is_dir() => Source::Folder(path),
         _ if hub::is_name(name) && hub::is_name(revision) => {
-            Source::Hub(Snapshot::find(name, revision).await?)
+            Source::Hub(Box::new(Snapshot::find(name, revision).await?))
         }
         path => {
             let text = format!(

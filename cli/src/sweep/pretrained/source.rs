@@ -24,7 +24,7 @@ const OTHER_BYTES_MAX: u64 = 64 << 20;
 /// Where the files of a network are.
 pub enum Source {
     Folder(PathBuf),
-    Hub(Snapshot),
+    Hub(Box<Snapshot>),
 }
 
 #[derive(Deserialize)]
