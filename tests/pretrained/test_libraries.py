@@ -118,13 +118,13 @@ def test_steps_change_the_weights_as_in_pytorch(tmp_path, family):
         "weight_decay": 0,
         "clip_norm": "none",
     }
-    run(spec, "train.epochs=4", "schedule.kind=constant", "schedule.warmup=0")
+    run(spec, "train.epochs=10", "schedule.kind=constant", "schedule.warmup=0")
     bonfire("checkpoint", "export", "last", "model.safetensors")
 
     head = torch.zeros(12, 3, requires_grad=True), torch.zeros(3, requires_grad=True)
     optimizer, before = torch.optim.SGD([*body.parameters(), *head], lr=0.1), copy.deepcopy(body.state_dict())
     with torch.enable_grad():
-        for _ in range(4):
+        for _ in range(10):
             optimizer.zero_grad()
             has_texts = family in tiny_networks.OF_TEXTS
             x = (

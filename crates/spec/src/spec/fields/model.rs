@@ -60,6 +60,7 @@ pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("license", FieldType::Text),
     ("weights", VALUES),
     ("tokenizer", VALUES),
+    ("features_in_bf16", FieldType::Any),
     ("resnet", VALUES),
     ("transformers_resnet", VALUES),
     ("bert", VALUES),
