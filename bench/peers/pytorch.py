@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """How fast PyTorch trains models of bonfire's figures, on batches of random values.
 
-pytorch.py MODEL                  the share of twice one process's samples a second that two reach with DistributedDataParallel
-                                  and Gloo, one thread each
-pytorch.py MODEL THREADS DROPOUT  milliseconds a step of one process
+pytorch.py MODEL
+    the share of twice one process's samples a second that two reach with DistributedDataParallel and Gloo, one thread each
+pytorch.py MODEL THREADS DROPOUT PRECISION
+    milliseconds a step of one process
 
-MODEL is mlp, cnn or transformer.
+MODEL is mlp, cnn, wide-cnn, transformer or wide-transformer. PRECISION is f32, or bf16 for autocast.
 """
 
 import os
@@ -13,6 +14,8 @@ import socket
 import statistics
 import sys
 import time
+from collections.abc import Callable
+from functools import partial
 
 import torch
 import torch.distributed as dist
@@ -20,20 +23,23 @@ import torch.multiprocessing as mp
 from torch import nn
 
 WINDOWS, STEPS = 5, 20
-VOCABULARY = 257
+VOCABULARY, CONTEXT = 257, 64
+
+# A model, its inputs and its labels.
+Case = tuple[nn.Module, torch.Tensor, torch.Tensor]
 
 
-def mlp(dropout: float) -> tuple[nn.Module, torch.Tensor, torch.Tensor]:
+def mlp(dropout: float) -> Case:
     layers = [nn.Linear(784, 512), nn.ReLU(), nn.Dropout(dropout)]
     layers += [nn.Linear(512, 512), nn.ReLU(), nn.Dropout(dropout), nn.Linear(512, 10)]
     return nn.Sequential(*layers), torch.rand(128, 784), torch.randint(0, 10, (128,))
 
 
-def cnn(dropout: float) -> tuple[nn.Module, torch.Tensor, torch.Tensor]:
-    """16 and 32 channels on 28x28. As in bonfire, pooling comes before the activation, and the channels are stored last."""
-    layers = [nn.Conv2d(1, 16, 3, padding=1), nn.MaxPool2d(2), nn.ReLU()]
-    layers += [nn.Conv2d(16, 32, 3, padding=1), nn.MaxPool2d(2), nn.ReLU()]
-    layers += [nn.Flatten(), nn.Linear(32 * 7 * 7, 128), nn.ReLU()]
+def cnn(first: int, second: int, dropout: float) -> Case:
+    """Two convolutions on 28x28. As in bonfire, pooling comes before the activation, and the channels are stored last."""
+    layers = [nn.Conv2d(1, first, 3, padding=1), nn.MaxPool2d(2), nn.ReLU()]
+    layers += [nn.Conv2d(first, second, 3, padding=1), nn.MaxPool2d(2), nn.ReLU()]
+    layers += [nn.Flatten(), nn.Linear(second * 7 * 7, 128), nn.ReLU()]
     layers += [nn.Dropout(dropout), nn.Linear(128, 10)]
     return (
         nn.Sequential(*layers).to(memory_format=torch.channels_last),
@@ -42,31 +48,62 @@ def cnn(dropout: float) -> tuple[nn.Module, torch.Tensor, torch.Tensor]:
     )
 
 
-class Transformer(nn.Module):
-    """Two layers of width 64 on 64 bytes."""
+class Layer(nn.Module):
+    """Causal attention and a feed-forward network, each after a normalisation."""
 
-    def __init__(self, dropout: float) -> None:
+    def __init__(self, width: int, heads: int, dropout: float) -> None:
         super().__init__()
-        self.tokens = nn.Embedding(VOCABULARY, 64)
-        self.positions = nn.Embedding(64, 64)
+        self.heads = heads
         self.dropout = nn.Dropout(dropout)
-        layer = nn.TransformerEncoderLayer(
-            64, 4, 256, dropout, "gelu", batch_first=True, norm_first=True
+        self.inputs = nn.Sequential(nn.LayerNorm(width), nn.Linear(width, 3 * width))
+        self.output = nn.Linear(width, width)
+        self.dense = nn.Sequential(
+            nn.LayerNorm(width),
+            nn.Linear(width, 4 * width),
+            nn.GELU(),
+            nn.Dropout(dropout),
+            nn.Linear(4 * width, width),
         )
-        self.layers = nn.TransformerEncoder(
-            layer, 2, nn.LayerNorm(64), enable_nested_tensor=False
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        inputs = self.inputs(x).unflatten(2, (3, self.heads, -1))
+        query, key, value = inputs.permute(2, 0, 3, 1, 4)
+        attended = nn.functional.scaled_dot_product_attention(
+            query, key, value, dropout_p=self.dropout.p, is_causal=True
         )
-        self.head = nn.Linear(64, VOCABULARY)
+        x = x + self.dropout(self.output(attended.transpose(1, 2).flatten(2)))
+        return x + self.dropout(self.dense(x))
+
+
+class Transformer(nn.Module):
+    def __init__(self, layers: int, width: int, heads: int, dropout: float) -> None:
+        super().__init__()
+        self.tokens = nn.Embedding(VOCABULARY, width)
+        self.positions = nn.Embedding(CONTEXT, width)
+        self.layers = nn.Sequential(
+            nn.Dropout(dropout),
+            *(Layer(width, heads, dropout) for _ in range(layers)),
+            nn.LayerNorm(width),
+            nn.Linear(width, VOCABULARY),
+        )
 
     def forward(self, tokens: torch.Tensor) -> torch.Tensor:
-        mask = nn.Transformer.generate_square_subsequent_mask(64)
-        x = self.dropout(self.tokens(tokens) + self.positions.weight)
-        return self.head(self.layers(x, mask, is_causal=True)).flatten(0, 1)
+        return self.layers(self.tokens(tokens) + self.positions.weight).flatten(0, 1)
 
 
-def transformer(dropout: float) -> tuple[nn.Module, torch.Tensor, torch.Tensor]:
-    tokens = torch.randint(0, VOCABULARY, (32, 64))
-    return Transformer(dropout), tokens, torch.randint(0, VOCABULARY, (32 * 64,))
+def transformer(layers: int, width: int, heads: int, rows: int, dropout: float) -> Case:
+    tokens = torch.randint(0, VOCABULARY, (rows, CONTEXT))
+    labels = torch.randint(0, VOCABULARY, (rows * CONTEXT,))
+    return Transformer(layers, width, heads, dropout), tokens, labels
+
+
+MODELS: dict[str, Callable[[float], Case]] = {
+    "mlp": mlp,
+    "cnn": partial(cnn, 16, 32),
+    "wide-cnn": partial(cnn, 64, 128),
+    "transformer": partial(transformer, 2, 64, 4, 32),
+    "wide-transformer": partial(transformer, 4, 384, 6, 16),
+}
 
 
 def train(
@@ -76,25 +113,27 @@ def train(
     model: str,
     threads: int,
     dropout: float,
+    precision: str,
     times: mp.Queue,
 ) -> None:
     torch.set_num_threads(threads)
     torch.manual_seed(rank)
-    models = {"mlp": mlp, "cnn": cnn, "transformer": transformer}
-    module, inputs, labels = models[model](dropout)
+    module, inputs, labels = MODELS[model](dropout)
     if size > 1:
         os.environ.update(
             MASTER_ADDR="127.0.0.1", MASTER_PORT=str(port), GLOO_SOCKET_IFNAME="lo"
         )
         dist.init_process_group("gloo", rank=rank, world_size=size)
         module = nn.parallel.DistributedDataParallel(module)
-    optimizer = torch.optim.AdamW(module.parameters(), lr=1e-3)
+    optimizer = torch.optim.AdamW(module.parameters(), lr=1e-3, fused=True)
     windows = []
     for _ in range(WINDOWS + 1):
         began = time.perf_counter()
         for _ in range(STEPS):
             optimizer.zero_grad()
-            nn.functional.cross_entropy(module(inputs), labels).backward()
+            with torch.autocast("cpu", torch.bfloat16, enabled=precision == "bf16"):
+                loss = nn.functional.cross_entropy(module(inputs), labels)
+            loss.backward()
             optimizer.step()
         windows.append(time.perf_counter() - began)
     if rank == 0:
@@ -103,7 +142,13 @@ def train(
         dist.destroy_process_group()
 
 
-def measure(size: int, model: str, threads: int = 1, dropout: float = 0.0) -> float:
+def measure(
+    size: int,
+    model: str,
+    threads: int = 1,
+    dropout: float = 0.0,
+    precision: str = "f32",
+) -> float:
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -111,13 +156,14 @@ def measure(size: int, model: str, threads: int = 1, dropout: float = 0.0) -> fl
     times = context.Queue()
     started = [
         context.Process(
-            target=train, args=(rank, size, port, model, threads, dropout, times)
+            target=train,
+            args=(rank, size, port, model, threads, dropout, precision, times),
         )
         for rank in range(size)
     ]
     for process in started:
         process.start()
-    took = times.get(timeout=120)
+    took = times.get(timeout=600)
     for process in started:
         process.join()
     return took
@@ -126,6 +172,6 @@ def measure(size: int, model: str, threads: int = 1, dropout: float = 0.0) -> fl
 if __name__ == "__main__":
     name, *rest = sys.argv[1:]
     if rest:
-        print(measure(1, name, int(rest[0]), float(rest[1])) / STEPS * 1e3)
+        print(measure(1, name, int(rest[0]), float(rest[1]), rest[2]) / STEPS * 1e3)
     else:
         print(measure(1, name) / measure(2, name))

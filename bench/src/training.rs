@@ -25,24 +25,32 @@ pub fn steps(settings: &Settings) -> anyhow::Result<Vec<Row>> {
 
 /// Multiply-adds for one image in a step of the mlp. Each layer has three products, but the first needs no gradient of its input.
 const MLP: usize = 2 * 784 * 512 + 3 * (512 * 512 + 512 * 10);
-/// The same for the cnn.
-const CNN: usize = 2 * 784 * 9 * 16 + 3 * (196 * 9 * 16 * 32 + 49 * 32 * 128 + 128 * 10);
-/// The same for one token in the transformer. It attends to half of the 64 positions on average.
-const TRANSFORMER: usize = 3 * (2 * (12 * 64 * 64 + 2 * 32 * 64) + 64 * 257);
+
+/// The same for a cnn with these channels.
+const fn cnn(first: usize, second: usize) -> usize {
+    2 * 784 * 9 * first + 3 * (196 * 9 * first * second + 49 * second * 128 + 128 * 10)
+}
+
+/// The same for a text of 64 tokens in a transformer. A token attends to half of them on average.
+const fn transformer(layers: usize, width: usize) -> usize {
+    64 * 3 * (layers * (12 * width * width + 2 * 32 * width) + width * 257)
+}
 
 /// A model of T2.
+#[derive(Clone, Copy)]
 struct Model<'a> {
     /// As `bench/peers/pytorch.py` knows it.
     name: &'a str,
     dropout: &'a str,
+    precision: &'a str,
     spec: &'a Path,
     /// Changes to the spec.
     set: &'a [&'a str],
     multiply_adds: usize,
 }
 
-/// T2: milliseconds per step of a whole trial, compared with eager PyTorch, for each engine of the binary. Also the share of the processor's
-/// peak that the step's matrix products amount to.
+/// T2: milliseconds per step of a whole trial, compared with eager PyTorch, for each engine of the binary. In f32, also the share of the
+/// processor's peak that the step's matrix products amount to.
 pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
     let folder = tempfile::tempdir()?;
     let images = cnn_spec(folder.path())?;
@@ -52,30 +60,65 @@ pub fn engines(settings: &Settings) -> anyhow::Result<Vec<Row>> {
         "data.batch=128",
         "train.epochs=20",
     ];
+    let wide_cnn = ["model.channels=[64, 128]", "train.epochs=5"];
+    let wide_transformer = [
+        "model={kind: transformer, layers: 4, heads: 6, width: 384}",
+        "data.batch=16",
+        "train.epochs=1",
+    ];
     let models = [
         ("mlp", "0", &*images, &mlp[..], 128 * MLP),
-        ("cnn", "0", &images, &[], 64 * CNN),
-        ("cnn", "0.1", &images, &[], 64 * CNN),
-        ("transformer", "0", text, &[], 32 * 64 * TRANSFORMER),
-        ("transformer", "0.1", text, &[], 32 * 64 * TRANSFORMER),
+        ("cnn", "0", &images, &[], 64 * cnn(16, 32)),
+        ("cnn", "0.1", &images, &[], 64 * cnn(16, 32)),
+        ("wide-cnn", "0", &images, &wide_cnn, 64 * cnn(64, 128)),
+        ("transformer", "0", text, &[], 32 * transformer(2, 64)),
+        ("transformer", "0.1", text, &[], 32 * transformer(2, 64)),
+        (
+            "wide-transformer",
+            "0",
+            text,
+            &wide_transformer,
+            16 * transformer(4, 384),
+        ),
     ];
     let pytorch = Script::of_peer("torch", "pytorch.py");
+    if !has_bf16() {
+        eprintln!("  bf16 is not measured: this processor has no avx512_bf16");
+    }
     let mut rows = Vec::new();
     for (name, dropout, spec, set, multiply_adds) in models {
         let model = Model {
             name,
             dropout,
+            precision: "f32",
             spec,
             set,
             multiply_adds,
         };
-        for threads in [1, 2] {
+        // With one thread, a run of a wide model takes minutes.
+        let threads_min = if name.starts_with("wide") { 2 } else { 1 };
+        for threads in threads_min..=2 {
             for engine in ["burn", "torch"] {
                 rows.extend(model.compare(settings, engine, threads, pytorch.as_ref())?);
             }
         }
+        if has_bf16() {
+            let model = Model {
+                precision: "bf16",
+                ..model
+            };
+            rows.extend(model.compare(settings, "burn", 2, pytorch.as_ref())?);
+        }
     }
     Ok(rows)
+}
+
+/// Without these instructions, neither program gains from bf16.
+fn has_bf16() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return std::is_x86_feature_detected!("avx512bf16");
+    #[cfg(not(target_arch = "x86_64"))]
+    false
 }
 
 impl Model<'_> {
@@ -86,14 +129,20 @@ impl Model<'_> {
         threads: u16,
         pytorch: Option<&Script>,
     ) -> anyhow::Result<Vec<Row>> {
-        let (model, dropout) = (self.name, self.dropout);
-        let name =
-            format!("T2 training with {engine}, {model}, dropout {dropout}, {threads} threads");
+        let (model, dropout, precision) = (self.name, self.dropout, self.precision);
+        let name = format!(
+            "T2 training with {engine}, {model} in {precision}, dropout {dropout}, {threads} threads"
+        );
         let own = [
             format!("model.dropout={dropout}"),
             format!("train.engine={engine}"),
+            format!("train.precision={precision}"),
         ];
-        let set = [self.set, &["checkpoint.every=never", &own[0], &own[1]]].concat();
+        let set = [
+            self.set,
+            &["checkpoint.every=never", &own[0], &own[1], &own[2]],
+        ]
+        .concat();
         // The slots of a worker share its cores.
         let slots = std::thread::available_parallelism()?.get() as u16 / threads;
         let ours = || Ok([step_ms(self.spec, slots.max(1), &set)?]);
@@ -103,8 +152,11 @@ impl Model<'_> {
         let threads = threads.to_string();
         let row = [(&name, "ms a step", "PyTorch")];
         let mut rows = measure(settings, row, ours, pytorch, |pytorch| {
-            Ok([pytorch.run(&[model, &threads, dropout])?])
+            Ok([pytorch.run(&[model, &threads, dropout, precision])?])
         })?;
+        if precision != "f32" {
+            return Ok(rows);
+        }
         let peak: f64 = step_program(&["peak"], &threads)?.trim().parse()?;
         let share = |ms: f64| 2.0 * self.multiply_adds as f64 / (ms / 1e3) / peak;
         rows.push(Row {

@@ -12,6 +12,7 @@ pub mod in_use;
 mod mistakes;
 mod monitor;
 mod needs;
+mod networks;
 mod origin;
 mod overlap;
 pub mod package;

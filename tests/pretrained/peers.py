@@ -19,6 +19,11 @@ def image_features(model: Any, files: Sequence[Path]) -> torch.Tensor:
     return model.forward_head(model.forward_features(images), pre_logits=True)
 
 
+def transformers_features(model: Any, processor: Any, files: Sequence[Path]) -> torch.Tensor:
+    found = model(**processor([Image.open(file).convert("RGB") for file in files], return_tensors="pt"))
+    return found.pooler_output.flatten(1) if model.config.model_type == "resnet" else found.last_hidden_state[:, 0]
+
+
 def text_features(model: Any, tokenizer: Any, texts: Sequence[str], context: int = 128) -> torch.Tensor:
     tokens = tokenizer(list(texts), padding=True, truncation=True, max_length=context, return_tensors="pt")
     mask = tokens["attention_mask"].unsqueeze(-1)

@@ -1,9 +1,11 @@
 """Published networks and real image files, compared with timm, transformers, Pillow and scikit-learn."""
 
+import copy
 import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import time
@@ -16,11 +18,12 @@ import timm
 import tiny_networks
 import torch
 from PIL import Image, ImageOps
+from sentence_transformers import SentenceTransformer
 from sklearn.linear_model import LogisticRegression
-from transformers import AutoModel, AutoTokenizer
+from transformers import AutoImageProcessor, AutoModel, AutoTokenizer
 
 import samples
-from peers import image_features, read_images, text_features
+from peers import image_features, read_images, text_features, transformers_features
 
 BONFIRE = Path(os.environ["BONFIRE_BIN"])
 ROOT = Path(__file__).parents[2]
@@ -36,6 +39,8 @@ def in_a_folder_without_gradients(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{BONFIRE.parent}:{os.environ['PATH']}")
     with torch.no_grad():
         yield
+    # Checkpoints of the larger networks take gigabytes.
+    shutil.rmtree(tmp_path)
 
 
 def bonfire(*arguments):
@@ -67,17 +72,72 @@ def test_the_features_that_ci_expects_are_those_of_the_libraries(tmp_path):
     for number, file in enumerate(files):
         file.write_bytes(tiny_networks.picture(number))
     found = {}
-    for family in ["resnet", "bottleneck"]:
-        folder = tiny_networks.write_resnet(tmp_path / family, family == "bottleneck")
-        found[family] = image_features(timm.create_model(f"local-dir:{folder}", pretrained=True).eval(), files)
-    folder = tiny_networks.write_bert(tmp_path / "bert")
-    model, tokenizer = AutoModel.from_pretrained(folder), AutoTokenizer.from_pretrained(folder)
-    found["bert"] = text_features(model, tokenizer, tiny_networks.TEXTS, 24)
+    for family in tiny_networks.OF_IMAGES + tiny_networks.OF_TEXTS:
+        folder = tiny_networks.write_network(tmp_path / family, family)
+        if family in tiny_networks.OF_TIMM:
+            found[family] = image_features(timm.create_model(f"local-dir:{folder}", pretrained=True).eval(), files)
+        elif family in tiny_networks.OF_IMAGES:
+            model, processor = AutoModel.from_pretrained(folder), AutoImageProcessor.from_pretrained(folder)
+            found[family] = transformers_features(model, processor, files)
+        else:
+            model = SentenceTransformer(str(folder), device="cpu")
+            model.max_seq_length = 24
+            found[family] = model.encode(tiny_networks.TEXTS, convert_to_tensor=True)
     golden = ROOT / "tests/python/tiny_features.json"
     if os.environ.get("UPDATE_GOLDEN"):
         golden.write_text(json.dumps({name: rows.double().round(decimals=6).tolist() for name, rows in found.items()}))
     for family, expected in json.loads(golden.read_text()).items():
         assert found[family].numpy() == pytest.approx(np.array(expected), abs=1e-5)
+
+
+@pytest.mark.parametrize("family", ["vit", "dinov2", "distilbert", "xlm-roberta", "prompted"])
+def test_steps_change_the_weights_as_in_pytorch(tmp_path, family):
+    spec, folder = tiny_networks.write_task(tmp_path, family), tmp_path / family
+    config = json.loads((folder / "config.json").read_text())
+    dropouts = ["dropout", "attention_dropout", "hidden_dropout_prob", "attention_probs_dropout_prob"]
+    (folder / "config.json").write_text(json.dumps(config | dict.fromkeys(dropouts, 0.0)))
+    if family in tiny_networks.OF_TEXTS:
+        texts = ["The leaf is", "sky", "blue is red " * 9]
+        rows = samples.write_texts(tmp_path / "few.csv", list(zip(texts, tiny_networks.CLASSES, strict=True)))
+        model = SentenceTransformer(str(folder), device="cpu")
+        model.max_seq_length = 24
+        body, tokens = model[0].auto_model, model.preprocess(texts, prompt=model.prompts.get(model.default_prompt_name))
+    else:
+        rows = tmp_path / "few"
+        files = [rows / name / "1.png" for name in tiny_networks.CLASSES]
+        for number, file in enumerate(files):
+            file.parent.mkdir(parents=True)
+            file.write_bytes(tiny_networks.picture(number))
+        body, processor = AutoModel.from_pretrained(folder), AutoImageProcessor.from_pretrained(folder)
+    spec["data"] |= {"dataset": str(rows), "valid": str(rows), "batch": 3}
+    spec["optimizer"] = {
+        "kind": "sgd",
+        "lr": 0.1,
+        "body_lr": 0.1,
+        "momentum": 0,
+        "weight_decay": 0,
+        "clip_norm": "none",
+    }
+    run(spec, "train.epochs=10", "schedule.kind=constant", "schedule.warmup=0")
+    bonfire("checkpoint", "export", "last", "model.safetensors")
+
+    head = torch.zeros(12, 3, requires_grad=True), torch.zeros(3, requires_grad=True)
+    optimizer, before = torch.optim.SGD([*body.parameters(), *head], lr=0.1), copy.deepcopy(body.state_dict())
+    with torch.enable_grad():
+        for _ in range(10):
+            optimizer.zero_grad()
+            has_texts = family in tiny_networks.OF_TEXTS
+            x = (
+                model(dict(tokens))["sentence_embedding"]
+                if has_texts
+                else transformers_features(body, processor, files)
+            )
+            torch.nn.functional.cross_entropy(x @ head[0] + head[1], torch.arange(3)).backward()
+            optimizer.step()
+    tuned = AutoModel.from_pretrained(".", config=body.config).state_dict()
+    expected = {name: tensor for name, tensor in body.state_dict().items() if not name.startswith("pooler.")}
+    assert max((tensor - before[name]).abs().max() for name, tensor in expected.items()) > 0.01
+    torch.testing.assert_close({name: tuned[name] for name in expected}, expected, atol=1e-5, rtol=0)
 
 
 @pytest.mark.parametrize("name", [RESNET, "timm/resnet50.a1_in1k"])
@@ -106,24 +166,71 @@ def test_a_tuned_resnet_loads_in_timm_and_agrees_with_it(tmp_path, name):
         assert difference < tolerance and np.ptp(expected) > 0.1
 
 
-@pytest.mark.parametrize("name", [MINILM, "google-bert/bert-base-uncased"])
-def test_a_tuned_bert_loads_in_transformers_and_agrees_with_it(name):
+def exported(name, part, weight):
+    """The body and the head of the last trial, loaded as the documentation shows. Only `all` changes this weight."""
+    bonfire("checkpoint", "export", "last", "model.safetensors")
+    exec(block("python", "from safetensors").replace(MINILM, name), names := {})
+    body, published = names["body"], AutoModel.from_pretrained(name)
+    assert torch.equal(body.get_parameter(weight), published.get_parameter(weight)) == (part == "head")
+    return body, names["head"]
+
+
+@pytest.mark.parametrize("part", ["head", "all"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        MINILM,
+        "google-bert/bert-base-uncased",
+        "distilbert/distilbert-base-uncased",
+        "FacebookAI/roberta-base",
+        "FacebookAI/xlm-roberta-base",
+    ],
+)
+def test_a_network_for_texts_loads_in_transformers_and_agrees_with_it(name, part):
     samples.write_texts(Path("texts.csv"), samples.fortunes()[:60])
     spec = {"kind": "sweep", "version": 1, "name": "texts", "task": "classification", "train": {"epochs": 1}}
     spec["data"] = {"dataset": "./texts.csv", "label": "label", "text": {"column": "text", "context": 128}, "batch": 8}
-    run(spec | {"model": {"kind": "pretrained", "name": name, "train": "all"}}, "optimizer.lr=0.003")
-    bonfire("checkpoint", "export", "last", "model.safetensors")
-    exec(block("python", "from safetensors").replace(MINILM, name), names := {})
-    body, head = names["body"], names["head"]
-    published = AutoModel.from_pretrained(name)
-    assert not torch.equal(body.embeddings.LayerNorm.weight, published.embeddings.LayerNorm.weight)
+    run(spec | {"model": {"kind": "pretrained", "name": name, "train": part}}, "optimizer.lr=0.003")
+    body, head = exported(name, part, "embeddings.LayerNorm.weight")
 
-    texts = ["Ça va? 東京 🙂 don't\tSHOUT [SEP] x", "word " * 300, *(text for text, _ in samples.fortunes()[60:70])]
+    texts = ["Ça va? 東京 🙂 don't\tSHOUT [SEP] x", "a <pad> b", "word " * 300]
+    texts += [text for text, _ in samples.fortunes()[60:70]]
     samples.write_texts(Path("new.csv"), [(text, "law") for text in texts])
     expected = head(text_features(body, AutoTokenizer.from_pretrained(name), texts)).log_softmax(1).numpy()
     difference = np.abs(log_probabilities("last", "new.csv") - expected).max()
-    print(f"{name}: the outputs differ by {difference:.1e}, and span {np.ptp(expected):.2f}")
+    print(f"{name}, {part}: the outputs differ by {difference:.1e}, and span {np.ptp(expected):.2f}")
     assert difference < 1e-4 and np.ptp(expected) > 0.1
+
+
+@pytest.mark.parametrize("part", ["head", "all"])
+@pytest.mark.parametrize(
+    ("name", "unresized", "weight"),
+    [
+        ("microsoft/resnet-50", [(256, 256), (400, 256), (256, 303)], "embedder.embedder.convolution.weight"),
+        ("google/vit-base-patch16-224", [(224, 224)], "embeddings.position_embeddings"),
+        ("facebook/dinov2-small", [(256, 256), (400, 256), (256, 303)], "embeddings.position_embeddings"),
+    ],
+)
+def test_a_network_for_images_loads_in_transformers_and_agrees_with_it(tmp_path, name, unresized, weight, part):
+    samples.write_crops(tmp_path / "photos", 30, seed=1)
+    spec = {"kind": "sweep", "version": 1, "name": "photos", "task": "classification", "train": {"epochs": 1}}
+    spec["data"] = {"dataset": "./photos", "label": "label", "image": {"column": "image"}, "batch": 8}
+    run(spec | {"model": {"kind": "pretrained", "name": name, "train": part}})
+    body, head = exported(name, part, weight)
+
+    photograph, processor = Image.fromarray(skimage.data.astronaut()), AutoImageProcessor.from_pretrained(name)
+    for folder, sizes, tolerance in [
+        ("same", unresized, 1e-4),
+        ("resized", [(100, 80), (512, 512), (1500, 2000)], 0.01),
+    ]:
+        Path(folder).mkdir()
+        files = [Path(f"{folder}/{number}.png") for number in range(len(sizes))]
+        for file, size in zip(files, sizes, strict=True):
+            photograph.resize(size).save(file)
+        expected = head(transformers_features(body, processor, files)).log_softmax(1).numpy()
+        difference = np.abs(log_probabilities("last", folder) - expected).max()
+        print(f"{name}, {part}, {folder}: the outputs differ by {difference:.1e}, and span {np.ptp(expected):.2f}")
+        assert difference < tolerance and np.ptp(expected) > 0.1
 
 
 def test_each_kind_of_file_is_seen_as_pillow_shows_it(tmp_path):

@@ -7,6 +7,7 @@ import shutil
 import sqlite3
 import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -99,6 +100,22 @@ def test_a_token_is_sent_only_after_consent(ann, bob):
         ann.update("web")
         web.shutdown()
     assert web.tokens[2:] == ["Bearer of-ann"] * 2
+
+
+def test_an_update_does_not_undo_a_change_of_its_source(server, ann, bob):
+    waits = "if [ -p pipe ]; then cat pipe; else echo word; echo first; fi"
+    ann.apply("raced", command=["sh", "-c", waits])
+    os.mkfifo(ann.home / "pipe")
+    with ThreadPoolExecutor() as pool:
+        update = pool.submit(ann.attempt, "dataset", "update", "raced")
+        with (ann.home / "pipe").open("w") as pipe:
+            bob.apply("raced", url=bob.table("second"))
+            stored = call(server, "GET", "/v1/sources/raced")
+            pipe.write("word\nlate\n")
+    assert update.result().returncode == 1 and "changed or deleted during this update" in update.result().stderr
+    assert call(server, "GET", "/v1/sources/raced") == stored
+    bob.run("dataset", "export", "raced", "out.csv")
+    assert (bob.home / "out.csv").read_text().split() == ["word", "second"]
 
 
 def test_each_setting_counts_and_is_shown_whole(server, ann):
@@ -225,9 +242,9 @@ def test_sources_from_before_the_upgrade(ann, tmp_path):
 def test_a_variable_that_looks_like_a_secret_gets_a_warning(server, tmp_path):
     variables = {"HF_TOKEN": "hush", "DB": "postgres://ann:hush@db/shop", "MAX_TOKENS": "5"}
     ann = User(server, tmp_path / "ann", **variables)
-    spec = {"kind": "sweep", "version": 1, "name": "env", "command": ["true"], "env": list(variables)}
+    spec = {"kind": "sweep", "version": 1, "name": "env", "command": ["true"], "env": [*variables, "API_KEY=k7"]}
     (ann.home / "s.yaml").write_text(json.dumps(spec))
     for verb in ["validate", "run"]:
         said = ann.run(verb, "s.yaml")
-        assert re.findall(r"looks like a secret.*secrets: \[(\w+)\]", said) == ["HF_TOKEN", "DB"]
+        assert re.findall(r"looks like a secret.*secrets: \[(\w+)\]", said) == ["HF_TOKEN", "DB", "API_KEY"]
         assert "hush" not in said

@@ -139,6 +139,7 @@ def test_aws_has_the_order_of_botocore(user, cloud):
         expected = signer(read_with_botocore(cloud, variables))
         assert expected[0] == names[0]
         assert signer(read(user, cloud, "s3", variables)) == expected
+    assert not [request.path for request in cloud.requests if "WebIdentityToken" in request.path]
 
 
 def test_aws_has_the_endpoints_of_botocore(user, cloud):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from fleet import BONFIRE
 from network import web_server
 from test_pretrained import Folder
 
@@ -100,6 +101,21 @@ def test_the_cache_is_used_whenever_huggingface_hub_uses_it(hub):
         assert time.monotonic() - began < 30
         assert (ours.returncode == 0, hub.theirs().returncode == 0) == (is_used, is_used), (answer, ours.stderr)
         assert ("the copy in" in ours.stderr) == is_used
+
+
+def test_a_read_only_cache_may_lack_the_file_for_the_pooling(hub):
+    hub.requests(hub.theirs)
+    hub.files["modules.json"] = b'[{"path": "2_Dense", "type": "Dense"}]'
+    folders = [path for path in (hub.path / ".cache/huggingface").rglob("*") if path.is_dir()]
+    for folder in folders:
+        folder.chmod(0o555)
+    as_user = ["setpriv", "--bounding-set=-dac_override", "--inh-caps=-dac_override"] if os.getuid() == 0 else []
+    command = [*as_user, BONFIRE, "validate", "spec.yaml", "--set=model.name=ann/tiny"]
+    done = subprocess.run(command, cwd=hub.path, env=hub.variables, capture_output=True, text=True)
+    for folder in folders:
+        folder.chmod(0o755)
+    assert done.returncode == 0 and "are not used: Dense" in done.stderr, done.stderr
+    assert not list(hub.path.glob(".cache/**/modules.json"))
 
 
 def test_a_complete_cache_is_not_written_to(hub):

@@ -156,9 +156,10 @@ def test_columns_that_are_not_used_are_named(here):
     rows = table().assign(body=sentences(0, 12), id=[f"n{i}" for i in range(60)])
     rows.to_csv(here.path / "t.csv", index=False)
     said = here.run("init", "t.csv")
-    note(said, '"body" is not used', "text")
+    assert "body: { name: " in (here.path / "t.yaml").read_text() and '"body"' not in said
     note(said, '"id" is not used', "every row")
-    note(here.run("validate", "t.yaml"), '("body", "id")', "data.drop")
+    note(here.run("validate", spec(here, "dataset: t.csv")), '"body" is not used', "text", "data.embed")
+    note(here.run("validate", spec(here, "dataset: t.csv, drop: [body, id]")), '("body", "id")', "data.drop")
     note(here.run("validate", spec(here, "dataset: t.csv, features: [x]")), '("y", "body", "id")', "data.features")
     both = spec(here, "dataset: t.csv, text: { column: body }, features: [body, x]", "{ kind: transformer, width: 16 }")
     for verb in ["validate", "run"]:
@@ -169,10 +170,9 @@ def test_columns_that_are_not_used_are_named(here):
     note(here.run("evaluate", "best", "t.csv"), 'not inputs of the model: "id", "x", "y"')
 
 
-def test_init_reads_the_longest_text_or_says_why_not(here):
+def test_init_reads_the_texts_or_says_why_not(here):
     rng = np.random.default_rng(0)
     tables = {
-        "news": ({"title": sentences(0, 9), "body": sentences(1, 20)}, "body", "title"),
         "dated": ({"message": sentences(0, 9), "at": pd.date_range("2024-01-01", periods=60)}, "message", "at"),
         "chinese": ({"review": ["".join(rng.choice(list("天地人山水火"), 9)) for _ in range(60)]}, "review", None),
     }
@@ -181,6 +181,9 @@ def test_init_reads_the_longest_text_or_says_why_not(here):
         said = here.run("init", f"{name}.csv")
         assert f"text: {{ column: {text}," in (here.path / f"{name}.yaml").read_text()
         assert re.findall(r'column "(\w+)" is not used', said) == ([unused] if unused else [])
+    table()[["label"]].assign(title=sentences(0, 9), body=sentences(1, 20)).to_csv(here.path / "news.csv", index=False)
+    assert "is not used" not in here.run("init", "news.csv")
+    assert re.findall(r"(\w+): { name: ", (here.path / "news.yaml").read_text()) == ["title", "body"]
     table()[["label"]].assign(photo=[f"{i}.jpg" for i in range(60)]).to_csv(here.path / "list.csv", index=False)
     said = here.refusal("init", "list.csv")
     assert "relative to the table" in note(said, '"photo"') and "--label" not in said

@@ -24,9 +24,19 @@ import tritonclient.http
 import tiny_networks
 from fleet import BONFIRE, fleet
 from network import web_server
-from tiny_networks import CLASSES, TEXTS, picture, read_weights, write_task
+from tiny_networks import (
+    CLASSES,
+    OF_IMAGES,
+    OF_TEXTS,
+    OF_TIMM,
+    TEXTS,
+    picture,
+    published_weights,
+    read_weights,
+    write_task,
+)
 
-# The outputs of timm and transformers for `picture(0)` to `picture(2)`, and for TEXTS. tests/pretrained checks them.
+# The outputs of the libraries for `picture(0)` to `picture(2)`, and for TEXTS. tests/pretrained checks them.
 FEATURES = json.loads(Path(__file__).with_name("tiny_features.json").read_text())
 COMMIT = "5a" * 20
 HEAD = ["--set=model.train=head", "--set=optimizer.lr=0.1", "--set=train.epochs=40"]
@@ -75,7 +85,7 @@ class Folder:
 
     def write_new(self, family):
         """The rows of FEATURES."""
-        if family == "bert":
+        if family in OF_TEXTS:
             (self.path / "new.jsonl").write_text("".join(json.dumps({"text": text}) + "\n" for text in TEXTS))
             return "new.jsonl"
         (self.path / "new").mkdir()
@@ -106,14 +116,15 @@ def post(address, body):
         return error.code, error.read().decode()
 
 
-@pytest.mark.parametrize("family", FEATURES)
+@pytest.mark.parametrize("family", OF_TEXTS + OF_IMAGES)
 def test_a_head_reads_the_features_of_the_libraries(here, family):
     here.run("run", here.spec(family), *HEAD)
-    assert here.json("trial", "show", "last")["value"] > 0.9
+    # Of a random network, one token or the maximum says less about a text than the mean.
+    assert here.json("trial", "show", "last")["value"] > (0.7 if family in ["xlm-roberta", "prompted"] else 0.9)
     weights, new = here.weights(), here.write_new(family)
-    head = "head" if family == "bert" else "fc"
+    head = "fc" if family in OF_TIMM else "head"
     (shape, matrix), (_, bias) = weights.pop(f"{head}.weight"), weights.pop(f"{head}.bias")
-    assert weights == read_weights(here.path / family / "model.safetensors")
+    assert weights == published_weights(here.path / family)
     logits = np.array(FEATURES[family]) @ np.reshape(matrix, shape).T + bias
     expected = logits - np.log(np.exp(logits).sum(axis=1, keepdims=True))
     assert np.log(here.probabilities("model.safetensors", new)) == pytest.approx(expected, abs=1e-4)
@@ -137,7 +148,7 @@ def test_the_body_learns_at_its_own_rate(here, family):
     assert unchanged == {name for name in published if ".running_" in name}
 
 
-@pytest.mark.parametrize("family", ["resnet", "bert"])
+@pytest.mark.parametrize("family", ["resnet", "bert", "dinov2"])
 def test_a_kill_and_a_second_worker_change_no_bit(here, family):
     augment = {} if family == "bert" else {"augment": {"flip": True, "crop": 0.6}}
     epochs = 12 if augment else 50  # enough for the kill to come before the end
@@ -284,6 +295,8 @@ def test_the_hub_is_asked_once_and_only_by_the_command(here):
         if request.headers["Authorization"] != "Bearer secret" or not request.path.startswith("/ann/tiny/resolve/"):
             return 401, {}, b""
         assert revision == COMMIT or name == "config.json"
+        if name not in files:
+            return 404, {"X-Error-Code": "EntryNotFound"}, b""
         if name != "model.safetensors":
             return 200, {"X-Repo-Commit": COMMIT} if request.command == "HEAD" else {}, files[name]
         return 302, {"Location": f"{store.url}/a", "X-Linked-ETag": hashlib.sha256(files[name]).hexdigest()}, b""
@@ -327,6 +340,6 @@ def test_what_cannot_work_is_refused_before_it_starts(here):
     assert "model.safetensors" in here.refusal(*run)
     weights.rename(weights.with_name("pytorch_model.bin"))
     assert "never reads pickles" in here.refusal(*run)
-    config.write_text('{"model_type": "vit"}')
+    config.write_text('{"model_type": "mpnet"}')
     assert "examples/transformers" in here.refusal(*run)
     assert here.json("sweep", "list") == []

@@ -4,6 +4,7 @@ import csv
 import json
 import random
 import subprocess
+import urllib.request
 
 import pytest
 from sklearn.metrics import accuracy_score, mean_squared_error
@@ -123,6 +124,18 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]])
 
 
+def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
+    old = table(200, by_sum)
+    served = Served(server, tmp_path, old)
+    served.add(old + table(400, by_x, first=200))
+    assert served.retrain()["comparison"]
+    record = served.retrain()
+    assert "0 are new to the served version" in record["not_compared"] and record["refit"] and record["replaced"]
+    description = served.description(3)
+    assert description["spec"]["data"]["split"]["by"] == "none"
+    assert description["dataset_version"] == served.description(2)["dataset_version"]
+
+
 def test_a_worse_model_is_not_registered(server, tmp_path):
     old = table(200, lambda x, y: x + y)
     served = Served(
@@ -138,6 +151,70 @@ def test_a_worse_model_is_not_registered(server, tmp_path):
     labels, predictions = [float(row["label"]) for row in held_out], list(map(float, served.predict(served.name)))
     assert record["comparison"]["served"] == pytest.approx(mean_squared_error(labels, predictions) ** 0.5, rel=1e-4)
     assert (record["refit"], len(served.json("model", "show", served.name)["versions"])) == (None, 1)
+
+
+def test_a_split_by_time_trains_on_new_rows(server, tmp_path):
+    def in_shop(rows, shop):
+        return [row | {"shop": shop} for row in rows]
+
+    old, new = in_shop(table(1500, lambda x, y: x), "old"), in_shop(table(400, lambda x, y: x + 5, first=1500), "new")
+    data = {"split": {"by": "time", "column": "day"}, "drop": []}
+    served = Served(server, tmp_path, old, task="regression", data=data)
+    served.add(old + new)
+    comparison = served.retrain()["comparison"]
+    assert comparison["new"] < 1 and comparison["served"] > 4, comparison
+
+
+def test_the_validation_rows_are_the_newest_too(server, tmp_path):
+    def add_valid(first):
+        rows = "".join(f"{r['day']},{r['x']},{r['y']},{r['label']}\n" for r in table(50, by_sum, first))
+        (tmp_path / "valid.csv").write_text("day,x,y,label\n" + rows)
+        added = server.run("dataset", "add", str(tmp_path / "valid.csv"), "--name", "own-valid", "-o", "json")
+        return json.loads(added)["version"]
+
+    add_valid(1000)
+    served = Served(server, tmp_path, table(200, by_sum), data={"valid": "own-valid"})
+    newest = add_valid(2000)
+    served.retrain()
+    assert served.description(2)["spec"]["data"]["valid"].startswith(f"own-valid@{newest}")
+
+
+def test_each_version_gets_its_own_views(server, tmp_path):
+    """Both views call their feature m. Only that of the second one decides the label."""
+    rows = table(1000, by_x)
+    (tmp_path / "events.csv").write_text("who,day,x,y\n" + "".join(f"{r['day']},0,{r['x']},{r['y']}\n" for r in rows))
+    server.run("dataset", "add", str(tmp_path / "events.csv"))
+    for name, value in [("rough", "x + y"), ("exact", "100 + x")]:
+        view = {"kind": "feature_view", "name": name, "entity": "who", "time": "day"}
+        (tmp_path / "view.yaml").write_text(json.dumps(view | {"sql": f"select who, day, {value} as m from events"}))
+        server.run("apply", str(tmp_path / "view.yaml"))
+    rows = [{"who": row["day"], "day": 1 + row["day"], "label": row["label"]} for row in rows]
+    data = {"entity": "who", "time": "day", "join": ["rough"], "drop": []}
+    served = Served(server, tmp_path, rows[:400], alias="live", data=data)
+    served.spec["data"]["join"] = ["exact"]
+    served.apply(canary=[100], step_time="1h")
+    served.add(rows)
+    comparison = served.retrain()["comparison"]
+
+    newest = rows[800:]
+    (tmp_path / "held-out.csv").write_text("who,day\n" + "".join(f"{row['who']},{row['day']}\n" for row in newest))
+    old, new = (served.predict(f"{served.name}@{version}") for version in [1, 2])
+    assert comparison["served"] == pytest.approx(accuracy_score([row["label"] for row in newest], old))
+    assert comparison["new"] > 0.9 > comparison["served"] > 0.65
+
+    command = [BONFIRE, "serve", served.model, "--listen=127.0.0.1:0", "--data", server.data]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            address = "http://" + process.stdout.readline().split("http://")[1].strip()
+            body = json.dumps({"rows": [{"who": row["who"]} for row in newest]}).encode()
+
+            def ask():
+                return json.load(urllib.request.urlopen(f"{address}/v1/predict", body))
+
+            until(lambda: ask()["version"] == "2")
+            assert [row["class"] for row in ask()["predictions"]] == new
+        finally:
+            process.terminate()
 
 
 def test_only_the_spec_changes_the_columns(server, tmp_path):

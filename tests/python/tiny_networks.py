@@ -12,11 +12,24 @@ CLASSES = ["blue", "green", "red"]
 SIDE = 32
 WORDS = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *CLASSES, "the", "sky", "leaf", "rose", "is", "##s", ","]
 TEXTS = ["The leafs, the roses", "sky", "Blue is unknown, is RED " * 9]
+# `prompted` is a BERT of sentence-transformers. It and `xlm-roberta` have their own pooling.
+OF_TEXTS = ["bert", "distilbert", "roberta", "xlm-roberta", "prompted"]
+OF_TIMM = ["resnet", "bottleneck"]
+OF_IMAGES = [*OF_TIMM, "transformers-basic", "transformers-bottleneck", "vit", "dinov2"]
+# The side to which some networks crop the pictures. The libraries round its margins differently.
+CROPPED = 29
+COLOURS = {"image_mean": [0.5, 0.4, 0.3], "image_std": [0.2, 0.3, 0.4]}
 
 Shapes = dict[str, list[int]]
 
 
-def write_weights(folder: Path, shapes: Shapes, only_zeros: bool = False) -> None:
+def write_json(folder: Path, files: dict[str, Any]) -> None:
+    for name, content in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(json.dumps(content))
+
+
+def write_weights(folder: Path, shapes: Shapes, only_zeros: bool = False, file_name: str = "model.safetensors") -> None:
     rng, data, end = random.Random(1), b"", 0
     entries: dict[str, Any] = {"__metadata__": {"format": "pt"}}
     for name, shape in shapes.items():
@@ -27,7 +40,7 @@ def write_weights(folder: Path, shapes: Shapes, only_zeros: bool = False) -> Non
         if not only_zeros:
             data += struct.pack(f"<{count}f", *(is_scale + bound * (2 * rng.random() - 1) for _ in range(count)))
     text = json.dumps(entries).encode()
-    with (folder / "model.safetensors").open("wb") as file:
+    with (folder / file_name).open("wb") as file:
         file.write(struct.pack("<Q", len(text)) + text + data)
         file.truncate(8 + len(text) + end)
 
@@ -42,6 +55,23 @@ def read_weights(file: Path) -> dict[str, tuple[list[int], tuple[float, ...]]]:
         name: (e["shape"], struct.unpack_from(f"<{math.prod(e['shape'])}f", content, start + e["data_offsets"][0]))
         for name, e in header.items()
     }
+
+
+def write_shards(folder: Path, shapes: Shapes) -> None:
+    shards = {f"model-0000{number + 1}-of-00002.safetensors": list(shapes)[number::2] for number in range(2)}
+    for file, names in shards.items():
+        write_weights(folder, {name: shapes[name] for name in names}, file_name=file)
+    files = {name: file for file, names in shards.items() for name in names}
+    write_json(folder, {"model.safetensors.index.json": {"metadata": {}, "weight_map": files}})
+
+
+def published_weights(folder: Path) -> dict[str, tuple[list[int], tuple[float, ...]]]:
+    return {name: tensor for file in folder.glob("*.safetensors") for name, tensor in read_weights(file).items()}
+
+
+def with_biases(layers: Shapes) -> Shapes:
+    parts = (((f"{name}.weight", shape), (f"{name}.bias", shape[:1])) for name, shape in layers.items())
+    return dict(part for both in parts for part in both)
 
 
 def write_resnet(folder: Path, bottleneck: bool = False, full_size: bool = False) -> Path:
@@ -73,6 +103,131 @@ def write_resnet(folder: Path, bottleneck: bool = False, full_size: bool = False
     return folder
 
 
+def write_transformers_resnet(folder: Path, bottleneck: bool) -> None:
+    blocks, channels = [2, 1, 1, 1], [8, 12, 16, 12]
+    convs = {"embedder.embedder": [64, 3, 7, 7]}
+    inputs = 64
+    for stage, outputs in enumerate(channels):
+        for number in range(blocks[stage]):
+            block, inner = f"encoder.stages.{stage}.layers.{number}", outputs // 4
+            wide = [[inner, inputs, 1, 1], [inner, inner, 3, 3], [outputs, inner, 1, 1]]
+            plain = [[outputs, inputs, 3, 3], [outputs, outputs, 3, 3]]
+            convs |= {f"{block}.layer.{at}": shape for at, shape in enumerate(wide if bottleneck else plain)}
+            if number == 0:
+                convs[f"{block}.shortcut"] = [outputs, inputs, 1, 1]
+            inputs = outputs
+    shapes = {f"resnet.{name}.convolution.weight": shape for name, shape in convs.items()}
+    for part in ["weight", "bias", "running_mean", "running_var"]:
+        shapes |= {f"resnet.{name}.normalization.{part}": shape[:1] for name, shape in convs.items()}
+    config = {"model_type": "resnet", "depths": blocks, "hidden_sizes": channels}
+    config["layer_type"] = "bottleneck" if bottleneck else "basic"
+    images = {"feature_extractor_type": "ConvNextFeatureExtractor", "size": CROPPED, "crop_pct": 0.9, **COLOURS}
+    write_json(folder, {"config.json": config, "preprocessor_config.json": images})
+    write_weights(folder, shapes)
+
+
+def write_image_encoder(folder: Path, family: str) -> None:
+    """DINOv2 has to resize its position embeddings, and its patches do not cover its images."""
+    width, inner, is_vit = 12, 24, family == "vit"
+    patch, grid = (8, 4) if is_vit else (7, 6)
+    shapes = {"embeddings.cls_token": [1, 1, width], "embeddings.position_embeddings": [1, 1 + grid**2, width]}
+    layers = {"embeddings.patch_embeddings.projection": [width, 3, patch, patch], "layernorm": [width]}
+    names = ["layernorm_before", "layernorm_after", "intermediate.dense", "output.dense"]
+    names = names if is_vit else ["norm1", "norm2", "mlp.fc1", "mlp.fc2"]
+    for layer in ["encoder.layer.0", "encoder.layer.1"]:
+        square = ["attention.query", "attention.key", "attention.value", "output.dense"]
+        layers |= {f"{layer}.attention.{name}": [width, width] for name in square}
+        others = zip(names, [[width], [width], [inner, width], [width, inner]], strict=True)
+        layers |= {f"{layer}.{name}": shape for name, shape in others}
+        shapes |= {} if is_vit else {f"{layer}.layer_scale{number}.lambda1": [width] for number in [1, 2]}
+    config = {"model_type": family, "num_hidden_layers": 2, "num_attention_heads": 3, "hidden_size": width}
+    config |= {"patch_size": patch, "image_size": patch * grid}
+    config |= {"intermediate_size": inner} if is_vit else {"mlp_ratio": 2, "use_mask_token": False}
+    images: dict[str, Any] = {"size": SIDE, "rescale_factor": 0.01}
+    if not is_vit:
+        images = {"image_processor_type": "BitImageProcessor", "size": {"shortest_edge": SIDE}, **COLOURS}
+        images["crop_size"] = {"height": CROPPED, "width": CROPPED}
+    write_json(folder, {"config.json": config, "preprocessor_config.json": images})
+    write_weights(folder, {"vit." * is_vit + name: shape for name, shape in (shapes | with_biases(layers)).items()})
+
+
+def tokenizer(lowercase: bool = True) -> dict[str, Any]:
+    pieces = {"unk_token": "[UNK]", "continuing_subword_prefix": "##", "max_input_chars_per_word": 100}
+    return {
+        "version": "1.0",
+        "added_tokens": [],
+        "normalizer": {
+            "type": "BertNormalizer",
+            "clean_text": True,
+            "handle_chinese_chars": True,
+            "lowercase": lowercase,
+        },
+        "pre_tokenizer": {"type": "BertPreTokenizer"},
+        "post_processor": {"type": "BertProcessing", "sep": ["[SEP]", 3], "cls": ["[CLS]", 2]},
+        "model": {"type": "WordPiece", "vocab": {word: number for number, word in enumerate(WORDS)}, **pieces},
+    }
+
+
+def write_text_encoder(folder: Path, family: str) -> None:
+    """DistilBERT has shards. RoBERTa's token for padding is that of unknown words here, so that texts have it."""
+    width, inner, positions = 12, 20, 40
+    config: dict[str, Any] = {"vocab_size": len(WORDS), "max_position_embeddings": positions}
+    tables = {"word": len(WORDS), "position": positions}
+    if family == "distilbert":
+        config |= {"model_type": family, "n_layers": 2, "n_heads": 3, "dim": width, "hidden_dim": inner}
+        prefix, stack, square = "distilbert.", "transformer", ["q_lin", "k_lin", "v_lin", "out_lin"]
+        names = ["sa_layer_norm", "output_layer_norm", "ffn.lin1", "ffn.lin2"]
+    else:
+        config |= {"model_type": "bert" if family == "prompted" else family, "num_hidden_layers": 2}
+        config |= {"num_attention_heads": 3, "hidden_size": width, "intermediate_size": inner}
+        config |= {"type_vocab_size": 1, "layer_norm_eps": 1e-3}
+        prefix, stack = "roberta." * (family == "roberta"), "encoder"
+        square = ["self.query", "self.key", "self.value", "output.dense"]
+        names = ["attention.output.LayerNorm", "output.LayerNorm", "intermediate.dense", "output.dense"]
+        tables["token_type"] = 1
+    layers = {"embeddings.LayerNorm": [width]}
+    for layer in [f"{stack}.layer.0", f"{stack}.layer.1"]:
+        layers |= {f"{layer}.attention.{name}": [width, width] for name in square}
+        others = zip(names, [[width], [width], [inner, width], [width, inner]], strict=True)
+        layers |= {f"{layer}.{name}": shape for name, shape in others}
+    shapes = {f"embeddings.{name}_embeddings.weight": [size, width] for name, size in tables.items()}
+    shapes = {prefix + name: shape for name, shape in (shapes | with_biases(layers)).items()}
+    special = {"tokenizer_class": "PreTrainedTokenizerFast", "pad_token": "[PAD]"}
+    files = {"config.json": config, "tokenizer.json": tokenizer(family != "prompted"), "tokenizer_config.json": special}
+    write_json(folder, files)
+    (write_shards if family == "distilbert" else write_weights)(folder, shapes)
+    if family == "xlm-roberta":
+        write_modules(folder, {"pooling_mode": "max"})
+    if family == "prompted":
+        write_modules(folder, {"pooling_mode_cls_token": True, "pooling_mode_mean_tokens": False})
+        prompts = {"prompts": {"query": "sky, ", "topic": "The rose is "}, "default_prompt_name": "topic"}
+        lower = {"do_lower_case": True}
+        write_json(folder, {"config_sentence_transformers.json": prompts, "sentence_bert_config.json": lower})
+
+
+def write_modules(folder: Path, pooling: dict[str, Any]) -> None:
+    """The files of sentence-transformers for this pooling."""
+    modules = [
+        {"idx": number, "name": str(number), "path": path, "type": f"sentence_transformers.models.{name}"}
+        for number, (path, name) in enumerate([("", "Transformer"), ("1_Pooling", "Pooling")])
+    ]
+    write_json(folder, {"modules.json": modules, "1_Pooling/config.json": {"word_embedding_dimension": 12, **pooling}})
+
+
+def write_network(folder: Path, family: str) -> Path:
+    if family in OF_TIMM:
+        write_resnet(folder, family == "bottleneck")
+    elif family == "bert":
+        write_bert(folder)
+    elif family in OF_TEXTS:
+        write_text_encoder(folder, family)
+    elif family in ["vit", "dinov2"]:
+        write_image_encoder(folder, family)
+    else:
+        write_transformers_resnet(folder, family == "transformers-bottleneck")
+    return folder
+
+
 def write_bert(folder: Path, full_size: bool = False) -> Path:
     """With `full_size`, it has the shapes of BERT-base, and only zeros."""
     depth, heads, width, inner, positions, words = 2, 3, 12, 20, 40, len(WORDS)
@@ -86,22 +241,12 @@ def write_bert(folder: Path, full_size: bool = False) -> Path:
         layers |= {f"{layer}.attention.{name}": [width, width] for name in square}
         layers |= {f"{layer}.intermediate.dense": [inner, width], f"{layer}.output.dense": [width, inner]}
         layers |= {f"{layer}.attention.output.LayerNorm": [width], f"{layer}.output.LayerNorm": [width]}
-    for name, shape in layers.items():
-        shapes |= {f"{name}.weight": shape, f"{name}.bias": shape[:1]}
+    shapes |= with_biases(layers)
     config = {"model_type": "bert", "num_hidden_layers": depth, "num_attention_heads": heads, "hidden_size": width}
     config |= {"intermediate_size": inner, "vocab_size": words, "max_position_embeddings": positions}
-    pieces = {"unk_token": "[UNK]", "continuing_subword_prefix": "##", "max_input_chars_per_word": 100}
-    tokenizer = {
-        "version": "1.0",
-        "added_tokens": [],
-        "normalizer": {"type": "BertNormalizer", "clean_text": True, "handle_chinese_chars": True, "lowercase": True},
-        "pre_tokenizer": {"type": "BertPreTokenizer"},
-        "post_processor": {"type": "BertProcessing", "sep": ["[SEP]", 3], "cls": ["[CLS]", 2]},
-        "model": {"type": "WordPiece", "vocab": {word: number for number, word in enumerate(WORDS)}, **pieces},
-    }
     folder.mkdir(parents=True)
     (folder / "config.json").write_text(json.dumps(config))
-    (folder / "tokenizer.json").write_text(json.dumps(tokenizer))
+    (folder / "tokenizer.json").write_text(json.dumps(tokenizer()))
     write_weights(folder, shapes, full_size)
     return folder
 
@@ -139,12 +284,12 @@ def write_texts(file: Path, count: int) -> Path:
 
 def write_task(folder: Path, family: str) -> dict[str, Any]:
     """Writes a network and 120 rows, unless they are there. Returns a spec that trains all of it, 12 steps an epoch."""
-    network, is_bert = folder / family, family == "bert"
-    rows = folder / ("texts.csv" if is_bert else "pictures")
+    network, has_texts = folder / family, family in OF_TEXTS
+    rows = folder / ("texts.csv" if has_texts else "pictures")
     if not network.exists():
-        write_bert(network) if is_bert else write_resnet(network, family == "bottleneck")
-        (write_texts if is_bert else write_pictures)(rows, 120)
-    column = {"text": {"column": "text", "context": 24}} if is_bert else {"image": {"column": "image"}}
+        write_network(network, family)
+        (write_texts if has_texts else write_pictures)(rows, 120)
+    column = {"text": {"column": "text", "context": 24}} if has_texts else {"image": {"column": "image"}}
     spec: dict[str, Any] = {"kind": "sweep", "version": 1, "name": family, "task": "classification"}
     spec["data"] = {"dataset": str(rows), "label": "label", "batch": 8, **column}
     return spec | {"model": {"kind": "pretrained", "name": str(network), "train": "all"}, "train": {"epochs": 1}}

@@ -17,7 +17,7 @@ use crate::args::UpdateDataset;
 use crate::connect::{Link, web};
 use crate::dataset::DatasetSource;
 use crate::output::errors::{Exit, Failure};
-use crate::output::{say_whole, text};
+use crate::output::{note, say_whole, text};
 
 /// The settings of a source that decide what is read or sent. Users see and accept all of them together.
 #[derive(PartialEq)]
@@ -129,6 +129,14 @@ pub async fn accepted(
         record.set_shown(&known.digest);
     }
     say_whole(&format!("the source of {name} is:{}", settings.lines()));
+    let folder = source.folder.as_deref();
+    let missing = folder.filter(|folder| known.has_command && !folder.is_dir());
+    if let Some(folder) = missing {
+        let folder = text::visible(&folder.to_string_lossy());
+        note(&format!(
+            "its folder {folder} does not exist, so the command would run in the current one"
+        ));
+    }
     Err(refusal(args, &known))
 }
 

@@ -310,6 +310,9 @@ pub async fn ingest(
             Failure::invalid(text).hint("nothing was added; set evolve to true to allow it")
         );
     }
+    if !source.is_named {
+        check_still_stored(link, name, &source, fetched.key.is_empty()).await?;
+    }
     let mut state = State {
         version: after.version.hex(),
         position: fetched.position,
@@ -366,6 +369,30 @@ pub async fn ingest(
         after,
         tables,
     })
+}
+
+/// Keeps an update from writing back a source that was changed or deleted while its rows were read.
+///
+/// - `has_own_key`: whether the key is a setting, and not that of a database table.
+async fn check_still_stored(
+    link: &Link,
+    name: &str,
+    source: &DatasetSource,
+    has_own_key: bool,
+) -> Result<(), Failure> {
+    let settings = |mut source: DatasetSource| {
+        source.remote = source.remote.without_password();
+        source.states.clear();
+        source.key.retain(|_| has_own_key);
+        serde_json::to_value(source).ok()
+    };
+    let stored = stored_source(link, name).await?;
+    let stored = stored.and_then(|stored| serde_json::from_value(stored).ok());
+    if stored.and_then(settings) == settings(source.clone()) {
+        return Ok(());
+    }
+    let text = format!("the source of {name} was changed or deleted during this update");
+    Err(Failure::failed(text).hint("nothing was added; run the update again"))
 }
 
 /// Says so if a release that stored no identity may have read keys such as `NA` as missing values. New rows would not replace those rows.

@@ -157,10 +157,13 @@ fn describe_state(retraining: &Retraining) -> String {
     match retraining.state {
         State::Wanted | State::Chosen => "choosing the rows, which needs a free slot".to_owned(),
         State::Searching => format!("{sweep} trains on the newest data"),
+        State::Judging | State::Judged if retraining.not_compared.is_some() => {
+            "preparing to train the new model again on all rows".to_owned()
+        }
         State::Judging | State::Judged => "comparing the new model with the served one".to_owned(),
         State::Refitting => format!("{sweep} trains the new model again on all rows"),
         State::Packaging | State::Packaged => "registering the new version".to_owned(),
-        State::Registered => format!("version {version} waits for another rollout to end"),
+        State::Registered => format!("version {version} is registered, and is rolled out next"),
         State::RollingOut => format!("version {version} is being rolled out"),
         State::Ended => retraining.reason.clone().unwrap_or_default(),
     }

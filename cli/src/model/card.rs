@@ -91,6 +91,15 @@ fn input_row(encoding: &Encoding) -> Vec<String> {
         Encoding::Tokens {
             column, context, ..
         } => (column, "tokens", format!("the first {context} tokens")),
+        Encoding::Embedded(embedded) => {
+            let input = input_row(&embedded.input).pop().unwrap_or_default();
+            let statistics = format!("{} features of {input}", embedded.centre.len());
+            return vec![
+                encoding.column().to_owned(),
+                "embedded".to_owned(),
+                statistics,
+            ];
+        }
     };
     vec![column.clone(), kind.to_owned(), statistics]
 }
@@ -140,6 +149,17 @@ impl Card {
             ("Build and processor", &json!(description.numerics)),
         ];
         let facts = facts.iter().filter(|(_, value)| !value.is_null());
+        let embed = description.spec["data"]["embed"].as_object();
+        let networks = embed.into_iter().flatten().map(|(column, embedding)| {
+            let network = &embedding["network"];
+            let text = format!(
+                "{}; source: {}; licence: {}",
+                value_text(&embedding["name"]),
+                network["source"].as_str().unwrap_or("a folder"),
+                network["license"].as_str().unwrap_or("not stated")
+            );
+            vec![format!("Network of {column}"), text]
+        });
         let metrics = description.metrics.iter();
         let section = |title, header, rows| Section {
             title,
@@ -155,6 +175,7 @@ impl Card {
                     &["", ""],
                     facts
                         .map(|(name, value)| vec![(*name).to_owned(), value_text(value)])
+                        .chain(networks)
                         .collect(),
                 ),
                 section(

@@ -174,10 +174,7 @@ fn measure(
     // The engine computes the metrics of a regression, and those that a custom model has defined.
     let needs_engine = classes.is_empty() || trained.spec()?.has_custom_metrics();
     // For that it reads the rows again. Images and pretrained networks take long, so their predictions are kept instead.
-    let is_slow = columns
-        .encodings
-        .iter()
-        .any(|encoding| encoding.input().is_some());
+    let is_slow = columns.encodings.iter().any(|encoding| encoding.is_slow());
     let mut kept = Vec::new();
     let mut has_weight = false;
     let mut rows = EncodedRows::open(file, columns.clone(), true)?;

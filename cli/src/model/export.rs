@@ -131,7 +131,17 @@ async fn write_model(
 ) -> Result<PathBuf, Failure> {
     let description_path = description_path(&args.file)?;
     let replaced = replaced_note(&args.file, &description);
+    let mut encodings = description.preprocessing.iter();
+    let has_networks = encodings.any(|encoding| encoding.embedded().is_some());
     let format = match (args.format, description.model_kind()) {
+        (WeightsFormat::Pytorch | WeightsFormat::Onnx, _) if has_networks => {
+            let failure = Failure::invalid(
+                "a model with data.embed cannot be converted, because its pretrained networks would be missing",
+            );
+            return Err(
+                failure.hint("export it without --format; predict and serve read that file")
+            );
+        }
         (WeightsFormat::Pytorch, Some("trees")) => {
             return Err(Failure::invalid("PyTorch has no trees").hint("use --format onnx"));
         }

@@ -1,11 +1,12 @@
 //! Notices if a model is evaluated on rows on which it was trained.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 use std::path::Path;
 
-use bonfire_domain::dataset::Preparation;
+use bonfire_domain::dataset::{Encoding, Preparation};
 use bonfire_domain::spec::SplitBy;
-use bonfire_engine::{Batch, BatchInput, BatchTarget};
+use bonfire_engine::{Batch, BatchInput, BatchTarget, feature_ranges};
 
 use super::TrainedModel;
 use crate::connect::{Link, documents};
@@ -15,6 +16,8 @@ use crate::dataset::prepared::Parts;
 
 /// Larger prepared rows of a table are not downloaded. Then only the same file is recognised.
 const BYTES_MAX: u64 = 256 << 20;
+/// So many signs of its features tell a text or an image from others.
+const SIGNS: usize = 128;
 const CONSEQUENCE: &str = "so the metrics are probably better than on new rows";
 
 /// Counts the rows of a file that are also among the training rows.
@@ -23,6 +26,8 @@ pub struct Overlap {
     /// `None` if the training rows are not available.
     copies: Option<(Copies, Equality)>,
     is_same_file: bool,
+    /// See [`computed_inputs`].
+    computed: Vec<Range<usize>>,
 }
 
 impl Overlap {
@@ -34,6 +39,7 @@ impl Overlap {
                 Some(link) => training_rows(link, trained).await,
                 None => None,
             },
+            computed: computed_inputs(&trained.description.preprocessing),
             is_same_file: source
                 .is_some_and(|source| trained.description.source_digest.flatten() == Some(source)),
         }
@@ -43,7 +49,7 @@ impl Overlap {
     pub fn add(&mut self, batch: &Batch, media: &[u64]) {
         match &mut self.copies {
             Some((copies, Equality::Copy)) => copies.add(media.iter().copied()),
-            Some((copies, _)) => copies.add(fingerprints(batch)),
+            Some((copies, _)) => copies.add(fingerprints(batch, &self.computed)),
             None => {}
         }
     }
@@ -85,22 +91,38 @@ async fn training_rows(link: &Link, trained: &TrainedModel) -> Option<(Copies, E
     } else {
         let rows = trained.prepared_rows(link, Parts::TrainingAndValidation, BYTES_MAX);
         let (rows, mut all) = (rows.await.ok()??, Vec::new());
+        let computed = computed_inputs(&trained.description.preprocessing);
         rows.training()
-            .for_each(|batch| all.extend(fingerprints(&batch)));
+            .for_each(|batch| all.extend(fingerprints(&batch, &computed)));
         all
     };
     Some((Copies::new(training, equality), equality))
 }
 
-/// A hash of the features and the label of each row.
-fn fingerprints(batch: &Batch) -> impl Iterator<Item = u64> {
-    (0..batch.rows).map(|row| {
+/// The inputs that pretrained networks compute. Their last digits are not the same each time.
+fn computed_inputs(encodings: &[Encoding]) -> Vec<Range<usize>> {
+    let ranges = feature_ranges(encodings).unwrap_or_default().into_iter();
+    let embedded = ranges
+        .zip(encodings)
+        .filter(|(_, e)| e.embedded().is_some());
+    embedded.map(|(range, _)| range).collect()
+}
+
+/// A hash of the features and the label of each row. Of `computed` inputs, only the signs of the first [`SIGNS`] count.
+fn fingerprints(batch: &Batch, computed: &[Range<usize>]) -> impl Iterator<Item = u64> {
+    (0..batch.rows).map(move |row| {
         let mut hasher = DefaultHasher::new();
         let of_row = |length: usize| row * (length / batch.rows)..(row + 1) * (length / batch.rows);
         match &batch.input {
-            BatchInput::Values(all) => all[of_row(all.len())]
-                .iter()
-                .for_each(|x| x.to_bits().hash(&mut hasher)),
+            BatchInput::Values(all) => {
+                for (at, x) in all[of_row(all.len())].iter().enumerate() {
+                    match computed.iter().find(|range| range.contains(&at)) {
+                        None => x.to_bits().hash(&mut hasher),
+                        Some(range) if at < range.start + SIGNS => (*x > 0.0).hash(&mut hasher),
+                        Some(_) => {}
+                    }
+                }
+            }
             BatchInput::Tokens(all) => all[of_row(all.len())].hash(&mut hasher),
         }
         match &batch.target {

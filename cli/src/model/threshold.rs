@@ -145,6 +145,12 @@ impl TrainedModel {
             Some(_) => Threshold::BestF1,
             None => Threshold::Probability(old.probability),
         };
+        if self.columns()?.output.classes().len() != 2 {
+            let (model, trial) = (&earlier.name, &self.name);
+            let text = format!("{model} has a threshold, but {trial} does not have two classes");
+            let hint = format!("register {trial} by hand, and roll it out with bonfire deploy");
+            return Err(Failure::invalid(text).hint(hint));
+        }
         self.set_threshold(Some(link), Some(threshold)).await?;
         let Some(new) = self.threshold_class().filter(|new| *new != old.class) else {
             return Ok(());

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use super::origin::{fold_note, value_note};
 use super::versions::find_registered;
-use super::{checkpoint_data, weights};
+use super::{checkpoint_data, networks, weights};
 use crate::args::Global;
 use crate::connect::{IfMissing, Link, documents};
 use crate::dataset::feature;
@@ -240,6 +240,10 @@ impl TrainedModel {
             let json = tokenizer_of(&self.weights).unwrap_or_default();
             columns.tokenizer = Some(Tokenizer::new(json.as_bytes(), context)?);
         }
+        if let Some(data) = self.data()? {
+            columns.networks = networks::open(&data, &columns.encodings, &self.weights)
+                .map_err(|e| Failure::failed(format!("{} cannot be used: {e}", self.name)))?;
+        }
         columns.default_decimal = description.decimal.clone().flatten();
         columns.accept(description.accepted());
         Ok(columns)
@@ -317,7 +321,11 @@ impl TrainedModel {
     /// The weights are damaged.
     pub fn predictor(&self, columns: &ModelColumns) -> Result<Predictor, Failure> {
         let spec = self.spec()?;
-        Predictor::open(&spec, &columns.input, &columns.output, &self.weights)
+        let weights = match spec.embeds_columns() {
+            true => networks::detach(&self.weights),
+            false => self.weights[..].into(),
+        };
+        Predictor::open(&spec, &columns.input, &columns.output, &weights)
             .map_err(|e| Failure::failed(format!("{} cannot be used: {e}", self.name)))
     }
 }

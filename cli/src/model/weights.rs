@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::args::Global;
 use crate::connect::{IfMissing, Link, documents};
 use crate::model::checkpoint_data::{manifest, read_part};
+use crate::model::networks;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{print_result, text};
@@ -23,7 +24,8 @@ pub use self::describe::describe;
 /// Name of the part of a checkpoint with the weights, in safetensors format.
 const WEIGHTS: &str = "weights";
 
-/// The weights of a pretrained model in one file with its network and its tokenizer. `None` for other models.
+/// The weights of a pretrained model in one file with its network and its tokenizer, or those of a model with `data.embed` with
+/// its networks. `None` for other models.
 ///
 /// # Errors
 /// A file is missing or damaged.
@@ -33,6 +35,12 @@ pub async fn read_pretrained(
     part: &CheckpointPart,
     trial: &TrialDocument,
 ) -> Result<Option<Vec<u8>>, Failure> {
+    if trial.outline().embeds_columns
+        && let Some(data) = documents::trial_spec(&trial.spec, &of.trial)?.data
+    {
+        let weights = read(link, of, part).await?;
+        return networks::attach(link, &data, &weights).await.map(Some);
+    }
     let Some(network) = trial.outline().network else {
         return Ok(None);
     };

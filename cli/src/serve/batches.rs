@@ -198,9 +198,9 @@ impl ServedModel {
                 Input::Raw(rows)
             }
             Some(encoder) => Input::Encoded(
-                match model.columns.encodings.first().and_then(Encoding::input) {
-                    Some(_) => encode_slowly(Arc::clone(encoder), rows).await?,
-                    None => encoder
+                match model.columns.encodings.iter().any(Encoding::is_slow) {
+                    true => encode_slowly(Arc::clone(encoder), rows).await?,
+                    false => encoder
                         .encode(rows)
                         .map_err(|e| Problem::bad_request(e.to_string()))?,
                 },
@@ -234,10 +234,11 @@ impl ServedModel {
     }
 }
 
-/// Decodes images or divides texts into tokens on another thread, so that the server stays responsive.
+/// Decodes images, divides texts into tokens and applies the networks of `data.embed` on another thread, so that the server stays responsive.
 async fn encode_slowly(encoder: Arc<RequestEncoder>, rows: Rows) -> Result<Batch, Problem> {
     static TURNS: Semaphore = Semaphore::const_new(ENCODING_MAX);
-    let turn = TURNS.acquire().await;
+    let turn = tokio::time::timeout(PREDICT_TIMEOUT, TURNS.acquire()).await;
+    let turn = turn.map_err(|_| PredictError::Timeout)?;
     let encoded = tokio::task::spawn_blocking(move || {
         let _turn = turn;
         encoder.encode(rows)

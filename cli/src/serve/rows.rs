@@ -43,16 +43,18 @@ pub(super) async fn predict(
         }
     };
     let fleet = server.fleet.as_ref();
-    features::fill(fleet, &versions.current.model, &mut rows).await?;
-    if let Some(candidate) = &versions.candidate {
-        // It may need other features. Without them, its predictions fail, which is counted.
-        let _ = features::fill(fleet, &candidate.served.model, &mut rows).await;
+    let mut of_candidate = None;
+    let candidate = versions.candidate.as_ref().map(|one| &one.served.model);
+    if let Some(model) = candidate.filter(|model| model.joined.is_some()) {
+        // Its views may have other features of the same names. Without them, its predictions fail, which is counted.
+        let _ = features::fill(fleet, model, of_candidate.insert(rows.clone())).await;
     }
+    features::fill(fleet, &versions.current.model, &mut rows).await?;
     let Prediction {
         model,
         values,
         notes,
-    } = versions.predict(rows).await?;
+    } = versions.predict_each(rows, of_candidate).await?;
     let id = match id.0 {
         Some(id) if !id.is_empty() => id,
         _ => {

@@ -166,6 +166,15 @@ impl Versions {
     }
 
     pub async fn predict(&self, rows: Vec<Map<String, Value>>) -> Result<Prediction, Problem> {
+        self.predict_each(rows, None).await
+    }
+
+    /// - `of_candidate`: the same rows with the features of the candidate, if it has its own.
+    pub async fn predict_each(
+        &self,
+        rows: Vec<Map<String, Value>>,
+        of_candidate: Option<Vec<Map<String, Value>>>,
+    ) -> Result<Prediction, Problem> {
         let count = rows.len();
         check_rows(count).map_err(Problem::bad_request)?;
         let Some(candidate) = &self.candidate else {
@@ -176,15 +185,16 @@ impl Versions {
         if number * 37 % 100 >= candidate.share.load(Ordering::Relaxed).into() {
             return predict_with(&self.current, rows).await;
         }
+        let of_candidate = of_candidate.as_ref().unwrap_or(&rows);
         // Whichever version runs first is slower, because it reads the rows into the cache. So they take turns.
         let ((old, old_time), (new, new_time)) = if number % 2 == 0 {
             tokio::join!(
                 predict_timed(&self.current, rows.clone()),
-                predict_timed(&candidate.served, rows.clone())
+                predict_timed(&candidate.served, of_candidate.clone())
             )
         } else {
             let (new, old) = tokio::join!(
-                predict_timed(&candidate.served, rows.clone()),
+                predict_timed(&candidate.served, of_candidate.clone()),
                 predict_timed(&self.current, rows.clone())
             );
             (old, new)
@@ -201,7 +211,7 @@ impl Versions {
                 Ok(if candidate.is_shadow { old } else { new })
             }
             (Ok(old), Err(problem)) => {
-                let example = failed_request(&problem, &rows);
+                let example = failed_request(&problem, of_candidate);
                 let mut comparison = candidate.lock();
                 comparison.requests += 1;
                 comparison.new_failed += 1;

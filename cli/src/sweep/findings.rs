@@ -20,6 +20,7 @@ use crate::dataset::files;
 use crate::output::errors::Failure;
 use crate::output::text;
 use crate::sweep::baseline::Baseline;
+use crate::sweep::pretrained::cut;
 
 /// Of a larger dataset, only some files are read, at least one.
 const BYTES_MAX: u64 = 64 << 20;
@@ -62,6 +63,7 @@ pub async fn of_dataset(
     let names: Vec<&str> = features.map(|c| c.name.as_str()).chain([label]).collect();
     let part = part_of(dataset, BYTES_MAX);
     files::fetch(link, &part, folder.path()).await?;
+    notes.extend(cut::of_dataset(link, &completed, &part, dataset.rows, folder.path()).await?);
     let sample = RowSample::read(&part, &names, &|digest| files::path(folder.path(), digest))?;
     match sample {
         Some(sample) => notes.extend(of_sample(spec, &dataset.columns, dataset.rows, &sample)),

@@ -62,7 +62,7 @@ fn for_table(
     };
     let title = file.file_name().and_then(|name| name.to_str());
     let title = title.map_or("", |name| name.split('.').next().unwrap_or(name));
-    let options = ImportOptions {
+    let mut options = ImportOptions {
         reading,
         needs_images: true,
         ..ImportOptions::default()
@@ -71,7 +71,12 @@ fn for_table(
         Some(sets) => (sets.training, sets.validation, sets.notices),
         None => (file.to_owned(), None, Vec::new()),
     };
-    let peeked = peek(&source, &options)?;
+    let mut peeked = peek(&source, &options)?;
+    if source.is_file() && peeked.columns.iter().any(|c| c.has_encoded_images()) {
+        // Further columns may name image files.
+        options.embedded = peeked.columns.iter().map(|c| c.name.clone()).collect();
+        peeked = peek(&source, &options)?;
+    }
     found.extend(peeked.notices.iter().cloned());
     if let Some(valid) = &valid {
         found.extend(peek(valid, &options)?.notices);

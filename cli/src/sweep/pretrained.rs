@@ -1,44 +1,35 @@
 //! Takes a pretrained network from the hub or from a folder, checks it, and uploads it.
 
+pub mod cut;
 mod hub;
 mod settings;
+mod source;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bonfire_data::Tokenizer;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::network::{Architecture, Network, NetworkInput};
-use bonfire_domain::spec::{ModelSpec, PretrainedSpec, Problem};
-use bonfire_engine::pretrained::check_weights;
+use bonfire_domain::network::{CONFIG, Network, NetworkInput};
+use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, TrainedPart};
 
 use self::hub::Snapshot;
+use self::source::{NetworkFile, Source, damaged};
 use crate::connect::Link;
 use crate::connect::signals::Signals;
 use crate::dataset::import::interrupted;
 use crate::output::errors::{Exit, Failure};
-use crate::output::text;
+use crate::output::{note, text};
 use crate::sweep::program::send;
 use crate::sweep::spec_file::SpecFile;
 
-const CONFIG: &str = "config.json";
-const WEIGHTS: &str = "model.safetensors";
 const TOKENIZER: &str = "tokenizer.json";
 const README: &str = "README.md";
-/// Maximum size of the weights, which are read into memory, and of the other files.
-const WEIGHTS_BYTES_MAX: u64 = 8 << 30;
-const OTHER_BYTES_MAX: u64 = 64 << 20;
-
-/// Where the files of a network are.
-enum Source {
-    Folder(PathBuf),
-    Hub(Snapshot),
-}
 
 /// A spec with its network, if it has one, and the files that the fleet needs for it.
 pub struct WithNetwork {
     pub file: SpecFile,
-    paths: Vec<PathBuf>,
+    files: Vec<NetworkFile>,
 }
 
 /// Downloads and checks the network of a spec.
@@ -46,25 +37,28 @@ pub struct WithNetwork {
 /// # Errors
 /// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
 pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
-    let (mut found, mut paths) = (file.clone(), Vec::new());
+    let (mut found, mut files) = (file.clone(), Vec::new());
+    let precision = file.spec.train.precision;
+    let at = |path: &str, failure: Failure| match failure.exit {
+        Exit::Invalid | Exit::NotFound => {
+            let hint = failure.hint.map(|hint| format!("; {hint}"));
+            let message = format!("{}{}", failure.text, hint.unwrap_or_default());
+            file.problems(vec![Problem::at_path(path, message)])
+        }
+        _ => failure,
+    };
     if let ModelSpec::Pretrained(model) = &mut found.spec.model {
-        paths = read(model, file.folder())
+        files = read(model, file.folder(), precision)
             .await
-            .map_err(|failure| match failure.exit {
-                Exit::Invalid | Exit::NotFound => {
-                    let hint = failure
-                        .hint
-                        .map(|hint| format!("; {hint}"))
-                        .unwrap_or_default();
-                    file.problems(vec![Problem::at_path(
-                        "model.name",
-                        format!("{}{hint}", failure.text),
-                    )])
-                }
-                _ => failure,
-            })?;
+            .map_err(|failure| at("model.name", failure))?;
     }
-    Ok(WithNetwork { file: found, paths })
+    for (column, embedding) in found.spec.data.iter_mut().flat_map(|data| &mut data.embed) {
+        let mut model = embedding.as_model();
+        let read = read(&mut model, file.folder(), precision).await;
+        files.extend(read.map_err(|failure| at(&format!("data.embed.{column}.name"), failure))?);
+        (embedding.name, embedding.network) = (model.name, model.network);
+    }
+    Ok(WithNetwork { file: found, files })
 }
 
 /// Like [`find`], and uploads the network. Returns the spec with it.
@@ -80,24 +74,36 @@ pub async fn upload(
         found = find(file) => found?,
         () = signals.next() => return Err(interrupted()),
     };
-    if found.file.spec.model.is_pretrained() {
+    if found.file.spec.model.is_pretrained() || found.file.spec.embeds_columns() {
         found.file.check_data()?;
     }
-    for path in &found.paths {
-        send(link, path, "uploading the pretrained network", signals).await?;
+    for file in found.files {
+        if let Some(path) = &file.path {
+            send(link, path, "uploading the pretrained network", signals).await?;
+            continue;
+        }
+        let blobs = link.fleet.blobs();
+        tokio::select! {
+            uploaded = blobs.put(file.content.into()) => uploaded?,
+            () = signals.next() => return Err(interrupted()),
+        };
     }
     Ok(found.file)
 }
 
-/// Sets the network of a model, and adds the revision to its name. Returns the paths of the weights and of the tokenizer.
+/// Sets the network of a model, and adds the revision to its name. Returns the weights and the tokenizer.
 ///
 /// - `folder`: to which a path in the name is relative.
-async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<PathBuf>, Failure> {
+async fn read(
+    model: &mut PretrainedSpec,
+    folder: &Path,
+    precision: Precision,
+) -> Result<Vec<NetworkFile>, Failure> {
     let (name, revision) = model.name.split_once('@').unwrap_or((&model.name, "main"));
     let source = match folder.join(&model.name) {
         path if path.is_dir() => Source::Folder(path),
         _ if hub::is_name(name) && hub::is_name(revision) => {
-            Source::Hub(Snapshot::find(name, revision).await?)
+            Source::Hub(Box::new(Snapshot::find(name, revision).await?))
         }
         path => {
             let text = format!(
@@ -108,21 +114,24 @@ async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<PathBuf>,
         }
     };
     let lacks = |file: &str| Failure::invalid(format!("{name} has no {file}"));
-    let (_, config) = source.read(CONFIG).await?.ok_or_else(|| lacks(CONFIG))?;
-    let config = serde_json::from_slice(&config).map_err(|e| format!("{CONFIG} is not JSON: {e}"));
-    let architecture = config.and_then(|config| Architecture::of_config(&config)).map_err(|why| {
+    let configs = source.configs().await?;
+    if configs.0[CONFIG].is_null() {
+        return Err(lacks(CONFIG));
+    }
+    let architecture = configs.architecture().map_err(|why| {
         Failure::invalid(format!("{name} is not supported: {why}")).hint(
-            "bonfire has timm's resnet18, 34, 50, 101 and 152, and transformers' bert; tune other networks as a program, like examples/transformers",
+            "bonfire has timm's resnet18 to resnet152, and transformers' bert, distilbert, roberta, xlm-roberta, vit, dinov2 and resnet; \
+             tune other networks as a program, like examples/transformers",
         )
     })?;
-    let (path, weights) = source.read(WEIGHTS).await?.ok_or_else(|| {
-        lacks(WEIGHTS).hint("bonfire never reads pickles such as pytorch_model.bin; save the weights as one safetensors file")
-    })?;
-    let damaged = |problem: &dyn std::fmt::Display, path: &Path| {
-        Failure::invalid(format!("{problem}")).hint(format!("replace or delete {}", path.display()))
-    };
-    check_weights(&architecture, &weights).map_err(|e| damaged(&e, &path))?;
-    let (mut paths, mut tokenizer) = (vec![path], None);
+    let unused = configs.unused_layers();
+    if !unused.is_empty() {
+        note(&format!(
+            "the head reads the pooled tokens of {name}; its other layers are not used: {}",
+            unused.join(", ")
+        ));
+    }
+    let (mut files, mut tokenizer) = (Vec::new(), None);
     if let NetworkInput::Text {
         positions,
         vocabulary,
@@ -141,18 +150,31 @@ async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<PathBuf>,
                 format!("{TOKENIZER} has {tokens} tokens, but the network only {vocabulary}");
             return Err(damaged(&problem, &path));
         }
-        tokenizer = Some(blob_of(&json));
-        paths.push(path);
+        let (path, content) =
+            match Tokenizer::with_preprocessing(&json, architecture.text_preprocessing()) {
+                Some(content) => (None, content),
+                None => (Some(path), json),
+            };
+        tokenizer = Some(blob_of(&content));
+        files.push(NetworkFile { path, content });
     }
+    let mut weights = source.weights(&architecture).await?.ok_or_else(|| {
+        lacks(source::WEIGHTS).hint("bonfire never reads pickles such as pytorch_model.bin; save the weights as safetensors")
+    })?;
+    let weights_blob = blob_of(&weights.content);
+    if weights.path.is_some() {
+        // They are uploaded from their file.
+        weights.content = Vec::new();
+    }
+    files.push(weights);
     // A model can be used without its card.
     let card = source.read(README).await.ok().flatten();
     if let Source::Hub(snapshot) = &source {
         snapshot.remember();
     }
-    let weights = blob_of(&weights);
     let (name, address) = match &source {
         Source::Folder(_) => (
-            format!("{}@{}", model.short_name(), weights.digest.short()),
+            format!("{}@{}", model.short_name(), weights_blob.digest.short()),
             None,
         ),
         Source::Hub(snapshot) => (
@@ -164,39 +186,19 @@ async fn read(model: &mut PretrainedSpec, folder: &Path) -> Result<Vec<PathBuf>,
     model.network = Some(Box::new(Network {
         source: address,
         license: card.and_then(|(_, card)| license(&String::from_utf8_lossy(&card))),
-        weights,
+        weights: weights_blob,
         tokenizer,
+        features_in_bf16: precision == Precision::Bf16 && model.train == TrainedPart::Head,
         architecture,
     }));
-    Ok(paths)
+    Ok(files)
 }
 
-impl Source {
-    /// The path and the content of a file; `None` if there is none.
-    async fn read(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, Failure> {
-        let path = match self {
-            Source::Folder(folder) => Some(folder.join(name)).filter(|path| path.is_file()),
-            Source::Hub(snapshot) => snapshot.file(name).await?,
-        };
-        let Some(path) = path else {
-            return Ok(None);
-        };
-        let failed = |e| Failure::failed(format!("cannot read {}: {e}", path.display()));
-        let bytes_max = if name == WEIGHTS {
-            WEIGHTS_BYTES_MAX
-        } else {
-            OTHER_BYTES_MAX
-        };
-        if path.metadata().map_err(failed)?.len() > bytes_max {
-            let text = format!(
-                "{} is larger than {}",
-                path.display(),
-                text::bytes(bytes_max)
-            );
-            return Err(Failure::invalid(text));
-        }
-        let content = std::fs::read(&path).map_err(failed)?;
-        Ok(Some((path, content)))
+impl WithNetwork {
+    /// The content of a tokenizer of the spec.
+    pub fn tokenizer(&self, blob: BlobRef) -> Option<&[u8]> {
+        let mut contents = self.files.iter().map(|file| &file.content[..]);
+        contents.find(|content| content.len() as u64 == blob.bytes && blob_of(content) == blob)
     }
 }
 

@@ -7,18 +7,29 @@ use bonfire_domain::spec::Program;
 use crate::output::password;
 
 /// The last words in the names of secrets.
-const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS KEY NKEY PASS PAT PWD TOKEN";
+const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
 /// Words before such an ending that show another meaning, as in `EOS_TOKEN`.
 const HARMLESS: &str = "BOS CLS EOS MASK PAD SEP UNK CACHE LABEL METRIC PRIMARY PUBLIC SORT";
 /// Any part of the names of secrets.
-const PARTS: &str = "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET";
+const PARTS: &str =
+    "ACCESS_KEY API_KEY CONNECTION_STRING PASSPHRASE PASSWD PASSWORD SECRET WEBHOOK";
+/// Parts of values: the header for a token, and the signatures in addresses of Azure and S3.
+const SIGNS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
 /// The last words of names that say where a secret is.
 const REFERENCES: &str = "DIR FILE ID NAME PATH";
 
-/// A warning for each variable that takes what looks like a secret from this shell.
+/// A warning for each variable whose value looks like a secret, whether it is in the spec or comes from this shell.
 pub fn warnings(program: &Program) -> Vec<String> {
-    let names = program.env_names.iter();
-    let secrets = names.filter(|name| is_secret(name, std::env::var(name).ok().as_deref()));
+    let value = |name: &String| match program.env_names.contains(name) {
+        true => std::env::var(name).ok(),
+        false => program.env.get(name).cloned(),
+    };
+    let written = program
+        .env
+        .keys()
+        .filter(|name| !program.env_names.contains(name));
+    let names = program.env_names.iter().chain(written);
+    let secrets = names.filter(|name| is_secret(name, value(name).as_deref()));
     let warning = |name| {
         format!(
             "env: {name} looks like a secret, and its value would be stored with the sweep, where all readers of the fleet see it; write secrets: [{name}] instead, and set it in the environment of the workers"
@@ -32,6 +43,7 @@ fn is_secret(name: &str, value: Option<&str>) -> bool {
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     match value {
         Some(value) if password::hide_in(value) != value => true,
+        Some(value) if SIGNS.iter().any(|sign| value.contains(sign)) => true,
         Some(value) if value.is_empty() || is_file(value) => false,
         _ => is_name_of_secret(&name.to_ascii_uppercase()),
     }
@@ -53,7 +65,7 @@ mod tests {
     #[test]
     fn names_show_secrets() {
         let secrets = "HF_TOKEN token WANDB_API_KEY OPENAI_API_KEY_2 PGPASSWORD MYSQL_PWD NATS_NKEY AWS_SECRET_ACCESS_KEY \
-                       CLIENT_SECRET AZURE_STORAGE_CONNECTION_STRING";
+                       CLIENT_SECRET DB_PW SENTRY_DSN SLACK_WEBHOOK_URL AZURE_STORAGE_CONNECTION_STRING";
         for name in secrets.split(' ') {
             assert!(is_secret(name, None), "{name}");
         }
@@ -72,6 +84,8 @@ mod tests {
             ("DATABASE_URL", "postgres://ann@db:5432/shop", false),
             ("GOOGLE_APPLICATION_CREDENTIALS", "/bin/sh", false),
             ("AWS_SECRET_ACCESS_KEY", "/k7/no+file", true),
+            ("OTEL_HEADERS", "Authorization=Bearer k", true),
+            ("DATA_URL", "https://store/a?sv=1&sig=k", true),
             ("HF_TOKEN", "", false),
         ] {
             assert_eq!(is_secret(name, Some(value)), expected, "{name}={value}");

@@ -4,9 +4,11 @@ use std::path::Path;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
+use bonfire_domain::numerics;
 use bonfire_domain::origin::Origin;
-use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::spec::{Precision, Problem, Spec};
 use bonfire_domain::validate::{Rows, valid_notices};
+use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
 
@@ -104,6 +106,7 @@ pub async fn prepare(
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
     memory::check_fleet(link, file, &manifest.columns, manifest.rows).await?;
+    notices(precision_note(link, &spec).await?.as_slice());
     let assumed = findings::of_columns(&spec, &manifest.columns, manifest.rows);
     notices(&assumed);
     // If the rows are damaged, the trials say so, with the remedy.
@@ -123,6 +126,23 @@ pub async fn prepare(
         valid,
         origin,
     })
+}
+
+/// A note if 16 bits save no time on the workers of the fleet.
+async fn precision_note(link: &Link, spec: &Spec) -> Result<Option<String>, Failure> {
+    if spec.train.precision == Precision::F32 {
+        return Ok(None);
+    }
+    let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
+    let mut classes: Vec<&str> = fleet.workers.iter().map(|w| w.numerics.as_str()).collect();
+    // The workers of this process may not have joined yet.
+    let own = link.local().map(|_| bonfire_engine::numerics_class());
+    classes.extend(own.as_deref());
+    // Pools may bring other processors.
+    if !fleet.pools.is_empty() {
+        classes.clear();
+    }
+    Ok(numerics::precision_note(spec, &classes))
 }
 
 /// Checks that the files of a spec do not replace a feature view, or a dataset with its own source.

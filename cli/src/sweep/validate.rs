@@ -26,10 +26,16 @@ pub async fn check_data(
     global: &Global,
     file: &SpecFile,
 ) -> Result<Option<DatasetSummary>, Failure> {
-    let file = &pretrained::find(file).await?.file;
+    let found = pretrained::find(file).await?;
+    let file = &found.file;
     let summary = match file.check_data()? {
         Some(summary) => {
             notices(&file.notices(&summary));
+            notices(&pretrained::cut::of_sample(
+                &found,
+                &summary.sample,
+                summary.rows_expected,
+            ));
             notices(&findings::of_sample(
                 &file.spec,
                 &summary.columns,

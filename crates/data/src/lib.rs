@@ -57,8 +57,8 @@ pub use options::ImportOptions;
 pub use order::{Order, shard_positions, window_blocks};
 pub use picture::is_encoded_image;
 pub use prepare::{
-    EncodedRows, FeatureJob, Fingerprints, ModelColumns, RequestEncoder, feature_piece_keys,
-    fingerprints, prepare, prepare_features, prepare_from_features,
+    ColumnNetwork, EncodedRows, FeatureJob, Fingerprints, ModelColumns, RequestEncoder,
+    feature_piece_keys, fingerprints, prepare, prepare_features, prepare_from_features,
 };
 pub use prepared::Prepared;
 pub use remote::{BlobReader, PieceLimits, RemotePart};

@@ -1,7 +1,7 @@
 //! Texts that mean a missing value.
 
 /// Texts that pandas reads as missing in any column of a CSV file, and `\N` of MySQL and PostgreSQL.
-const ALWAYS_NULL: [&str; 19] = [
+pub(crate) const ALWAYS_NULL: [&str; 19] = [
     "#N/A", "#N/A N/A", "#NA", "-1.#IND", "-1.#QNAN", "-NaN", "-nan", "1.#IND", "1.#QNAN", "<NA>",
     "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null", "\\N",
 ];

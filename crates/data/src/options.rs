@@ -34,6 +34,8 @@ pub struct ImportOptions {
     /// column and any other images, that is done in the first column that names existing files. A folder is read as images even if it also
     /// has text files.
     pub needs_images: bool,
+    /// The columns of `data.embed`. Names of image files in them are replaced by the files.
+    pub embedded: BTreeSet<String>,
     /// Columns or patterns to use. If empty, all columns are used.
     pub features: Vec<String>,
     /// Columns or patterns that are not used. Problems in them do not cause an error.
@@ -51,6 +53,7 @@ impl ImportOptions {
     pub fn of(data: &DataSpec) -> ImportOptions {
         let image = data.image.iter().map(|image| &image.column);
         let inputs = image.chain(data.text.iter().map(|text| &text.column));
+        let inputs = inputs.chain(data.embed.keys());
         let mut features = data.features.clone();
         if !features.is_empty() {
             features.extend(inputs.clone().chain(&data.weight).cloned());
@@ -70,6 +73,7 @@ impl ImportOptions {
                 .image
                 .as_ref()
                 .is_some_and(spec::ImageColumn::is_encoded),
+            embedded: data.embed.keys().cloned().collect(),
             features,
             drop: data.drop.clone(),
             named: named.cloned().collect(),

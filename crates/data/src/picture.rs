@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bonfire_spec::network::{ImagePreprocessing, Interpolation};
+use bonfire_spec::network::{ImagePreprocessing, Interpolation, Resizing};
 use image::imageops::FilterType;
 use image::{DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, RgbImage};
 
@@ -134,7 +134,7 @@ fn on_white(image: DynamicImage) -> RgbImage {
 
 /// Writes the square that a model reads to `out`: all red values, then the green and the blue ones.
 ///
-/// Sizes are rounded as in timm and torchvision.
+/// Sizes are rounded as in the library of the network.
 ///
 /// # Errors
 /// See [`decode`].
@@ -145,21 +145,52 @@ pub(crate) fn write_square(
 ) -> Result<(), String> {
     let size = preprocessing.size;
     let mut image = DynamicImage::ImageRgb8(decode(bytes)?);
-    let shorter = image.width().min(image.height());
-    let sides = [image.width(), image.height()].map(|side| side.min(ASPECT_MAX * shorter));
-    if sides != [image.width(), image.height()] {
-        image = centre(&image, sides);
-    }
-    let wanted = ((f64::from(size) / preprocessing.crop) as u32).max(size);
-    let [width, height] = sides.map(|side| side * wanted / shorter);
-    if shorter >= 2 * REDUCED_FACTOR * wanted {
-        image = image.thumbnail_exact(REDUCED_FACTOR * width, REDUCED_FACTOR * height);
-    }
+    let resizing = preprocessing.resizing;
+    // For transformers, `crop` is the quotient of two whole numbers, of which the division must give the second one again.
+    let slack = if resizing == Resizing::Timm {
+        0.0
+    } else {
+        1e-6
+    };
+    let wanted = ((f64::from(size) / preprocessing.crop + slack) as u32).max(size);
+    let [width, height] = match resizing {
+        Resizing::Stretched => {
+            let sides = [image.width(), image.height()];
+            let reduced = sides.map(|side| match side >= 2 * REDUCED_FACTOR * wanted {
+                true => REDUCED_FACTOR * wanted,
+                false => side,
+            });
+            if reduced != sides {
+                image = image.thumbnail_exact(reduced[0], reduced[1]);
+            }
+            [wanted; 2]
+        }
+        Resizing::Timm | Resizing::Transformers => {
+            let shorter = image.width().min(image.height());
+            let sides = [image.width(), image.height()].map(|side| side.min(ASPECT_MAX * shorter));
+            if sides != [image.width(), image.height()] {
+                image = centre(&image, sides, resizing);
+            }
+            let [width, height] = sides.map(|side| side * wanted / shorter);
+            if shorter >= 2 * REDUCED_FACTOR * wanted {
+                image = image.thumbnail_exact(REDUCED_FACTOR * width, REDUCED_FACTOR * height);
+            }
+            [width, height]
+        }
+    };
     let filter = match preprocessing.interpolation {
         Interpolation::Bilinear => FilterType::Triangle,
         Interpolation::Bicubic => FilterType::CatmullRom,
     };
-    let square = centre(&image.resize_exact(width, height, filter), [size; 2]);
+    if resizing != Resizing::Timm {
+        // Pillow and torchvision resize the rows first, and round them. Stored models of timm keep their single rounding.
+        image = image.resize_exact(width, image.height(), filter);
+    }
+    let square = centre(
+        &image.resize_exact(width, height, filter),
+        [size; 2],
+        resizing,
+    );
     let (pixels, _) = square.as_bytes().as_chunks::<3>();
     for (channel, out) in (0..3).zip(out.chunks_exact_mut(pixels.len())) {
         for (out, pixel) in out.iter_mut().zip(pixels) {
@@ -169,8 +200,11 @@ pub(crate) fn write_square(
     Ok(())
 }
 
-fn centre(image: &DynamicImage, [width, height]: [u32; 2]) -> DynamicImage {
-    let margin = |all: u32, kept: u32| (f64::from(all - kept) / 2.0).round_ties_even() as u32;
+fn centre(image: &DynamicImage, [width, height]: [u32; 2], resizing: Resizing) -> DynamicImage {
+    let margin = |all: u32, kept: u32| match resizing {
+        Resizing::Timm => (f64::from(all - kept) / 2.0).round_ties_even() as u32,
+        Resizing::Transformers | Resizing::Stretched => (all - kept) / 2,
+    };
     let (left, top) = (margin(image.width(), width), margin(image.height(), height));
     image.crop_imm(left, top, width, height)
 }
@@ -225,6 +259,21 @@ pub(crate) mod tests {
                 );
             }
             assert_eq!(decode(&[&bytes[..], b"more"].concat()), Ok(whole));
+        }
+    }
+
+    #[test]
+    fn stretching_keeps_both_ends_of_any_shape() {
+        let preprocessing = ImagePreprocessing {
+            resizing: Resizing::Stretched,
+            ..ImagePreprocessing::plain(8)
+        };
+        for (width, height) in [(16, 1), (16, 3_000), (5_000, 1), (600, 60)] {
+            let colour = |x, _| Rgb([if 2 * x < width { 10 } else { 200 }; 3]);
+            let bytes = encoded(RgbImage::from_fn(width, height, colour), ImageFormat::Png);
+            let mut out = [0; 3 * 64];
+            write_square(&bytes, &preprocessing, &mut out).unwrap();
+            assert_eq!([out[0], out[63]], [10, 200], "{width} {height}");
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod columns;
 mod dates;
+mod embedded;
 mod encode;
 mod features;
 mod file;
@@ -27,6 +28,7 @@ mod value_map;
 mod windows;
 mod write;
 
+pub use embedded::ColumnNetwork;
 pub use features::{FeatureJob, feature_piece_keys, prepare_features};
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
@@ -125,7 +127,7 @@ struct Job<'a> {
     dataset: &'a DatasetManifest,
     preparation: &'a Preparation,
     blob: BlobPath<'a>,
-    /// The features of the dataset's rows, followed by those of the validation dataset. Empty if the rows need none.
+    /// The features of the dataset's rows, followed by as many of the validation dataset. Empty if the rows need none.
     features: &'a [Prepared],
 }
 

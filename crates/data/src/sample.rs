@@ -8,6 +8,7 @@ use bonfire_spec::BatchTarget;
 use bonfire_spec::batch::mark;
 use bonfire_spec::dataset::{DatasetManifest, OutputShape, order_classes};
 use bonfire_spec::spec::{ColumnKind, Task};
+use rayon::prelude::*;
 
 use crate::arrow::array::{Array, BooleanArray, RecordBatch};
 use crate::arrow::compute::{concat_batches, filter_record_batch};
@@ -15,10 +16,13 @@ use crate::block::Values;
 use crate::block_reader::{BlobPath, BlockReader};
 use crate::error::DataError;
 use crate::stats::Moments;
+use crate::tokenizer::Tokenizer;
 
 /// About this many cells are sampled, within the limits for rows.
 const CELLS: u64 = 200_000;
 const ROWS: (u64, u64) = (500, 20_000);
+/// About this many texts are sampled, since it takes time to divide them into tokens.
+const TEXTS: u64 = 5_000;
 
 /// Rows in the types in which datasets store them.
 #[derive(Clone, Debug, PartialEq)]
@@ -53,11 +57,53 @@ impl RowSample {
         let Some(wanted) = CELLS.checked_div(columns.len() as u64) else {
             return Ok(None);
         };
+        RowSample::of_columns(dataset, &columns, wanted.clamp(ROWS.0, ROWS.1), blob)
+    }
+
+    /// Like [`RowSample::read`], for one column of texts.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn read_texts(
+        dataset: &DatasetManifest,
+        name: &str,
+        blob: BlobPath<'_>,
+    ) -> Result<Option<RowSample>, DataError> {
+        match dataset
+            .columns
+            .iter()
+            .position(|column| column.name == name)
+        {
+            Some(index) => RowSample::of_columns(dataset, &[index], TEXTS, blob),
+            None => Ok(None),
+        }
+    }
+
+    /// How many texts of a column a tokenizer cuts, and of how many rows. `None` if there is no such column of texts.
+    pub fn count_cut(&self, column: &str, tokenizer: &Tokenizer) -> Option<(u64, u64)> {
+        let Values::Texts(texts) = self.column(column)? else {
+            return None;
+        };
+        let (tokenizer, texts): (_, Vec<&str>) =
+            (tokenizer.clone(), texts.iter().flatten().collect());
+        texts
+            .par_iter()
+            .try_for_each(|text| tokenizer.write(text, &mut []))
+            .ok()?;
+        Some((tokenizer.texts_cut(), self.0.num_rows() as u64))
+    }
+
+    fn of_columns(
+        dataset: &DatasetManifest,
+        columns: &[usize],
+        wanted: u64,
+        blob: BlobPath<'_>,
+    ) -> Result<Option<RowSample>, DataError> {
         let rows: u64 = dataset.files.iter().map(|file| file.rows).sum();
-        let share = wanted.clamp(ROWS.0, ROWS.1) as f64 / rows as f64;
+        let share = wanted as f64 / rows as f64;
         let is_sampled = |row: u64| Some(mark(row) as f64 <= share * f64::from(1 << 20));
         let failed = |e: crate::arrow::error::ArrowError| DataError::request(e.to_string());
-        let (mut blocks, mut parts) = (BlockReader::new(dataset, blob, &columns), Vec::new());
+        let (mut blocks, mut parts) = (BlockReader::new(dataset, blob, columns), Vec::new());
         while let Some((first, block)) = blocks.next()? {
             let sampled = (first..first + block.num_rows() as u64).map(is_sampled);
             let part = filter_record_batch(&block, &BooleanArray::from_iter(sampled));

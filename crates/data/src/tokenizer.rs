@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bonfire_spec::dataset::NO_TOKEN;
 use tokenizers::TruncationParams;
@@ -14,22 +15,39 @@ const TOKEN_BYTES_MAX: usize = 128;
 const CONTEXT_MIN: usize = 3;
 
 /// Cheap to clone.
-#[derive(Clone)]
 pub struct Tokenizer {
     inner: Arc<tokenizers::Tokenizer>,
     context: usize,
+    prompt: Arc<str>,
+    lower_case: bool,
+    /// Number of texts that it has cut. A clone begins at 0.
+    cut: AtomicU64,
 }
 
 impl Tokenizer {
-    /// - `json`: a `tokenizer.json`.
+    /// The file of a tokenizer that puts a prompt before each text, or converts both to lower case: a list of these two settings and the
+    /// `tokenizer.json`. So whatever has the tokenizer has them too. `None` if the published file is enough.
+    pub fn with_preprocessing(json: &[u8], (prompt, lower_case): (&str, bool)) -> Option<Vec<u8>> {
+        let start = format!("[{},{lower_case},", serde_json::Value::from(prompt));
+        (lower_case || !prompt.is_empty()).then(|| [start.as_bytes(), json, b"]"].concat())
+    }
+
+    /// - `json`: a `tokenizer.json`, or what [`Tokenizer::with_preprocessing`] makes of it.
     /// - `context`: the maximum number of tokens for a text, with those that mark its start and end.
     ///
     /// # Errors
     /// The file is invalid.
     pub fn new(json: &[u8], context: u32) -> Result<Tokenizer, DataError> {
-        let invalid = |e| DataError::request(format!("tokenizer.json cannot be read: {e}"));
+        let invalid = |e: tokenizers::Error| {
+            DataError::request(format!("tokenizer.json cannot be read: {e}"))
+        };
         let context = (context as usize).max(CONTEXT_MIN);
-        let mut inner = tokenizers::Tokenizer::from_bytes(json).map_err(invalid)?;
+        let read = match json.first() {
+            Some(b'[') => serde_json::from_slice::<(String, bool, tokenizers::Tokenizer)>(json)
+                .map_err(tokenizers::Error::from),
+            _ => tokenizers::Tokenizer::from_bytes(json).map(|inner| (String::new(), false, inner)),
+        };
+        let (prompt, lower_case, mut inner) = read.map_err(invalid)?;
         let truncation = TruncationParams {
             max_length: context,
             ..TruncationParams::default()
@@ -39,6 +57,9 @@ impl Tokenizer {
         Ok(Tokenizer {
             inner: Arc::new(inner),
             context,
+            prompt: prompt.into(),
+            lower_case,
+            cut: AtomicU64::new(0),
         })
     }
 
@@ -47,18 +68,58 @@ impl Tokenizer {
         self.inner.get_vocab_size(true)
     }
 
+    /// The number of texts so far that had more tokens than the context.
+    pub(crate) fn texts_cut(&self) -> u64 {
+        self.cut.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_cut(&self, texts: u64) {
+        self.cut.fetch_add(texts, Ordering::Relaxed);
+    }
+
+    /// A note if it has cut texts, which are those of this column.
+    pub(crate) fn cut_note(&self, column: &str) -> Option<String> {
+        let (texts, context) = (self.texts_cut(), self.context);
+        let texts = match texts {
+            0 => return None,
+            1 => format!("1 text in {column:?} was"),
+            _ => format!("{texts} texts in {column:?} were"),
+        };
+        Some(format!(
+            "{texts} cut after {context} tokens, as in training"
+        ))
+    }
+
     /// Fills `out` with the tokens of a text and then with padding, as little-endian i32.
     pub(crate) fn write(&self, text: &str, out: &mut [u8]) -> Result<(), String> {
-        let text = &text[..text.floor_char_boundary(TOKEN_BYTES_MAX * self.context)];
-        let encoded = self.inner.encode_fast(text, true);
+        let read = &text[..text.floor_char_boundary(TOKEN_BYTES_MAX * self.context)];
+        let mut prompted = format!("{}{read}", self.prompt);
+        if self.lower_case {
+            prompted = prompted.to_lowercase();
+        }
+        let encoded = self.inner.encode_fast(prompted, true);
         let encoded =
             encoded.map_err(|e| format!("the text cannot be divided into tokens: {e}"))?;
+        if read.len() < text.len() || !encoded.get_overflowing().is_empty() {
+            self.add_cut(1);
+        }
         let tokens = encoded.get_ids().iter().map(|id| id.cast_signed());
         let tokens = tokens.chain(std::iter::repeat(NO_TOKEN));
         for (out, token) in out.as_chunks_mut().0.iter_mut().zip(tokens) {
             *out = token.to_le_bytes();
         }
         Ok(())
+    }
+}
+
+impl Clone for Tokenizer {
+    fn clone(&self) -> Tokenizer {
+        Tokenizer {
+            inner: Arc::clone(&self.inner),
+            prompt: Arc::clone(&self.prompt),
+            cut: AtomicU64::new(0),
+            ..*self
+        }
     }
 }
 

@@ -19,7 +19,7 @@ pub const JOB_TAG: &str = "bonfire.retraining";
 /// Number of retrainings that a deployment remembers.
 const KEPT_MAX: usize = 20;
 
-/// The states in their order. Without rows for a comparison, `Packaging` follows `Searching`. Each state may lead to `Ended`.
+/// The states in their order. Without a comparison and a refit, `Packaging` follows `Searching`. Each state may lead to `Ended`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -64,6 +64,12 @@ pub struct Data {
     /// The newest labelled rows, which the search does not get.
     pub held_out: Option<String>,
     pub held_out_rows: u64,
+    /// The same rows with the features of the served version, if it has other views.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_out_of_served: Option<String>,
+    /// Whether the served version was trained on all its rows. Then the new one is refitted too, even if no rows are held out.
+    #[serde(default)]
+    pub served_is_refitted: bool,
 }
 
 /// A metric of the served and the new model on the rows that were held out.

@@ -2,27 +2,30 @@
 //!
 //! Checkpoints have the tensors that are trained, by their paths here. [`export`] writes all tensors under their published names.
 
-mod bert;
+mod encoder;
 mod published;
 mod resnet;
+mod text;
+mod vision;
 
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::InputShape;
-use bonfire_spec::network::Architecture;
-use bonfire_spec::spec::{DeviceSpec, PretrainedSpec, TrainedPart};
+use bonfire_spec::network::{Architecture, Embeddings, Encoder};
+use bonfire_spec::spec::{DeviceSpec, Precision, PretrainedSpec, TrainedPart};
 use burn::module::{Initializer, Module, ModuleDisplay};
 use burn::nn::{Dropout, DropoutConfig, Linear, LinearConfig};
-use burn::tensor::{Device, Tensor};
+use burn::tensor::{Device, FloatDType, Tensor};
 
-use self::bert::Bert;
 use self::published::PublishedFile;
 pub(crate) use self::published::head_of;
-pub use self::published::{export, random_weights, tokenizer_of};
+pub use self::published::{export, merge_shards, random_weights, tokenizer_of};
 use self::resnet::Resnet;
-use crate::device;
+use self::text::TextEncoder;
+use self::vision::ImageEncoder;
 use crate::device::read::read_floats;
+use crate::device::{self, half};
 use crate::error::{SavedError, TrainError};
-use crate::kernels::{dropout, linear};
+use crate::kernels::{cast, cast_parameters, dropout, linear};
 use crate::metrics::loss_function::LossFunction;
 use crate::networks::module::replace_floats;
 use crate::networks::net::{BODY, Net, NetInput, Pass};
@@ -30,10 +33,15 @@ use crate::numbers::shapes::{check_length, width};
 use crate::train::choose::build_trainer;
 use crate::train::trainer::{GradientTrainer, TrainerConfig};
 
-/// A family of published networks. Its outputs are the features of each row.
+/// A kind of published networks. Its outputs are the features of each row.
 trait Body: Net + ModuleDisplay + Sync {
     /// The path of a tensor without [`BODY`], as it is in a published file after [`published::plain_name`].
-    fn published_name(path: &str) -> String;
+    fn published_name(&self, path: &str) -> String;
+
+    /// The shape of a tensor with as many dimensions as it is published with, in their order here.
+    fn unflattened(&self, _path: &str, shape: Vec<usize>) -> Vec<usize> {
+        shape
+    }
 
     /// The features of rows, for which no gradients are needed.
     ///
@@ -47,18 +55,42 @@ trait Body: Net + ModuleDisplay + Sync {
     ) -> Result<Vec<f32>, TrainError>;
 }
 
+/// An architecture, whichever form it is stored in.
+enum Layers<'a> {
+    /// With whether its weights have timm's names.
+    Resnet(&'a bonfire_spec::network::Resnet, bool),
+    Encoder(Encoder),
+}
+
+impl Layers<'_> {
+    fn of(architecture: &Architecture) -> Layers<'_> {
+        match architecture {
+            Architecture::Resnet(sizes) => Layers::Resnet(sizes, true),
+            Architecture::TransformersResnet(sizes) => Layers::Resnet(sizes, false),
+            Architecture::Bert(sizes) => Layers::Encoder(sizes.into()),
+            Architecture::Encoder(sizes) => Layers::Encoder(sizes.clone()),
+        }
+    }
+}
+
 /// Evaluates an expression in which `$new` builds the body of this architecture. Its tensors have no values yet.
 macro_rules! with_body {
     ($architecture:expr, |$new:ident| $work:expr) => {
-        match $architecture {
-            Architecture::Resnet(sizes) => {
-                let $new = |device: &Device| Resnet::new(sizes, device);
+        match Layers::of($architecture) {
+            Layers::Resnet(sizes, has_timm_names) => {
+                let $new = |device: &Device| Resnet::new(sizes, has_timm_names, device);
                 $work
             }
-            Architecture::Bert(sizes) => {
-                let $new = |device: &Device| Bert::new(sizes, device);
-                $work
-            }
+            Layers::Encoder(sizes) => match &sizes.embeddings {
+                Embeddings::Text(text) => {
+                    let $new = |device: &Device| TextEncoder::new(&sizes, text, device);
+                    $work
+                }
+                Embeddings::Image(image) => {
+                    let $new = |device: &Device| ImageEncoder::new(&sizes, image, device);
+                    $work
+                }
+            },
         }
     };
 }
@@ -130,6 +162,7 @@ pub(crate) fn build(
         };
         return build_trainer(config, loss_function, device, init);
     }
+    check_input(&network.architecture, config.input)?;
     let file = PublishedFile::open(config.pretrained)?;
     with_body!(&network.architecture, |new| {
         let values = file.values_for(&new(&Device::flex()))?;
@@ -140,6 +173,19 @@ pub(crate) fn build(
         };
         build_trainer(config, loss_function, device, init)
     })
+}
+
+/// A search may choose a size of images that the spec does not show.
+fn check_input(architecture: &Architecture, input: &InputShape) -> Result<(), TrainError> {
+    if let InputShape::Image([_, height, width]) = *input
+        && let Some(problem) = architecture.refuses_size(height.min(width))
+    {
+        return Err(TrainError::Unsupported {
+            model: "pretrained",
+            problem: format!("data.image.size {problem}"),
+        });
+    }
+    Ok(())
 }
 
 /// Checks that a published file has all tensors of a network, in their shapes.
@@ -156,7 +202,7 @@ const GPU_SCALE: usize = 4;
 
 type Compute = dyn Fn(&BatchInput, usize) -> Result<Vec<f32>, TrainError> + Send + Sync;
 
-/// A body that is not trained. It computes features in f32.
+/// A body that is not trained.
 pub struct Frozen(Box<Compute>);
 
 impl Frozen {
@@ -169,21 +215,30 @@ impl Frozen {
         input: &InputShape,
         weights: &[u8],
         device: &DeviceSpec,
+        precision: Precision,
     ) -> Result<Frozen, TrainError> {
+        check_input(architecture, input)?;
         let file = PublishedFile::open(weights)?;
         let device = device::open(device)?.inner();
+        let format = half::format(precision, &device).map_err(TrainError::Backend)?;
         with_body!(architecture, |new| {
             let body = new(&device);
             let values = file.values_for(&body)?;
-            Ok(Frozen::of(
-                replace_floats(body, values),
-                input.clone(),
-                device,
-            ))
+            let body = replace_floats(body, values);
+            Ok(Frozen::of(body, input.clone(), device, format))
         })
     }
 
-    fn of<B: Body>(body: B, shape: InputShape, device: Device) -> Frozen {
+    /// - `format`: that of the products, unless it is f32.
+    fn of<B: Body>(
+        mut body: B,
+        shape: InputShape,
+        device: Device,
+        format: Option<FloatDType>,
+    ) -> Frozen {
+        if let Some(format) = format {
+            body = cast_parameters(&body, format, B::ROUNDED);
+        }
         let scale = if device::is_cpu(&device) {
             1
         } else {
@@ -197,8 +252,12 @@ impl Frozen {
             };
             check_length("input", length, rows, width(&shape)).map_err(invalid)?;
             B::features(input, width(&shape), scale, &|input, rows| {
-                let input = B::Input::on(&device, input, rows, &shape).map_err(invalid)?;
-                read_floats(body.forward(input, &mut Pass::default()))
+                let mut input = B::Input::on(&device, input, rows, &shape).map_err(invalid)?;
+                if let Some(format) = format {
+                    input = input.cast(format);
+                }
+                let features = body.forward(input, &mut Pass::default());
+                read_floats(cast(features, FloatDType::F32))
             })
         }))
     }

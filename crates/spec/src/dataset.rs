@@ -1,6 +1,7 @@
 //! Manifests of datasets and prepared data.
 
 mod calendar;
+mod embedded;
 mod encoding;
 
 use std::collections::BTreeMap;
@@ -9,8 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Digest;
 use crate::network::{ImagePreprocessing, Network, NetworkInput};
-use crate::spec::{ColumnKind, Missing, Spec, Split, SplitBy, Task, is_default};
+use crate::spec::{ColumnKind, Embedding, Missing, Spec, Split, SplitBy, Task, is_default};
 pub use calendar::{CALENDAR_DAYS, Date, DateInput, DatePart};
+pub use embedded::Embedded;
 pub use encoding::{Encoding, UNKNOWN_CATEGORY, standardised};
 
 /// Rows in a block, the unit for addressing, shuffling and preparing.
@@ -190,6 +192,9 @@ pub struct Preparation {
     /// The column with sample weights.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<String>,
+    /// The columns that become [`Encoding::Embedded`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub embed: BTreeMap<String, Embedding>,
 }
 
 impl Preparation {
@@ -223,6 +228,9 @@ impl Preparation {
             for_trees: spec.model.is_trees() && spec.has_own_grower(),
             dates: data.date_columns().to_vec(),
             weight: data.weight.clone(),
+            embed: (data.embed.iter())
+                .map(|(column, embedding)| (column.clone(), embedding.without_origin()))
+                .collect(),
         })
     }
 
@@ -236,9 +244,10 @@ impl Preparation {
     }
 
     /// Where the rows get their features from: the settings for the dataset, and for the validation dataset if there is one. These have
-    /// neither a label nor a split, so all sweeps on a dataset version share them. Empty if the rows need no features.
+    /// neither a label nor a split, so all sweeps on a dataset version share them. Empty if the rows need no features. A table has one
+    /// for each of `embed`, first those of the dataset.
     pub fn sources_of_features(&self) -> Vec<Preparation> {
-        let of_version = |version| Preparation {
+        let of_version = |version, head: &Preparation| Preparation {
             version,
             valid: None,
             task: Task::Regression,
@@ -257,11 +266,33 @@ impl Preparation {
             features: Vec::new(),
             drop: Vec::new(),
             missing: Missing::Fill,
-            ..self.clone()
+            ..head.clone()
         };
+        let is_head = self.has_features && !self.computes_features();
+        let heads = self.embed.keys().filter_map(|name| self.head_on(name));
+        let heads = Vec::from_iter(heads.chain(is_head.then(|| self.clone())));
         let versions = std::iter::once(self.version).chain(self.valid);
-        let is_needed = self.has_features && !self.computes_features();
-        versions.filter(|_| is_needed).map(of_version).collect()
+        let sources = versions.flat_map(|version| heads.iter().map(move |head| (version, head)));
+        sources
+            .map(|(version, head)| of_version(version, head))
+            .collect()
+    }
+
+    /// The settings for the head of a pretrained model that reads only this column of `embed`.
+    pub fn head_on(&self, column: &str) -> Option<Preparation> {
+        let embedding = self.embed.get(column)?;
+        let (image, text) = embedding.input(column);
+        Some(Preparation {
+            image,
+            text,
+            network: embedding.network.as_deref().cloned(),
+            has_features: true,
+            keeps_missing: false,
+            for_trees: false,
+            dates: Vec::new(),
+            embed: BTreeMap::new(),
+            ..self.clone()
+        })
     }
 
     /// Whether these settings come from [`Preparation::sources_of_features`].

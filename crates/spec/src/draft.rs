@@ -20,11 +20,15 @@ use choose::{Choice, Input, choose};
 pub use text::quoted;
 use text::{comment, name_of};
 
-/// The networks for images and for texts.
-const IMAGE_NETWORK: &str =
-    "timm/resnet18.a1_in1k # from huggingface.co, or a folder; timm/resnet50.a1_in1k is larger";
-const TEXT_NETWORK: &str =
-    "sentence-transformers/all-MiniLM-L6-v2 # for English; from huggingface.co, or a folder";
+/// The networks for images and for texts, each with a comment.
+const IMAGE_NETWORK: (&str, &str) = (
+    "timm/resnet18.a1_in1k",
+    "from huggingface.co, or a folder; timm/resnet50.a1_in1k is larger",
+);
+const TEXT_NETWORK: (&str, &str) = (
+    "sentence-transformers/all-MiniLM-L6-v2",
+    "for English; from huggingface.co, or a folder",
+);
 
 /// A table for which a spec is created.
 #[derive(Clone, Copy, Debug)]
@@ -141,6 +145,20 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
     }
     match &choice.input {
         Input::Table => {}
+        Input::Mixed(columns) => {
+            line("  embed: # pretrained networks turn these columns into features; from huggingface.co, or folders".into());
+            for column in columns {
+                let (network, note) = match column.has_encoded_images() {
+                    true => (IMAGE_NETWORK, "size: 128 would be faster"),
+                    false => (
+                        TEXT_NETWORK,
+                        "for English; reads 128 tokens, unless you set context",
+                    ),
+                };
+                let (column, (network, _)) = (quoted(&column.name), network);
+                line(format!("    {column}: {{ name: {network} }} # {note}"));
+            }
+        }
         Input::Image(column) if column.has_encoded_images() => {
             let column = quoted(&column.name);
             line(format!(
@@ -195,9 +213,17 @@ fn write(table: &Table<'_>, choice: &Choice<'_>, batch: u64) -> String {
     ));
     let objective = objective::line(choice, table.rows);
     let epochs = |usual| networks::epochs(usual, table.rows_expected, batch);
-    let head = |name| networks::head(name, choice.task, epochs(30), &objective);
+    let head = |(name, note): (&str, &str)| {
+        networks::head(
+            &format!("{name} # {note}"),
+            choice.task,
+            epochs(30),
+            &objective,
+        )
+    };
     line(match &choice.input {
         Input::Table => trees::search(table.rows_expected, choice.task, &objective),
+        Input::Mixed(_) => networks::mixed(&objective),
         Input::Image(column) if column.has_encoded_images() => head(IMAGE_NETWORK),
         Input::Image(_) => networks::from_scratch(
             "model: { kind: cnn } # a convolutional network",

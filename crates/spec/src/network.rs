@@ -1,11 +1,16 @@
-//! Pretrained networks: their files in the fleet, and what their `config.json` says about their layers and their input.
+//! Pretrained networks: their files in the fleet, and what they say about their layers and their input.
 
-use serde::de::DeserializeOwned;
+mod config;
+mod images;
+mod sentences;
+
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
+pub use self::config::{CONFIG, ConfigFiles};
+pub use self::images::PREPROCESSOR;
+pub use self::sentences::MODULES;
 use crate::dataset::BlobRef;
-use crate::excerpt;
+use crate::spec::{Precision, is_default};
 
 /// The smallest and the largest side of an image for a model, in pixels.
 pub const IMAGE_SIZES: (u32, u32) = (8, 1_024);
@@ -13,6 +18,7 @@ pub const IMAGE_SIZES: (u32, u32) = (8, 1_024);
 const LAYERS_MAX: u32 = 128;
 const WIDTH_MAX: u32 = 1 << 16;
 const VOCABULARY_MAX: u32 = 1 << 22;
+const PATCHES_MAX: u32 = 256;
 
 /// A network whose files are in the fleet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -22,20 +28,36 @@ pub struct Network {
     pub source: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub license: Option<String>,
-    /// `model.safetensors`, as it was published.
+    /// `model.safetensors`, as it was published, or its shards in one file.
     pub weights: BlobRef,
-    /// `tokenizer.json`, for a network that reads texts.
+    /// `tokenizer.json`, for a network that reads texts. It includes [`Architecture::text_preprocessing`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tokenizer: Option<BlobRef>,
+    /// Whether its stored features are computed in bf16.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub features_in_bf16: bool,
     #[serde(flatten)]
     pub architecture: Architecture,
+}
+
+impl Network {
+    /// The precision of its stored features.
+    pub fn precision(&self) -> Precision {
+        match self.features_in_bf16 {
+            true => Precision::Bf16,
+            false => Precision::F32,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Architecture {
+    /// With timm's names for its weights.
     Resnet(Resnet),
+    TransformersResnet(Resnet),
     Bert(Bert),
+    Encoder(Encoder),
 }
 
 /// What a network reads.
@@ -52,7 +74,7 @@ pub enum NetworkInput<'a> {
     },
 }
 
-/// A ResNet as timm defines it.
+/// A ResNet as timm and transformers define it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Resnet {
     /// Number of blocks in each of the four stages.
@@ -71,6 +93,8 @@ pub struct Resnet {
 pub struct ImagePreprocessing {
     pub size: u32,
     pub crop: f64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub resizing: Resizing,
     pub interpolation: Interpolation,
     /// For red, green and blue.
     pub mean: [f64; 3],
@@ -84,7 +108,19 @@ pub enum Interpolation {
     Bicubic,
 }
 
-/// A BERT as transformers defines it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resizing {
+    /// The image keeps its proportions. The margins that are cut off are rounded to the nearest even number.
+    #[default]
+    Timm,
+    /// The same, but the margins are rounded down.
+    Transformers,
+    /// Both sides become `size / crop`.
+    Stretched,
+}
+
+/// The [`Encoder`] that earlier versions know: a BERT with mean pooling and no prompt. This form keeps the keys of its stored features.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Bert {
     pub layers: u32,
@@ -102,48 +138,118 @@ pub struct Bert {
     pub attention_dropout: f64,
 }
 
+/// A transformer encoder, for texts or for images.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Encoder {
+    pub family: Family,
+    pub layers: u32,
+    pub heads: u32,
+    pub width: u32,
+    /// Of the feed-forward layers.
+    pub inner_width: u32,
+    /// Of the layer normalisation.
+    pub epsilon: f64,
+    pub dropout: f64,
+    pub attention_dropout: f64,
+    #[serde(flatten)]
+    pub embeddings: Embeddings,
+}
+
+/// Networks of one family have the same kind of layers, and the same names for their weights.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Family {
+    Bert,
+    Distilbert,
+    /// Also XLM-RoBERTa, which differs only in its tokenizer.
+    Roberta,
+    Vit,
+    Dinov2,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Embeddings {
+    Text(TextEmbeddings),
+    Image(ImageEmbeddings),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct TextEmbeddings {
+    pub vocabulary: u32,
+    /// Number of position embeddings.
+    pub positions: u32,
+    /// 0 if there are no embeddings for them.
+    pub token_types: u32,
+    /// RoBERTa's token for padding. Its number is also its position, and the positions of other tokens begin after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub padding: Option<u32>,
+    pub pooling: Pooling,
+    /// Is put before each text. The stored tokenizer does that.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub prompt: String,
+    /// Whether the stored tokenizer converts texts to lower case first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lower_case: bool,
+}
+
+/// How the outputs for the tokens of a text become its features. The names are those of sentence-transformers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pooling {
+    Mean,
+    /// Those for the first token.
+    Cls,
+    Max,
+}
+
+/// An image is divided into square patches, and its features are the outputs for a token that is put before them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ImageEmbeddings {
+    /// The side of a patch, in pixels.
+    pub patch: u32,
+    /// Number of patches along a side for which there are position embeddings.
+    pub grid: u32,
+    #[serde(flatten)]
+    pub preprocessing: ImagePreprocessing,
+}
+
 impl ImagePreprocessing {
     /// For a model that is not pretrained.
     pub fn plain(size: u32) -> ImagePreprocessing {
         ImagePreprocessing {
             size,
             crop: 1.0,
+            resizing: Resizing::Timm,
             interpolation: Interpolation::Bicubic,
             mean: [0.0; 3],
             std: [1.0; 3],
         }
     }
+
+    fn is_valid(&self) -> bool {
+        (IMAGE_SIZES.0..=IMAGE_SIZES.1).contains(&self.size)
+            && (0.25..=1.0).contains(&self.crop)
+            && self.std.iter().all(|std| *std > 0.0)
+    }
 }
 
 impl Architecture {
-    /// Reads a `config.json` of timm or transformers.
-    ///
-    /// # Errors
-    /// What the network is, or which of its settings is not supported.
-    pub fn of_config(config: &Value) -> Result<Architecture, String> {
-        let architecture = match (
-            config["architecture"].as_str(),
-            config["model_type"].as_str(),
-        ) {
-            (Some(name), _) => Architecture::Resnet(Resnet::of_config(name, config)?),
-            (None, Some("bert")) => Architecture::Bert(Bert::of_config(config)?),
-            (None, Some(name)) => {
-                return Err(format!("it is transformers' {}", excerpt(name)));
-            }
-            (None, None) => return Err("config.json names no architecture".to_owned()),
-        };
-        match architecture.has_valid_sizes() {
-            true => Ok(architecture),
-            false => Err("config.json has sizes that no network can have".to_owned()),
-        }
-    }
-
     pub fn input(&self) -> NetworkInput<'_> {
         match self {
-            Architecture::Resnet(resnet) => NetworkInput::Images(&resnet.preprocessing),
+            Architecture::Resnet(resnet) | Architecture::TransformersResnet(resnet) => {
+                NetworkInput::Images(&resnet.preprocessing)
+            }
             Architecture::Bert(bert) => NetworkInput::Text {
                 positions: bert.positions,
                 vocabulary: bert.vocabulary,
+            },
+            Architecture::Encoder(encoder) => match &encoder.embeddings {
+                Embeddings::Image(image) => NetworkInput::Images(&image.preprocessing),
+                Embeddings::Text(text) => NetworkInput::Text {
+                    positions: text.tokens_max(),
+                    vocabulary: text.vocabulary,
+                },
             },
         }
     }
@@ -151,195 +257,113 @@ impl Architecture {
     /// Number of features that the network computes for an image or a text.
     pub fn features(&self) -> u32 {
         match self {
-            Architecture::Resnet(resnet) => resnet.channels[3].saturating_mul(resnet.expansion()),
+            Architecture::Resnet(resnet) | Architecture::TransformersResnet(resnet) => {
+                resnet.channels[3].saturating_mul(resnet.expansion())
+            }
             Architecture::Bert(bert) => bert.width,
+            Architecture::Encoder(encoder) => encoder.width,
+        }
+    }
+
+    fn embeddings(&self) -> Option<&Embeddings> {
+        match self {
+            Architecture::Encoder(encoder) => Some(&encoder.embeddings),
+            _ => None,
+        }
+    }
+
+    /// The prompt that is put before each text, and whether both are converted to lower case.
+    pub fn text_preprocessing(&self) -> (&str, bool) {
+        match self.embeddings() {
+            Some(Embeddings::Text(text)) => (&text.prompt, text.lower_case),
+            _ => ("", false),
+        }
+    }
+
+    /// Why the network cannot read images with this side, if it cannot.
+    pub fn refuses_size(&self, size: u32) -> Option<String> {
+        match self.embeddings()? {
+            Embeddings::Image(ImageEmbeddings { patch, .. }) if size < *patch => Some(format!(
+                "is {size}, but the network reads patches of {patch} by {patch} pixels; use at least {patch}"
+            )),
+            _ => None,
         }
     }
 
     /// Whether a network can be built with these sizes.
     pub fn has_valid_sizes(&self) -> bool {
-        let within = |sizes: &[u32], max: u32| sizes.iter().all(|size| (1..=max).contains(size));
         match self {
-            Architecture::Resnet(resnet) => {
-                let images = &resnet.preprocessing;
+            Architecture::Resnet(resnet) | Architecture::TransformersResnet(resnet) => {
                 within(&resnet.blocks, LAYERS_MAX)
                     && within(&resnet.channels, WIDTH_MAX)
-                    && (IMAGE_SIZES.0..=IMAGE_SIZES.1).contains(&images.size)
-                    && (0.25..=1.0).contains(&images.crop)
-                    && images.std.iter().all(|std| *std > 0.0)
+                    && resnet.preprocessing.is_valid()
             }
-            Architecture::Bert(bert) => {
-                let widths = [
-                    bert.heads,
-                    bert.width,
-                    bert.inner_width,
-                    bert.positions,
-                    bert.token_types,
-                ];
-                let dropouts = [bert.dropout, bert.attention_dropout];
-                within(&[bert.layers], LAYERS_MAX)
-                    && within(&widths, WIDTH_MAX)
-                    && within(&[bert.vocabulary], VOCABULARY_MAX)
-                    && bert.width.is_multiple_of(bert.heads)
-                    && bert.epsilon > 0.0
-                    && dropouts.iter().all(|share| (0.0..1.0).contains(share))
-            }
+            Architecture::Bert(bert) => Encoder::from(bert).has_valid_sizes(),
+            Architecture::Encoder(encoder) => encoder.has_valid_sizes(),
         }
     }
 }
 
 impl Resnet {
-    fn of_config(name: &str, config: &Value) -> Result<Resnet, String> {
-        let (blocks, bottleneck) = match name {
-            "resnet18" => ([2, 2, 2, 2], false),
-            "resnet34" => ([3, 4, 6, 3], false),
-            "resnet50" => ([3, 4, 6, 3], true),
-            "resnet101" => ([3, 4, 23, 3], true),
-            "resnet152" => ([3, 8, 36, 3], true),
-            _ => return Err(format!("it is timm's {}", excerpt(name))),
-        };
-        let (arguments, images) = (&config["model_args"], &config["pretrained_cfg"]);
-        let mut keys = arguments.as_object().into_iter().flat_map(|map| map.keys());
-        if let Some(key) = keys.find(|key| !matches!(key.as_str(), "layers" | "channels")) {
-            return Err(format!("config.json sets model_args.{}", excerpt(key)));
-        }
-        expect(images, "crop_mode", "center")?;
-        let size = match setting::<[u32; 3]>(images, "input_size", None)? {
-            [3, height, width] if height == width => height,
-            sides => return Err(format!("its images have the shape {sides:?}")),
-        };
-        Ok(Resnet {
-            blocks: setting(arguments, "layers", Some(blocks))?,
-            channels: setting(arguments, "channels", Some([64, 128, 256, 512]))?,
-            bottleneck,
-            preprocessing: ImagePreprocessing {
-                size,
-                crop: setting(images, "crop_pct", Some(0.875))?,
-                interpolation: setting(images, "interpolation", Some(Interpolation::Bicubic))?,
-                mean: setting(images, "mean", None)?,
-                std: setting(images, "std", None)?,
-            },
-        })
-    }
-
     /// The channels after a block, divided by those inside it.
     pub fn expansion(&self) -> u32 {
         if self.bottleneck { 4 } else { 1 }
     }
 }
 
-impl Bert {
-    fn of_config(config: &Value) -> Result<Bert, String> {
-        expect(config, "hidden_act", "gelu")?;
-        expect(config, "position_embedding_type", "absolute")?;
-        expect(config, "is_decoder", false)?;
-        Ok(Bert {
-            layers: setting(config, "num_hidden_layers", None)?,
-            heads: setting(config, "num_attention_heads", None)?,
-            width: setting(config, "hidden_size", None)?,
-            inner_width: setting(config, "intermediate_size", None)?,
-            vocabulary: setting(config, "vocab_size", None)?,
-            positions: setting(config, "max_position_embeddings", Some(512))?,
-            token_types: setting(config, "type_vocab_size", Some(2))?,
-            epsilon: setting(config, "layer_norm_eps", Some(1e-12))?,
-            dropout: setting(config, "hidden_dropout_prob", Some(0.1))?,
-            attention_dropout: setting(config, "attention_probs_dropout_prob", Some(0.1))?,
-        })
+impl Encoder {
+    fn has_valid_sizes(&self) -> bool {
+        let has_valid_embeddings = match &self.embeddings {
+            Embeddings::Text(text) => {
+                within(&[text.positions, text.tokens_max()], WIDTH_MAX)
+                    && within(&[text.vocabulary], VOCABULARY_MAX)
+                    && text.token_types <= WIDTH_MAX
+            }
+            Embeddings::Image(image) => {
+                within(&[image.patch, image.grid], PATCHES_MAX) && image.preprocessing.is_valid()
+            }
+        };
+        let dropouts = [self.dropout, self.attention_dropout];
+        has_valid_embeddings
+            && within(&[self.layers], LAYERS_MAX)
+            && within(&[self.heads, self.width, self.inner_width], WIDTH_MAX)
+            && self.width.is_multiple_of(self.heads)
+            && self.epsilon > 0.0
+            && dropouts.iter().all(|share| (0.0..1.0).contains(share))
     }
 }
 
-fn setting<T: DeserializeOwned>(group: &Value, key: &str, default: Option<T>) -> Result<T, String> {
-    match &group[key] {
-        Value::Null => default.ok_or_else(|| format!("config.json has no {key}")),
-        value => T::deserialize(value).map_err(|_| unsupported(key, value)),
-    }
-}
-
-/// Checks a setting of which only the default is supported.
-fn expect(group: &Value, key: &str, default: impl Into<Value>) -> Result<(), String> {
-    match &group[key] {
-        value if value.is_null() || *value == default.into() => Ok(()),
-        value => Err(unsupported(key, value)),
-    }
-}
-
-fn unsupported(key: &str, value: &Value) -> String {
-    format!("config.json sets {key} to {}", excerpt(&value.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    /// The number of features of a network with one changed setting, or why it is refused.
-    fn read(mut config: Value, key: &str, value: Value) -> Result<u32, String> {
-        config[key] = value;
-        Architecture::of_config(&config).map(|architecture| architecture.features())
-    }
-
-    #[test]
-    fn only_plain_resnets_are_read() {
-        let images = json!({ "input_size": [3, 224, 224], "mean": [0, 0, 0], "std": [1, 1, 1] });
-        let config = json!({ "architecture": "resnet18", "pretrained_cfg": images });
-        for (key, value, expected) in [
-            ("architecture", json!("resnet34"), Ok(512)),
-            ("architecture", json!("resnet50"), Ok(2_048)),
-            ("model_args", json!({ "channels": [1, 2, 3, 4] }), Ok(4)),
-            (
-                "architecture",
-                json!("resnet50d"),
-                Err("it is timm's resnet50d"),
-            ),
-            (
-                "model_args",
-                json!({ "avg_down": true }),
-                Err("config.json sets model_args.avg_down"),
-            ),
-            (
-                "pretrained_cfg",
-                json!({}),
-                Err("config.json has no input_size"),
-            ),
-        ] {
-            assert_eq!(
-                read(config.clone(), key, value),
-                expected.map_err(str::to_owned)
-            );
+impl From<&Bert> for Encoder {
+    fn from(bert: &Bert) -> Encoder {
+        Encoder {
+            family: Family::Bert,
+            layers: bert.layers,
+            heads: bert.heads,
+            width: bert.width,
+            inner_width: bert.inner_width,
+            epsilon: bert.epsilon,
+            dropout: bert.dropout,
+            attention_dropout: bert.attention_dropout,
+            embeddings: Embeddings::Text(TextEmbeddings {
+                vocabulary: bert.vocabulary,
+                positions: bert.positions,
+                token_types: bert.token_types,
+                padding: None,
+                pooling: Pooling::Mean,
+                prompt: String::new(),
+                lower_case: false,
+            }),
         }
     }
+}
 
-    #[test]
-    fn only_plain_berts_are_read() {
-        let config = json!({
-            "model_type": "bert", "num_hidden_layers": 2, "num_attention_heads": 4, "hidden_size": 32, "intermediate_size": 64, "vocab_size": 99,
-        });
-        let sizes = "config.json has sizes that no network can have";
-        for (key, value, expected) in [
-            ("hidden_act", json!("gelu"), Ok(32)),
-            (
-                "model_type",
-                json!("roberta"),
-                Err("it is transformers' roberta"),
-            ),
-            (
-                "is_decoder",
-                json!(true),
-                Err("config.json sets is_decoder to true"),
-            ),
-            (
-                "hidden_size",
-                json!(-1),
-                Err("config.json sets hidden_size to -1"),
-            ),
-            ("num_attention_heads", json!(5), Err(sizes)),
-            ("num_hidden_layers", json!(1_000_000), Err(sizes)),
-        ] {
-            assert_eq!(
-                read(config.clone(), key, value),
-                expected.map_err(str::to_owned)
-            );
-        }
+impl TextEmbeddings {
+    fn tokens_max(&self) -> u32 {
+        let unused = self.padding.map_or(0, |token| token.saturating_add(1));
+        self.positions.saturating_sub(unused)
     }
+}
+
+fn within(sizes: &[u32], max: u32) -> bool {
+    sizes.iter().all(|size| (1..=max).contains(size))
 }

@@ -5,6 +5,7 @@
 mod columns;
 mod cost;
 mod dates;
+mod embed;
 mod features;
 mod input;
 mod label;

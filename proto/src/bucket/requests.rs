@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -78,9 +79,25 @@ impl HttpConnector for Requests {
     }
 }
 
+/// The library puts the token of a web identity into the address, which servers and proxies log. AWS's own tools send it as a form.
+fn with_token_in_body(mut request: HttpRequest) -> HttpRequest {
+    let url = request.uri().to_string();
+    if let Some((address, form)) = url.split_once('?')
+        && form.starts_with("Action=AssumeRoleWithWebIdentity&")
+        && let Ok(address) = address.parse()
+    {
+        *request.uri_mut() = address;
+        *request.body_mut() = form.to_owned().into();
+        let kind = HeaderValue::from_static("application/x-www-form-urlencoded");
+        request.headers_mut().insert(CONTENT_TYPE, kind);
+    }
+    request
+}
+
 #[async_trait::async_trait]
 impl HttpService for Requests {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let request = with_token_in_body(request);
         let has_header = |name: &&str| request.headers().contains_key(*name);
         let is_metadata = METADATA_HEADERS.iter().any(has_header);
         let client = match (is_metadata, request.method().is_safe()) {

@@ -88,20 +88,40 @@ def residual(spec, weights, inputs):
     return linear(weights, "output", x)
 
 
-def bert(spec, weights, texts, folder):
-    from transformers import AutoConfig, AutoTokenizer, BertModel
+def pretrained(spec, weights, inputs, folder):
+    """`folder` has the published network. Its files say how it pools."""
+    from transformers import AutoConfig, AutoModel, AutoTokenizer
 
-    body = BertModel(AutoConfig.from_pretrained(folder), add_pooling_layer=False).eval()
-    body.load_state_dict({key: weights.pop(key) for key in list(weights) if not key.startswith("head.")})
+    def read(name):
+        return json.loads((folder / name).read_text()) if (folder / name).exists() else {}
+
+    config = AutoConfig.from_pretrained(folder)
+    tensors = {key: weights.pop(key) for key in list(weights) if not key.startswith("head.")}
+    body, report = type(AutoModel.from_config(config)).from_pretrained(
+        None, config=config, state_dict=tensors, output_loading_info=True
+    )
+    assert not report["unexpected_keys"], report
+    assert all(key.startswith("pooler.") or key.endswith("_tracked") for key in report["missing_keys"]), report
+    if "text" not in spec["data"]:
+        found = body(torch.tensor(inputs))
+        is_resnet = config.model_type == "resnet"
+        return linear(weights, "head", found.pooler_output.flatten(1) if is_resnet else found.last_hidden_state[:, 0])
+    prompts, pooling = read("config_sentence_transformers.json"), read("1_Pooling/config.json")
+    prompt = prompts["prompts"][prompts["default_prompt_name"]] if prompts else ""
+    texts = [(prompt + text).lower() if read("sentence_bert_config.json") else prompt + text for text in inputs]
     limit = {"truncation": True, "max_length": spec["data"]["text"]["context"]}
     tokens = AutoTokenizer.from_pretrained(folder)(texts, padding=True, return_tensors="pt", **limit)
-    return linear(weights, "head", mean_over_text(body(**tokens).last_hidden_state, tokens["attention_mask"]))
+    is_text = tokens["attention_mask"]
+    x = body(input_ids=tokens["input_ids"], attention_mask=is_text).last_hidden_state
+    if pooling.get("pooling_mode") == "max":
+        return linear(weights, "head", x.masked_fill(is_text[..., None] == 0, -torch.inf).amax(1))
+    return linear(weights, "head", x[:, 0] if pooling.get("pooling_mode_cls_token") else mean_over_text(x, is_text))
 
 
 def outputs(file, inputs):
     spec, weights = json.loads(file.with_suffix(".json").read_text())["spec"], load_file(file)
     if spec["model"]["kind"] == "pretrained":
-        found = bert(spec, weights, inputs, file.with_name("bert"))
+        found = pretrained(spec, weights, inputs, file.with_name(spec["model"]["name"].split("@")[0]))
     else:
         networks = {"linear": mlp, "mlp": mlp, "cnn": cnn, "transformer": transformer, "custom": residual}
         found = networks[spec["model"]["kind"]](spec, weights, inputs)

@@ -48,7 +48,8 @@ def model_and_rows(kind, task, seed, folder):
         case "transformer":
             return {"layers": 1, "heads": 2, "width": 8}, text, data.texts(task, seed)
         case "pretrained":
-            network = tiny_networks.write_bert(folder / "bert")
+            family = tiny_networks.OF_TEXTS[seed // 5 % len(tiny_networks.OF_TEXTS)]
+            network = tiny_networks.write_network(folder / family, family)
             return {"name": str(network), "train": ["head", "all"][seed % 2]}, text, data.texts(task, seed)
     raise AssertionError(f"there is no model of the kind {kind}")
 

@@ -139,6 +139,9 @@ impl<'a> Training<'a> {
             manifest.valid.rows,
             self.steps_per_epoch,
         );
+        if let Some(note) = numerics::precision_note(&self.trial.spec, &[&self.numerics]) {
+            eprintln!("{note}");
+        }
         if self
             .trial
             .begin

@@ -45,12 +45,11 @@ impl Loader {
         files: &mut Vec<LocalBlob>,
         pins: &mut Vec<Pin>,
     ) -> Result<Vec<String>, AttemptEnd> {
-        let Some(network) = &preparation.network else {
-            return Ok(Vec::new());
-        };
-        let weights = preparation.computes_features().then_some(network.weights);
-        for blob in weights.into_iter().chain(network.tokenizer) {
-            files.push(self.fetch_network_file(blob, pins).await?);
+        if let Some(network) = &preparation.network {
+            let weights = preparation.computes_features().then_some(network.weights);
+            for blob in weights.into_iter().chain(network.tokenizer) {
+                files.push(self.fetch_network_file(blob, pins).await?);
+            }
         }
         let mut manifests = Vec::new();
         for source in preparation.sources_of_features() {

@@ -3,7 +3,9 @@
 use std::sync::PoisonError;
 
 use bonfire_data::window_blocks;
-use bonfire_domain::dataset::{BLOCK_ROWS, DatasetFile, Preparation, PreparedManifest};
+use bonfire_domain::dataset::{
+    BLOCK_ROWS, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
+};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::{Shuffle, Spec};
@@ -190,9 +192,10 @@ impl Loader {
 
 /// Refuses trees whose rows cannot fit into `memory` bytes, which is 0 if it is not known. They need at least 4 bytes for each value.
 fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), AttemptEnd> {
+    let width = |encoding: &Encoding| encoding.embedded().map_or(1, Embedded::width) as u64;
     let values = manifests
         .iter()
-        .map(|m| m.train.rows * m.encodings.len() as u64);
+        .map(|m| m.train.rows * m.encodings.iter().map(width).sum::<u64>());
     let bytes = 4 * values.sum::<u64>();
     if bytes <= memory || memory == 0 {
         return Ok(());

@@ -61,7 +61,8 @@ pub async fn bring_up_to_date(
         versions.insert(name.clone(), manifest.version.hex());
         sources.push((name.clone(), manifest));
     }
-    let stored = stored.and_then(|stored| serde_json::from_value::<StoredView>(stored).ok());
+    let parse = |stored| serde_json::from_value::<StoredView>(stored).ok();
+    let stored = stored.and_then(parse);
     if let Some(stored) = &stored
         && stored.view == *view
         && stored.format == Some(FORMAT)
@@ -110,6 +111,14 @@ pub async fn bring_up_to_date(
                 let text = format!("{}: {time} has no times", view.name);
                 return Err(Failure::invalid(text).hint("it needs dates, or seconds since 1970"));
             }
+        }
+        let earlier = stored.map(|stored| stored.view);
+        let stored = stored_source(link, &view.name).await?.and_then(parse);
+        let current = stored.as_ref().map(|stored| &stored.view);
+        if current != earlier.as_ref() && current != Some(view) {
+            let name = &view.name;
+            let text = format!("the feature view {name} was changed or deleted meanwhile");
+            return Err(Failure::failed(text).hint("nothing was added; run the command again"));
         }
         let stored = StoredView {
             view: view.clone(),

@@ -11,8 +11,12 @@ use super::held_out;
 use crate::connect::signals::Signals;
 use crate::connect::{Link, documents};
 use crate::dataset::feature;
+use crate::dataset::name::derived_name;
 use crate::model::TrainedModel;
 use crate::output::errors::Failure;
+
+/// The share of validation rows that takes the place of folds.
+const VALID_MAX: f64 = 0.2;
 
 pub(super) async fn choose(
     link: &Link,
@@ -35,8 +39,11 @@ pub(super) async fn choose(
             // The requests for a model of an earlier version need not have the time.
             data.dates.get_or_insert_default();
         }
+        if let Some(name) = retrain.valid.as_ref().and_then(|one| one.split('@').next()) {
+            let newest = documents::version_manifest(&link.fleet, name, None).await?;
+            data.valid = Some(format!("{name}@{}", newest.version.hex()));
+        }
         if !data.join.is_empty() {
-            data.valid.clone_from(&retrain.valid);
             let signals = &mut Signals::watch()?;
             (joined_name, all) = feature::join(link, name, &newest, data, signals).await?;
         }
@@ -46,7 +53,11 @@ pub(super) async fn choose(
         keep_columns_of(served, data, &newest, &all)?;
     }
     let split = match spec.data.as_ref().filter(|_| !is_program) {
-        Some(data) => held_out::split(link, (name, &all), data, served).await?,
+        Some(data) => {
+            let of_served = with_features_of(link, served, (name, &newest), data).await?;
+            let of_served = of_served.as_ref().unwrap_or(&all);
+            held_out::split(link, name, [&all, of_served], data, served).await?
+        }
         None => Err("bonfire cannot evaluate the model of a program".to_owned()),
     };
     let (training, version) = match &split {
@@ -55,15 +66,27 @@ pub(super) async fn choose(
     };
     if let Some(data) = &mut spec.data {
         data.dataset = format!("{training}@{}", version.short());
+        if let Some(share) = split.as_ref().ok().and_then(|split| split.validation_share) {
+            limit_validation(data, share);
+        }
     }
     let held_out = split.as_ref().ok().map(|split| &split.held_out);
+    let of_served = split
+        .as_ref()
+        .ok()
+        .and_then(|split| split.held_out_of_served.as_ref());
+    let label = |(name, rows): &(String, DatasetManifest)| format!("{name}@{}", rows.version.hex());
     Ok(JobResult::Chosen {
         data: Data {
             dataset: format!("{name}@{}", newest.version.hex()),
             rows: newest.rows,
             all: format!("{joined_name}@{}", all.version.hex()),
-            held_out: held_out.map(|(name, rows)| format!("{name}@{}", rows.version.hex())),
+            held_out: held_out.map(label),
+            held_out_of_served: of_served.map(label),
             held_out_rows: held_out.map_or(0, |(_, rows)| rows.rows),
+            served_is_refitted: !is_program
+                && spec.has_validation()
+                && served.spec().is_ok_and(|spec| !spec.has_validation()),
         },
         search: NextSweep {
             spec: spec.canonical(),
@@ -73,8 +96,41 @@ pub(super) async fn choose(
     })
 }
 
+/// The newest rows with the views of the served model, unless the new one has the same. Two views may give different features one name.
+async fn with_features_of(
+    link: &Link,
+    served: &TrainedModel,
+    (name, newest): (&str, &DatasetManifest),
+    new: &DataSpec,
+) -> Result<Option<DatasetManifest>, Failure> {
+    let is_other = |own: &DataSpec| {
+        let is_same = (&own.join, &own.entity, &own.time) == (&new.join, &new.entity, &new.time);
+        !own.join.is_empty() && !is_same
+    };
+    let Some(mut own) = served.spec()?.data.filter(is_other) else {
+        return Ok(None);
+    };
+    own.valid = None;
+    let name = derived_name(name, ".served");
+    let joined = feature::join(link, &name, newest, &mut own, &mut Signals::watch()?).await?;
+    Ok(Some(joined.1))
+}
+
+/// Makes a split by time keep at most this share of the rows from training. The held-out rows take the place of its test rows.
+fn limit_validation(data: &mut DataSpec, share: f64) {
+    let split = &mut data.split;
+    if data.valid.is_none() && (split.folds > 0 || split.valid + split.test > share) {
+        let valid = if split.valid > 0.0 {
+            split.valid.min(share)
+        } else {
+            share.min(VALID_MAX)
+        };
+        (split.train, split.valid, split.test, split.folds) = (1.0 - valid, valid, 0.0, 0);
+    }
+}
+
 /// Makes the new model read the columns of the served one, so that it answers the same requests. Others count only if the spec lists them: by
-/// name in `data.features`, or as a further view in `data.join`.
+/// name in `data.features` or `data.embed`, or as a further view in `data.join`.
 ///
 /// - `newest`, `all`: the rows without and with the features of views.
 fn keep_columns_of(
@@ -102,9 +158,10 @@ fn keep_columns_of(
         return Err(Failure::invalid(text).hint(hint));
     }
     let has_new_view = data.join.iter().any(|view| !views.contains(view));
-    let listed = data.features.clone();
+    let (listed, embedded) = (data.features.clone(), data.embed.clone());
     let is_kept = |name: &str| {
         reads.contains(&name)
+            || embedded.contains_key(name)
             || listed
                 .iter()
                 .any(|entry| entry == name || *entry == glob::escape(name))

@@ -22,13 +22,18 @@ use crate::output::text;
 const ROWS_MIN: usize = 30;
 const ROWS_MAX: usize = 10_000;
 
-/// Two datasets in the fleet, with their names.
+/// Datasets in the fleet, with their names.
 pub(super) struct Split {
     pub training: (String, DatasetManifest),
     pub held_out: (String, DatasetManifest),
+    /// The same rows with the features of the served model, if these are others.
+    pub held_out_of_served: Option<(String, DatasetManifest)>,
+    /// See [`validation_share`].
+    pub validation_share: Option<f64>,
 }
 
 /// A row with a label that the served model could predict.
+#[derive(Clone, Copy)]
 struct Row {
     index: u64,
     /// A hash of what the served model reads.
@@ -46,9 +51,12 @@ struct RowColumns<'a> {
 }
 
 /// Splits the rows of the dataset `name`. The inner error says why no rows can be held out.
+///
+/// - `all`, `of_served`: the same rows, with the features of the new and of the served model.
 pub(super) async fn split(
     link: &Link,
-    (name, all): (&str, &DatasetManifest),
+    name: &str,
+    [all, of_served]: [&DatasetManifest; 2],
     data: &DataSpec,
     served: &TrainedModel,
 ) -> Result<Result<Split, String>, Failure> {
@@ -62,7 +70,7 @@ pub(super) async fn split(
     let Some(label) = data.label.as_deref().filter(|_| data.label == model.label) else {
         return Ok(Err("the served version has another label".to_owned()));
     };
-    let has = |name: &&str| all.columns.iter().any(|column| column.name == *name);
+    let has = |name: &&str| of_served.columns.iter().any(|column| column.name == *name);
     if let Some((missing, _)) = inputs.iter().find(|(name, _)| !has(name)) {
         return Ok(Err(format!("the newest rows have no column {missing:?}")));
     }
@@ -77,7 +85,7 @@ pub(super) async fn split(
     };
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
-    let rows = read(link, all, &columns, folder).await?;
+    let rows = read(link, of_served, &columns, folder).await?;
     let Some(versions) = training_versions(link, served).await? else {
         return Ok(Err("the rows of the served version were deleted".to_owned()));
     };
@@ -86,21 +94,29 @@ pub(super) async fn split(
     for version in &versions {
         seen.extend(read(link, version, &columns, folder).await?);
     }
-    let held_out = match newest_unseen(rows, &seen) {
+    let held_out = match newest_unseen(rows.clone(), &seen) {
         Ok(held_out) => held_out,
         Err(why) => return Ok(Err(why)),
     };
-    let others = (0..all.rows).filter(|row| !held_out.contains(row));
-    let store = async |suffix: &str, excluded: &RowSet| {
+    files::fetch(link, all, folder).await?;
+    let others: RowSet = (0..all.rows)
+        .filter(|row| !held_out.contains(row))
+        .collect();
+    let store = async |suffix: &str, rows: &DatasetManifest, excluded: &RowSet| {
         let blob = |digest: &Digest| files::path(folder, digest);
-        let rows = bonfire_data::combine(&[(all, excluded)], &blob, folder)?;
+        let rows = bonfire_data::combine(&[(rows, excluded)], &blob, folder)?;
         let name = derived_name(name, suffix);
         import::register(link, &name, &rows, folder, &mut Signals::watch()?).await?;
         Ok::<_, Failure>((name, rows))
     };
     Ok(Ok(Split {
-        held_out: store(".held-out", &others.collect()).await?,
-        training: store(".training", &held_out).await?,
+        held_out_of_served: match of_served.version == all.version {
+            true => None,
+            false => Some(store(".served.held-out", of_served, &others).await?),
+        },
+        held_out: store(".held-out", all, &others).await?,
+        training: store(".training", all, &held_out).await?,
+        validation_share: split_time.and_then(|_| validation_share(rows, &seen, &held_out)),
     }))
 }
 
@@ -179,15 +195,14 @@ fn hash<'a>(cells: impl Iterator<Item = &'a Cell>) -> u64 {
     hasher.finish()
 }
 
-/// The newest half of the rows that are not among `seen`, but at most a fifth of all. The other half teaches the new model what has changed.
+/// The rows that are not among `seen`, from the oldest to the newest.
 ///
 /// Equal rows are counted, because a table with few distinct values gets the same rows again and again.
-fn newest_unseen(mut rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
+fn unseen(mut rows: Vec<Row>, seen: &[Row]) -> Vec<Row> {
     let mut counts = HashMap::<u64, usize>::new();
     for row in seen {
         *counts.entry(row.input).or_default() += 1;
     }
-    let labelled = rows.len();
     rows.sort_by(|a, b| a.time.total_cmp(&b.time));
     rows.retain(|row| match counts.get_mut(&row.input) {
         Some(count @ 1..) => {
@@ -196,6 +211,23 @@ fn newest_unseen(mut rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
         }
         _ => true,
     });
+    rows
+}
+
+/// The largest share of validation rows with which a split by time still trains on half of the new rows that are not held out. `None` if
+/// too few rows would validate.
+fn validation_share(mut rows: Vec<Row>, seen: &[Row], held_out: &RowSet) -> Option<f64> {
+    rows.retain(|row| !held_out.contains(&row.index));
+    let new = unseen(rows.clone(), seen);
+    let last_trained = new.get(new.len().saturating_sub(1) / 2)?.time;
+    let later = rows.iter().filter(|row| row.time > last_trained).count();
+    (later >= ROWS_MIN / 2).then(|| later as f64 / rows.len() as f64)
+}
+
+/// The newest half of the rows that are not among `seen`, but at most a fifth of all. The other half teaches the new model what has changed.
+fn newest_unseen(rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
+    let labelled = rows.len();
+    let rows = unseen(rows, seen);
     let count = (rows.len() / 2).min(labelled / 5).min(ROWS_MAX);
     if count < ROWS_MIN {
         let (all, new) = (text::count(labelled as u64, "labelled row"), rows.len());
@@ -232,6 +264,15 @@ mod tests {
         assert_eq!(all_new, Ok((400..500).collect()));
         let few = newest_unseen(rows(100..1_159, |_| 0.0), &seen).unwrap_err();
         assert!(few.contains("59 are new"), "{few}");
+    }
+
+    #[test]
+    fn a_split_by_time_trains_on_new_rows() {
+        let (seen, held_out) = (rows(0..900, |_| 0.0), (1_000..1_100).collect());
+        let share = |time| validation_share(rows(0..1_100, time), &seen, &held_out);
+        assert_eq!(share(|index| index as f64), Some(0.05));
+        assert_eq!(share(|index| (index / 40) as f64), Some(0.04));
+        assert_eq!(share(|index| (index / 100) as f64), None);
     }
 
     #[test]

@@ -19,17 +19,18 @@ pub(super) async fn judge(
     new: &TrainedModel,
 ) -> Result<JobResult, Failure> {
     let data = retraining.data.clone().unwrap_or_default();
-    let held_out = manifest_of(link, &data.held_out.unwrap_or_default()).await?;
-    let (scratch, _lock) = link.scratch()?;
-    let (folder, file) = (scratch.path(), scratch.path().join("held-out.csv"));
-    files::fetch(link, &held_out, folder).await?;
-    files::write_rows(&held_out, folder, TableWriter::create(&file)?)?;
-    let (spec, of_new) = (new.spec()?, evaluate_written_rows(new, &file)?);
-    let comparison = match evaluate_written_rows(served, &file) {
-        Ok(of_served) => compare(&spec.objective, &of_served, &of_new),
-        Err(failure) => Err(format!("the served version fails: {}", failure.text)),
+    let spec = new.spec()?;
+    let comparison = match &data.held_out {
+        Some(held_out) => {
+            let of_new = evaluate_on(link, new, held_out).await??;
+            let held_out = data.held_out_of_served.as_ref().unwrap_or(held_out);
+            match evaluate_on(link, served, held_out).await? {
+                Ok(of_served) => compare(&spec.objective, &of_served, &of_new),
+                Err(failure) => Err(format!("the served version fails: {}", failure.text)),
+            }
+        }
+        None => Err(retraining.not_compared.clone().unwrap_or_default()),
     };
-
     let all = manifest_of(link, &data.all).await?.version;
     let mut refit = on_all_rows(spec, &new.description.trial, new.description.epoch);
     if let Some(rows) = &mut refit.data {
@@ -41,6 +42,20 @@ pub(super) async fn judge(
         dataset: Some(all),
     };
     Ok(JobResult::Judged { comparison, refit })
+}
+
+/// The inner error: the model cannot read the rows.
+async fn evaluate_on(
+    link: &Link,
+    model: &TrainedModel,
+    dataset: &str,
+) -> Result<Result<Evaluation, Failure>, Failure> {
+    let rows = manifest_of(link, dataset).await?;
+    let (scratch, _lock) = link.scratch()?;
+    let (folder, file) = (scratch.path(), scratch.path().join("held-out.csv"));
+    files::fetch(link, &rows, folder).await?;
+    files::write_rows(&rows, folder, TableWriter::create(&file)?)?;
+    Ok(evaluate_written_rows(model, &file))
 }
 
 /// Compares by the objective of the search. If it does not mean the same for both models, compares by the accuracy or the RMSE.

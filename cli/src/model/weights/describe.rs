@@ -34,6 +34,12 @@ pub async fn describe(
         .map(|(key, value)| (key.clone(), json!(value)))
         .collect();
     let both = dataset.as_ref().zip(prepared.as_ref());
+    let encodings = prepared.iter().flat_map(|prepared| &prepared.encodings);
+    let embedded = encodings.filter(|encoding| encoding.embedded().is_some());
+    let embedded: Vec<&str> = embedded.map(Encoding::column).collect();
+    let mut statistics = dataset.as_ref().map_or_else(Vec::new, statistics);
+    // Short texts are stored as categories. That new ones differ from them is no drift.
+    statistics.retain(|column| !embedded.contains(&column.name.as_str()));
     let mut description = ModelDescription {
         checkpoint: document.checkpoint.clone(),
         trial: document.trial.clone(),
@@ -49,7 +55,7 @@ pub async fn describe(
         prepared: manifest.prepared,
         input: prepared.as_ref().map(input),
         output: prepared.as_ref().map(|prepared| prepared.output.clone()),
-        statistics: Some(dataset.as_ref().map_or_else(Vec::new, statistics)),
+        statistics: Some(statistics),
         accepts: Some(both.map(|(dataset, prepared)| accepts(dataset, prepared))),
         day_first: Some(dataset.as_ref().is_some_and(|dataset| dataset.day_first)),
         decimal: Some(dataset.and_then(|dataset| dataset.decimal)),
@@ -75,7 +81,10 @@ fn input(prepared: &PreparedManifest) -> InputShape {
 
 /// What the numeric and categorical features accept.
 fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
-    let features = prepared.encodings.iter().filter(|e| e.width().is_some());
+    let features = prepared
+        .encodings
+        .iter()
+        .filter(|e| e.width().is_some() && !e.is_slow());
     let features: HashSet<&str> = features.map(Encoding::column).collect();
     let columns = dataset
         .columns

@@ -7,19 +7,21 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bonfire_domain::hex;
+use bonfire_domain::network::CONFIG;
 use http::HeaderMap;
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
+use super::README;
 use super::settings::Settings;
-use super::{CONFIG, README};
 use crate::connect::web::escape;
 use crate::dataset::source::{HttpServer, credentials};
 use crate::output::errors::{Exit, Failure, cannot_write};
-use crate::output::note;
+use crate::output::{note, say};
 
 /// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
 const COMMIT_DIGITS: usize = 40;
@@ -34,6 +36,8 @@ pub struct Snapshot {
     /// The folder of the model in the cache.
     cache: PathBuf,
     origin: Origin,
+    /// Copies of small files that a read-only cache lacks.
+    uncached: Mutex<Vec<NamedTempFile>>,
 }
 
 /// How the commit was found.
@@ -81,6 +85,7 @@ impl Snapshot {
                 .join(format!("models--{}", name.replace('/', "--"))),
             settings,
             origin: Origin::Spec,
+            uncached: Mutex::default(),
         };
         if !is_hex(revision, COMMIT_DIGITS) || !snapshot.path(CONFIG).is_file() {
             (snapshot.commit, snapshot.origin) = snapshot.resolve().await?;
@@ -175,7 +180,57 @@ impl Snapshot {
         Ok(Some(path))
     }
 
-    fn path(&self, file: &str) -> PathBuf {
+    /// Like [`Snapshot::file`], for a file that many models do not have. A cached model is used even if the hub cannot say whether this
+    /// one has it.
+    ///
+    /// # Errors
+    /// It cannot be downloaded or stored.
+    pub async fn optional_file(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+        let path = self.path(name);
+        let absence = self.cache.join(".no_exist").join(&self.commit).join(name);
+        if path.is_file() || absence.is_file() {
+            return Ok(path.is_file().then_some(path));
+        }
+        if self.origin != Origin::Cache {
+            let hurry = (self.origin == Origin::Spec).then_some(self.settings.hurry);
+            match self.head(name, hurry).await {
+                Ok(_) if self.temporary_file().is_err() => return self.copy(name).await.map(Some),
+                Ok(headers) => return self.download(name, &headers).await.map(|()| Some(path)),
+                Err(refusal) if refusal.failure.exit == Exit::NotFound => {
+                    // The tools of the hub trust this mark, so a firewall's answer must not make one.
+                    if refusal.is_certain
+                        && let Ok(file) = self.temporary_file()
+                    {
+                        let _ = keep(file, &absence);
+                    }
+                    return Ok(None);
+                }
+                Err(refusal) if self.origin == Origin::Hub => return Err(refusal.failure),
+                Err(_) => {}
+            }
+        }
+        // Also with --quiet, because the model may be another one than with the hub.
+        say(&format!(
+            "warning: the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
+            self.name
+        ));
+        Ok(None)
+    }
+
+    /// Downloads a file without the cache.
+    async fn copy(&self, name: &str) -> Result<PathBuf, Failure> {
+        let file = NamedTempFile::new().map_err(cannot_write(&std::env::temp_dir()))?;
+        let (mut server, path) = (self.server(name)?, file.path().to_owned());
+        let url = server.access.url.clone();
+        let downloaded = server.download(&url, &path).await;
+        downloaded.map_err(|failure| self.explain(failure, None))?;
+        let mut kept = self.uncached.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.push(file);
+        Ok(path)
+    }
+
+    /// Where the cache has a file, if it has it.
+    pub fn path(&self, file: &str) -> PathBuf {
         self.cache.join("snapshots").join(&self.commit).join(file)
     }
 
@@ -230,7 +285,9 @@ impl Snapshot {
             keep(to, &blob)?;
         }
         match tag {
-            Some(tag) => link(tag, &blob, &path).map_err(cannot_write(&path)),
+            Some(tag) => {
+                link(tag, &blob, &path, file.matches('/').count()).map_err(cannot_write(&path))
+            }
             None => Ok(()),
         }
     }
@@ -300,9 +357,11 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// Makes a blob a file of a snapshot. On a file system without symbolic links, it is moved there.
-fn link(tag: &str, blob: &Path, path: &Path) -> io::Result<()> {
+///
+/// - `depth`: the number of folders between the snapshot and the file.
+fn link(tag: &str, blob: &Path, path: &Path, depth: usize) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
-    match std::os::unix::fs::symlink(Path::new("../../blobs").join(tag), path) {
+    match std::os::unix::fs::symlink(format!("{}blobs/{tag}", "../".repeat(depth + 2)), path) {
         // Another command has made the link, or it has outlasted its blob.
         Err(_) if path.is_file() => Ok(()),
         Err(_) => fs::rename(blob, path),

@@ -104,7 +104,11 @@ pub(super) fn to_images(
                 .map(|text| Some(Cell::Text(text?.trim().into())))
                 .collect()
         }
-        RawColumn::Json(values) => values.iter().map(json_cell).collect(),
+        RawColumn::Json(values) => {
+            let is_no_name = |value: &Value| matches!(images, Images::OfSource) && value == "";
+            let cell = |value| json_cell(value).filter(|_| !is_no_name(value));
+            values.iter().map(cell).collect()
+        }
         RawColumn::Array(array) => {
             arrays = bytes_and_texts(array)?;
             let cells = arrays[0]

@@ -12,7 +12,7 @@ use crate::notice::Notice;
 use crate::nulls::NullValues;
 use crate::number::{Decimal, parse};
 use crate::options::ImportOptions;
-use crate::source::SourceReader;
+use crate::source::{Format, SourceReader};
 
 pub(super) struct ColumnPlanner<'a> {
     pub source: &'a SourceReader,
@@ -35,7 +35,14 @@ impl ColumnPlanner<'_> {
             || (forced.is_none() && self.file_names.as_ref() == Some(&name));
         let has_bytes =
             profile.has_encoded_images && matches!(forced, None | Some(ColumnKind::Image));
+        // A folder of images has a column with their names as well.
+        let has_files = profile.names_image_file
+            && profile.has_image_names()
+            && self.source.format() != Format::Images;
+        let is_embedded = self.options.embedded.contains(&name)
+            && forced.map_or(has_files, |kind| kind == ColumnKind::Image);
         if has_bytes
+            || is_embedded
             || declared == Some(ColumnKind::Image)
             || (profile.has_image_names() && is_asked_for)
         {

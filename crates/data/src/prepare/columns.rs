@@ -14,7 +14,7 @@ use bonfire_spec::glob::{self, Patterns};
 /// The columns that the model reads, as indices of the dataset's columns.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum InputColumns {
-    /// Numeric and categorical columns, in the dataset's order.
+    /// Numeric and categorical columns and those of `embed`, in the dataset's order.
     Table(Vec<usize>),
     Image {
         column: usize,
@@ -162,10 +162,17 @@ fn table_columns(
             )));
         }
     }
+    for name in preparation.embed.keys() {
+        column_index(dataset, name, "embed")?;
+    }
     let is_feature = features(preparation);
     let mut columns = Vec::new();
     for (i, column) in dataset.columns.iter().enumerate() {
         let name = &column.name;
+        if preparation.embed.contains_key(name) {
+            columns.push(i);
+            continue;
+        }
         if i == label || !(is_feature(name) || preparation.dates.contains(name)) {
             continue;
         }
@@ -173,7 +180,7 @@ fn table_columns(
             ColumnKind::Numeric | ColumnKind::Categorical => columns.push(i),
             ColumnKind::Text => {
                 let problem = format!(
-                    "column {name} is text: name it in data.text, drop it, or set data.types: {{ {}: categorical }}",
+                    "column {name} is text: name it in data.embed, drop it, or set data.types: {{ {}: categorical }}",
                     bonfire_spec::draft::quoted(name)
                 );
                 return Err(DataError::request(problem));

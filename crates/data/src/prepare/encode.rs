@@ -77,6 +77,18 @@ impl Encoder {
         Ok(encoder)
     }
 
+    /// Notes about the texts that were cut so far.
+    pub fn cut_notes(&self) -> Vec<String> {
+        let note = |(tokenizer, column): (&Tokenizer, &ColumnEncoder)| {
+            tokenizer.cut_note(column.encoding.column())
+        };
+        self.tokenizer
+            .iter()
+            .zip(&self.columns)
+            .filter_map(note)
+            .collect()
+    }
+
     /// Leaves room for features that were computed in advance, and writes nothing.
     pub fn of_features(width: u32) -> Encoder {
         Encoder {
@@ -103,6 +115,7 @@ impl Encoder {
                 _ => (encoding.width().unwrap_or(0), 4),
             };
             let names = encoding.categories();
+            let empty = encoding.embedded().map_or(0.0, |embedded| embedded.empty);
             let offset = bytes;
             bytes += numbers * size;
             width += numbers;
@@ -111,7 +124,7 @@ impl Encoder {
                 encoding: encoding.clone(),
                 by_name: names.iter().cloned().zip(0..).collect(),
                 categories: Categories::new(names),
-                accepted: Accepted::new(encoding.column(), 0.0, None),
+                accepted: Accepted::new(encoding.column(), empty, None),
             }
         };
         Encoder {
@@ -211,6 +224,19 @@ impl Encoder {
         }
         let results = rows.par_chunks_exact_mut(row_bytes).enumerate().map(write);
         results.find_first(Result::is_err).unwrap_or(Ok(()))
+    }
+
+    /// Writes the inputs for the features of a text or an image in a table. `None` is an empty cell.
+    ///
+    /// - `index`: that of the encoding.
+    pub fn write_features(&self, index: usize, features: Option<&[f32]>, row: &mut [u8]) {
+        let column = &self.columns[index];
+        if let Some(embedded) = column.encoding.embedded() {
+            let places = row[column.offset..].as_chunks_mut::<4>().0.iter_mut();
+            for (place, input) in places.zip(embedded.inputs(features)) {
+                *place = input.to_le_bytes();
+            }
+        }
     }
 
     fn write(

@@ -13,6 +13,7 @@ use bonfire_spec::meaning::{Categories, Tally, truth};
 use bonfire_spec::spec::ColumnKind;
 use bonfire_spec::validate::column_list;
 
+use super::embedded::is_empty;
 use super::encode::Encoder;
 use super::fingerprints::of_row;
 use super::kept::KeptColumns;
@@ -181,6 +182,7 @@ impl EncodedRows {
             named: keep.to_vec(),
             image: model.encoded_images().map(str::to_owned),
             needs_images: model.encoded_images().is_some(),
+            embedded: model.embedded_images().map(str::to_owned).collect(),
             ..ImportOptions::default()
         };
         let encoder = model.encoder();
@@ -193,8 +195,14 @@ impl EncodedRows {
             (BATCH_BYTES_MAX / row_bytes).clamp(1, block_rows([model.pixels()].into_iter()));
         let mut rows = SourceReader::open(source, &options)?;
         if rows.format() == Format::Images && !options.needs_images {
-            let problem =
-                "the model was not trained on JPEG, PNG or WebP images, so it cannot read them";
+            let problem = match options.embedded.is_empty() {
+                true => {
+                    "the model was not trained on JPEG, PNG or WebP images, so it cannot read them"
+                }
+                false => {
+                    "the model reads other columns beside the images; name a table that has them, and the names of the files"
+                }
+            };
             return Err(DataError::source(source, problem));
         }
         let mut block = rows.read_block(rows_max)?;
@@ -350,10 +358,14 @@ impl EncodedRows {
         let more = self.unreadable.len().saturating_sub(UNREADABLE_MAX);
         let more =
             (more > 0).then(|| format!("{more} more images cannot be read, and are left out"));
+        let networks = self.model.networks.iter();
+        let cut = networks.filter_map(|(column, one)| one.tokenizer.as_ref()?.cut_note(column));
         notes
             .chain(unreadable)
             .chain(more)
             .chain(self.weight_note())
+            .chain(self.encoder.cut_notes())
+            .chain(cut)
             .collect()
     }
 
@@ -442,6 +454,9 @@ impl EncodedRows {
                     for text in texts {
                         self.encoder.count_category(index, text, tally);
                     }
+                }
+                (_, Some(values)) if encoding.embedded().is_some() => {
+                    (0..batch.num_rows()).for_each(|row| tally.add_cell(is_empty(&values, row)));
                 }
                 _ => {}
             }

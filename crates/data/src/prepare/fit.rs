@@ -11,6 +11,7 @@ use bonfire_spec::spec::{ColumnKind, Missing};
 
 use super::columns::{self, InputColumns};
 use super::dates::SeenDates;
+use super::embedded::FeatureSums;
 use super::offset::NumberSample;
 use super::value_map::finite;
 use crate::block::Values;
@@ -36,6 +37,7 @@ enum ColumnState {
     Categories(BTreeMap<String, u64>),
     Pixels { largest: f32, are_integers: bool },
     Text,
+    Features(FeatureSums),
 }
 
 struct Numbers {
@@ -49,6 +51,9 @@ impl Fit {
     pub fn new(input: &InputColumns, dataset: &DatasetManifest, preparation: &Preparation) -> Fit {
         let columns = &dataset.columns;
         let state = |i: usize| match (input, columns[i].kind) {
+            _ if preparation.embed.contains_key(&columns[i].name) => {
+                ColumnState::Features(FeatureSums::default())
+            }
             (InputColumns::Image { .. }, _) => ColumnState::Pixels {
                 largest: 0.0,
                 are_integers: true,
@@ -139,6 +144,13 @@ impl Fit {
         Ok(())
     }
 
+    /// Adds the features of a text or an image in a training row. `None` is an empty cell.
+    pub fn add_features(&mut self, index: usize, features: Option<&[f32]>) {
+        if let Some((_, ColumnState::Features(sums))) = self.columns.get_mut(index) {
+            sums.add(features);
+        }
+    }
+
     /// The encodings, in the order of the columns.
     ///
     /// # Errors
@@ -173,6 +185,7 @@ impl Fit {
                     scale: scale(largest, are_integers),
                 },
                 ColumnState::Text => Encoding::Bytes { column },
+                ColumnState::Features(sums) => sums.finish(&column, preparation)?,
             };
             features += encoding.width().unwrap_or(1);
             encodings.push(encoding);

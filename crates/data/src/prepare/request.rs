@@ -68,6 +68,13 @@ impl RequestEncoder {
     fn read_value(&self, index: usize, value: &mut Value, tally: &mut Tally) {
         let encoding = &self.model.encodings[index];
         match (encoding.kind(), &*value) {
+            (_, given) if encoding.embedded().is_some() => {
+                // The tensors of a request have no null.
+                if given.as_str().is_some_and(|text| text.trim().is_empty()) {
+                    *value = Value::Null;
+                }
+                tally.add_cell(value.is_null());
+            }
             (ColumnKind::Image | ColumnKind::Text, _) => {}
             (_, Value::Array(_) | Value::Object(_)) => {}
             (_, Value::Null) => tally.add_missing(1),

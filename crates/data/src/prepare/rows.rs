@@ -54,7 +54,7 @@ pub(super) fn prepare(
         Some(valid) => {
             let valid_job = Job {
                 dataset: valid,
-                features: job.features.get(1..).unwrap_or_default(),
+                features: &job.features[job.features.len() / 2..],
                 ..*job
             };
             let label_column = columns::same_columns(dataset, valid, &[label_column])?[0];
@@ -287,7 +287,13 @@ impl Statistics {
                 let is_train = part == RowPart::Train;
                 for (index, position) in selection.features.iter().enumerate() {
                     let added = self.fit.add(index, &values[*position], row, is_train);
-                    added.map_err(|e| selection.error(job, *position, row_index, e))?;
+                    let error = |e| selection.error(job, *position, row_index, e);
+                    added.map_err(error)?;
+                    if let Some(source) = selection.embedded[*position].filter(|_| is_train) {
+                        let features = job.features_of(source, &values[*position], (first, row));
+                        self.fit
+                            .add_features(index, features.map_err(error)?.as_deref());
+                    }
                 }
                 if !is_train {
                     continue;

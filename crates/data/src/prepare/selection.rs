@@ -24,6 +24,8 @@ pub(super) struct Selection {
     pub missing: Missing,
     /// Whether the model reads text, which may be empty but is never missing.
     pub is_text: bool,
+    /// For each of `columns`, its index in the preparation's `embed`.
+    pub embedded: Vec<Option<usize>>,
 }
 
 impl Selection {
@@ -47,7 +49,12 @@ impl Selection {
         columns.sort_unstable();
         columns.dedup();
         let position = |column: usize| columns.binary_search(&column).unwrap_or(0);
+        let embedded = |column: &usize| {
+            let mut names = job.preparation.embed.keys();
+            names.position(|name| *name == job.dataset.columns[*column].name)
+        };
         Ok(Selection {
+            embedded: columns.iter().map(embedded).collect(),
             weight: weight.map(position),
             label: position(label),
             features: features.iter().copied().map(position).collect(),
@@ -138,6 +145,10 @@ impl Selection {
             let is_label = position == self.label;
             let is_image = matches!(column, Values::Pixels(_) | Values::Encoded(_));
             if !column.is_null(row) || (self.is_text && !is_label) {
+                continue;
+            }
+            let fills = matches!(self.missing, Missing::Fill | Missing::Mean);
+            if self.embedded[position].is_some() && (fills || !is_image) {
                 continue;
             }
             let name = &job.dataset.columns[self.columns[position]].name;

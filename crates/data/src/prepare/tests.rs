@@ -71,6 +71,7 @@ impl TestDataset {
             weight: None,
             network: None,
             has_features: false,
+            embed: std::collections::BTreeMap::new(),
             image: None,
             text: None,
             features: Vec::new(),

@@ -1,5 +1,6 @@
 //! Encodes new rows in the same way as the rows that a model was trained on.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bonfire_spec::dataset::{ENCODED, Encoding, InputShape, OutputShape};
@@ -7,6 +8,7 @@ use bonfire_spec::meaning::Accepted;
 use bonfire_spec::spec::{ColumnKind, DataSpec, Reading};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 
+use super::embedded::ColumnNetwork;
 use super::encode::Encoder;
 use crate::arrow::array::RecordBatch;
 use crate::block::Values;
@@ -33,6 +35,8 @@ pub struct ModelColumns {
     pub default_decimal: Option<String>,
     /// For the texts of a pretrained model.
     pub tokenizer: Option<Tokenizer>,
+    /// For each column that is [`Encoding::Embedded`].
+    pub networks: BTreeMap<String, ColumnNetwork>,
     /// What is known about the columns from the training data.
     accepted: Vec<Accepted>,
 }
@@ -53,6 +57,7 @@ impl ModelColumns {
             reading: data.map_or_else(Reading::default, |data| data.reading.clone()),
             default_decimal: None,
             tokenizer: None,
+            networks: BTreeMap::new(),
             accepted: Vec::new(),
         }
     }
@@ -73,12 +78,19 @@ impl ModelColumns {
         encodings.map(|e| (e.column(), e.kind())).collect()
     }
 
-    /// The name of the column, if the model reads JPEG, PNG or WebP images.
+    /// The name of the column, if the model reads JPEG, PNG or WebP images and nothing else.
     pub fn encoded_images(&self) -> Option<&str> {
         match &self.encodings[..] {
             [Encoding::EncodedImage { column, .. }] => Some(column),
+            [_] => self.embedded_images().next(),
             _ => None,
         }
+    }
+
+    /// The columns of a table that have such images.
+    pub(super) fn embedded_images(&self) -> impl Iterator<Item = &str> {
+        let is_image = |e: &&Encoding| e.embedded().is_some() && e.kind() == ColumnKind::Image;
+        self.encodings.iter().filter(is_image).map(Encoding::column)
     }
 
     /// A picture of the image in a row of a batch, as an address for a web page. `None` if the model reads no image.
@@ -106,6 +118,7 @@ impl ModelColumns {
     pub(super) fn pixels(&self) -> u32 {
         match &self.input {
             _ if self.encoded_images().is_some() => ENCODED,
+            _ if self.embedded_images().next().is_some() => ENCODED,
             InputShape::Image(sides) => sides.iter().product(),
             _ => 1,
         }
@@ -171,6 +184,19 @@ impl ModelColumns {
                     "column {name} is not of the kind that the model needs"
                 ))
             })?;
+            if let Some(embedded) = encoding.embedded() {
+                let network = self.networks.get(name).zip(batch.project(&[*column]).ok());
+                let (network, cells) = network.ok_or_else(|| {
+                    DataError::request(format!("the model has no network for column {name}"))
+                })?;
+                let written = network.features(embedded, &cells, &mut |row, features| {
+                    encoder.write_features(i, features, &mut bytes[row * encoder.bytes..]);
+                });
+                written.map_err(|(row, problem)| {
+                    DataError::value(first + row as u64, name, problem)
+                })?;
+                continue;
+            }
             if matches!(values, Values::Pixels(_) | Values::Encoded(_))
                 && let Some(row) = (0..rows).find(|row| values.is_null(*row))
             {

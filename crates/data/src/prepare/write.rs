@@ -105,11 +105,28 @@ impl<'a> Writer<'a> {
             }
             for (index, position) in selection.features.iter().enumerate() {
                 let is_used = |row: usize| parts[row] != RowPart::Unused;
+                if let Some(source) = selection.embedded[*position] {
+                    for row in (0..count).filter(|row| is_used(*row)) {
+                        let features = job.features_of(source, &values[*position], (first, row));
+                        let features = features
+                            .map_err(|e| selection.error(job, *position, first + row as u64, e))?;
+                        self.encoder.write_features(
+                            index,
+                            features.as_deref(),
+                            &mut rows[row * row_bytes..],
+                        );
+                    }
+                    continue;
+                }
                 self.encoder
                     .encode(index, &values[*position], is_used, &mut rows, row_bytes)
                     .map_err(|(row, e)| selection.error(job, *position, first + row as u64, e))?;
             }
-            if let Some(features) = job.features.first() {
+            if let Some(features) = job
+                .features
+                .first()
+                .filter(|_| job.preparation.has_features)
+            {
                 for (row, bytes) in (first..).zip(rows.chunks_exact_mut(row_bytes)) {
                     let input = features
                         .train_input(row)

@@ -35,7 +35,7 @@ pub enum Skip {
     )]
     NoWorkerForPositiveClass,
     #[error(
-        "workers of version 0.1.0 cannot train with data.weight, data.dates or train.trees_version 2: upgrade them, or set the last two to [] and 1"
+        "workers of version 0.1.0 cannot train with data.embed, data.weight, data.dates or train.trees_version 2: upgrade them, or set the last two to [] and 1"
     )]
     NoWorkerForInputs,
     #[error("the jobs of the free workers end before a trial could save its work")]

@@ -6,7 +6,7 @@
 
 use serde_json::json;
 
-use super::{JOB_TAG, Job, Package, Retraining, State};
+use super::{Data, JOB_TAG, Job, Package, Retraining, State};
 use crate::cluster::{Cluster, Sweep, SweepState};
 use crate::command::{Command, SweepAction};
 use crate::id::{Digest, WallMs};
@@ -243,9 +243,10 @@ fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     let sweep = now.cluster.sweep_named(name);
     let sweep = sweep.and_then(|id| now.cluster.sweep(id));
     let sweep = sweep.ok_or_else(|| format!("{name} is deleted"))?;
-    let has_held_out = retraining.data.iter().any(|data| data.held_out.is_some());
+    let needs_refit = |data: &Data| data.held_out.is_some() || data.served_is_refitted;
+    let is_refitted = retraining.data.iter().any(needs_refit);
     let next = match sweep.state {
-        SweepState::Completed if retraining.state == State::Searching && has_held_out => {
+        SweepState::Completed if retraining.state == State::Searching && is_refitted => {
             State::Judging
         }
         SweepState::Completed => State::Packaging,

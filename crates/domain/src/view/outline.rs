@@ -18,6 +18,8 @@ pub struct SpecOutline<'a> {
     pub trains_on_all_rows: bool,
     /// The pretrained network, if there is one.
     pub network: Option<Network>,
+    /// Whether it has `data.embed`.
+    pub embeds_columns: bool,
 }
 
 impl TrialDocument {
@@ -34,6 +36,7 @@ fn outline(spec: &Value) -> SpecOutline<'_> {
         positive: spec["data"]["positive"].as_str(),
         trains_on_all_rows: spec["data"]["split"]["by"] == "none",
         network: Network::deserialize(&spec["model"]["network"]).ok(),
+        embeds_columns: spec["data"]["embed"].is_object(),
     }
 }
 

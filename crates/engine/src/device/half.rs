@@ -45,36 +45,6 @@ pub(crate) enum Rounded {
     All,
 }
 
-/// Converts parameters of a model to another format. Gradients are still those of the original parameters.
-pub(crate) fn cast<M: Module>(model: &M, format: FloatDType, rounded: Rounded) -> M {
-    model.clone().map(&mut Cast {
-        format,
-        rounded,
-        is_in_product: false,
-    })
-}
-
-struct Cast {
-    format: FloatDType,
-    rounded: Rounded,
-    /// Whether the current field is one of a dense layer or a convolution.
-    is_in_product: bool,
-}
-
-impl ModuleMapper for Cast {
-    fn enter_module(&mut self, _name: &str, container: &str) {
-        self.is_in_product = matches!(container, "Struct:Linear" | "Struct:Conv2d");
-    }
-
-    fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
-        // A running variance, which has no gradient, may be too large for f16.
-        if param.is_require_grad() && (self.is_in_product || self.rounded == Rounded::All) {
-            return param.map(|values| values.cast(self.format));
-        }
-        param
-    }
-}
-
 pub(crate) fn is_half<const D: usize>(x: &Tensor<D>) -> bool {
     matches!(x.dtype(), DType::BF16 | DType::F16)
 }

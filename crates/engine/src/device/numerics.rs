@@ -46,9 +46,19 @@ pub(crate) fn cpu_name() -> String {
     model.unwrap_or_else(|| std::env::consts::ARCH.to_owned())
 }
 
+/// Whether the kernels multiply bf16 with instructions for it on this processor.
+pub(crate) fn cpu_has_bf16() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    return pulp::x86::V4::is_available() && std::is_x86_feature_detected!("avx512bf16");
+    #[cfg(not(target_arch = "x86_64"))]
+    false
+}
+
 #[cfg(target_arch = "x86_64")]
 fn instruction_set() -> &'static str {
-    if std::is_x86_feature_detected!("avx512f") {
+    if cpu_has_bf16() {
+        bonfire_spec::numerics::BF16
+    } else if std::is_x86_feature_detected!("avx512f") {
         "avx512"
     } else if std::is_x86_feature_detected!("avx2") && std::is_x86_feature_detected!("fma") {
         "avx2"
@@ -157,6 +167,7 @@ mod tests {
         let class = numerics_class();
         assert_eq!(class, numerics_class());
         assert!(class.starts_with("build ") && class.len() > 40, "{class}");
+        assert_eq!(bonfire_spec::numerics::has_bf16(&class), cpu_has_bf16());
         let cache = class.split_once(CACHE).map(|(_, cache)| cache.split('/'));
         let numbers: Vec<usize> = cache.into_iter().flatten().flat_map(str::parse).collect();
         assert!(numbers.len() == 3 && numbers[0] >= 32 << 10, "{class}");

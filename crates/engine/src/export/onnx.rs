@@ -42,7 +42,7 @@ pub fn convert(
         return Err("the model has no description of its input".to_owned());
     };
     let encodings = &description.preprocessing;
-    if encodings.iter().any(|encoding| encoding.input().is_some()) {
+    if encodings.iter().any(Encoding::is_slow) {
         return Err("pretrained models, and models that decode images, cannot be converted to ONNX; use --format pytorch".to_owned());
     }
     let mut builder = Builder::new(tensors);
@@ -118,6 +118,7 @@ fn prepare(
                 };
                 (column, INT64, vec![0, context])
             }
+            Encoding::Embedded(_) => continue, // refused before
         };
         builder
             .graph

@@ -14,9 +14,9 @@ use super::dropout::DropoutMask;
 use super::linear::linear;
 use super::matmul::{Matrix, add_product, offsets};
 use super::operation::{has_kernels, operation};
-use super::panels::{Line, Panels};
+use super::panels::{Line, Packed, Panels};
 use super::plain_attention::plain_attention;
-use super::vector::{LANES, exp, larger, map_tasks};
+use super::vector::{LANES, LIGHT_CHUNK, exp, generate, larger, map_tasks};
 
 /// The positions that a query must not attend to.
 #[derive(Clone, Copy, Debug)]
@@ -135,15 +135,18 @@ impl Attention {
             },
         );
         from_fn(|output| {
-            let mut values = Vec::with_capacity(inputs[0].len());
-            for heads in results.chunks(self.heads) {
-                for start in &self.keys {
-                    for head in heads {
-                        values.extend_from_slice(&head[output][*start..][..width]);
+            let row = self.positions * all;
+            let chunk = LIGHT_CHUNK.div_ceil(row) * row;
+            generate(inputs[0].len(), chunk, |start, values: &mut [f32]| {
+                let of_rows = results.chunks(self.heads).skip(start / row);
+                for (values, heads) in values.chunks_mut(row).zip(of_rows) {
+                    for (values, start) in values.chunks_mut(all).zip(&self.keys) {
+                        for (values, head) in values.chunks_mut(width).zip(heads) {
+                            values.copy_from_slice(&head[output][*start..][..width]);
+                        }
                     }
                 }
-            }
-            values
+            })
         })
     }
 

@@ -4,14 +4,19 @@
 #[cfg(feature = "gpu")]
 mod unfolded;
 
+use burn::backend::{DispatchTensor, TensorMetadata};
 use burn::nn::PaddingConfig2d;
 use burn::nn::conv::Conv2d;
 use burn::tensor::ops::ConvOptions;
-use burn::tensor::{FloatDType, Tensor, module};
+use burn::tensor::{DType, FloatDType, Tensor, module};
+use bytemuck::{Pod, Zeroable};
 
+use super::bf16::Pairs;
 use super::matmul::{Matrix, offsets, product};
-use super::operation::{bias_or_zeros, channels_first, channels_last, has_kernels, operation};
-use super::panels::Panels;
+use super::operation::{
+    Values, bias_or_zeros, channels_first, channels_last, flat, has_kernels, on_tensors,
+};
+use super::panels::{Packed, Panels};
 use super::vector::{chunk_of_rows, generate};
 use crate::device::half::{in_f32, layer_in_f32};
 use crate::device::is_cpu;
@@ -64,30 +69,46 @@ fn convolve(conv: Conv, x: Tensor<4>, weight: Tensor<4>, bias: Tensor<1>) -> Ten
     if !is_cpu(&x.device()) {
         return channels_first(unfolded::convolve(conv, channels_last(x), weight, bias));
     }
-    let [height, width] = conv.axes.map(|axis| axis.outputs());
     let tensors = [
         channels_last(x).into_dispatch(),
         weight.into_dispatch(),
         bias.into_dispatch(),
     ];
-    let shape = [conv.images, height, width, conv.outputs];
-    channels_first(operation(tensors, shape, |[x, weight, bias]| {
+    channels_first(
+        match [&tensors[0], &tensors[1]].map(TensorMetadata::dtype) {
+            [DType::BF16, DType::BF16] => on_cpu::<Pairs>(conv, tensors),
+            _ => on_cpu::<Panels>(conv, tensors),
+        },
+    )
+}
+
+/// - `tensors`: the images, the weights and the bias. The images and the result have the channels last.
+fn on_cpu<P: Packed>(conv: Conv, tensors: [DispatchTensor; 3]) -> Tensor<4> {
+    let [height, width] = conv.axes.map(|axis| axis.outputs());
+    let (shape, format) = (
+        [conv.images, height, width, conv.outputs],
+        tensors[0].dtype(),
+    );
+    on_tensors(tensors, shape, format, |[x, weight, bias]| {
+        let [x, weight] = [x, weight].map(Values::<P::Value>::of);
+        let bias = Values::<f32>::of(bias);
         let x = Padded::new(&x, conv.inputs, conv.axes.map(|a| (a.size, a.padding)));
         let rows = x.positions(conv.axes.map(|a| offsets(a.outputs(), a.stride)));
         let columns = x.window(conv.axes.map(|a| offsets(a.kernel, a.dilation)));
-        let weights = Panels::of(&weight, conv.outputs);
+        let weights = P::of(&weight, conv.outputs);
         let y = product(x.matrix(&rows, &columns), &weights, Some(&bias));
-        let backward = move |dy: &[f32], [needs_x, needs_weight, needs_bias]: [bool; 3]| {
-            let panels = Panels::of(dy, conv.outputs);
+        let backward = move |dy, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
+            let dy = Values::<P::Value>::of(dy);
+            let panels = P::of(&dy, conv.outputs);
             let windows = x.matrix(&rows, &columns).transposed();
-            let dweight = needs_weight.then(|| product(windows, &panels, None));
-            let dbias = needs_bias.then(|| panels.column_sums());
+            let dweight = needs_weight.then(|| flat(product(windows, &panels, None)));
+            let dbias = needs_bias.then(|| flat(panels.column_sums()));
             drop(panels);
-            let dx = needs_x.then(|| conv.input_gradient(dy, &weight));
+            let dx = needs_x.then(|| flat(conv.input_gradient::<P>(&dy, &weight)));
             [dx, dweight, dbias]
         };
-        (y, backward)
-    }))
+        (flat(y), backward)
+    })
 }
 
 #[derive(Clone, Copy)]
@@ -185,10 +206,11 @@ impl Conv {
 
     /// A convolution of the output's gradient. Pixels that are a stride apart meet the same weights, so there is one product for each such
     /// grid of pixels.
-    fn input_gradient(&self, dy: &[f32], weight: &[f32]) -> Vec<f32> {
+    fn input_gradient<P: Packed>(&self, dy: &[P::Value], weight: &[P::Value]) -> Vec<P::Value> {
         let [down, across] = self.axes;
         let sides = self.axes.map(|a| (a.outputs(), a.gradient_padding()));
         let dy = Padded::new(dy, self.outputs, sides);
+        let length = self.images * down.size * across.size * self.inputs;
         let mut dx = Vec::new();
         for top in 0..down.stride.min(down.size) {
             for left in 0..across.stride.min(across.size) {
@@ -197,7 +219,7 @@ impl Conv {
                 if ys.is_empty() || xs.is_empty() {
                     continue;
                 }
-                let weights = self.select(weight, &weight_rows, &weight_columns);
+                let weights: P = self.select(weight, &weight_rows, &weight_columns);
                 let pixels = [(down, top), (across, left)]
                     .map(|(axis, first)| (first..axis.size).step_by(axis.stride));
                 let rows = dy.positions(pixels.clone().map(|pixels| offsets(pixels.len(), 1)));
@@ -205,7 +227,7 @@ impl Conv {
                 if down.stride == 1 && across.stride == 1 {
                     return grid;
                 }
-                dx.resize(self.images * down.size * across.size * self.inputs, 0.0);
+                dx.resize(length, P::Value::zeroed());
                 let pixels = pixels.map(Iterator::collect);
                 let places = positions(self.images, [down.size, across.size], self.inputs, pixels);
                 for (place, pixel) in places.into_iter().zip(grid.chunks(self.inputs)) {
@@ -213,12 +235,12 @@ impl Conv {
                 }
             }
         }
-        dx.resize(self.images * down.size * across.size * self.inputs, 0.0);
+        dx.resize(length, P::Value::zeroed());
         dx
     }
 
     /// The weights in some rows and columns of the kernel, as a matrix with one column for each channel in.
-    fn select(&self, weight: &[f32], rows: &[usize], columns: &[usize]) -> Panels {
+    fn select<P: Packed>(&self, weight: &[P::Value], rows: &[usize], columns: &[usize]) -> P {
         let depth = rows.len() * columns.len() * self.outputs;
         let mut selected = Vec::with_capacity(self.inputs * depth);
         for input in 0..self.inputs {
@@ -229,7 +251,7 @@ impl Conv {
                 }
             }
         }
-        Panels::of_transposed(&selected, depth)
+        P::of_transposed(&selected, depth)
     }
 }
 
@@ -251,17 +273,17 @@ fn positions(
 }
 
 /// Images with the channels last, and zeros around each.
-struct Padded {
-    values: Vec<f32>,
+struct Padded<T> {
+    values: Vec<T>,
     images: usize,
     /// Height and width, with the padding.
     sides: [usize; 2],
     channels: usize,
 }
 
-impl Padded {
+impl<T: Pod + Send + Sync> Padded<T> {
     /// - `axes`: the size of the images, and the padding before and after.
-    fn new(values: &[f32], channels: usize, axes: [(usize, [usize; 2]); 2]) -> Padded {
+    fn new(values: &[T], channels: usize, axes: [(usize, [usize; 2]); 2]) -> Padded<T> {
         let [(height, [top, _]), (width, [left, _])] = axes;
         let sides = axes.map(|(size, [before, after])| before + size + after);
         let images = values.len() / (height * width * channels);
@@ -270,7 +292,7 @@ impl Padded {
         let values = generate(
             images * image,
             chunk_of_rows(image),
-            |start, padded: &mut [f32]| {
+            |start, padded: &mut [T]| {
                 let sources = values.chunks(height * line).skip(start / image);
                 for (padded, source) in padded.chunks_mut(image).zip(sources) {
                     let lines = padded.chunks_mut(padded_line).skip(top);
@@ -299,7 +321,7 @@ impl Padded {
         pixels.flat_map(|at| at..at + self.channels).collect()
     }
 
-    fn matrix<'a>(&'a self, rows: &'a [usize], columns: &'a [usize]) -> Matrix<'a> {
+    fn matrix<'a>(&'a self, rows: &'a [usize], columns: &'a [usize]) -> Matrix<'a, T> {
         Matrix {
             values: &self.values,
             rows,

@@ -1,13 +1,16 @@
 //! The dense layer.
 
+use burn::backend::{DispatchTensor, TensorMetadata};
 use burn::nn::Linear;
-use burn::tensor::Tensor;
+use burn::tensor::{DType, Tensor};
 
+use super::bf16::Pairs;
+use super::cast::cast;
 #[cfg(feature = "gpu")]
 use super::gpu;
 use super::matmul::{Matrix, offsets, product};
-use super::operation::{bias_or_zeros, has_kernels, operation};
-use super::panels::Panels;
+use super::operation::{Values, bias_or_zeros, flat, has_kernels, on_tensors};
+use super::panels::{Packed, Panels};
 use crate::device::half::{is_half, layer_in_f32};
 
 /// With fewer rows, packing the weights takes longer than burn's product.
@@ -17,7 +20,7 @@ const ROWS_MIN: usize = 8;
 pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     let weight = layer.weight.val();
     let x = if is_half(&weight) {
-        x.cast(weight.dtype())
+        cast(x, weight.dtype().into())
     } else {
         x
     };
@@ -34,20 +37,38 @@ pub fn linear<const D: usize>(layer: &Linear, x: Tensor<D>) -> Tensor<D> {
     shape[D - 1] = outputs;
     let bias = bias_or_zeros(layer.bias.as_ref(), outputs, x.device()).into_dispatch();
     let tensors = [x.into_dispatch(), weight.into_dispatch(), bias];
-    operation(tensors, shape, |[x, weight, bias]| {
+    match [&tensors[0], &tensors[1]].map(TensorMetadata::dtype) {
+        [DType::BF16, DType::BF16] => dense::<Pairs, D>(tensors, inputs, shape),
+        _ => dense::<Panels, D>(tensors, inputs, shape),
+    }
+}
+
+/// - `tensors`: the input, the weights and the bias. `shape`: that of the output.
+fn dense<P: Packed, const D: usize>(
+    tensors: [DispatchTensor; 3],
+    inputs: usize,
+    shape: [usize; D],
+) -> Tensor<D> {
+    let (outputs, format) = (shape[D - 1], tensors[0].dtype());
+    on_tensors(tensors, shape, format, |[x, weight, bias]| {
+        let [x, weight] = [x, weight].map(Values::<P::Value>::of);
+        let bias = Values::<f32>::of(bias);
         let y = with_rows(&x, inputs, |x| {
-            product(x, &Panels::of(&weight, outputs), Some(&bias))
+            product(x, &P::of(&weight, outputs), Some(&bias))
         });
-        let backward = move |dy: &[f32], [needs_x, needs_weight, needs_bias]: [bool; 3]| {
-            let panels = Panels::of(dy, outputs);
-            let dx = |dy: Matrix<'_>| product(dy, &Panels::of_transposed(&weight, outputs), None);
-            let dweight = |x: Matrix<'_>| product(x.transposed(), &panels, None);
-            let dweight = needs_weight.then(|| with_rows(&x, inputs, dweight));
-            let dbias = needs_bias.then(|| panels.column_sums());
+        let backward = move |dy, [needs_x, needs_weight, needs_bias]: [bool; 3]| {
+            let dy = Values::<P::Value>::of(dy);
+            let panels = P::of(&dy, outputs);
+            let dx =
+                |dy: Matrix<'_, P::Value>| product(dy, &P::of_transposed(&weight, outputs), None);
+            let dweight = |x: Matrix<'_, P::Value>| product(x.transposed(), &panels, None);
+            let dweight = needs_weight.then(|| flat(with_rows(&x, inputs, dweight)));
+            let dbias = needs_bias.then(|| flat(panels.column_sums()));
             drop(panels);
-            [needs_x.then(|| with_rows(dy, outputs, dx)), dweight, dbias]
+            let dx = needs_x.then(|| flat(with_rows(&dy, outputs, dx)));
+            [dx, dweight, dbias]
         };
-        (y, backward)
+        (flat(y), backward)
     })
 }
 
@@ -61,7 +82,7 @@ pub(crate) fn scale_columns(x: Tensor<2>, factors: Tensor<1>) -> Tensor<2> {
 }
 
 /// Calls `work` with the row-major matrix that has `width` columns.
-fn with_rows<T>(values: &[f32], width: usize, work: impl FnOnce(Matrix<'_>) -> T) -> T {
+fn with_rows<V, T>(values: &[V], width: usize, work: impl FnOnce(Matrix<'_, V>) -> T) -> T {
     work(Matrix {
         values,
         rows: &offsets(values.len() / width, width),

@@ -5,11 +5,11 @@
 
 use pulp::{Arch, Simd, WithSimd};
 
-use super::panels::{BLOCK_DEPTH, Line, Panels};
+use super::panels::{BLOCK_DEPTH, Line, Packed, Panels};
 use super::vector::{LANES, generate};
 
 /// Rows of a tile. With 16 columns, its sums take 12 of the 16 registers of AVX2.
-const TILE_ROWS: usize = 6;
+pub(super) const TILE_ROWS: usize = 6;
 /// Panels that are used for all rows before the next ones. They take 256 KB, and stay in the second-level cache.
 const BLOCK_PANELS: usize = 16;
 /// Maximum number of rows that a thread computes at a time.
@@ -21,8 +21,8 @@ const PARALLEL_MIN: usize = 1 << 20;
 
 /// A matrix whose value in row `i` and column `j` is `values[rows[i] + columns[j]]`.
 #[derive(Clone, Copy)]
-pub(super) struct Matrix<'a> {
-    pub values: &'a [f32],
+pub(super) struct Matrix<'a, T = f32> {
+    pub values: &'a [T],
     pub rows: &'a [usize],
     pub columns: &'a [usize],
 }
@@ -32,7 +32,7 @@ pub(super) fn offsets(count: usize, stride: usize) -> Vec<usize> {
     (0..count).map(|index| index * stride).collect()
 }
 
-impl Matrix<'_> {
+impl<T> Matrix<'_, T> {
     pub fn transposed(self) -> Self {
         Matrix {
             rows: self.columns,
@@ -43,8 +43,12 @@ impl Matrix<'_> {
 }
 
 /// The row-major product, computed on all threads, with `bias` added to each row.
-pub(super) fn product(left: Matrix<'_>, right: &Panels, bias: Option<&[f32]>) -> Vec<f32> {
-    let (rows, width) = (left.rows.len(), right.width);
+pub(super) fn product<P: Packed>(
+    left: Matrix<'_, P::Value>,
+    right: &P,
+    bias: Option<&[f32]>,
+) -> Vec<P::Value> {
+    let (rows, width) = (left.rows.len(), right.width());
     let blocks = match rows * width * left.columns.len() < PARALLEL_MIN {
         true => 1,
         false => (rows.div_ceil(BLOCK_ROWS)).next_multiple_of(rayon::current_num_threads()),
@@ -54,37 +58,64 @@ pub(super) fn product(left: Matrix<'_>, right: &Panels, bias: Option<&[f32]>) ->
         rows * width,
         block * width,
         #[inline(always)]
-        |start, output: &mut [f32]| {
-            if let Some(bias) = bias {
-                for row in output.chunks_exact_mut(width) {
-                    row.iter_mut()
-                        .zip(bias)
-                        .for_each(|(value, bias)| *value += bias);
-                }
-            }
+        |start, output: &mut [P::Value]| {
             let rows = &left.rows[start / width..][..output.len() / width];
-            add_product(Matrix { rows, ..left }, right, output);
+            right.multiply(Matrix { rows, ..left }, bias, output);
         },
     )
+}
+
+/// Adds `bias` to each row.
+#[inline(always)]
+pub(super) fn add_bias(bias: Option<&[f32]>, output: &mut [f32]) {
+    let Some(bias) = bias else { return };
+    for row in output.chunks_exact_mut(bias.len()) {
+        row.iter_mut()
+            .zip(bias)
+            .for_each(|(value, bias)| *value += bias);
+    }
 }
 
 /// Adds the product to the row-major `output`, on this thread. The result is the same bits with any instruction set.
 #[inline(never)]
 pub(super) fn add_product(left: Matrix<'_>, right: &Panels, output: &mut [f32]) {
-    Arch::new().dispatch(AddProduct {
+    let operands = Operands {
         left,
-        right,
+        right: &right.lines,
+        width: right.width,
         output,
-    });
+    };
+    Arch::new().dispatch(AddProduct(Fused, operands));
 }
 
-struct AddProduct<'a> {
-    left: Matrix<'a>,
-    right: &'a Panels,
-    output: &'a mut [f32],
+/// What the innermost loop does with a vector of each side.
+pub(super) trait Step: Copy {
+    fn add<S: Simd>(self, simd: S, left: S::f32s, right: S::f32s, sums: S::f32s) -> S::f32s;
 }
 
-impl WithSimd for AddProduct<'_> {
+/// A fused multiply-add in f32.
+#[derive(Clone, Copy)]
+struct Fused;
+
+impl Step for Fused {
+    #[inline(always)]
+    fn add<S: Simd>(self, simd: S, left: S::f32s, right: S::f32s, sums: S::f32s) -> S::f32s {
+        simd.mul_add_f32s(left, right, sums)
+    }
+}
+
+/// The loops of a product. They only move the values of both sides, whose 32 bits mean what the [`Step`] makes of them.
+pub(super) struct AddProduct<'a, T>(pub T, pub Operands<'a>);
+
+pub(super) struct Operands<'a> {
+    pub left: Matrix<'a>,
+    /// As in [`Panels`].
+    pub right: &'a [Line],
+    pub width: usize,
+    pub output: &'a mut [f32],
+}
+
+impl<T: Step> WithSimd for AddProduct<'_, T> {
     type Output = ();
 
     #[inline(always)]
@@ -99,28 +130,29 @@ impl WithSimd for AddProduct<'_> {
     }
 }
 
-impl AddProduct<'_> {
+impl<T: Step> AddProduct<'_, T> {
     /// - `V`: the vectors in a line. `P`: the panels in a tile.
     #[inline(always)]
     fn run<S: Simd, const V: usize, const P: usize>(self, simd: S) {
+        let AddProduct(step, operands) = self;
         let Matrix {
             values,
             rows,
             columns,
-        } = self.left;
-        let width = self.right.width;
+        } = operands.left;
+        let width = operands.width;
         let panels = width.div_ceil(LANES);
         let is_scattered = matches!(columns, [a, b, ..] if a.abs_diff(*b) >= SCATTERED_MIN);
         let mut gathered = (is_scattered && panels >= 4).then(Gathered::new);
         for (block, columns) in columns.chunks(BLOCK_DEPTH).enumerate() {
             let span = columns.iter().max().map_or(0, |last| last + 1);
             let lines = |panel: usize| {
-                &self.right.lines[block * BLOCK_DEPTH * panels + panel * columns.len()..]
+                &operands.right[block * BLOCK_DEPTH * panels + panel * columns.len()..]
                     [..columns.len()]
             };
             for first in (0..panels).step_by(BLOCK_PANELS) {
                 let end = panels.min(first + BLOCK_PANELS);
-                let outputs = self.output.chunks_mut(TILE_ROWS * width);
+                let outputs = operands.output.chunks_mut(TILE_ROWS * width);
                 for (rows, output) in rows.chunks(TILE_ROWS).zip(outputs) {
                     // The last tile repeats its last row. With equal lengths, one check of bounds serves all rows.
                     let mut left = [&values[rows[rows.len() - 1]..][..span]; TILE_ROWS];
@@ -134,18 +166,18 @@ impl AddProduct<'_> {
                     let mut panel = first;
                     while panel + P <= end {
                         let right = std::array::from_fn(|next| lines(panel + next));
-                        let sums = tile::<S, V, P>(simd, left, columns, right);
+                        let sums = tile::<S, V, P>(simd, step, left, columns, right);
                         add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
                         panel += P;
                     }
                     if P > 2 && panel + 2 <= end {
                         let right = [lines(panel), lines(panel + 1)];
-                        let sums = tile::<S, V, 2>(simd, left, columns, right);
+                        let sums = tile::<S, V, 2>(simd, step, left, columns, right);
                         add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
                         panel += 2;
                     }
                     if P > 1 && panel < end {
-                        let sums = tile::<S, V, 1>(simd, left, columns, [lines(panel)]);
+                        let sums = tile::<S, V, 1>(simd, step, left, columns, [lines(panel)]);
                         add_tile(simd, &sums, &mut output[panel * LANES..], width, panel);
                     }
                 }
@@ -195,6 +227,7 @@ type Sums<S, const V: usize, const P: usize> = [[[<S as Simd>::f32s; V]; P]; TIL
 #[inline(always)]
 fn tile<S: Simd, const V: usize, const P: usize>(
     simd: S,
+    step: impl Step,
     left: [&[f32]; TILE_ROWS],
     columns: &[usize],
     right: [&[Line]; P],
@@ -210,7 +243,7 @@ fn tile<S: Simd, const V: usize, const P: usize>(
             for panel in 0..P {
                 for vector in 0..V {
                     let sum = &mut sums[panel][vector];
-                    *sum = simd.mul_add_f32s(value, lines[panel][vector], *sum);
+                    *sum = step.add(simd, value, lines[panel][vector], *sum);
                 }
             }
         }
@@ -271,14 +304,15 @@ fn products_are_the_same_bits_with_any_vectors() {
             columns: &offsets(depth, 1),
         };
         let panels = Panels::of(&right, width);
-        let emulated = |run: fn(AddProduct<'_>)| {
+        let emulated = |run: fn(AddProduct<'_, Fused>)| {
             let mut result = vec![0.0; rows * width];
-            let (right, output) = (&panels, &mut result[..]);
-            run(AddProduct {
+            let operands = Operands {
                 left,
-                right,
-                output,
-            });
+                right: &panels.lines,
+                width,
+                output: &mut result,
+            };
+            run(AddProduct(Fused, operands));
             result
         };
         let found = emulated(|task| task.with_simd(pulp::Scalar256b));

@@ -7,8 +7,11 @@
 //! Images have the shape `[rows, channels, height, width]`, as in burn, but the results are stored with the channels last. The next layer
 //! reads them without a copy.
 
+mod add;
 mod attention;
 mod batch_norm;
+mod bf16;
+mod cast;
 mod conv;
 mod dropout;
 mod embedding;
@@ -28,8 +31,10 @@ mod softmax;
 mod tests;
 mod vector;
 
+pub(crate) use add::add;
 pub use attention::{Mask, self_attention};
 pub(crate) use batch_norm::batch_norm_train;
+pub(crate) use cast::{cast, cast_parameters};
 pub use conv::conv2d;
 pub(crate) use conv::padded_conv2d;
 pub use dropout::dropout;

@@ -1,11 +1,12 @@
 //! Makes an operation of burn's autodiff from two functions on slices: the forward and the backward pass.
 //!
-//! The slices are always f32. Tensors with 16 bits are converted, and each result is rounded once.
+//! Tensors are converted to the format of the slices, which is f32 except for products in bf16. Each result is rounded once.
 
 #[cfg(feature = "gpu")]
 pub(super) mod gpu;
 
 use std::fmt;
+use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -21,9 +22,11 @@ use burn::backend::{
     DispatchTensorKind, Flex, TensorMetadata,
 };
 use burn::module::Param;
-use burn::tensor::{DType, Device, FloatDType, Shape, Tensor, TensorData};
+use burn::tensor::{DType, Device, Element, Shape, Tensor, TensorData};
+use bytemuck::Pod;
 
-use super::vector::has_vectors;
+use super::bf16::{round, widen};
+use super::vector::{LIGHT_CHUNK, generate, has_vectors};
 use crate::device::half::is_half;
 use crate::device::is_cpu;
 
@@ -34,20 +37,50 @@ pub(crate) fn has_kernels<const D: usize>(x: &Tensor<D>) -> bool {
 }
 
 /// The values of a tensor in row-major order. They are copied only if the tensor stores them in another order.
-pub(super) struct Values(FlexTensor);
+pub(super) struct Values<T = f32>(FlexTensor, PhantomData<T>);
 
-impl Values {
-    fn of(tensor: FlexTensor) -> Values {
-        Values(Flex::float_cast(tensor, FloatDType::F32).to_contiguous())
+impl<T: Element + Pod> Values<T> {
+    pub fn of(tensor: FlexTensor) -> Values<T> {
+        Values(convert(tensor, T::dtype()).to_contiguous(), PhantomData)
+    }
+
+    /// A tensor of the same shape with the result of `change` for each value, computed on all threads.
+    fn map<U: Element + Pod>(&self, change: impl Fn(T) -> U + Sync) -> FlexTensor {
+        let values: &[T] = self;
+        let changed = generate(
+            values.len(),
+            LIGHT_CHUNK,
+            #[inline(always)]
+            |start, changed: &mut [U]| {
+                for (changed, value) in changed.iter_mut().zip(&values[start..]) {
+                    *changed = change(*value);
+                }
+            },
+        );
+        FlexTensor::from_data(TensorData::new(changed, self.0.shape()))
     }
 }
 
-impl Deref for Values {
-    type Target = [f32];
+impl<T: Element + Pod> Deref for Values<T> {
+    type Target = [T];
 
-    fn deref(&self) -> &[f32] {
+    fn deref(&self) -> &[T] {
         self.0.storage()
     }
+}
+
+fn convert(tensor: FlexTensor, format: DType) -> FlexTensor {
+    match (tensor.dtype(), format) {
+        (DType::F32, DType::BF16) => Values::of(tensor).map(round),
+        (DType::BF16, DType::F32) => Values::of(tensor).map(widen),
+        _ => Flex::float_cast(tensor, format.into()),
+    }
+}
+
+/// A result of [`on_tensors`].
+pub(super) fn flat<T: Element>(values: Vec<T>) -> FlexTensor {
+    let length = values.len();
+    FlexTensor::from_data(TensorData::new(values, [length]))
 }
 
 /// A view with the second dimension last. For images, its shape is `[rows, height, width, channels]`.
@@ -86,21 +119,43 @@ pub(super) fn operation<const N: usize, const D: usize, B>(
 where
     B: Fn(&[f32], [bool; N]) -> [Option<Vec<f32>>; N] + Send + Sync + 'static,
 {
+    let format = inputs[0].dtype();
+    on_tensors(inputs, shape, format, |inputs| {
+        let (output, backward) = forward(inputs.map(Values::of));
+        let backward = move |dy, needs| {
+            let gradients = backward(&Values::<f32>::of(dy), needs);
+            gradients.map(|gradient| gradient.map(flat))
+        };
+        (flat(output), backward)
+    })
+}
+
+/// Like [`operation`], but both passes get the tensors as they are. Their results may have any shape and format: the output gets these
+/// here, and each gradient those of its input.
+pub(super) fn on_tensors<const N: usize, const D: usize, B>(
+    inputs: [DispatchTensor; N],
+    shape: [usize; D],
+    format: DType,
+    forward: impl FnOnce([FlexTensor; N]) -> (FlexTensor, B),
+) -> Tensor<D>
+where
+    B: Fn(FlexTensor, [bool; N]) -> [Option<FlexTensor>; N] + Send + Sync + 'static,
+{
     let autodiff = context(&inputs);
     let layouts = inputs
         .each_ref()
         .map(|input| (input.shape(), input.dtype()));
     let inputs = inputs.map(|input| on_cpu(input.kind));
-    let (output, backward) = forward(inputs.each_ref().map(|input| Values::of(primitive(input))));
-    let output = tensor(output, shape.into(), layouts[0].1);
+    let (output, backward) = forward(inputs.each_ref().map(primitive));
+    let output = fit(output, shape.into(), format);
     let kind = match autodiff {
         DispatchAutodiffContext::Disabled => DispatchTensorKind::Flex(BackendTensor::Float(output)),
         DispatchAutodiffContext::Enabled(_) => {
             let output = record(inputs, output, move |dy, needs| {
-                let mut results = backward(&Values::of(dy), needs);
+                let mut results = backward(dy, needs);
                 std::array::from_fn(|input| {
                     let (shape, format) = layouts[input].clone();
-                    Some(tensor(results[input].take()?, shape, format))
+                    Some(fit(results[input].take()?, shape, format))
                 })
             });
             DispatchTensorKind::Autodiff(Box::new(DispatchTensorKind::Flex(output)))
@@ -118,9 +173,11 @@ fn on_cpu(kind: DispatchTensorKind) -> BackendTensor<Flex> {
     }
 }
 
-fn tensor(values: Vec<f32>, shape: Shape, format: DType) -> FlexTensor {
-    let tensor = FlexTensor::from_data(TensorData::new(values, shape));
-    Flex::float_cast(tensor, format.into())
+fn fit(tensor: FlexTensor, shape: Shape, format: DType) -> FlexTensor {
+    match tensor.shape() == shape {
+        true => convert(tensor, format),
+        false => convert(Flex::float_reshape(tensor, shape), format),
+    }
 }
 
 /// Whether an operation on these inputs is recorded.

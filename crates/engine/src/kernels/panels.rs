@@ -1,5 +1,9 @@
 //! The right side of a matrix product, packed in the order in which the product reads it.
 
+use burn::tensor::Element;
+use bytemuck::Pod;
+
+use super::matmul::{Matrix, add_bias, add_product};
 use super::vector::{LANES, generate, vectorized};
 
 /// Terms of a sum that are added in registers. Changing this changes the last digits of results.
@@ -10,16 +14,41 @@ pub(super) const BLOCK_DEPTH: usize = 256;
 #[repr(C, align(64))]
 pub(super) struct Line(pub [f32; LANES]);
 
-/// The right side of a product, cut into panels of [`LANES`] columns. The last one is filled up with zeros.
+/// The right side of a product in one number format. Sums are always made in f32.
+pub(super) trait Packed: Sync + 'static {
+    type Value: Element + Pod;
+
+    /// Packs a row-major matrix with `width` columns.
+    fn of(values: &[Self::Value], width: usize) -> Self;
+
+    /// Packs the transpose of a row-major matrix with `depth` columns.
+    fn of_transposed(values: &[Self::Value], depth: usize) -> Self;
+
+    fn width(&self) -> usize;
+
+    /// The sum of each column.
+    fn column_sums(&self) -> Vec<f32>;
+
+    /// Writes the product, with `bias` added to each row, to `output`, which is row-major and zero. It runs on this thread.
+    fn multiply(
+        &self,
+        left: Matrix<'_, Self::Value>,
+        bias: Option<&[f32]>,
+        output: &mut [Self::Value],
+    );
+}
+
+/// The right side of a product in f32, cut into panels of [`LANES`] columns. The last one is filled up with zeros.
 pub(super) struct Panels {
     /// For each block of [`BLOCK_DEPTH`] rows: its part of the first panel, then that of the second, and so on.
     pub lines: Vec<Line>,
     pub width: usize,
 }
 
-impl Panels {
-    /// Packs a row-major matrix with `width` columns.
-    pub fn of(values: &[f32], width: usize) -> Panels {
+impl Packed for Panels {
+    type Value = f32;
+
+    fn of(values: &[f32], width: usize) -> Panels {
         let panels = width.div_ceil(LANES);
         let lines = generate(
             values.len() / width * panels,
@@ -42,8 +71,7 @@ impl Panels {
         Panels { lines, width }
     }
 
-    /// Packs the transpose of a row-major matrix with `depth` columns.
-    pub fn of_transposed(values: &[f32], depth: usize) -> Panels {
+    fn of_transposed(values: &[f32], depth: usize) -> Panels {
         let width = values.len() / depth;
         let panels = width.div_ceil(LANES);
         let lines = generate(
@@ -63,8 +91,11 @@ impl Panels {
         Panels { lines, width }
     }
 
-    /// The sum of each column.
-    pub fn column_sums(&self) -> Vec<f32> {
+    fn width(&self) -> usize {
+        self.width
+    }
+
+    fn column_sums(&self) -> Vec<f32> {
         let panels = self.width.div_ceil(LANES);
         let mut sums = vec![Line::default(); panels];
         vectorized(
@@ -78,6 +109,12 @@ impl Panels {
             },
         );
         bytemuck::cast_slice(&sums)[..self.width].to_vec()
+    }
+
+    #[inline(always)]
+    fn multiply(&self, left: Matrix<'_>, bias: Option<&[f32]>, output: &mut [f32]) {
+        add_bias(bias, output);
+        add_product(left, self, output);
     }
 }
 

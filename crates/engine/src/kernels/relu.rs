@@ -1,12 +1,12 @@
-//! The activation function ReLU for images, also of a sum. Its results keep the channels last.
+//! The activation function ReLU, also of a sum. Images keep the channels last.
 
 use burn::tensor::{Tensor, activation};
 
 use super::operation::{Values, channels_first, channels_last, has_kernels, operation};
-use super::vector::{CHUNK, generate};
+use super::vector::{LIGHT_CHUNK, generate};
 
-/// ReLU of the sum of one or more images of the same shape.
-pub(crate) fn relu_of_sum<const N: usize>(terms: [Tensor<4>; N]) -> Tensor<4> {
+/// ReLU of the sum of one or more tensors of the same shape, which is `[rows, features]` or that of images.
+pub(crate) fn relu_of_sum<const N: usize, const D: usize>(terms: [Tensor<D>; N]) -> Tensor<D> {
     if !has_kernels(&terms[0]) {
         let sum = terms[1..]
             .iter()
@@ -29,7 +29,7 @@ pub(crate) fn relu_of_sum<const N: usize>(terms: [Tensor<4>; N]) -> Tensor<4> {
                 let dx = || {
                     of_sums(&terms, |start, sums| {
                         for (sum, dy) in sums.iter_mut().zip(&dy[start..]) {
-                            *sum = if *sum > 0.0 { *dy } else { 0.0 };
+                            *sum = if *sum <= 0.0 { 0.0 } else { *dy };
                         }
                     })
                 };
@@ -45,7 +45,7 @@ pub(crate) fn relu_of_sum<const N: usize>(terms: [Tensor<4>; N]) -> Tensor<4> {
 fn of_sums(terms: &[Values], change: impl Fn(usize, &mut [f32]) + Sync) -> Vec<f32> {
     generate(
         terms[0].len(),
-        CHUNK,
+        LIGHT_CHUNK,
         #[inline(always)]
         |start, sums: &mut [f32]| {
             for term in terms {

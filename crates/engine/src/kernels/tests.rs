@@ -5,12 +5,17 @@ use burn::module::{Initializer, Module, ModuleVisitor, Param};
 use burn::nn::attention::{MhaInput, MultiHeadAttentionConfig, generate_autoregressive_mask};
 use burn::nn::conv::Conv2dConfig;
 use burn::nn::pool::MaxPool2dConfig;
-use burn::nn::{DropoutConfig, GroupNormConfig, LayerNormConfig, LinearConfig, PaddingConfig2d};
-use burn::tensor::{Bool, Device, Distribution, Gradients, Tensor, TensorData, activation, module};
+use burn::nn::{
+    DropoutConfig, EmbeddingConfig, GroupNormConfig, LayerNormConfig, LinearConfig, PaddingConfig2d,
+};
+use burn::tensor::{
+    Bool, Device, Distribution, FloatDType, Gradients, Tensor, TensorData, activation, module,
+};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::device::half::{Rounded, layer_in_f32};
 
 fn device() -> Device {
     Device::flex().autodiff()
@@ -316,4 +321,86 @@ fn nan_is_not_hidden() {
     assert!(values(max_pool2d(&pool, x.clone()))[0].is_nan());
     assert!(values(gelu(x.clone()))[1].is_nan());
     assert!(values(log_softmax(x))[0].is_nan());
+}
+
+fn bits(results: Vec<Vec<f32>>) -> Vec<u32> {
+    results.concat().into_iter().map(f32::to_bits).collect()
+}
+
+/// Checks that `ours` has the bits of `other` with any number of threads.
+#[track_caller]
+fn check_bits<const D: usize>(
+    layer: &(impl Module + Sync),
+    x: Tensor<D>,
+    ours: impl Fn(Tensor<D>) -> Tensor<D> + Sync,
+    other: impl Fn(Tensor<D>) -> Tensor<D>,
+) {
+    let expected = bits(passes(layer, &x, other));
+    for threads in [1, 2, 5] {
+        let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).build();
+        let found = pool.unwrap().install(|| bits(passes(layer, &x, &ours)));
+        assert!(found == expected, "{threads} threads");
+    }
+}
+
+#[test]
+fn sums_relu_casts_and_embeddings_have_the_bits_of_burn() {
+    let (none, x) = (None::<Param<Tensor<1>>>, numbers([3, 701, 70], 0));
+    check_bits(
+        &none,
+        x.clone(),
+        |x| add(x.clone(), x * 0.3),
+        |x| x.clone() + x * 0.3,
+    );
+    let ours = |x| cast(cast(x, FloatDType::BF16), FloatDType::F32);
+    check_bits(&none, x.clone(), ours, |x| {
+        x.cast(FloatDType::BF16).cast(FloatDType::F32)
+    });
+    check_bits(
+        &none,
+        numbers([2_001, 70], 0),
+        |x| relu_of_sum([x]),
+        activation::relu,
+    );
+    check_bits(
+        &none,
+        numbers([9, 20, 30, 31], 0),
+        |x| relu_of_sum([x]),
+        activation::relu,
+    );
+    let table = EmbeddingConfig::new(257, 70).init(&device());
+    let tokens = (numbers([3, 701], 2).abs() * 256.9).int();
+    let ours = |x| byte_embedding(&table, tokens.clone()) * x;
+    check_bits(&table, x, ours, |x| table.forward(tokens.clone()) * x);
+}
+
+/// Stored trials were trained with the second way: the kernel in f32 on rounded values, of which each result is rounded once.
+#[test]
+fn layers_in_bf16_have_the_bits_of_those_in_f32_on_rounded_values() {
+    fn check<M: Module + Sync, const D: usize>(
+        layer: M,
+        x: Tensor<D>,
+        forward: fn(&M, Tensor<D>) -> Tensor<D>,
+    ) {
+        let rounded = || cast_parameters(&layer, FloatDType::BF16, Rounded::Products);
+        let ours =
+            |x: Tensor<D>| forward(&rounded(), x.cast(FloatDType::BF16)).cast(FloatDType::F32);
+        let in_f32 = |x: Tensor<D>| {
+            layer_in_f32(&rounded(), x.cast(FloatDType::BF16), forward).cast(FloatDType::F32)
+        };
+        check_bits(&layer, x, ours, in_f32);
+    }
+    for (inputs, outputs, bias) in [(1, 1, true), (301, 67, true), (64, 272, false)] {
+        let layer = LinearConfig::new(inputs, outputs).with_bias(bias);
+        check(layer.init(&device()), numbers([3, 133, inputs], 0), linear);
+    }
+    for (inputs, kernel, stride) in [(1, 3, 1), (3, 7, 2), (33, 3, 1), (32, 1, 2)] {
+        let layer = Conv2dConfig::new([inputs, 21], [kernel; 2]).with_stride([stride; 2]);
+        let layer = layer.with_padding(PaddingConfig2d::Explicit(1, 1, 1, 1));
+        check(
+            layer.init(&device()),
+            numbers([3, inputs, 13, 14], 0),
+            conv2d,
+        );
+    }
 }

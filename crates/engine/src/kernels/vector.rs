@@ -15,6 +15,9 @@ pub(super) const LANES: usize = 16;
 /// Approximate number of values that a thread processes at a time.
 pub(super) const CHUNK: usize = 1 << 14;
 
+/// The same for loops that do little more than copy. A thread wakes up too slowly to help with fewer values.
+pub(super) const LIGHT_CHUNK: usize = 4 * CHUNK;
+
 /// Whether the processor has vectors with fused multiply-add. Without it, `mul_add` is a slow function call.
 pub(super) fn has_vectors() -> bool {
     !matches!(Arch::new(), Arch::Scalar)

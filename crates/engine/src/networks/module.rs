@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::slice;
 
 use burn::module::{Module, ModuleMapper, ModuleVisitor, Param, ParamId};
 use burn::optim::GradientsParams;
@@ -215,39 +214,62 @@ fn shared_tensor<const D: usize>(values: SharedValues, shape: Shape, device: &De
 pub(crate) fn update_parameters<M: Module>(
     module: M,
     weights: &mut [Block],
-    update: impl FnMut(Range<usize>, ValuesMut<'_>),
+    mut update: impl FnMut(Range<usize>, ValuesMut<'_>),
 ) -> M {
-    module.map(&mut UpdateParameters {
-        weights: weights.iter_mut(),
-        offset: 0,
-        update,
+    update_together(module, weights, |parameters| {
+        for (range, values) in parameters {
+            update(range, values);
+        }
     })
 }
 
-struct UpdateParameters<'a, F> {
-    weights: slice::IterMut<'a, Block>,
-    offset: usize,
-    update: F,
+/// Like [`update_parameters`], with one call for all parameters.
+pub(crate) fn update_together<M: Module>(
+    module: M,
+    weights: &mut [Block],
+    update: impl FnOnce(Vec<(Range<usize>, ValuesMut<'_>)>),
+) -> M {
+    // As long as a tensor exists, it shares the values like a snapshot, and they cannot be changed in place.
+    let mut release = Release(Vec::new());
+    let module = module.map(&mut release);
+    let mut end = 0;
+    let parameters = weights.iter_mut().map(|block| {
+        let (start, values) = (end, block.values_mut());
+        end += values.len();
+        (start..end, values)
+    });
+    update(parameters.collect());
+    module.map(&mut Share(weights.iter().zip(release.0)))
 }
 
-impl<F: FnMut(Range<usize>, ValuesMut<'_>)> ModuleMapper for UpdateParameters<'_, F> {
+/// Replaces each parameter by a single zero, and keeps its shape.
+struct Release(Vec<Shape>);
+
+impl ModuleMapper for Release {
     fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
         if !param.is_require_grad() {
             return param;
         }
-        let Some(block) = self.weights.next() else {
+        param.map(|tensor| {
+            self.0.push(tensor.shape());
+            let zero = Tensor::zeros([1; D], &tensor.device().inner());
+            Tensor::from_inner(zero).set_require_grad(true)
+        })
+    }
+}
+
+/// Replaces each parameter by a tensor that reads the next block.
+struct Share<I>(I);
+
+impl<'a, I: Iterator<Item = (&'a Block, Shape)>> ModuleMapper for Share<I> {
+    fn map_float<const D: usize>(&mut self, param: Param<Tensor<D>>) -> Param<Tensor<D>> {
+        if !param.is_require_grad() {
+            return param;
+        }
+        let Some((block, shape)) = self.0.next() else {
             return param;
         };
-        let (id, tensor, mapper) = param.consume();
-        let tensor = tensor.inner();
-        let (device, shape) = (tensor.device(), tensor.shape());
-        // As long as the tensor exists, it shares the values like a snapshot, and they cannot be changed in place.
-        drop(tensor);
-        let values = block.values_mut();
-        let end = self.offset + values.len();
-        (self.update)(self.offset..end, values);
-        self.offset = end;
-        Param::from_mapped_value(id, shared_tensor(block.share(), shape, &device), mapper)
+        param.map(|zero| shared_tensor(block.share(), shape, &zero.device().inner()))
     }
 }
 

@@ -85,7 +85,7 @@ impl NetInput for Tensor<2> {
     }
 
     fn cast(self, format: FloatDType) -> Tensor<2> {
-        Tensor::<2>::cast(self, format)
+        crate::kernels::cast(self, format)
     }
 }
 

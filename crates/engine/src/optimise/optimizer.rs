@@ -4,8 +4,6 @@
 //! Sources: Loshchilov and Hutter 2019, <https://arxiv.org/abs/1711.05101>; Kingma and Ba 2015, <https://arxiv.org/abs/1412.6980>
 //! (reordered as in its section 2, as in burn); Sutskever et al. 2013 for momentum.
 
-use std::slice;
-
 use bonfire_spec::spec::{OptimizerKind, OptimizerSpec};
 use rayon::prelude::*;
 
@@ -106,15 +104,40 @@ impl Optimizer {
         }
     }
 
-    /// Starts a step: counts it and computes its constants.
-    pub fn begin(&mut self, lr: f64) -> Update<'_> {
+    /// Takes a step. The threads share the chunks of all parameters, so that small ones keep them busy too.
+    ///
+    /// - `parameters`: the values of each in the layout's order, with a gradient of the same length and a learning rate.
+    /// - `scale`: by which the gradients are multiplied.
+    pub fn step<'v, 'g>(
+        &mut self,
+        parameters: impl Iterator<Item = (ValuesMut<'v>, &'g [f32], f64)>,
+        scale: f32,
+    ) {
         self.steps_taken += 1;
-        Update {
-            rule: Rule::new(&self.spec, lr, self.steps_taken),
-            spec: self.spec,
-            step: self.steps_taken,
-            first: self.first.iter_mut(),
-            second: self.second.iter_mut(),
+        let (mut first, mut second) = (self.first.iter_mut(), self.second.iter_mut());
+        let (mut chunks, mut count) = (Vec::new(), 0);
+        for (values, gradient, lr) in parameters {
+            debug_assert!(values.len() == gradient.len());
+            count += values.len();
+            let rule = Rule::new(&self.spec, lr, self.steps_taken);
+            let values = values.chunks();
+            let first = state_blocks(first.next(), values.len());
+            let states = first.zip(state_blocks(second.next(), values.len()));
+            let parts = values.into_iter().zip(gradient.chunks(CHUNK)).zip(states);
+            for ((values, gradient), (first, second)) in parts {
+                chunks.push(UpdateChunk {
+                    rule,
+                    values,
+                    gradient,
+                    first,
+                    second,
+                });
+            }
+        }
+        if is_worth_threads(count) {
+            chunks.into_par_iter().for_each(|chunk| chunk.update(scale));
+        } else {
+            chunks.into_iter().for_each(|chunk| chunk.update(scale));
         }
     }
 }
@@ -162,53 +185,9 @@ impl Rule {
     }
 }
 
-/// A step in progress. Each parameter is updated once, in the layout's order.
-pub(crate) struct Update<'a> {
-    rule: Rule,
-    spec: OptimizerSpec,
-    step: u64,
-    first: slice::IterMut<'a, Vec<Block>>,
-    second: slice::IterMut<'a, Vec<Block>>,
-}
-
-impl Update<'_> {
-    /// Sets the learning rate for the next parameters.
-    pub fn set_lr(&mut self, lr: f64) {
-        self.rule = Rule::new(&self.spec, lr, self.step);
-    }
-
-    /// Updates the next parameter.
-    ///
-    /// - `values`, `gradient`: those of the parameter, of equal length.
-    /// - `scale`: by which the gradient is multiplied.
-    pub fn apply(&mut self, values: ValuesMut<'_>, gradient: &[f32], scale: f32) {
-        debug_assert!(values.len() == gradient.len());
-        let rule = self.rule;
-        let is_parallel = is_worth_threads(values.len());
-        let values = values.chunks();
-        let first = state_blocks(self.first.next(), values.len());
-        let second = state_blocks(self.second.next(), values.len());
-        let chunks = values.into_iter().zip(gradient.chunks(CHUNK));
-        let chunks = chunks.zip(first.zip(second));
-        let chunks = chunks.map(|((values, gradient), (first, second))| UpdateChunk {
-            values,
-            gradient,
-            first,
-            second,
-        });
-        if is_parallel {
-            let chunks: Vec<_> = chunks.collect();
-            chunks
-                .into_par_iter()
-                .for_each(|chunk| chunk.update(rule, scale));
-        } else {
-            chunks.for_each(|chunk| chunk.update(rule, scale));
-        }
-    }
-}
-
 /// The part that a thread updates at a time: at most [`CHUNK`] values.
 struct UpdateChunk<'a> {
+    rule: Rule,
     values: ValuesMut<'a>,
     gradient: &'a [f32],
     /// The blocks of the optimiser's states, if it has them.
@@ -218,8 +197,9 @@ struct UpdateChunk<'a> {
 
 impl UpdateChunk<'_> {
     /// Reads and writes each value once, in place or to the other buffer. Copying the values first would double the cost.
-    fn update(self, rule: Rule, scale: f32) {
+    fn update(self, scale: f32) {
         let UpdateChunk {
+            rule,
             values,
             gradient,
             first,
@@ -444,8 +424,7 @@ mod tests {
             // In turn, a snapshot shares nothing, the values, the states, or both.
             let _values = (step & 1 == 1).then(|| block.share());
             let _states = (step & 2 == 2).then(|| optimizer.share());
-            let mut update = optimizer.begin(lr);
-            update.apply(block.values_mut(), &gradient, 1.0);
+            optimizer.step([(block.values_mut(), &gradient[..], lr)].into_iter(), 1.0);
         }
         let expected = module.values.val().into_data();
         let expected = expected.as_slice::<f32>().unwrap();

@@ -60,6 +60,7 @@ impl Predictor {
                 input,
                 &weights,
                 &DeviceSpec::Cpu,
+                Precision::F32,
             )?);
             weights = head_of(&network.architecture, &weights)?.into();
             trained_input = InputShape::Features(network.architecture.features());

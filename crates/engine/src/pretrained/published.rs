@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use bonfire_spec::network::Architecture;
+use bonfire_spec::network::{Architecture, Embeddings};
 use burn::module::{ModuleVisitor, Param};
 use burn::tensor::{DType, Device, Tensor, TensorData};
 use safetensors::tensor::TensorView;
 use safetensors::{Dtype, SafeTensors};
 use serde_json::{Map, json};
 
-use super::{BODY, Bert, Body, Resnet, with_body};
+use super::{BODY, Body, ImageEncoder, Layers, Resnet, TextEncoder, with_body};
 use crate::error::SavedError;
 use crate::numbers::random::Random;
 
@@ -26,7 +26,10 @@ type Written<'a> = (Dtype, Vec<usize>, Cow<'a, [u8]>);
 /// The name of a tensor without what differs between files of one family. Those of models with a head have a prefix, and old ones have the
 /// names of TensorFlow.
 pub(super) fn plain_name(name: &str) -> String {
-    let name = name.strip_prefix("bert.").unwrap_or(name);
+    let name = match name.split_once('.') {
+        Some(("bert" | "distilbert" | "roberta" | "vit" | "dinov2" | "resnet", rest)) => rest,
+        _ => name,
+    };
     name.replace("Norm.gamma", "Norm.weight")
         .replace("Norm.beta", "Norm.bias")
 }
@@ -157,16 +160,21 @@ fn tensors_of<B: Body>(body: &B) -> Vec<(String, String, Vec<usize>)> {
     }
     let mut shapes = Shapes::default();
     body.visit(&mut shapes);
-    let named = |(path, shape): (String, _)| (path.clone(), B::published_name(&path), shape);
+    let named = |(path, shape): (String, _)| {
+        let (name, shape) = (body.published_name(&path), body.unflattened(&path, shape));
+        (path, name, shape)
+    };
     shapes.found.into_iter().map(named).collect()
 }
 
-/// The names of the head's tensors in an exported file. timm has such a layer. The classifier of transformers reads other features, so
-/// the head must not have its name.
+/// The names of the head's tensors in an exported file. timm has such a layer. The classifiers of transformers may read other
+/// features, so the head must not have their name.
 fn head_names(architecture: &Architecture) -> [&'static str; 2] {
     match architecture {
         Architecture::Resnet(_) => ["fc.weight", "fc.bias"],
-        Architecture::Bert(_) => HEAD,
+        Architecture::TransformersResnet(_) | Architecture::Bert(_) | Architecture::Encoder(_) => {
+            HEAD
+        }
     }
 }
 
@@ -203,9 +211,16 @@ pub fn export(
             permuted(tensor, &axes).into(),
         )
     };
-    for (path, name, _) in with_body!(architecture, |new| tensors_of(&new(&Device::flex()))) {
+    for (path, name, shape) in with_body!(architecture, |new| tensors_of(&new(&Device::flex()))) {
         if let Ok(tensor) = trained.tensor(&format!("{BODY}{path}")) {
-            let (original, _) = file.find(&name, tensor.shape())?;
+            let (original, _) = file.find(&name, &shape)?;
+            let tensor =
+                TensorView::new(tensor.dtype(), shape, tensor.data()).map_err(|error| {
+                    SavedError::Format {
+                        part: "weights",
+                        problem: format!("{path}: {error}"),
+                    }
+                })?;
             tensors.insert(original, in_pytorch(&name, &tensor));
         }
     }
@@ -240,6 +255,30 @@ pub(crate) fn head_of(architecture: &Architecture, exported: &[u8]) -> Result<Ve
         let axes = axes(name, dimensions);
         let shape = permuted_shape(tensor.shape(), &axes);
         tensors.insert(path, (Dtype::F32, shape, permuted(&tensor, &axes).into()));
+    }
+    Ok(write(tensors, None))
+}
+
+/// One file with the tensors of several.
+///
+/// # Errors
+/// The index of a shard that is damaged, or that repeats a tensor, and its problem.
+pub fn merge_shards(shards: &[Vec<u8>]) -> Result<Vec<u8>, (usize, String)> {
+    let mut found = Vec::new();
+    for (index, shard) in shards.iter().enumerate() {
+        let file = SafeTensors::deserialize(shard).map_err(|error| (index, error.to_string()))?;
+        found.extend(file.tensors().into_iter().map(|tensor| (index, tensor)));
+    }
+    let mut tensors: BTreeMap<&str, Written<'_>> = BTreeMap::new();
+    for (index, (name, tensor)) in &found {
+        let written = (
+            tensor.dtype(),
+            tensor.shape().to_vec(),
+            tensor.data().into(),
+        );
+        if tensors.insert(name, written).is_some() {
+            return Err((*index, format!("another shard has {name} too")));
+        }
     }
     Ok(write(tensors, None))
 }

@@ -1,4 +1,4 @@
-//! ResNet, with the layers and names of timm. Its features are the means of the last channels over all pixels.
+//! ResNet, with the names of timm or of transformers. Its features are the means of the last channels over all pixels.
 //!
 //! The batch normalisation always uses the published statistics. So it can be merged into the convolutions, and results do not depend on
 //! the other images of a batch, which may be very few.
@@ -15,7 +15,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 
 use super::Body;
 use crate::error::TrainError;
-use crate::kernels::{max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
+use crate::kernels::{cast, max_pool2d, padded_conv2d, relu_of_sum, scale_columns};
 use crate::networks::net::{Net, NetInput, Pass};
 
 const STEM_CHANNELS: usize = 64;
@@ -29,6 +29,7 @@ pub(super) struct Resnet {
     stem: Conv,
     pool: MaxPool2d,
     stages: Vec<Vec<Block>>,
+    has_timm_names: bool,
 }
 
 #[derive(Module, Debug)]
@@ -51,7 +52,7 @@ struct Conv {
 }
 
 impl Resnet {
-    pub fn new(sizes: &network::Resnet, device: &Device) -> Resnet {
+    pub fn new(sizes: &network::Resnet, has_timm_names: bool, device: &Device) -> Resnet {
         let conv = |size, channels, stride| Conv::new(size, channels, stride, device);
         let mut inputs = STEM_CHANNELS;
         let mut block = |stage: usize, is_first: bool| {
@@ -87,6 +88,7 @@ impl Resnet {
                 .with_padding(PaddingConfig2d::Explicit(1, 1, 1, 1))
                 .init(),
             stages: (0..4).map(stage).collect(),
+            has_timm_names,
         }
     }
 }
@@ -110,7 +112,7 @@ impl Conv {
         let bias = self.bias.val() - self.running_mean.val() * scale.clone();
         let shape = self.kernel.val().dims();
         let kernel = scale_columns(self.kernel.val().reshape([-1, shape[3] as i32]), scale);
-        let kernel = kernel.cast(x.dtype()).reshape(shape);
+        let kernel = cast(kernel, x.dtype().into()).reshape(shape);
         padded_conv2d(x, kernel, bias, self.stride)
     }
 }
@@ -130,7 +132,7 @@ impl Block {
 
 /// Shape `[rows, channels, height, width]`.
 #[derive(Clone)]
-pub(super) struct Images(Tensor<4>);
+pub(super) struct Images(pub Tensor<4>);
 
 impl NetInput for Images {
     fn on(
@@ -176,32 +178,10 @@ impl Net for Resnet {
 }
 
 impl Body for Resnet {
-    fn published_name(path: &str) -> String {
-        let parts: Vec<&str> = path.split('.').collect();
-        // timm counts from 1.
-        let number = |index: &str| index.parse::<usize>().unwrap_or(0) + 1;
-        let (block, conv, norm, tensor) = match parts[..] {
-            ["stages", stage, block, "convs", conv, tensor] => {
-                let conv = number(conv);
-                (
-                    format!("layer{}.{block}.", number(stage)),
-                    format!("conv{conv}"),
-                    format!("bn{conv}"),
-                    tensor,
-                )
-            }
-            ["stages", stage, block, "downsample", tensor] => (
-                format!("layer{}.{block}.downsample.", number(stage)),
-                "0".to_owned(),
-                "1".to_owned(),
-                tensor,
-            ),
-            ["stem", tensor] => (String::new(), "conv1".to_owned(), "bn1".to_owned(), tensor),
-            _ => return path.to_owned(),
-        };
-        match tensor {
-            "kernel" => format!("{block}{conv}.weight"),
-            _ => format!("{block}{norm}.{tensor}"),
+    fn published_name(&self, path: &str) -> String {
+        match self.has_timm_names {
+            true => timm_name(path),
+            false => transformers_name(path),
         }
     }
 
@@ -211,16 +191,75 @@ impl Body for Resnet {
         scale: usize,
         compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
     ) -> Result<Vec<f32>, TrainError> {
-        let BatchInput::Values(values) = input else {
-            return compute(input.clone(), 0); // which says what is wrong
-        };
-        let mut features = Vec::new();
-        for images in values.chunks(row_width * scale * VALUES_AT_ONCE.div_ceil(row_width)) {
-            features.extend(compute(
-                BatchInput::Values(images.to_vec()),
-                images.len() / row_width,
-            )?);
-        }
-        Ok(features)
+        features_of_images(input, row_width, scale, compute)
     }
+}
+
+fn timm_name(path: &str) -> String {
+    let parts: Vec<&str> = path.split('.').collect();
+    // timm counts from 1.
+    let number = |index: &str| index.parse::<usize>().unwrap_or(0) + 1;
+    let (block, conv, norm, tensor) = match parts[..] {
+        ["stages", stage, block, "convs", conv, tensor] => {
+            let conv = number(conv);
+            (
+                format!("layer{}.{block}.", number(stage)),
+                format!("conv{conv}"),
+                format!("bn{conv}"),
+                tensor,
+            )
+        }
+        ["stages", stage, block, "downsample", tensor] => (
+            format!("layer{}.{block}.downsample.", number(stage)),
+            "0".to_owned(),
+            "1".to_owned(),
+            tensor,
+        ),
+        ["stem", tensor] => (String::new(), "conv1".to_owned(), "bn1".to_owned(), tensor),
+        _ => return path.to_owned(),
+    };
+    match tensor {
+        "kernel" => format!("{block}{conv}.weight"),
+        _ => format!("{block}{norm}.{tensor}"),
+    }
+}
+
+fn transformers_name(path: &str) -> String {
+    let parts: Vec<&str> = path.split('.').collect();
+    let (layer, tensor) = match parts[..] {
+        ["stages", stage, block, "convs", conv, tensor] => (
+            format!("encoder.stages.{stage}.layers.{block}.layer.{conv}"),
+            tensor,
+        ),
+        ["stages", stage, block, "downsample", tensor] => (
+            format!("encoder.stages.{stage}.layers.{block}.shortcut"),
+            tensor,
+        ),
+        ["stem", tensor] => ("embedder.embedder".to_owned(), tensor),
+        _ => return path.to_owned(),
+    };
+    match tensor {
+        "kernel" => format!("{layer}.convolution.weight"),
+        _ => format!("{layer}.normalization.{tensor}"),
+    }
+}
+
+/// [`Body::features`] for images.
+pub(super) fn features_of_images(
+    input: &BatchInput,
+    row_width: usize,
+    scale: usize,
+    compute: &dyn Fn(BatchInput, usize) -> Result<Vec<f32>, TrainError>,
+) -> Result<Vec<f32>, TrainError> {
+    let BatchInput::Values(values) = input else {
+        return compute(input.clone(), 0); // which says what is wrong
+    };
+    let mut features = Vec::new();
+    for images in values.chunks(row_width * scale * VALUES_AT_ONCE.div_ceil(row_width)) {
+        features.extend(compute(
+            BatchInput::Values(images.to_vec()),
+            images.len() / row_width,
+        )?);
+    }
+    Ok(features)
 }

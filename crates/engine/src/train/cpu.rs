@@ -152,13 +152,17 @@ impl<N: Net> CpuTrainer<N> {
         let lr = self.model_step.learning_rate(step);
 
         let (body_end, body_share) = self.model_step.body().unwrap_or((0, 1.0));
-        let mut update = self.optimizer.begin(lr * body_share);
         let net = self.model_step.take_net()?;
-        let mut net = module::update_parameters(net, &mut self.weights, |range, values| {
-            if range.start == body_end {
-                update.set_lr(lr);
-            }
-            update.apply(values, gradient(range), scale);
+        let mut net = module::update_together(net, &mut self.weights, |parameters| {
+            let parameters = parameters.into_iter().map(|(range, values)| {
+                let share = if range.start < body_end {
+                    body_share
+                } else {
+                    1.0
+                };
+                (values, gradient(range), lr * share)
+            });
+            self.optimizer.step(parameters, scale);
         });
         if !reduced.statistics.is_empty() {
             let keep = 1.0 - STATISTICS_MOMENTUM;

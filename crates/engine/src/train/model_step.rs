@@ -9,6 +9,7 @@ use burn::tensor::{Device, FloatDType, Tensor};
 use crate::device;
 use crate::device::half;
 use crate::error::TrainError;
+use crate::kernels::{cast, cast_parameters};
 use crate::metrics::MetricName;
 use crate::metrics::loss_function::{LossFunction, Target, weighted, with_weighted_gradient};
 use crate::metrics::model_info::ModelInfo;
@@ -297,7 +298,7 @@ impl<N: Net> ModelStep<N> {
         loop {
             let factor = factors.next().unwrap_or(1.0);
             self.device.seed(seed);
-            let net = half::cast(self.net()?, format, N::ROUNDED);
+            let net = cast_parameters(self.net()?, format, N::ROUNDED);
             let batch = DeviceBatch {
                 input: batch.input.clone().cast(format),
                 target: batch.target.clone(),
@@ -370,7 +371,7 @@ impl<N: Net> ModelStep<N> {
         let (net, input) = match self.half_format {
             None => (self.net()?.valid(), input),
             Some(format) => (
-                half::cast(self.net()?, format, N::ROUNDED).valid(),
+                cast_parameters(self.net()?, format, N::ROUNDED).valid(),
                 input.cast(format),
             ),
         };
@@ -407,7 +408,7 @@ impl<N: Net> ModelStep<N> {
     /// # Errors
     /// A custom model has another number of outputs than the data needs.
     fn forward(&self, net: &N, input: N::Input, pass: &mut Pass) -> Result<Tensor<2>, TrainError> {
-        let output = net.forward(input, pass).cast(FloatDType::F32);
+        let output = cast(net.forward(input, pass), FloatDType::F32);
         let ([_, found], needed) = (output.dims(), self.info.loss_function.outputs());
         if found == needed {
             return Ok(output);

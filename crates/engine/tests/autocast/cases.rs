@@ -3,7 +3,10 @@
 use bonfire_engine::{GradientTrainer, TrainerConfig, build_network};
 use bonfire_spec::dataset::{BlobRef, InputShape, NO_TOKEN, OutputShape, PAD};
 use bonfire_spec::id::Digest;
-use bonfire_spec::network::{Architecture, Bert, ImagePreprocessing, Network, Resnet};
+use bonfire_spec::network::{
+    Architecture, Bert, Embeddings, Encoder, Family, ImageEmbeddings, ImagePreprocessing, Network,
+    Resnet,
+};
 use bonfire_spec::spec::*;
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use safetensors::tensor::TensorView;
@@ -137,6 +140,7 @@ fn pretrained(architecture: Architecture) -> ModelSpec {
                 bytes: 0,
             },
             tokenizer: None,
+            features_in_bf16: false,
             architecture,
         })),
     })
@@ -210,6 +214,61 @@ fn bert(text: InputShape) -> Case {
     case.padded_with(NO_TOKEN).with_weights(&shapes, [1.0, 0.0])
 }
 
+/// It has all parts of a ViT, and also scales its branches.
+fn dinov2() -> Case {
+    const SIDE: u32 = 64;
+    const PATCH: usize = 8;
+    let name = |name: &str, shape: &[usize]| (name.to_owned(), shape.to_vec());
+    let mut shapes = vec![
+        name("embeddings.cls_token", &[1, 1, WIDTH]),
+        name("embeddings.position_embeddings", &[1, 65, WIDTH]),
+        name("encoder.layer.0.layer_scale1.lambda1", &[WIDTH]),
+        name("encoder.layer.0.layer_scale2.lambda1", &[WIDTH]),
+    ];
+    let mut add = |layer: &str, shape: &[usize]| {
+        shapes.push((format!("{layer}.weight"), shape.to_vec()));
+        shapes.push((format!("{layer}.bias"), vec![WIDTH]));
+    };
+    add(
+        "embeddings.patch_embeddings.projection",
+        &[WIDTH, 3, PATCH, PATCH],
+    );
+    for layer in [
+        "attention.query",
+        "attention.key",
+        "attention.value",
+        "output.dense",
+    ] {
+        add(&format!("encoder.layer.0.attention.{layer}"), &[WIDTH; 2]);
+    }
+    add("encoder.layer.0.mlp.fc1", &[WIDTH; 2]);
+    add("encoder.layer.0.mlp.fc2", &[WIDTH; 2]);
+    for norm in [
+        "encoder.layer.0.norm1",
+        "encoder.layer.0.norm2",
+        "layernorm",
+    ] {
+        add(norm, &[WIDTH]);
+    }
+    let model = pretrained(Architecture::Encoder(Encoder {
+        family: Family::Dinov2,
+        layers: 1,
+        heads: 2,
+        width: WIDTH as u32,
+        inner_width: WIDTH as u32,
+        epsilon: 1e-6,
+        dropout: 0.0,
+        attention_dropout: 0.0,
+        embeddings: Embeddings::Image(ImageEmbeddings {
+            patch: PATCH as u32,
+            grid: SIDE / PATCH as u32,
+            preprocessing: ImagePreprocessing::plain(SIDE),
+        }),
+    }));
+    Case::new("dinov2", model, InputShape::Image([3, SIDE, SIDE]), 64)
+        .with_weights(&shapes, [1.0, 0.0])
+}
+
 pub fn cases() -> Vec<Case> {
     let mlp = |activation, norm| ModelSpec::Mlp {
         hidden: vec![WIDTH as u32; 2],
@@ -246,5 +305,6 @@ pub fn cases() -> Vec<Case> {
         Case::new("encoder", transformer(), text(), 64).padded_with(PAD.into()),
         resnet(),
         bert(text()),
+        dinov2(),
     ]
 }

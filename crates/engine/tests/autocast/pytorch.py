@@ -86,6 +86,20 @@ class Networks:
         dense = self.dense(f"{layer}.outer", functional.gelu(self.dense(f"{layer}.inner", x)))
         return self.dense("head", mean(norm(f"{layer}.outer_norm", x + dense), is_token))
 
+    def dinov2(self, x: Tensor) -> Tensor:
+        def norm(layer: str, x: Tensor) -> Tensor:
+            return functional.layer_norm(x, x.shape[-1:], *self.get(layer, "weight", "bias"), eps=1e-6)
+
+        patches = x.view(-1, 3, 8, 8, 8, 8).permute(0, 2, 4, 3, 5, 1).reshape(len(x), 64, -1)
+        class_token, positions = self.get("body", "class_token", "positions")
+        x = torch.cat([class_token.expand(len(x), 1, -1), self.dense("body.patches", patches).float()], 1) + positions
+        layer, visible = "body.layers.0", torch.ones(65, 65, dtype=torch.bool)
+        attention_scale, outer_scale = self.get(layer, "attention_scale", "outer_scale")
+        x = x + attention_scale * self.attention(f"{layer}.attention", norm(f"{layer}.attention_norm", x), visible)
+        inner = functional.gelu(self.dense(f"{layer}.inner", norm(f"{layer}.outer_norm", x)))
+        x = x + outer_scale * self.dense(f"{layer}.outer", inner)
+        return self.dense("head", norm("body.norm", x[:, 0]))
+
     def resnet(self, x: Tensor) -> Tensor:
         def conv(layer: str, x: Tensor, stride: int = 1) -> Tensor:
             kernel, *norm = self.get(layer, "kernel", "running_mean", "running_var", "weight", "bias")
@@ -114,6 +128,7 @@ CASES: dict[str, Callable[[Networks, Tensor], Tensor]] = {
     "encoder": Networks.encoder,
     "resnet": Networks.resnet,
     "bert": Networks.bert,
+    "dinov2": Networks.dinov2,
 }
 
 

@@ -188,6 +188,7 @@ impl World<'_> {
             Job::Choose => JobResult::Chosen {
                 data: Data {
                     held_out: (self.draw(3) > 0).then(String::new),
+                    served_is_refitted: self.draw(2) == 0,
                     ..Data::default()
                 },
                 not_compared: None,

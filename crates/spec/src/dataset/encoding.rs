@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::InputShape;
 use super::calendar::{Date, DateInput};
+use super::{Embedded, InputShape};
 use crate::id::Digest;
 use crate::meaning::Accepted;
 use crate::network::ImagePreprocessing;
@@ -59,6 +59,8 @@ pub enum Encoding {
         number: Option<Box<Encoding>>,
         parts: Vec<DateInput>,
     },
+    /// A text or an image in a table, as the features that a pretrained network computes.
+    Embedded(Embedded),
 }
 
 impl Encoding {
@@ -73,6 +75,7 @@ impl Encoding {
             | Encoding::Number { column, .. }
             | Encoding::Category { column, .. }
             | Encoding::Date { column, .. } => column,
+            Encoding::Embedded(embedded) => &embedded.column,
         }
     }
 
@@ -85,7 +88,20 @@ impl Encoding {
             Encoding::OneHot { .. } | Encoding::Category { .. } => ColumnKind::Categorical,
             Encoding::Image { .. } | Encoding::EncodedImage { .. } => ColumnKind::Image,
             Encoding::Bytes { .. } | Encoding::Tokens { .. } => ColumnKind::Text,
+            Encoding::Embedded(embedded) => embedded.input.kind(),
         }
+    }
+
+    pub fn embedded(&self) -> Option<&Embedded> {
+        match self {
+            Encoding::Embedded(embedded) => Some(embedded),
+            _ => None,
+        }
+    }
+
+    /// Whether it decodes images or divides texts into tokens, which takes far longer than converting numbers.
+    pub fn is_slow(&self) -> bool {
+        self.input().is_some() || self.embedded().is_some()
     }
 
     /// Empty unless the column is categorical.
@@ -96,13 +112,14 @@ impl Encoding {
         }
     }
 
-    /// The number of inputs that a column of a table becomes. `None` for an image or a text.
+    /// The number of inputs that a column of a table becomes. `None` for an image or a text that is the only input.
     pub fn width(&self) -> Option<usize> {
         match self {
             Encoding::Standardise { .. } | Encoding::Number { .. } | Encoding::Category { .. } => {
                 Some(1)
             }
             Encoding::OneHot { values, .. } => Some(values.len()),
+            Encoding::Embedded(embedded) => Some(embedded.width()),
             Encoding::Date { number, parts, .. } => {
                 let parts: usize = parts.iter().map(DateInput::width).sum();
                 Some(usize::from(number.is_some()) + parts)

@@ -25,6 +25,8 @@ const PHRASE_CHARS_MIN: usize = 5;
 /// The input of the model.
 pub(super) enum Input<'a> {
     Table,
+    /// A table with these columns of texts and images.
+    Mixed(Vec<&'a Column>),
     Image(&'a Column),
     Text(&'a Column),
 }
@@ -90,8 +92,19 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         }
         _ => Input::Table,
     };
+    let candidates = dropped.iter().map(|(column, _)| *column);
+    let embedded = embedded_columns(candidates, &input, table.rows);
+    let has_others = dropped.len() + dates < others.len();
+    let input = match embedded.len() {
+        0 => input,
+        1 if !has_others && !matches!(input, Input::Table) => input,
+        _ => {
+            dropped.retain(|(column, _)| !embedded.contains(column));
+            Input::Mixed(embedded)
+        }
+    };
     dropped.retain(|(column, _)| !is_for_trees(column));
-    if !matches!(input, Input::Table) {
+    if matches!(input, Input::Image(_) | Input::Text(_)) {
         dropped.clear(); // no other column is used anyway
     }
     if let Rows::First(rows) = table.rows {
@@ -115,6 +128,35 @@ pub(super) fn choose<'a>(table: &Table<'a>, label: Option<&str>) -> Result<Choic
         input,
         dropped,
     })
+}
+
+/// The columns that are worth a pretrained network. Short phrases, such as titles, only count beside sentences or images, or if there is
+/// nothing else to learn from: in a table of numbers, they are usually names.
+///
+/// - `unusable`: the columns that a model cannot read as they are.
+/// - `input`: the choice without such networks.
+fn embedded_columns<'a>(
+    unusable: impl Iterator<Item = &'a Column>,
+    input: &Input<'a>,
+    rows: Rows,
+) -> Vec<&'a Column> {
+    let is_readable = |column: &&Column| {
+        column.nulls < rows.count()
+            && (column.has_encoded_images()
+                || (has_phrases(column) && !has_many_categories(column, rows)))
+    };
+    let columns: Vec<&Column> = unusable.filter(is_readable).collect();
+    // Sentences are read as categories if some of them repeat, such as `No damage`.
+    let is_long = |column: &&Column| {
+        column.kind != ColumnKind::Categorical
+            || column.bytes.unwrap_or(0) > PHRASE_BYTES_MAX * (rows.count() - column.nulls)
+    };
+    let is_worthwhile = match input {
+        Input::Image(column) => column.has_encoded_images(),
+        Input::Text(_) => true,
+        _ => columns.iter().any(is_long),
+    };
+    if is_worthwhile { columns } else { Vec::new() }
 }
 
 /// Whether a column has more than [`CATEGORIES_MAX`] values that repeat, such as shops or postcodes.
@@ -260,9 +302,15 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
     if column.first_infinite.is_some() {
         return Some("has infinite numbers".into());
     }
+    let are_rare_phrases =
+        |distinct| rows >= ID_ROWS_MIN && 2 * distinct > rows && has_phrases(column);
+    let hint = match has_phrases(column) {
+        true => "; a pretrained model can learn from it, with data.embed",
+        false => "",
+    };
     match column.kind {
         ColumnKind::Text => {
-            Some("is text; a pretrained model can learn from it, with data.text".into())
+            Some("is text; a pretrained model can learn from it, with data.embed".into())
         }
         ColumnKind::Image => Some("has images; a cnn can learn from them, with data.image".into()),
         ColumnKind::Numeric => {
@@ -283,11 +331,11 @@ fn why_unusable(column: &Column, rows: Rows) -> Option<String> {
                 "has names of image files that are not read; write their paths relative to the table, such as images/1.jpg".into(),
             ),
             _ if all_differ || (column.distinct.is_some() && identifies_rows(column, rows)) => {
-                Some("has a different text in every row".into())
+                Some(format!("has a different text in every row{hint}"))
             }
-            Some(distinct) if distinct <= CATEGORIES_MAX => None,
+            Some(distinct) if distinct <= CATEGORIES_MAX && !are_rare_phrases(distinct) => None,
             Some(distinct) => Some(format!(
-                "has {distinct} different texts, too many to learn from"
+                "has {distinct} different texts, too many to learn from{hint}"
             )),
             None => Some("has too many different texts to learn from".into()),
         },

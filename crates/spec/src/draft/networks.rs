@@ -68,3 +68,21 @@ pub(super) fn head(name: &str, task: Task, epochs: u64, objective: &str) -> Stri
              model.dropout: {{ min: 0.0, max: 0.3 }}"
     )
 }
+
+/// The same for a table with texts or images. It has no time limit either.
+pub(super) fn mixed(objective: &str) -> String {
+    format!(
+        "model: {{ kind: mlp }}\n\
+         train: {{ epochs: 200 }} # passes over the data, or rounds of trees\n\n\
+         search:\n  \
+           {objective}\n  \
+           scheduler: {{ kind: plateau, patience: 20 }} # ends a trial after 20 epochs without improvement\n  \
+           limit: {{ trials: 18 }}\n  \
+           parameters: # what to vary: the path of a setting, and its range\n    \
+             model.kind: {{ values: [linear, mlp, trees] }}\n    \
+             optimizer.lr: {{ min: 1.0e-3, max: 3.0e-2, log: true }} # learning rate of linear and mlp\n    \
+             model.dropout: {{ min: 0.0, max: 0.5 }} # of mlp\n    \
+             model.depth: {{ min: 2, max: 6 }} # of trees\n    \
+             model.column_share: {{ min: 0.2, max: 0.6 }}"
+    )
+}

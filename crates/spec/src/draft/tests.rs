@@ -228,6 +228,44 @@ fn texts_and_images_get_suitable_models() {
 }
 
 #[test]
+fn texts_and_images_beside_other_columns_are_embedded() {
+    let phrases = |name, kind| Column {
+        top: vec![("no sound".to_owned(), 1)],
+        ..column(name, kind, ROWS)
+    };
+    let title = phrases("title", ColumnKind::Categorical);
+    let repeated = Column {
+        distinct: Some(ROWS - 50),
+        ..title.clone()
+    };
+    let body = phrases("a.b: c", ColumnKind::Text);
+    let photo = Column {
+        width: crate::dataset::ENCODED,
+        ..column("photo", ColumnKind::Image, 0)
+    };
+    let remarks = Column {
+        bytes: Some(60 * ROWS),
+        ..phrases("remarks", ColumnKind::Categorical)
+    };
+    for (columns, expected) in [
+        (vec![title.clone(), body.clone()], &["a.b: c", "title"][..]),
+        (vec![repeated, body.clone()], &["a.b: c", "title"]),
+        (vec![body, number("a")], &["a.b: c"]),
+        (vec![photo.clone(), title.clone()], &["photo", "title"]),
+        (vec![photo.clone(), number("a")], &["photo"]),
+        (vec![remarks, number("a")], &["remarks"]),
+        (vec![photo], &[]),
+        (vec![title, number("a")], &[]),
+    ] {
+        let columns = [columns, vec![classes("id", ROWS), classes("y", 2)]].concat();
+        let text = draft_of(&columns, None).unwrap().text;
+        let data = check(text.as_bytes(), &[]).unwrap().data.unwrap();
+        assert_eq!(Vec::from_iter(data.embed.keys()), expected, "{text}");
+        assert!(expected.is_empty() || data.drop == ["id"], "{text}");
+    }
+}
+
+#[test]
 fn small_tables_are_cross_validated() {
     let columns = [number("a"), classes("b", 2)];
     for (rows_expected, folds) in [(49, 0), (50, 5), (10_000, 5), (10_001, 0)] {

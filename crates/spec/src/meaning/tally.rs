@@ -25,6 +25,12 @@ impl Tally {
         self.missing += rows;
     }
 
+    /// Counts a text or an image.
+    pub fn add_cell(&mut self, is_empty: bool) {
+        self.rows += 1;
+        self.missing += u64::from(is_empty);
+    }
+
     pub fn add_category(&mut self, text: &str, is_known: bool, rows: u64) {
         self.rows += rows;
         if !is_known {

@@ -1,7 +1,7 @@
 //! The blobs that were uploaded with a spec.
 //!
 //! The patterns here have no `..`, so a new field or kind of model does not compile until it is decided whether it refers to blobs. A
-//! spec has no other blobs, because `data` names a version of a dataset, which has its own references.
+//! spec has no other blobs, because `data` otherwise names a version of a dataset, which has its own references.
 
 use super::{ModelSpec, PretrainedSpec, Program, Spec};
 use crate::dataset::BlobRef;
@@ -9,23 +9,24 @@ use crate::id::Digest;
 use crate::network::Network;
 
 impl Spec {
-    /// The files and the image of a program, or a pretrained network.
+    /// The files and the image of a program, or pretrained networks.
     #[rustfmt::skip]
     pub fn blobs(&self) -> Vec<Digest> {
         let Spec {
-            program, model,
-            name: _, trials: _, data: _, task: _, loss: _, optimizer: _, schedule: _, train: _, objective: _, search: _, resources: _,
+            program, model, data,
+            name: _, trials: _, task: _, loss: _, optimizer: _, schedule: _, train: _, objective: _, search: _, resources: _,
             limits: _, checkpoint: _, retry: _, tracking: _,
         } = self;
         let files = program.iter().flat_map(|program| of_program(program));
-        files.chain(of_model(model)).map(|blob| blob.digest).collect()
+        let networks = data.iter().flat_map(|data| data.networks()).flat_map(|network| network.blobs());
+        files.chain(of_model(model)).chain(networks).map(|blob| blob.digest).collect()
     }
 }
 
 impl Network {
     #[rustfmt::skip]
     pub fn blobs(&self) -> impl Iterator<Item = BlobRef> {
-        let Network { weights, tokenizer, source: _, license: _, architecture: _ } = self;
+        let Network { weights, tokenizer, source: _, license: _, features_in_bf16: _, architecture: _ } = self;
         std::iter::once(*weights).chain(*tokenizer)
     }
 }

@@ -56,6 +56,7 @@ pub(super) fn find(spec: &Spec) -> Vec<Clash> {
     found.extend(in_model.map(|(paths, message)| Clash::new(paths, message)));
     super::trees::find_clashes(spec, &mut found);
     super::pretrained::find_clashes(spec, &mut found);
+    super::embed::find_clashes(spec, &mut found);
     find_in_normalisation(spec, &mut found);
     find_in_training(spec, &mut found);
     find_in_objective(spec, &mut found);

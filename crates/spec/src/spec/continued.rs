@@ -64,6 +64,7 @@ impl SpecText {
         }
         if let (Some(old), Some(new)) = (&stored.data, &mut wanted.data) {
             new.dataset.clone_from(&old.dataset);
+            new.take_networks_of(old);
             if let (Some(old), Some(new)) = (&old.valid, &mut new.valid) {
                 new.clone_from(old);
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Split, is_default};
+use super::{Embedding, Split, is_default};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DataSpec {
@@ -28,6 +28,9 @@ pub struct DataSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     pub augment: Augment,
     pub text: Option<TextColumn>,
+    /// The columns of a table that pretrained networks read. They are features, whatever the patterns in `features` and `drop` say.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub embed: BTreeMap<String, Embedding>,
     pub types: BTreeMap<String, ColumnKind>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub reading: Reading,

@@ -151,6 +151,7 @@ pub(super) fn data(task: Option<Task>) -> DataSpec {
         image: None,
         augment: Augment::default(),
         text: (task == Some(Task::LanguageModel)).then(text),
+        embed: BTreeMap::new(),
         types: BTreeMap::new(),
         reading: Reading::default(),
         features: Vec::new(),

@@ -14,6 +14,7 @@ mod defaults;
 mod deployment;
 mod dots;
 mod edit;
+mod embed;
 mod external;
 mod field;
 mod field_type;
@@ -71,6 +72,7 @@ pub use deployment::{
     AlertAddress, DEPLOYMENT_TAG, DeploymentSpec, Monitor, OnDrift, StoredDeploymentSpec,
 };
 pub use edit::{Edit, is_placement_key};
+pub use embed::Embedding;
 pub use file::{BrokenRule, FileKind, check_file};
 pub use limits::{Limits, SearchLimit};
 pub use locate::place;

@@ -59,6 +59,7 @@ impl Spec {
     pub fn has_new_inputs(&self) -> bool {
         let mut data = self.data.iter();
         self.has_own_grower()
+            || self.embeds_columns()
             || data.any(|data| !data.date_columns().is_empty() || data.weight.is_some())
     }
 

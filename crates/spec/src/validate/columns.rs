@@ -65,6 +65,7 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
     checker.check_names(data);
     checker.check_dates(data);
     checker.check_weights(data);
+    checker.check_embedded(data, task, rows);
     checker.check_split(data, task, rows);
     if let Some(label) = &data.label {
         checker.check_label(spec, data, task, label, rows);
@@ -133,7 +134,8 @@ pub fn feature_columns<'a>(data: &DataSpec, columns: &'a [Column]) -> Vec<&'a Co
             let is_weight_only = weights::keeps_out(data.weight.as_deref(), name, &data.features);
             let is_date = data.date_columns().contains(&column.name);
             let is_left_out = is_split_only || is_weight_only || drop.matches(name);
-            !is_label && (is_date || (is_listed && !is_left_out))
+            let is_embedded = data.embed.contains_key(name);
+            !is_label && (is_date || is_embedded || (is_listed && !is_left_out))
         }
     };
     columns.iter().filter(is_feature).collect()
@@ -232,8 +234,11 @@ impl<'a> Checker<'a> {
             return;
         }
         let rows = rows_without_value(column);
+        let is_embedded = data.embed.contains_key(name);
         match data.missing {
-            Missing::Error | Missing::Mean if column.kind == ColumnKind::Image => {
+            _ if is_embedded && column.kind != ColumnKind::Image => {}
+            Missing::Mean if is_embedded => {}
+            Missing::Error | Missing::Mean if !is_embedded && column.kind == ColumnKind::Image => {
                 let message = format!(
                     "{name:?} is empty in {rows}, and a missing image cannot be filled in; set data.missing: drop to leave such rows out"
                 );

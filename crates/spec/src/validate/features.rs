@@ -18,6 +18,10 @@ impl<'a> Checker<'a> {
         let mut width = 0u64;
         for &column in &features {
             let name = &column.name;
+            if let Some(embedding) = data.embed.get(name) {
+                width += embedding.width();
+                continue;
+            }
             match column.kind {
                 ColumnKind::Numeric if rows == Rows::All(column.nulls) => {
                     let message = format!("{name:?} has no values; put it in data.drop");
@@ -53,14 +57,14 @@ impl<'a> Checker<'a> {
                 }
                 ColumnKind::Text => {
                     let message = format!(
-                        "{name:?} is text: put it in data.drop, read it with data.text, or set data.types: {{ {}: categorical }}",
+                        "{name:?} is text: put it in data.drop, read it with data.embed, or set data.types: {{ {}: categorical }}",
                         crate::draft::quoted(name)
                     );
                     self.push("data.features", message);
                 }
                 ColumnKind::Image => {
                     let message = format!(
-                        "{name:?} is an image: put it in data.drop, or read it with data.image"
+                        "{name:?} is an image: put it in data.drop, or read it with data.embed or data.image"
                     );
                     self.push("data.features", message);
                 }

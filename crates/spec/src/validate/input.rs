@@ -140,6 +140,11 @@ impl Checker<'_> {
             self.check_missing("data.image.column", data, &column);
             self.check_finite("data.image.column", &column);
         }
+        if let Some((network, size)) = model.network().zip(image.size)
+            && let Some(message) = network.architecture.refuses_size(size)
+        {
+            self.push("data.image.size", message);
+        }
         let [_, height, width] = image.sides();
         if let Some(kernel) = model.kernel_if_larger_than(height, width) {
             let message = format!("{kernel} is larger than the image, {height} by {width}");

@@ -24,8 +24,9 @@ pub fn layer_problem(model: &ModelSpec, input: &InputShape, outputs: u64) -> Opt
 
 /// The expected input and output of a model, before data is prepared. Also counts categories that only appear in validation rows.
 pub(super) fn expected_shape(data: &DataSpec, task: Task, columns: &[Column]) -> (InputShape, u64) {
-    let inputs = |column: &Column| match column.kind {
-        ColumnKind::Categorical => column.distinct.unwrap_or(0),
+    let inputs = |column: &Column| match (data.embed.get(&column.name), column.kind) {
+        (Some(embedding), _) => embedding.width(),
+        (None, ColumnKind::Categorical) => column.distinct.unwrap_or(0),
         _ => 1,
     };
     let input = match (&data.image, &data.text) {

@@ -7,9 +7,6 @@ use crate::dataset::{Column, ONE_HOT_MAX};
 use crate::glob;
 use crate::spec::{ColumnKind, DataSpec, Missing, Spec, Task};
 
-/// The usual length of a token of English text.
-const TOKEN_BYTES: u64 = 4;
-
 /// Drops columns from which no model can learn, if `data.features` is not set.
 ///
 /// - `many_categories`: whether the models can read any number of categories.
@@ -48,12 +45,15 @@ fn why_unusable(
     rows: u64,
     many_categories: bool,
 ) -> Option<&'static str> {
-    if data.types.contains_key(&column.name) {
+    if data.types.contains_key(&column.name) || data.embed.contains_key(&column.name) {
         return None;
     }
     match column.kind {
         _ if column.nulls == rows => Some("is empty"),
-        ColumnKind::Text => Some("is text; set data.text to use it"),
+        ColumnKind::Text => Some("is text; set data.embed to use it"),
+        ColumnKind::Image if column.has_encoded_images() => {
+            Some("has images; set data.embed to use them")
+        }
         ColumnKind::Image => Some("has images or lists; set data.image to use them"),
         ColumnKind::Categorical if column.distinct.is_some() && identifies_rows(column, rows) => {
             Some(match column.distinct == Some(rows) {
@@ -102,18 +102,17 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
             ));
         }
     }
-    if let (Some(text), [column], true) =
-        (&completed.text, &features[..], spec.model.is_pretrained())
-    {
-        let (mean, read) = (
-            column.bytes.unwrap_or(0) / rows.max(1),
-            TOKEN_BYTES * u64::from(text.context),
-        );
-        found.extend((mean > read).then(|| format!(
-            "the texts in {:?} have {mean} bytes on average, but only their first {} tokens are read, which are roughly {read} bytes (data.text.context)",
-            column.name, text.context
-        )));
-    }
+    let (embedded, features): (Vec<&Column>, Vec<&Column>) =
+        (features.into_iter()).partition(|column| data.embed.contains_key(&column.name));
+    let are_kept = matches!(data.missing, Missing::Fill | Missing::Mean);
+    let with_gaps = embedded
+        .iter()
+        .filter(|column| column.has_encoded_images() && column.nulls > 0);
+    found.extend(with_gaps.filter(|_| are_kept).map(|column| format!(
+        "the image {:?} is empty in {}; the model learns from the other columns of such rows (data.missing)",
+        column.name,
+        rows_without_value(column)
+    )));
     if data.missing == Missing::Fill && spec.task != Some(Task::LanguageModel) {
         found.extend(missing_values(
             data,

@@ -164,8 +164,8 @@ fn texts_images_and_ids_cannot_be_features() {
         "label: class, features: [age, body, photo]",
         unchanged,
         &[
-            "data.features: \"body\" is text: put it in data.drop, read it with data.text, or set data.types: { body: categorical }",
-            "data.features: \"photo\" is an image: put it in data.drop, or read it with data.image",
+            "data.features: \"body\" is text: put it in data.drop, read it with data.embed, or set data.types: { body: categorical }",
+            "data.features: \"photo\" is an image: put it in data.drop, or read it with data.embed or data.image",
         ],
     );
     check_data(
@@ -437,7 +437,7 @@ fn notices_explain_unused_columns_and_filled_cells() {
     assert_eq!(
         notices("label: class", &|_| {}),
         [
-            "column \"body\" is not used as a feature: it is text; set data.text to use it",
+            "column \"body\" is not used as a feature: it is text; set data.embed to use it",
             "column \"photo\" is not used as a feature: it has images or lists; set data.image to use them",
         ]
     );

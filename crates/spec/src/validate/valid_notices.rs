@@ -28,7 +28,8 @@ pub fn valid_notices(
         Some(tally(column, &accepted, other, valid.rows).notes(&accepted))
     };
     let features = feature_columns(data, &dataset.columns).into_iter();
-    let notes = features.filter(|_| is_table).filter_map(notes);
+    let features = features.filter(|column| is_table && !data.embed.contains_key(&column.name));
+    let notes = features.filter_map(notes);
     let notes = notes.flatten().chain(unused);
     notes.map(|note| format!("data.valid: {note}")).collect()
 }

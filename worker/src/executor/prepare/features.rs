@@ -65,7 +65,13 @@ impl Network {
         let weights = std::fs::read(&path)
             .map_err(|source| from_data_error(DataError::Read { path, source }))?;
         let open = |device: &DeviceSpec| {
-            let body = Frozen::open(&network.architecture, &input, &weights, device);
+            let body = Frozen::open(
+                &network.architecture,
+                &input,
+                &weights,
+                device,
+                network.precision(),
+            );
             body.map_err(|error| match error {
                 TrainError::Saved(error) => failed(Failure::Unusable, error),
                 error => from_train_error(error),

@@ -80,6 +80,7 @@ impl SpeedTest {
                     bytes: weights.len() as u64,
                 },
                 tokenizer: None,
+                features_in_bf16: false,
                 architecture: self.architecture.clone(),
             }));
         }

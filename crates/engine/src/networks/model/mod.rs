@@ -11,10 +11,10 @@ pub(crate) use transformer::{TransformerConfig, TransformerRole};
 
 use bonfire_spec::spec::Activation;
 use burn::tensor::Tensor;
-use burn::tensor::activation::{relu, silu, tanh};
+use burn::tensor::activation::{silu, tanh};
 
 use crate::device::half::in_f32;
-use crate::kernels::gelu;
+use crate::kernels::{gelu, relu_of_sum};
 
 /// An activation function as a field of a module. It has no parameters, so it does not appear in saved weights.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl ActivationLayer {
 
     pub fn forward<const D: usize>(self, x: Tensor<D>) -> Tensor<D> {
         match self.0 {
-            Activation::Relu => relu(x),
+            Activation::Relu => relu_of_sum([x]),
             Activation::Gelu => gelu(x),
             Activation::Tanh => in_f32(x, tanh),
             Activation::Silu => in_f32(x, silu),

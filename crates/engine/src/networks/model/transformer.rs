@@ -11,7 +11,8 @@ use burn::tensor::{Device, FloatDType, Int, Tensor, TensorData};
 
 use super::norm::layer_norm;
 use crate::kernels::{
-    Mask, byte_embedding, dropout, gelu, has_kernels, linear, plain_attention, self_attention,
+    Mask, add, byte_embedding, cast, dropout, gelu, has_kernels, linear, plain_attention,
+    self_attention,
 };
 use crate::networks::net::{Net, Pass};
 
@@ -99,11 +100,11 @@ impl Transformer {
                 Some(is_later) => plain_attention(&layer.mha, normed, Some(is_later.clone())),
                 None => self_attention(&layer.mha, normed, mask),
             };
-            x = x + dropout(&layer.dropout, attended).cast(FloatDType::F32);
+            x = add(x, cast(dropout(&layer.dropout, attended), FloatDType::F32));
             let dense = &layer.pwff;
             let wide = linear(&dense.linear_inner, layer_norm(&layer.norm_1, x.clone()));
             let narrow = linear(&dense.linear_outer, dropout(&dense.dropout, gelu(wide)));
-            x = x + dropout(&layer.dropout, narrow).cast(FloatDType::F32);
+            x = add(x, cast(dropout(&layer.dropout, narrow), FloatDType::F32));
         }
         x
     }

@@ -27,6 +27,16 @@ fn text(spec: &mut Spec) -> &mut TextColumn {
     data.text.get_or_insert_with(defaults::text)
 }
 
+const EMBEDDING: FieldType = FieldType::Record(&[
+    ("name", FieldType::Required(&FieldType::Text)),
+    ("context", FieldType::int(1, 65_536)),
+    (
+        "size",
+        FieldType::int(IMAGE_SIZES.0 as i64, IMAGE_SIZES.1 as i64),
+    ),
+    ("network", super::model::NETWORK),
+]);
+
 pub(in super::super) const FIELDS: &[Field] = &[
     Field::new(
         "data.dataset",
@@ -206,6 +216,13 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "context length in bytes; for a pretrained model, in tokens",
         |s| get(&s.data.as_ref()?.text.as_ref()?.context),
         |s, v| set(&mut text(s).context, v),
+    ),
+    Field::custom(
+        "data.embed",
+        FieldType::Map { of: &EMBEDDING },
+        "columns with texts or images that become features of a table, each with the name of a pretrained network as in model.name, and optionally context (tokens of a text; default: 128) or size (pixels); network is set when the spec is submitted; see mixed-tables.md",
+        |s| get(&s.data.as_ref().filter(|d| !d.embed.is_empty())?.embed),
+        accessors!(data?.embed).1,
     ),
     Field::new(
         "data.types",

@@ -43,13 +43,28 @@ macro_rules! of_pretrained {
 const VALUES: FieldType = FieldType::Map {
     of: &FieldType::Any,
 };
-const NETWORK: FieldType = FieldType::Record(&[
+const ENCODER: FieldType = FieldType::Record(&[
+    ("family", FieldType::Any),
+    ("layers", FieldType::Any),
+    ("heads", FieldType::Any),
+    ("width", FieldType::Any),
+    ("inner_width", FieldType::Any),
+    ("epsilon", FieldType::Any),
+    ("dropout", FieldType::Any),
+    ("attention_dropout", FieldType::Any),
+    ("text", VALUES),
+    ("image", VALUES),
+]);
+pub(super) const NETWORK: FieldType = FieldType::Record(&[
     ("source", FieldType::Text),
     ("license", FieldType::Text),
     ("weights", VALUES),
     ("tokenizer", VALUES),
+    ("features_in_bf16", FieldType::Any),
     ("resnet", VALUES),
+    ("transformers_resnet", VALUES),
     ("bert", VALUES),
+    ("encoder", ENCODER),
 ]);
 
 /// Options of custom models.

@@ -1,0 +1,169 @@
+//! Reads the files of a network from a folder or from the hub.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::network::{Architecture, CONFIG, ConfigFiles, PREPROCESSOR};
+use bonfire_engine::pretrained::{check_weights, merge_shards};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::hub::{self, Snapshot};
+use crate::output::errors::Failure;
+use crate::output::text;
+
+pub const WEIGHTS: &str = "model.safetensors";
+/// Names the shard of each tensor.
+const INDEX: &str = "model.safetensors.index.json";
+/// Maximum size of the weights, which are read into memory, and of the other files.
+const WEIGHTS_BYTES_MAX: u64 = 8 << 30;
+const OTHER_BYTES_MAX: u64 = 64 << 20;
+
+/// Where the files of a network are.
+pub enum Source {
+    Folder(PathBuf),
+    Hub(Box<Snapshot>),
+}
+
+#[derive(Deserialize)]
+struct Index {
+    weight_map: BTreeMap<String, String>,
+}
+
+/// A file for the fleet.
+pub struct NetworkFile {
+    /// `None` if it was made from published files.
+    pub path: Option<PathBuf>,
+    pub content: Vec<u8>,
+}
+
+pub fn damaged(problem: &dyn Display, path: &Path) -> Failure {
+    Failure::invalid(format!("{problem}")).hint(format!("replace or delete {}", path.display()))
+}
+
+impl Source {
+    /// The path and the content of a file; `None` if there is none.
+    pub async fn read(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, Failure> {
+        let Some(path) = self.find(name).await? else {
+            return Ok(None);
+        };
+        let content = read(&path, OTHER_BYTES_MAX)?;
+        Ok(Some((path, content)))
+    }
+
+    /// The files in which the network describes itself.
+    pub async fn configs(&self) -> Result<ConfigFiles, Failure> {
+        let mut files = ConfigFiles::default();
+        while let Some(name) = files.next_needed() {
+            check_name(&name)?;
+            let path = match self {
+                Source::Hub(snapshot) if name != CONFIG && name != PREPROCESSOR => {
+                    snapshot.optional_file(&name).await?
+                }
+                _ => self.find(&name).await?,
+            };
+            let values = path
+                .map(|path| read_json::<Value>(&name, &path))
+                .transpose()?;
+            files.0.insert(name, values.unwrap_or_default());
+        }
+        Ok(files)
+    }
+
+    /// The weights in one file, which has all tensors of the architecture; `None` if there are none.
+    pub async fn weights(
+        &self,
+        architecture: &Architecture,
+    ) -> Result<Option<NetworkFile>, Failure> {
+        // Shards in the cache are used without the hub.
+        let is_sharded = self.is_local(INDEX) && !self.is_local(WEIGHTS);
+        let (path, content, is_published) =
+            if !is_sharded && let Some(path) = self.find(WEIGHTS).await? {
+                let content = read(&path, WEIGHTS_BYTES_MAX)?;
+                (path, content, true)
+            } else if let Some(index) = self.find(INDEX).await? {
+                let content = self.merged_shards(&index).await?;
+                (index, content, false)
+            } else {
+                return Ok(None);
+            };
+        check_weights(architecture, &content).map_err(|e| damaged(&e, &path))?;
+        let path = is_published.then_some(path);
+        Ok(Some(NetworkFile { path, content }))
+    }
+
+    async fn merged_shards(&self, index: &Path) -> Result<Vec<u8>, Failure> {
+        let Index { weight_map } = read_json(INDEX, index)?;
+        let names: BTreeSet<&str> = weight_map.values().map(String::as_str).collect();
+        let (mut paths, mut shards, mut left) = (Vec::new(), Vec::new(), WEIGHTS_BYTES_MAX);
+        for name in names {
+            check_name(name)?;
+            let path = self.find(name).await?.ok_or_else(|| {
+                Failure::invalid(format!("{INDEX} names {name}, which is missing"))
+                    .hint("copy all shards of the network")
+            })?;
+            let shard = read(&path, WEIGHTS_BYTES_MAX)?;
+            left = left.checked_sub(shard.len() as u64).ok_or_else(|| {
+                Failure::invalid(format!(
+                    "its shards are larger than {}",
+                    text::bytes(WEIGHTS_BYTES_MAX)
+                ))
+            })?;
+            shards.push(shard);
+            paths.push(path);
+        }
+        merge_shards(&shards).map_err(|(at, problem)| {
+            damaged(&format!("a shard cannot be used: {problem}"), &paths[at])
+        })
+    }
+
+    async fn find(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+        match self {
+            Source::Folder(folder) => Ok(Some(folder.join(name)).filter(|path| path.is_file())),
+            Source::Hub(snapshot) => snapshot.file(name).await,
+        }
+    }
+
+    fn is_local(&self, name: &str) -> bool {
+        match self {
+            Source::Folder(folder) => folder.join(name).is_file(),
+            Source::Hub(snapshot) => snapshot.path(name).is_file(),
+        }
+    }
+}
+
+/// A file that another one names must be inside the folder of the network.
+fn check_name(name: &str) -> Result<(), Failure> {
+    match hub::is_name(name) {
+        true => Ok(()),
+        false => Err(Failure::invalid(format!(
+            "it names {:?}, which is not a file in its folder",
+            text::cut(name, 100)
+        ))),
+    }
+}
+
+fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
+    let failed = |e| Failure::failed(format!("cannot read {}: {e}", path.display()));
+    if path.metadata().map_err(failed)?.len() > bytes_max {
+        let text = format!(
+            "{} is larger than {}",
+            path.display(),
+            text::bytes(bytes_max)
+        );
+        return Err(Failure::invalid(text));
+    }
+    std::fs::read(path).map_err(failed)
+}
+
+fn read_json<T: DeserializeOwned>(name: &str, path: &Path) -> Result<T, Failure> {
+    let content = read(path, OTHER_BYTES_MAX)?;
+    // Editors on Windows may begin a file with a byte order mark.
+    let json = content
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(&content);
+    serde_json::from_slice(json)
+        .map_err(|e| damaged(&format!("{name} cannot be read as JSON: {e}"), path))
+}

@@ -1,0 +1,29 @@
+//! The sum of two tensors.
+
+use burn::backend::flex::FlexTensor;
+use burn::tensor::Tensor;
+
+use super::operation::{Values, flat, has_kernels, on_tensors};
+use super::vector::{LIGHT_CHUNK, generate};
+
+/// `a + b`. burn computes it if their shapes or formats differ.
+pub(crate) fn add<const D: usize>(a: Tensor<D>, b: Tensor<D>) -> Tensor<D> {
+    let (shape, format) = (a.dims(), a.dtype());
+    if !has_kernels(&a) || (shape, format) != (b.dims(), b.dtype()) {
+        return a + b;
+    }
+    on_tensors([a, b].map(Tensor::into_dispatch), shape, format, |terms| {
+        let [a, b] = terms.map(Values::<f32>::of);
+        let sums = generate(
+            a.len(),
+            LIGHT_CHUNK,
+            #[inline(always)]
+            |start, sums: &mut [f32]| {
+                for ((sum, a), b) in sums.iter_mut().zip(&a[start..]).zip(&b[start..]) {
+                    *sum = a + b;
+                }
+            },
+        );
+        (flat(sums), |dy: FlexTensor, _| [Some(dy.clone()), Some(dy)])
+    })
+}
