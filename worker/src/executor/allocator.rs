@@ -1,7 +1,10 @@
-//! The system's allocator, with one difference: an executor that gets no memory ends with a special exit status.
+//! The system's allocator, with two differences.
 //!
-//! By default, Rust aborts the process, which looks like a crash. A worker on which several executors crash is quarantined, but here the
-//! trial is the cause.
+//! An executor that gets no memory ends with a special exit status. By default, Rust aborts the process, which looks like a crash. A worker
+//! on which several executors crash is quarantined, but here the trial is the cause.
+//!
+//! Blocks with a large alignment are cut out of ordinary ones. glibc's `posix_memalign` needs a free block that is larger than the one it
+//! returns, so it cannot use that one again. The packed matrices of each training step would leave holes of up to a third of the memory.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -10,6 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Exit status of an executor that got no memory: `ENOMEM`.
 pub(super) const NO_MEMORY: i32 = libc::ENOMEM;
+
+/// The alignment that `malloc` gives to each block.
+const SYSTEM_ALIGN: usize = 16;
 
 /// Whether this process is an executor.
 static IS_EXECUTOR: AtomicBool = AtomicBool::new(false);
@@ -24,26 +30,65 @@ pub(super) fn exit_if_out_of_memory() {
     IS_EXECUTOR.store(true, Ordering::Relaxed);
 }
 
-// SAFETY: all calls are passed to the system's allocator, and its results are returned unchanged.
+// SAFETY: each block is one of the system's allocator, or the aligned part of a larger one.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller guarantees what the system's allocator requires.
-        checked(unsafe { System.alloc(layout) }, layout.size())
+        // SAFETY: the caller guarantees a size above zero.
+        aligned(layout, |whole| unsafe { System.alloc(whole) })
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as above.
-        checked(unsafe { System.alloc_zeroed(layout) }, layout.size())
+        aligned(layout, |whole| unsafe { System.alloc_zeroed(whole) })
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: as above.
-        checked(unsafe { System.realloc(block, layout, size) }, size)
+        // SAFETY: the caller guarantees that the block has this layout, and that the size makes a valid one.
+        unsafe {
+            if layout.align() <= SYSTEM_ALIGN {
+                return checked(System.realloc(block, layout, size), size);
+            }
+            let new = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !new.is_null() {
+                new.copy_from_nonoverlapping(block, size.min(layout.size()));
+                self.dealloc(block, layout);
+            }
+            new
+        }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: as above.
-        unsafe { System.dealloc(block, layout) }
+        // SAFETY: the block is from `aligned`, so its padded layout exists, and the address of the whole stands before it.
+        unsafe {
+            if layout.align() <= SYSTEM_ALIGN {
+                return System.dealloc(block, layout);
+            }
+            let whole = block.cast::<*mut u8>().sub(1).read();
+            System.dealloc(whole, padded(layout).unwrap_unchecked());
+        }
+    }
+}
+
+/// The layout of an ordinary block that holds one with a large alignment. `None` if it is too large.
+fn padded(layout: Layout) -> Option<Layout> {
+    Layout::from_size_align(layout.size().checked_add(layout.align())?, SYSTEM_ALIGN).ok()
+}
+
+/// A block with this layout, or null. `allocate` is only asked for alignments up to [`SYSTEM_ALIGN`].
+#[inline]
+fn aligned(layout: Layout, allocate: impl FnOnce(Layout) -> *mut u8) -> *mut u8 {
+    if layout.align() <= SYSTEM_ALIGN {
+        return checked(allocate(layout), layout.size());
+    }
+    let whole = padded(layout).map_or(std::ptr::null_mut(), allocate);
+    if checked(whole, layout.size()).is_null() {
+        return whole;
+    }
+    // SAFETY: the distance is at least `SYSTEM_ALIGN`, which leaves room for an address, and at most the padding.
+    unsafe {
+        let block = whole.add(layout.align() - whole.addr() % layout.align());
+        block.cast::<*mut u8>().sub(1).write(whole);
+        block
     }
 }
 
@@ -67,5 +112,31 @@ fn exit(bytes: usize) -> ! {
     unsafe {
         libc::write(libc::STDERR_FILENO, message.as_ptr().cast(), message.len());
         libc::_exit(NO_MEMORY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_are_aligned_and_keep_their_bytes_when_they_grow_or_shrink() {
+        for align in [1, 16, 32, 64, 4_096] {
+            let layout = |size| Layout::from_size_align(size, align).unwrap();
+            for (size, new_size) in [(1, 100), (100, 7), (5_000, 1 << 20)] {
+                // SAFETY: each block is used within its size, and freed once with its layout.
+                unsafe {
+                    let block = ALLOCATOR.alloc_zeroed(layout(size));
+                    assert_eq!(block.addr() % align, 0);
+                    assert_eq!(std::slice::from_raw_parts(block, size), vec![0; size]);
+                    block.write_bytes(9, size);
+                    let block = ALLOCATOR.realloc(block, layout(size), new_size);
+                    let kept = size.min(new_size);
+                    assert_eq!(block.addr() % align, 0);
+                    assert_eq!(std::slice::from_raw_parts(block, kept), vec![9; kept]);
+                    ALLOCATOR.dealloc(block, layout(new_size));
+                }
+            }
+        }
     }
 }
