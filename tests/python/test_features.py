@@ -194,8 +194,9 @@ def test_retraining_joins_the_features_again(server):
             csv.writer(file).writerow(row)
     server.run("dataset", "add", str(server.folder / "orders.csv"), "--type", "code=categorical")
     server.run("dataset", "add", str(server.folder / "churn.csv"))
-    server.run("deployment", "retrain", "churn")
-    trained = json.loads(server.run("sweep", "list", "-o", "json"))[-1]["dataset"]
+    sweep = json.loads(server.run("deployment", "retrain", "churn", "-o", "json"))["sweep"]
+    sweeps = json.loads(server.run("sweep", "list", "-o", "json"))
+    (trained,) = [one["dataset"] for one in sweeps if one["sweep"] == sweep]
     server.run("dataset", "export", f"churn.joined@{trained}", str(server.folder / "joined.csv"))
     with (server.folder / "joined.csv").open(newline="") as rows:
         found = list(csv.DictReader(rows))
