@@ -20,6 +20,9 @@ pub(in crate::executor) fn from_train_error(error: TrainError) -> AttemptEnd {
     };
     let detail = match &error {
         // The text of `failure` says the rest.
+        TrainError::NonFinite { what, .. } if what.ends_with("in f16") => format!(
+            "the {what}, which holds numbers up to 65,504; set train.precision to bf16 or f32, or lower the learning rate"
+        ),
         TrainError::NonFinite { what, .. } => {
             format!("the {what}; a lower learning rate or optimizer.clip_norm may help")
         }
