@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from fleet import BONFIRE
+from members import write_spec
 
 DIGITS = Path(__file__).parents[2] / "configs" / "data" / "digits.csv"
 
@@ -26,3 +27,11 @@ def test_a_run_and_its_trial_say_if_16_bits_gain_nothing(tmp_path, precision):
     note = f"train.precision: {precision} gains nothing"
     assert (note in bonfire("run", "digits.yaml").stderr) == gains_nothing
     assert (note in bonfire("trial", "logs", "last/0").stdout) == gains_nothing
+
+
+def test_an_overflow_in_f16_points_to_the_other_precisions(tmp_path):
+    model = {"hidden": [256], "layers": 6}
+    spec = write_spec(tmp_path, 200, 16, model, train={"epochs": 3, "precision": "f16"}, optimizer={"lr": 1})
+    done = subprocess.run([BONFIRE, "run", spec], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "set train.precision to bf16 or f32" in done.stdout + done.stderr
