@@ -166,6 +166,8 @@ class RealFleet:
         self.kill_marked()
 
     def kill_marked(self, *marks: str) -> None:
-        for process in self.running(*marks):
-            with suppress(ProcessLookupError):
-                os.kill(process, signal.SIGKILL)
+        # A process may start another one before it is killed.
+        while processes := self.running(*marks):
+            for process in processes:
+                with suppress(ProcessLookupError):
+                    os.kill(process, signal.SIGKILL)
