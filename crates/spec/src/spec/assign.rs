@@ -104,6 +104,8 @@ fn set_parameter(spec: &mut Spec, name: &str, value: &Value) -> Result<(), Strin
     Ok(())
 }
 
+const NOT_SEARCHABLE: &str = "cannot be searched: it is the same for all trials of a sweep";
+
 /// The field of a parameter and its index in a list, for the kinds in `spec`.
 ///
 /// # Errors
@@ -111,6 +113,9 @@ fn set_parameter(spec: &mut Spec, name: &str, value: &Value) -> Result<(), Strin
 pub(super) fn resolve(spec: &Spec, name: &str) -> Result<(&'static Field, Option<usize>), String> {
     let (path, index) = split_index(name)?;
     let Some(first) = field::at(path).next() else {
+        if is_in_fixed_map(path) {
+            return Err(NOT_SEARCHABLE.into());
+        }
         return Err(format!("unknown setting{}", SWEEP.suggest_path(path)));
     };
     let kind = field::kind_in(spec, first.group());
@@ -121,9 +126,16 @@ pub(super) fn resolve(spec: &Spec, name: &str) -> Result<(&'static Field, Option
         ));
     };
     if !field.searchable {
-        return Err("cannot be searched: it is the same for all trials of a sweep".into());
+        return Err(NOT_SEARCHABLE.into());
     }
     Ok((field, index))
+}
+
+/// Whether `path` is within a map that cannot be searched, such as `data.embed`. The keys of a map are the user's, so none is unknown.
+fn is_in_fixed_map(path: &str) -> bool {
+    let prefixes = path.match_indices('.').map(|(end, _)| &path[..end]);
+    let mut fields = prefixes.filter(|map| *map != OPTIONS).flat_map(field::at);
+    fields.any(|field| matches!(field.ty, FieldType::Map { .. }) && !field.searchable)
 }
 
 fn split_index(name: &str) -> Result<(&str, Option<usize>), String> {

@@ -311,6 +311,8 @@ fn find_in_training(spec: &Spec, found: &mut Vec<Clash>) {
         push(&paths, message.to_owned());
     }
     match spec.train.device {
+        // Trees refuse any GPU, so advice on how to get one would mislead.
+        DeviceSpec::Cuda(_) | DeviceSpec::Gpu(_) if spec.model.is_trees() => {}
         DeviceSpec::Cuda(index) if gpu == 0.0 => {
             push(
                 &["train.device", "resources.gpu"],

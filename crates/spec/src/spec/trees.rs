@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::clash::Clash;
 use super::problem::Sink;
 use super::tree::Node;
-use super::{EngineSpec, ModelSpec, Precision, Spec, defaults, field};
+use super::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec, defaults, field};
 
 const KIND: &str = "model.kind";
 /// The `train.trees_version` of new sweeps.
@@ -177,11 +177,12 @@ pub(super) fn find_clashes(spec: &Spec, found: &mut Vec<Clash>) {
         found.extend(is_set.then(|| Clash::new(&[path, KIND], message)));
     };
     // `train.device: gpu` also sets `resources.gpu`, which the user then has not written.
-    let asks_for_gpu = match train.device {
-        super::DeviceSpec::Gpu(_) | super::DeviceSpec::Cuda(_) => "train.device",
-        super::DeviceSpec::Auto | super::DeviceSpec::Cpu => "resources.gpu",
-    };
-    refuse(asks_for_gpu, spec.resources.gpu > 0.0, on_one_worker);
+    match train.device {
+        DeviceSpec::Gpu(_) | DeviceSpec::Cuda(_) => refuse("train.device", true, on_one_worker),
+        DeviceSpec::Auto | DeviceSpec::Cpu => {
+            refuse("resources.gpu", spec.resources.gpu > 0.0, on_one_worker);
+        }
+    }
     refuse(
         "resources.workers",
         spec.resources.workers > 1,
