@@ -212,8 +212,11 @@ class History(RealFleet):
         until(lambda: self.run("deployment", "show", name)["retrainings"][0]["state"] == "ended")
         [record] = self.run("deployment", "show", name)["retrainings"]
         assert record["version"] == len(self.run("model", "show", name)["versions"]) == 2, record
-        self.known.sweeps[record["sweep"]] = self.weights(record["sweep"])
-        self.known.models[f"{name}@2"] = self.predictions(f"{record['sweep']}/0")
+        # The rows are too few for a comparison, so only the successor of a refitted version is refitted.
+        assert bool(record["refit"]) == ("refit" in sweep), record
+        for new in filter(None, [record["sweep"], record["refit"]]):
+            self.known.sweeps[new] = self.weights(new)
+        self.known.models[f"{name}@2"] = self.predictions(f"{record['refit'] or record['sweep']}/0")
         until(lambda: not [row for row in self.run("sweep", "list") if "bonfire.retraining" in row["tags"]])
         self.run("deployment", "delete", name)
 
