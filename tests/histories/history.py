@@ -407,6 +407,8 @@ class History(RealFleet):
             deletions[0]()
         for dataset in self.run("dataset", "list"):
             self.run("dataset", "delete", dataset["name"])
+        if self.store_port and self.backup:
+            time.sleep(ORPHAN_SECONDS)  # SeaweedFS may finish the write of a stopped coordinator seconds later
         self.run("gc", *(["--backups"] if self.store_port else []))
         with suppress(AssertionError):
             until(lambda: not self.stored(), ORPHAN_SECONDS * 8)
