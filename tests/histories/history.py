@@ -212,7 +212,7 @@ class History(RealFleet):
         until(lambda: self.run("deployment", "show", name)["retrainings"][0]["state"] == "ended")
         [record] = self.run("deployment", "show", name)["retrainings"]
         assert record["version"] == len(self.run("model", "show", name)["versions"]) == 2, record
-        # The rows are too few for a comparison, so only the successor of a refitted version is refitted.
+        # There are too few rows for a comparison, so the new version is refitted only if the served one was.
         assert bool(record["refit"]) == ("refit" in sweep), record
         for new in filter(None, [record["sweep"], record["refit"]]):
             self.known.sweeps[new] = self.weights(new)

@@ -131,7 +131,7 @@ pub(super) fn resolve(spec: &Spec, name: &str) -> Result<(&'static Field, Option
     Ok((field, index))
 }
 
-/// Whether `path` is within a map that cannot be searched, such as `data.embed`. The keys of a map are the user's, so none is unknown.
+/// Whether `path` is inside a map that cannot be searched, such as `data.embed`. Custom models can search `model.options`.
 fn is_in_fixed_map(path: &str) -> bool {
     let prefixes = path.match_indices('.').map(|(end, _)| &path[..end]);
     let mut fields = prefixes.filter(|map| *map != OPTIONS).flat_map(field::at);
