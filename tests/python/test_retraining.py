@@ -1,5 +1,6 @@
 """What a retraining trains on, and when its model may replace the served one. scikit-learn checks the comparison."""
 
+import contextlib
 import csv
 import json
 import random
@@ -136,6 +137,20 @@ def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
     assert description["dataset_version"] == served.description(2)["dataset_version"]
 
 
+@pytest.mark.parametrize("timed", [False, True])
+def test_rounded_rows_are_not_new(server, tmp_path, timed):
+    def rounded(rows):
+        return [{name: round(value, 2) for name, value in row.items()} for row in rows]
+
+    old, new = table(1000, lambda x, y: x + y), table(100, lambda x, y: x, first=1000)
+    data = {"split": {"by": "time", "column": "day"}, "drop": []} if timed else {}
+    served = Served(server, tmp_path, old, task="regression", data=data)
+    served.add(rounded(new + old[::-1] if timed else old + new))
+    with contextlib.suppress(AssertionError):  # the new model may be worse
+        served.retrain()
+    assert [int(row["day"]) for row in served.held_out(served.last())] == list(range(1050, 1100))
+
+
 def test_a_worse_model_is_not_registered(server, tmp_path):
     old = table(200, lambda x, y: x + y)
     served = Served(
@@ -215,6 +230,43 @@ def test_each_version_gets_its_own_views(server, tmp_path):
             assert [row["class"] for row in ask()["predictions"]] == new
         finally:
             process.terminate()
+
+
+def test_a_new_column_cannot_hide_a_feature(server, tmp_path):
+    rows = table(400, by_x)
+    (tmp_path / "scores.csv").write_text("who,day,x\n" + "".join(f"{r['day']},0,{r['x']}\n" for r in rows))
+    server.run("dataset", "add", str(tmp_path / "scores.csv"))
+    view = {"kind": "feature_view", "name": "scored", "entity": "who", "time": "day"}
+    (tmp_path / "view.yaml").write_text(json.dumps(view | {"sql": "select who, day, x, 2 * x as score from scores"}))
+    server.run("apply", str(tmp_path / "view.yaml"))
+    rows = [{"who": row["day"], "day": 1 + row["day"], "x": row["y"], "label": row["label"]} for row in rows]
+    served = Served(server, tmp_path, rows, data={"entity": "who", "time": "day", "join": ["scored"], "drop": []})
+
+    served.add([row | {"score": row["day"] % 7} for row in rows])
+    with pytest.raises(AssertionError, match='reads "score" from the view scored'):
+        served.retrain()
+    assert len(served.json("model", "show", served.name)["versions"]) == 1
+
+    # The table and the view have both had an x from the start.
+    served.add(rows)
+    served.retrain()
+    assert served.columns(2) == served.columns(1) and {"x", "scored.x", "score"} <= set(served.columns(1))
+
+
+def test_views_in_another_order_are_named_as_the_cause(server, tmp_path):
+    rows = table(200, by_x)
+    (tmp_path / "points.csv").write_text("who,day,x,y\n" + "".join(f"{r['day']},0,{r['x']},{r['y']}\n" for r in rows))
+    server.run("dataset", "add", str(tmp_path / "points.csv"))
+    for name in "xy":
+        view = {"kind": "feature_view", "name": f"of-{name}", "entity": "who", "time": "day"}
+        (tmp_path / "view.yaml").write_text(json.dumps(view | {"sql": f"select who, day, {name} as m from points"}))
+        server.run("apply", str(tmp_path / "view.yaml"))
+    rows = [{"who": row["day"], "day": 1 + row["day"], "label": row["label"]} for row in rows]
+    served = Served(server, tmp_path, rows, data={"entity": "who", "time": "day", "join": ["of-x", "of-y"], "drop": []})
+    served.spec["data"]["join"].reverse()
+    served.apply()
+    with pytest.raises(AssertionError, match=r"list its views as before \(of-x, of-y\)"):
+        served.retrain()
 
 
 def test_only_the_spec_changes_the_columns(server, tmp_path):

@@ -3,6 +3,7 @@
 mod choose;
 mod held_out;
 mod judge;
+mod unseen;
 
 use std::time::Duration;
 

@@ -56,6 +56,7 @@ pub(super) async fn choose(
         Some(data) => {
             let of_served = with_features_of(link, served, (name, &newest), data).await?;
             let of_served = of_served.as_ref().unwrap_or(&all);
+            refuse_hidden_features(link, served, &newest, of_served).await?;
             held_out::split(link, name, [&all, of_served], data, served).await?
         }
         None => Err("bonfire cannot evaluate the model of a program".to_owned()),
@@ -116,6 +117,41 @@ async fn with_features_of(
     Ok(Some(joined.1))
 }
 
+/// Refuses a new column that has the name of a view's feature. The join then calls that feature `VIEW.NAME`, so both models would read the
+/// new column in its place.
+///
+/// - `newest`, `joined`: the rows without and with the features of the served model's views.
+async fn refuse_hidden_features(
+    link: &Link,
+    served: &TrainedModel,
+    newest: &DatasetManifest,
+    joined: &DatasetManifest,
+) -> Result<(), Failure> {
+    let Some(trained) = held_out::training_versions(link, served).await? else {
+        return Ok(());
+    };
+    let is_new_feature = |name: &&str| {
+        !has(&newest.columns, name) && !trained.iter().any(|rows| has(&rows.columns, name))
+    };
+    let names = joined.columns.iter().map(|column| column.name.as_str());
+    let new_features: Vec<&str> = names.filter(is_new_feature).collect();
+    for (name, _) in served.columns()?.columns() {
+        let suffix = format!(".{name}");
+        let mut views = new_features.iter().filter_map(|f| f.strip_suffix(&suffix));
+        if let Some(view) = views.next().filter(|_| has(&newest.columns, name)) {
+            let text = format!(
+                "the newest rows have a column {name:?}, but the served version reads {name:?} from the view {view}"
+            );
+            return Err(Failure::invalid(text).hint("rename or remove this column of the dataset"));
+        }
+    }
+    Ok(())
+}
+
+fn has(columns: &[Column], name: &str) -> bool {
+    columns.iter().any(|column| column.name == name)
+}
+
 /// Makes a split by time keep at most this share of the rows from training. The held-out rows take the place of its test rows.
 fn limit_validation(data: &mut DataSpec, share: f64) {
     let split = &mut data.split;
@@ -144,7 +180,6 @@ fn keep_columns_of(
     }
     let (columns, views) = (served.columns()?, served.description.joined_views());
     let reads: Vec<&str> = columns.columns().iter().map(|(name, _)| *name).collect();
-    let has = |columns: &[Column], name: &str| columns.iter().any(|column| column.name == name);
     let is_given_up = |name: &str| data.drop.contains(&glob::escape(name));
     let is_missing = |name: &&&str| !has(&all.columns, name) && !is_given_up(name);
     let has_same_views = views.iter().all(|view| data.join.contains(view));
@@ -154,7 +189,15 @@ fn keep_columns_of(
     {
         let text =
             format!("the newest rows have no column {missing:?}, which the served version reads");
-        let hint = "add it again, or list the columns in data.features and apply the deployment";
+        let shared = data.join.iter().filter(|view| views.contains(view));
+        let hint = match shared.eq(&views) {
+            true => "add it again, or list the columns in data.features and apply the deployment"
+                .to_owned(),
+            false => format!(
+                "the order of data.join decides the names of features: list its views as before ({}), and apply the deployment",
+                views.join(", ")
+            ),
+        };
         return Err(Failure::invalid(text).hint(hint));
     }
     let has_new_view = data.join.iter().any(|view| !views.contains(view));

@@ -1,6 +1,5 @@
 //! Holds out the newest labelled rows that the served model has not trained on, for the comparison with the new one.
 
-use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
@@ -10,17 +9,13 @@ use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::meaning::Categories;
 use bonfire_domain::spec::{ColumnKind, DataSpec, SplitBy};
 
+use super::unseen::{Row, hold_out, unseen, validation_share};
 use crate::connect::signals::Signals;
 use crate::connect::{Link, documents};
 use crate::dataset::name::derived_name;
 use crate::dataset::{files, import};
 use crate::model::TrainedModel;
 use crate::output::errors::{Exit, Failure};
-use crate::output::text;
-
-/// Limits of the number of rows that are held out.
-const ROWS_MIN: usize = 30;
-const ROWS_MAX: usize = 10_000;
 
 /// Datasets in the fleet, with their names.
 pub(super) struct Split {
@@ -30,15 +25,6 @@ pub(super) struct Split {
     pub held_out_of_served: Option<(String, DatasetManifest)>,
     /// See [`validation_share`].
     pub validation_share: Option<f64>,
-}
-
-/// A row with a label that the served model could predict.
-#[derive(Clone, Copy)]
-struct Row {
-    index: u64,
-    /// A hash of what the served model reads.
-    input: u64,
-    time: f64,
 }
 
 /// The columns that make a [`Row`].
@@ -77,11 +63,11 @@ pub(super) async fn split(
     let split_time = data.split.column.as_deref();
     let split_time = split_time.filter(|_| data.split.by == SplitBy::Time);
     let classes = model.output.classes();
-    let mut columns = RowColumns {
+    let columns = RowColumns {
         inputs: inputs.iter().map(|(name, _)| *name).collect(),
         label,
         classes: (!classes.is_empty()).then(|| Categories::new(classes)),
-        time: split_time.or(data.time.as_deref()).filter(has),
+        time: split_time.or(data.time.as_deref()),
     };
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
@@ -89,12 +75,12 @@ pub(super) async fn split(
     let Some(versions) = training_versions(link, served).await? else {
         return Ok(Err("the rows of the served version were deleted".to_owned()));
     };
-    columns.time = None;
     let mut seen = Vec::new();
     for version in &versions {
-        seen.extend(read(link, version, &columns, folder).await?);
+        seen.push(read(link, version, &columns, folder).await?);
     }
-    let held_out = match newest_unseen(rows.clone(), &seen) {
+    let new = unseen(rows.clone(), seen);
+    let held_out = match hold_out(rows.len(), &new) {
         Ok(held_out) => held_out,
         Err(why) => return Ok(Err(why)),
     };
@@ -116,12 +102,12 @@ pub(super) async fn split(
         },
         held_out: store(".held-out", all, &others).await?,
         training: store(".training", all, &held_out).await?,
-        validation_share: split_time.and_then(|_| validation_share(rows, &seen, &held_out)),
+        validation_share: split_time.and_then(|_| validation_share(&rows, &new, &held_out)),
     }))
 }
 
 /// The versions with the training and validation rows of a model. `None` if one of them was deleted.
-async fn training_versions(
+pub(super) async fn training_versions(
     link: &Link,
     model: &TrainedModel,
 ) -> Result<Option<Vec<DatasetManifest>>, Failure> {
@@ -147,7 +133,8 @@ async fn read(
 ) -> Result<Vec<Row>, Failure> {
     files::fetch(link, dataset, folder).await?;
     let names = columns.inputs.iter().copied();
-    let names = names.chain([columns.label]).chain(columns.time);
+    let has = |name: &&str| dataset.columns.iter().any(|column| column.name == *name);
+    let names = names.chain([columns.label]).chain(columns.time.filter(has));
     let names: Vec<String> = names.map(str::to_owned).collect();
     let (mut rows, mut index) = (Vec::new(), 0);
     let blob = |digest: &Digest| files::path(folder, digest);
@@ -157,13 +144,18 @@ async fn read(
         let inputs: Vec<&[Cell]> = columns.inputs.iter().map(|name| cells(name)).collect();
         let times = columns.time.map_or(&[][..], cells);
         for (row, label) in cells(columns.label).iter().enumerate() {
-            if columns.is_label(label) {
+            if let Some(label) = columns.label_of(label) {
                 let time = match times.get(row) {
                     Some(Cell::Real(time)) => *time,
                     _ => f64::NEG_INFINITY,
                 };
                 let input = hash(inputs.iter().filter_map(|cells| cells.get(row)));
-                rows.push(Row { index, input, time });
+                rows.push(Row {
+                    index,
+                    input,
+                    label,
+                    time,
+                });
             }
             index += 1;
         }
@@ -173,13 +165,15 @@ async fn read(
 }
 
 impl RowColumns<'_> {
-    fn is_label(&self, cell: &Cell) -> bool {
-        match (cell, &self.classes) {
-            (Cell::Real(value), None) => value.is_finite(),
-            (Cell::Real(value), Some(classes)) => classes.find(&value.to_string()).is_some(),
-            (Cell::Text(text), Some(classes)) => classes.find(text).is_some(),
-            _ => false,
-        }
+    /// `None` if the served model could not predict this label.
+    fn label_of(&self, cell: &Cell) -> Option<f64> {
+        let class = match (cell, &self.classes) {
+            (Cell::Real(value), None) => return value.is_finite().then_some(*value),
+            (Cell::Real(value), Some(classes)) => classes.find(&value.to_string()),
+            (Cell::Text(text), Some(classes)) => classes.find(text),
+            _ => None,
+        };
+        class.map(|class| class as f64)
     }
 }
 
@@ -193,92 +187,4 @@ fn hash<'a>(cells: impl Iterator<Item = &'a Cell>) -> u64 {
         }
     }
     hasher.finish()
-}
-
-/// The rows that are not among `seen`, from the oldest to the newest.
-///
-/// Equal rows are counted, because a table with few distinct values gets the same rows again and again.
-fn unseen(mut rows: Vec<Row>, seen: &[Row]) -> Vec<Row> {
-    let mut counts = HashMap::<u64, usize>::new();
-    for row in seen {
-        *counts.entry(row.input).or_default() += 1;
-    }
-    rows.sort_by(|a, b| a.time.total_cmp(&b.time));
-    rows.retain(|row| match counts.get_mut(&row.input) {
-        Some(count @ 1..) => {
-            *count -= 1;
-            false
-        }
-        _ => true,
-    });
-    rows
-}
-
-/// The largest share of validation rows with which a split by time still trains on half of the new rows that are not held out. `None` if
-/// too few rows would validate.
-fn validation_share(mut rows: Vec<Row>, seen: &[Row], held_out: &RowSet) -> Option<f64> {
-    rows.retain(|row| !held_out.contains(&row.index));
-    let new = unseen(rows.clone(), seen);
-    let last_trained = new.get(new.len().saturating_sub(1) / 2)?.time;
-    let later = rows.iter().filter(|row| row.time > last_trained).count();
-    (later >= ROWS_MIN / 2).then(|| later as f64 / rows.len() as f64)
-}
-
-/// The newest half of the rows that are not among `seen`, but at most a fifth of all. The other half teaches the new model what has changed.
-fn newest_unseen(rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
-    let labelled = rows.len();
-    let rows = unseen(rows, seen);
-    let count = (rows.len() / 2).min(labelled / 5).min(ROWS_MAX);
-    if count < ROWS_MIN {
-        let (all, new) = (text::count(labelled as u64, "labelled row"), rows.len());
-        let (all_min, new_min) = (5 * ROWS_MIN, 2 * ROWS_MIN);
-        return Err(format!(
-            "of {all}, {new} are new to the served version; a comparison needs {all_min}, with {new_min} new ones"
-        ));
-    }
-    Ok(rows.iter().rev().take(count).map(|row| row.index).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Rows with these inputs, whose time follows from their index.
-    fn rows(inputs: impl Iterator<Item = u64>, time: fn(u64) -> f64) -> Vec<Row> {
-        let row = |(input, index)| Row {
-            index,
-            input,
-            time: time(index),
-        };
-        inputs.zip(0..).map(row).collect()
-    }
-
-    #[test]
-    fn the_newest_half_of_the_new_rows_is_held_out() {
-        let seen = rows(100..1_100, |_| 0.0);
-        let in_order = newest_unseen(rows(100..1_200, |_| 0.0), &seen);
-        assert_eq!(in_order, Ok((1_050..1_100).collect()));
-        let newest_first = newest_unseen(rows(0..1_100, |index| -(index as f64)), &seen);
-        assert_eq!(newest_first, Ok((0..50).collect()));
-        let all_new = newest_unseen(rows(2_000..2_500, |_| 0.0), &seen);
-        assert_eq!(all_new, Ok((400..500).collect()));
-        let few = newest_unseen(rows(100..1_159, |_| 0.0), &seen).unwrap_err();
-        assert!(few.contains("59 are new"), "{few}");
-    }
-
-    #[test]
-    fn a_split_by_time_trains_on_new_rows() {
-        let (seen, held_out) = (rows(0..900, |_| 0.0), (1_000..1_100).collect());
-        let share = |time| validation_share(rows(0..1_100, time), &seen, &held_out);
-        assert_eq!(share(|index| index as f64), Some(0.05));
-        assert_eq!(share(|index| (index / 40) as f64), Some(0.04));
-        assert_eq!(share(|index| (index / 100) as f64), None);
-    }
-
-    #[test]
-    fn equal_rows_that_were_added_are_new() {
-        let repeated = |count: u64| rows((0..count).map(|row| row % 4), |_| 0.0);
-        let held_out = newest_unseen(repeated(500), &repeated(400));
-        assert_eq!(held_out, Ok((450..500).collect()));
-    }
 }
