@@ -1,6 +1,7 @@
 //! The `sweep` commands.
 
 mod baseline;
+mod change;
 pub mod edit;
 pub mod export;
 pub mod files;

@@ -8,7 +8,7 @@ import numpy as np
 import pandas as pd
 
 from fleet import BONFIRE
-from members import executors, memory_peaks, peak_bytes, slowed, wait_for, workers, write_spec
+from members import executors, memory_peaks, peak_bytes, points, slowed, wait_for, workers, write_spec
 
 
 def alone(folder, *arguments):
@@ -94,6 +94,42 @@ def test_batch_normalisation_takes_any_number_of_rows_on_two_workers_and_warns_o
     for batch, warns in [(64, False), (18, True)]:
         done = alone(tmp_path, "run", "s.yaml", "--slots=2", f"--set=data.batch={batch}")
         assert (done.returncode, "batch normalisation sees only" in done.stderr) == (0, warns), done.stderr
+
+
+def test_a_short_last_batch_is_added_to_the_one_before_and_few_rows_get_a_note(tmp_path):
+    with workers(tmp_path / "fleet", 2) as running:
+        more = {"train": {"epochs": 2, "log_every": 1}, "resources": {"workers": 2}}
+        # 512 + 17 training rows
+        running.run("run", write_spec(tmp_path, 661, 256, {"hidden": [8], "norm": "batch"}, **more))
+        assert len(points(running, "lr")) == 4
+        running.run("trial", "audit", "last/0")
+    write_spec(tmp_path, 46, 256, {"hidden": [8], "norm": "batch"}, **more)
+    assert "sees only 4 rows at a time, because 37 training rows" in alone(tmp_path, "validate", "s.yaml").stderr
+
+
+def test_an_edit_is_checked_like_a_new_sweep(tmp_path):
+    parameters = {"data.batch": {"values": [256, 300]}, "model.hidden[0]": {"values": [8, 16]}}
+    more = {"search": {"limit": {"trials": 1}, "parameters": parameters}, "train": {"epochs": 1}}
+    more["resources"] = {"workers": 2, "memory": "256MiB"}
+    write_spec(tmp_path, 800, 256, {"hidden": [8, 1_024], "norm": "batch"}, **more)
+    done = alone(tmp_path, "run", "s.yaml", "--slots=2")
+    assert done.returncode == 0 and "warning" not in done.stderr, done.stderr
+    for trials, (name, values, code, said) in enumerate(
+        [
+            ("data.batch", [4, 16], 2, "4 is below train.virtual_shards 8"),
+            ("model.hidden[0]", [20_000], 2, "but resources.memory is 256"),
+            ("model.hidden[0]", [8_000], 0, "warning: a trial may need"),
+            ("data.batch", [16, 18], 0, "warning: data.batch: batch normalisation sees only 2 rows"),
+        ],
+        start=2,
+    ):
+        settings = [f"--set=search.parameters.{name}.values={values}", f"--set=search.limit.trials={trials}"]
+        done = alone(tmp_path, "sweep", "edit", "last", *settings)
+        assert (done.returncode, said in done.stderr) == (code, True), done.stderr
+        row = json.loads(alone(tmp_path, "sweep", "list", "-o", "json").stdout)[0]
+        assert row["limit"] == (1 if code else trials)
+    done = alone(tmp_path, "sweep", "edit", "last", "--set=resources.priority=1")
+    assert done.returncode == 0 and "warning" not in done.stderr, done.stderr
 
 
 def test_int8_gives_the_same_bits_if_each_member_adds_a_slice(tmp_path):

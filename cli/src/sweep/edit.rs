@@ -1,6 +1,7 @@
 //! `sweep edit`: changes settings of a sweep. One that has ended continues with them.
 
 use bonfire_coordinator::bodies::{EditBody, Edited};
+use bonfire_domain::spec::Spec;
 use serde_json::json;
 
 use crate::args::{EditSweep, Global};
@@ -8,7 +9,7 @@ use crate::connect::local::Owner;
 use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::{note, print_result, text};
-use crate::sweep::find;
+use crate::sweep::{change, find};
 
 /// # Errors
 /// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do. Then nothing is changed.
@@ -42,12 +43,20 @@ pub fn describe(name: &str, answer: &Edited) -> String {
 /// Asks the coordinator to edit the sweep with this name.
 ///
 /// # Errors
-/// Its refusal.
+/// Its refusal, or the edit does not fit the rows or the memory.
 pub async fn send(
     link: &Link,
     name: &str,
     overrides: &[(String, String)],
 ) -> Result<Edited, Failure> {
+    // The coordinator explains edits that are invalid in themselves. It may also know specs that this version cannot read.
+    if let Ok(old) = Spec::from_canonical(&documents::spec_text(&link.fleet, name).await?)
+        && let Ok(edit) = old.edit(overrides)
+    {
+        let dataset = find(link, name).await?.dataset;
+        let checked = change::check(link, &old, &edit.spec, dataset.as_deref()).await;
+        checked.map_err(|failure| failure.context(name))?;
+    }
     let set = overrides
         .iter()
         .map(|(path, value)| (path.clone(), json!(value)));

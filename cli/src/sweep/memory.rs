@@ -12,6 +12,11 @@ use crate::sweep::spec_file::SpecFile;
 
 /// The fleet is not asked whether it has less memory than this.
 const ASKED_BYTES_MIN: u64 = 100 << 20;
+/// A trial may need this many times its estimate, for example while a worker joins.
+const PEAK_FACTOR: f64 = 1.2;
+
+/// A warning if a trial may not fit. The error if none fits.
+type Verdict = Result<Option<String>, Problem>;
 
 /// For `validate`: says how much memory a trial needs.
 ///
@@ -22,7 +27,7 @@ pub fn explain(file: &SpecFile, columns: &[Column], rows: u64) -> Result<(), Fai
         return Ok(());
     };
     note(&format!("a trial needs {}", describe(&file.spec, estimate)));
-    check(file, estimate, None)
+    report(file, check(&file.spec, estimate, None))
 }
 
 /// Before a sweep starts: checks that the fleet has a worker with enough memory, unless more workers are expected.
@@ -35,8 +40,21 @@ pub async fn check_fleet(
     columns: &[Column],
     rows: u64,
 ) -> Result<(), Failure> {
-    let Some(estimate) = memory(&file.spec, columns, rows) else {
-        return Ok(());
+    report(file, in_fleet(link, &file.spec, columns, rows).await?)
+}
+
+/// Like [`check_fleet`], for a spec without a file.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn in_fleet(
+    link: &Link,
+    spec: &Spec,
+    columns: &[Column],
+    rows: u64,
+) -> Result<Verdict, Failure> {
+    let Some(estimate) = memory(spec, columns, rows) else {
+        return Ok(Ok(None));
     };
     let mut largest = None;
     if estimate.1.bytes_expected >= ASKED_BYTES_MIN {
@@ -45,7 +63,14 @@ pub async fn check_fleet(
         let is_known = fleet.pools.is_empty() && sizes().all(|bytes| bytes > 0);
         largest = sizes().max().filter(|_| is_known);
     }
-    check(file, estimate, largest)
+    Ok(check(spec, estimate, largest))
+}
+
+fn report(file: &SpecFile, verdict: Verdict) -> Result<(), Failure> {
+    if let Some(warning) = verdict.map_err(|problem| file.problems(vec![problem]))? {
+        note(&format!("warning: {warning}"));
+    }
+    Ok(())
 }
 
 /// Such as `about 450 MiB of memory on each worker`.
@@ -64,20 +89,16 @@ fn describe(spec: &Spec, (smallest, largest): (Memory, Memory)) -> String {
     format!("about {size} of memory on each {holder}")
 }
 
-fn check(
-    file: &SpecFile,
-    (smallest, largest): (Memory, Memory),
-    worker_bytes: Option<u64>,
-) -> Result<(), Failure> {
-    let of_spec = file.spec.resources.memory;
+fn check(spec: &Spec, (smallest, largest): (Memory, Memory), worker_bytes: Option<u64>) -> Verdict {
+    let of_spec = spec.resources.memory;
     let limits = [
         of_spec.map(|bytes| (bytes, "resources.memory is")),
         worker_bytes.map(|bytes| (bytes, "the largest worker has")),
     ];
     // On a GPU, the model is not in this memory.
     let limit = limits.into_iter().flatten().min();
-    let Some((bytes, whose)) = limit.filter(|_| file.spec.resources.gpu == 0.0) else {
-        return Ok(());
+    let Some((bytes, whose)) = limit.filter(|_| spec.resources.gpu == 0.0) else {
+        return Ok(None);
     };
     let limit = format!("{whose} {}", text::bytes(bytes));
     if smallest.bytes_min > bytes {
@@ -86,13 +107,13 @@ fn check(
             smallest.parameters,
             text::bytes(smallest.bytes_min)
         );
-        return Err(file.problems(vec![Problem::at_path("model", message)]));
+        return Err(Problem::at_path("model", message));
     }
-    if largest.bytes_expected > bytes {
-        note(&format!(
-            "warning: a trial may need {} of memory, but {limit}; if that is due to the batch, raise train.virtual_shards",
-            text::bytes(largest.bytes_expected)
-        ));
-    }
-    Ok(())
+    let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+    Ok((peak > bytes).then(|| {
+        format!(
+            "a trial may need up to {} of memory, but {limit}; if that is due to the batch, raise train.virtual_shards",
+            text::bytes(peak)
+        )
+    }))
 }

@@ -65,6 +65,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             engine: EngineSpec::Auto,
             precision: Precision::F32,
             virtual_shards: 0,
+            avoids_small_shards: false,
             evaluate: Period::Epochs(period),
             log_every: 10,
             strategy: None,

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use super::fields::SWEEP;
 use super::resolved::parameter_json;
-use super::{Problem, Spec, check, external, field, parameter_names};
+use super::{Problem, Spec, external, field, parameter_names};
 use crate::excerpt::shorten;
 pub use resources::is_placement_key;
 
@@ -58,7 +58,7 @@ impl Spec {
         }
         // Positions in this text mean nothing to the user.
         let without_position = |p: Problem| Problem::at_path(p.path, p.message);
-        let checked = check(editable_text(self, overrides).as_bytes(), overrides)
+        let checked = resources::check_with_shards(self, editable(self, overrides), overrides)
             .map_err(|problems| Vec::from_iter(problems.into_iter().map(without_position)))?;
         check_same_parameters(self, &checked).map_err(|problem| vec![problem])?;
 
@@ -119,7 +119,7 @@ fn why_fixed(spec: &Spec, path: &str) -> Option<String> {
 }
 
 /// The spec as a file, without what the edit determines anew.
-fn editable_text(spec: &Spec, overrides: &[(String, String)]) -> String {
+fn editable(spec: &Spec, overrides: &[(String, String)]) -> Json {
     let mut root = spec.resolved();
     resources::remove_dependent(&mut root, overrides);
     if let Some(search) = root.get_mut("search").and_then(Json::as_object_mut) {
@@ -142,7 +142,7 @@ fn editable_text(spec: &Spec, overrides: &[(String, String)]) -> String {
             when.remove(LAYERS);
         }
     }
-    root.to_string()
+    root
 }
 
 /// With other parameters, no earlier trial would be a point of the search space.
@@ -212,6 +212,7 @@ fn shown(value: Option<Json>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::check;
 
     const MLP: &str = "task: regression\ndata: { dataset: ./d.csv, label: y, split: { folds: 3 } }\nmodel: { kind: mlp, hidden: [8] }\n\
         search:\n  scheduler: { kind: asha }\n  limit: { trials: 20 }\n  start: [ { optimizer.lr: 0.09 } ]\n  parameters:\n    \

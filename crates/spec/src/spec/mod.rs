@@ -89,7 +89,7 @@ pub use program::{
     EPOCHS, Piece, PrintedMetrics, Program, RESUME, parameter_names, pieces, prefix_of_all,
 };
 pub use schema::json_schema;
-pub use shards::LARGE_MODEL_PARAMETERS;
+pub use shards::{LARGE_MODEL_PARAMETERS, normalisation_notice};
 pub(crate) use space::value_text;
 pub use split::{Shares, Split, SplitBy};
 pub use suggest::nearest;

@@ -34,6 +34,19 @@ impl Spec {
         batch.div_ceil(self.virtual_shards()).into()
     }
 
+    /// Minimum number of rows in the last batch of an epoch. Batch normalisation needs two in each virtual shard, and more for good
+    /// statistics.
+    pub(crate) fn last_batch_min(&self) -> u64 {
+        let shards = u64::from(self.virtual_shards());
+        match self.model.uses_batch_norm() {
+            true if self.train.avoids_small_shards && shards > 1 => {
+                shards * u64::from(NORMALISED_ROWS_MIN)
+            }
+            true => 2 * shards,
+            false => 1,
+        }
+    }
+
     /// Maximum number of rows that evaluations and predictions compute at a time.
     pub fn rows_per_prediction(&self, input: &InputShape, outputs: u64) -> u64 {
         if self.model.is_trees() || self.model.is_head() {
@@ -72,6 +85,7 @@ impl Spec {
         if stored.train.virtual_shards == 0 && !is_set(PATH) {
             self.train.virtual_shards = 0;
         }
+        self.train.avoids_small_shards = stored.train.avoids_small_shards;
         if let (Some(old), Some(new)) = (stored.train.strategy, &mut self.train.strategy) {
             new.rounds_sum = old.rounds_sum;
             if old.outer_momentum == 0.9 && !is_set("train.strategy.outer_momentum") {
@@ -81,33 +95,50 @@ impl Spec {
     }
 }
 
-/// Replaces `auto` by a number if its shards would be too small for batch normalisation.
+/// Keeps shards large enough for batch normalisation: replaces `auto` by a number if necessary, and avoids a short last batch.
 pub(super) fn choose(spec: &mut Spec) {
-    if spec.train.virtual_shards != 0 || !may_normalise_batches(spec) {
+    if !may_normalise_batches(spec) {
         return;
     }
     let workers = u32::from(spec.resources.workers.max(1));
     let per_worker = (smallest_batch(spec) / NORMALISED_ROWS / workers).max(1);
-    if per_worker * workers < spec.virtual_shards() {
+    if spec.train.virtual_shards == 0 && per_worker * workers < spec.virtual_shards() {
         spec.train.virtual_shards = per_worker * workers;
     }
+    spec.train.avoids_small_shards = most_shards(spec) > 1;
 }
 
 /// Warns if virtual shards leave batch normalisation too few rows.
 pub(super) fn warning(spec: &Spec) -> Option<Problem> {
-    let shards = searched_numbers(spec, PATH).max();
-    let shards = shards.unwrap_or_else(|| spec.virtual_shards()).max(1);
     let batch = smallest_batch(spec);
-    let rows = batch / shards;
-    if shards == 1 || rows >= NORMALISED_ROWS_MIN || !may_normalise_batches(spec) {
-        return None;
-    }
+    let (shards, rows) = small_shards(spec, batch)?;
     let message = format!(
         "batch normalisation sees only {rows} rows at a time, because a batch of {batch} is divided into {shards} virtual shards, at least \
          one for each worker. The model may be much worse than with whole batches: raise data.batch to {}, or use model.norm: layer",
         shards * NORMALISED_ROWS_MIN
     );
     Some(Problem::at_path("data.batch", message))
+}
+
+/// The same warning for batches that are large enough, but that the training rows do not fill.
+///
+/// - `rows`: the number of all rows.
+pub fn normalisation_notice(spec: &Spec, rows: u64) -> Option<String> {
+    let data = spec.data.as_ref().filter(|_| warning(spec).is_none())?;
+    let training = u32::try_from(data.split.shares(rows, false).train).ok()?;
+    let (shards, rows) = small_shards(spec, training)?;
+    Some(format!(
+        "batch normalisation sees only {rows} rows at a time, because {training} training rows are divided into {shards} virtual shards. The \
+         model may be much worse than with whole batches: use one worker and one virtual shard, or model.norm: layer"
+    ))
+}
+
+/// The number of virtual shards and the rows in each, if a batch of this size leaves too few for batch normalisation.
+fn small_shards(spec: &Spec, batch: u32) -> Option<(u32, u32)> {
+    let shards = most_shards(spec);
+    let rows = batch / shards;
+    (shards > 1 && rows < NORMALISED_ROWS_MIN && may_normalise_batches(spec))
+        .then_some((shards, rows))
 }
 
 /// Whether a trial of this sweep may have batch normalisation.
@@ -119,6 +150,11 @@ pub(super) fn may_normalise_batches(spec: &Spec) -> bool {
     let is_built_in = !spec.allows_any_names() && spec.data.is_some();
     let is_searched = has("model.norm", "batch") || has("model.kind", "cnn");
     is_built_in && (spec.model.uses_batch_norm() || is_searched)
+}
+
+fn most_shards(spec: &Spec) -> u32 {
+    let searched = searched_numbers(spec, PATH).max();
+    searched.unwrap_or_else(|| spec.virtual_shards()).max(1)
 }
 
 fn smallest_batch(spec: &Spec) -> u32 {
@@ -144,6 +180,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::super::{SpecText, check, warnings};
     use super::*;
+    use crate::validate::batches_per_epoch;
 
     fn text(model: &str, batch: u32, more: &str) -> String {
         format!(
@@ -178,6 +215,24 @@ mod tests {
     }
 
     #[test]
+    fn short_batches_leave_enough_rows_in_a_shard_or_get_a_note() {
+        for (norm, workers, rest, batches) in [
+            ("batch", 2, 17, 10),
+            ("batch", 2, 127, 10),
+            ("batch", 2, 128, 11),
+            ("batch", 1, 17, 11),
+            ("layer", 2, 1, 11),
+        ] {
+            let more = format!("resources: {{ workers: {workers} }}");
+            let spec = spec(&format!("norm: {norm}"), 256, &more);
+            assert_eq!(batches_per_epoch(&spec, 2_560 + rest), batches, "{rest}");
+            let has_note = |rows| normalisation_notice(&spec, rows).is_some();
+            let is_divided = (norm, workers) == ("batch", 2);
+            assert_eq!((has_note(150), has_note(160)), (is_divided, false));
+        }
+    }
+
+    #[test]
     fn stored_sweeps_keep_their_defaults_and_match_their_files() {
         let continues = |text: &str, stored: &Spec| {
             let wanted = check(text.as_bytes(), &[]).unwrap();
@@ -186,8 +241,11 @@ mod tests {
         };
         let two = "resources: { workers: 2 }\n";
         let mut stored = spec("norm: batch", 64, two);
-        stored.train.virtual_shards = 0;
-        assert_eq!(stored.virtual_shards(), 8);
+        (
+            stored.train.virtual_shards,
+            stored.train.avoids_small_shards,
+        ) = (0, false);
+        assert_eq!((stored.virtual_shards(), stored.last_batch_min()), (8, 16));
         for (shards, matches) in [("", true), ("auto", true), ("2", false)] {
             let train = format!("{two}train: {{ virtual_shards: {shards} }}");
             let more = if shards.is_empty() { two } else { &train };

@@ -15,6 +15,9 @@ pub struct TrainSpec {
     pub precision: Precision,
     /// 0 means auto in the canonical form: see [`super::Spec::virtual_shards`].
     pub virtual_shards: u32,
+    /// See [`super::Spec::last_batch_min`]. Sweeps of earlier releases do not have it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub avoids_small_shards: bool,
     pub evaluate: Period,
     /// Steps between two reports of loss and gradient norm.
     pub log_every: u32,

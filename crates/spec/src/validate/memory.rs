@@ -70,7 +70,10 @@ fn estimate(spec: &Spec, input: &InputShape, outputs: u64) -> Option<Memory> {
     if spec.resources.gpu == 0.0 && !spec.waits_for_checkpoints(parameters as u64) {
         copies += state;
     }
-    let of_pass = spec.rows_per_pass() as f64 * spec.values_per_row(input, outputs) as f64;
+    // A short last batch is added to the one before.
+    let added = ((spec.last_batch_min() - 1) / u64::from(shards)).min(spec.rows_per_pass());
+    let of_pass =
+        (spec.rows_per_pass() + added) as f64 * spec.values_per_row(input, outputs) as f64;
     let values = copies * parameters + largest_layer + OUTPUT_COPIES * of_pass;
     Some(Memory {
         bytes_min: ((state + 1.0) * parameters * VALUE_BYTES) as u64,

@@ -5,7 +5,7 @@ use super::features::{ID_ROWS_MIN, identifies_rows};
 use super::unused::not_used;
 use crate::dataset::{Column, ONE_HOT_MAX};
 use crate::glob;
-use crate::spec::{ColumnKind, DataSpec, Missing, Spec, Task};
+use crate::spec::{ColumnKind, DataSpec, Missing, Spec, Task, normalisation_notice};
 
 /// Drops columns from which no model can learn, if `data.features` is not set.
 ///
@@ -121,6 +121,7 @@ pub fn notices(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
             spec.model.is_trees(),
         ));
     }
+    found.extend(normalisation_notice(spec, rows));
     found
 }
 

@@ -103,13 +103,12 @@ pub fn validate_prepared(
     })
 }
 
-/// Number of batches in an epoch. The last one has the remaining rows. If these are too few for batch normalisation, which needs two in
-/// each virtual shard, they are added to the batch before.
+/// Number of batches in an epoch. The last one has the remaining rows. If these are too few for batch normalisation, they are added to the
+/// batch before.
 pub fn batches_per_epoch(spec: &Spec, rows: u64) -> u64 {
     let batch = spec.data.as_ref().map_or(1, |data| data.batch.max(1));
     let (full, rest) = (rows / u64::from(batch), rows % u64::from(batch));
-    let is_too_small = spec.model.uses_batch_norm() && rest < 2 * u64::from(spec.virtual_shards());
-    let is_added = is_too_small && full > 0;
+    let is_added = rest < spec.last_batch_min() && full > 0;
     full + u64::from(rest > 0 && !is_added)
 }
 

@@ -3,7 +3,7 @@
 use serde_json::Value as Json;
 
 use crate::spec::shards::{self, PATH};
-use crate::spec::{Problem, Spec};
+use crate::spec::{Problem, Spec, check};
 
 const DEVICE: &str = "train.device";
 const GPU: &str = "resources.gpu";
@@ -35,12 +35,34 @@ pub(super) fn remove_dependent(root: &mut Json, overrides: &[(String, String)]) 
         let (group, key) = match path.as_str() {
             DEVICE if value == "cpu" || value.starts_with("gpu") => ("resources", "gpu"),
             GPU if value == "0" => ("train", "device"),
-            path if path.starts_with(WORKERS) => ("train", "virtual_shards"),
             _ => continue,
         };
         if let Some(group) = root.get_mut(group).and_then(Json::as_object_mut) {
             group.remove(key);
         }
+    }
+}
+
+/// Checks the edited text of a spec with the virtual shards that its trials will have: those of `spec`, unless there are now more workers.
+///
+/// # Errors
+/// All problems of the text.
+pub(super) fn check_with_shards(
+    spec: &Spec,
+    mut root: Json,
+    overrides: &[(String, String)],
+) -> Result<Spec, Vec<Problem>> {
+    let is_searched = shards::searched(spec, PATH).next().is_some();
+    let mut check_with = |shards: Json| {
+        let written = root.pointer_mut("/train/virtual_shards");
+        if let Some(written) = written.filter(|_| !is_searched) {
+            *written = shards;
+        }
+        check(root.to_string().as_bytes(), overrides)
+    };
+    match check_with(spec.virtual_shards().into()) {
+        Err(problems) if problems.iter().any(|p| p.path == WORKERS) => check_with("auto".into()),
+        checked => checked,
     }
 }
 
@@ -132,6 +154,35 @@ mod tests {
             let found = found.map(|spec| (spec.resources.workers, spec.virtual_shards()));
             assert_eq!(found.ok(), shards.map(|shards| (after, shards)), "{text}");
         }
+    }
+
+    #[test]
+    fn an_edit_is_checked_with_the_shards_that_stay() {
+        let searched = |norm, train, workers| {
+            let search = "search: { limit: { trials: 4 }, parameters: { data.batch: { values: [256, 300] } } }";
+            format!("{}\n{search}", mlp(norm, train, workers))
+        };
+        for (norm, batches, problem) in [
+            ("none", "[4, 12]", Some("4 is below train.virtual_shards 8")),
+            (
+                "batch",
+                "[4, 16]",
+                Some("4 is below train.virtual_shards 8"),
+            ),
+            ("batch", "[12, 16]", Some("a shard with one sample")),
+            ("batch", "[16, 18]", None),
+        ] {
+            let set = format!("search.parameters.data.batch.values={batches}");
+            match (edit(&searched(norm, "", "workers: 2"), &set), problem) {
+                (Ok(spec), None) => assert_eq!(spec.virtual_shards(), 8),
+                (Err(found), Some(problem)) => assert!(found.contains(problem), "{found}"),
+                (found, _) => panic!("{norm} {batches}: {found:?}"),
+            }
+        }
+        // `auto` would mean more shards than rows.
+        let small = mlp("none", "virtual_shards: 2", "").replace("label: y", "label: y, batch: 4");
+        let edited = edit(&small, "resources.workers=2");
+        assert_eq!(edited.map(|spec| spec.virtual_shards()), Ok(2));
     }
 
     #[test]
