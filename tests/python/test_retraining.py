@@ -151,6 +151,41 @@ def test_rounded_rows_are_not_new(server, tmp_path, timed):
     assert [int(row["day"]) for row in served.held_out(served.last())] == list(range(1050, 1100))
 
 
+def test_whole_new_groups_are_held_out_without_rows_of_no_weight(server, tmp_path):
+    def in_groups(rows, groups):
+        return [row | {"who": groups[row["day"] % len(groups)], "w": int(row["day"] % 7 > 0)} for row in rows]
+
+    old, new = in_groups(table(500, by_sum), range(50)), in_groups(table(400, by_x, first=500), range(30, 70))
+    served = Served(server, tmp_path, old, data={"split": {"by": "group", "column": "who"}, "weight": "w"})
+    served.add(old + new)
+    held_out = served.held_out(served.retrain())
+    groups = {int(row["who"]) for row in held_out}
+    assert min(groups) >= 50 and 9 <= len(groups) <= 11
+    assert [int(row["day"]) for row in held_out] == [row["day"] for row in new if row["who"] in groups and row["w"]]
+
+
+def test_accuracy_decides_if_the_objective_does_not(server, tmp_path):
+    """No held-out row is positive, so both models have an F1 score of 0."""
+    old, search = table(500, by_x), {"objective": {"metric": "valid.f1"}}
+    served = Served(server, tmp_path, old, data={"positive": "yes"}, search=search)
+    newest = [row | {"x": -abs(row["x"]), "label": "no"} for row in table(200, by_x, first=700)]
+    served.add(old + [row | {"x": -abs(row["x"])} for row in table(200, lambda x, y: "yes", first=500)] + newest)
+    with pytest.raises(AssertionError, match="the new model has a worse accuracy"):
+        served.retrain()
+
+
+def test_an_empty_column_or_other_classes_are_named(server, tmp_path):
+    rows = table(200, by_sum)
+    served = Served(server, tmp_path, rows, data={"positive": "yes"})
+    for changed, said in [
+        ([row | {"y": ""} for row in rows], '"y", which the served version reads, is empty'),
+        ([row | {"label": row["label"] + "!"} for row in rows], "does not fit the newest rows: data.positive"),
+    ]:
+        served.add(changed)
+        with pytest.raises(AssertionError, match=said):
+            served.retrain()
+
+
 def test_a_worse_model_is_not_registered(server, tmp_path):
     old = table(200, lambda x, y: x + y)
     served = Served(

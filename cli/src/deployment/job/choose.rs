@@ -5,7 +5,7 @@ use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::glob;
 use bonfire_domain::retraining::{Data, JobResult, NextSweep};
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy};
-use bonfire_domain::validate::{complete, feature_columns};
+use bonfire_domain::validate::{Rows, complete, feature_columns, validate};
 
 use super::held_out;
 use crate::connect::signals::Signals;
@@ -48,10 +48,16 @@ pub(super) async fn choose(
             (joined_name, all) = feature::join(link, name, &newest, data, signals).await?;
         }
     }
+    let given_up = spec.data.iter().flat_map(|data| data.drop.clone());
+    let given_up: Vec<String> = given_up.collect();
     let mut spec = complete(&spec, &all.columns, all.rows);
     if let Some(data) = spec.data.as_mut().filter(|_| !is_program) {
-        keep_columns_of(served, data, &newest, &all)?;
+        keep_columns_of(served, data, &given_up, &newest, &all)?;
     }
+    validate(&spec, &all.columns, Rows::All(all.rows)).map_err(|problems| {
+        let problems = Vec::from_iter(problems.iter().map(ToString::to_string)).join("; ");
+        Failure::invalid(format!("the spec does not fit the newest rows: {problems}"))
+    })?;
     let split = match spec.data.as_ref().filter(|_| !is_program) {
         Some(data) => {
             let of_served = with_features_of(link, served, (name, &newest), data).await?;
@@ -168,10 +174,12 @@ fn limit_validation(data: &mut DataSpec, share: f64) {
 /// Makes the new model read the columns of the served one, so that it answers the same requests. Others count only if the spec lists them: by
 /// name in `data.features` or `data.embed`, or as a further view in `data.join`.
 ///
+/// - `given_up`: `data.drop` as it was applied, without the columns that have become unusable since.
 /// - `newest`, `all`: the rows without and with the features of views.
 fn keep_columns_of(
     served: &TrainedModel,
     data: &mut DataSpec,
+    given_up: &[String],
     newest: &DatasetManifest,
     all: &DatasetManifest,
 ) -> Result<(), Failure> {
@@ -180,7 +188,7 @@ fn keep_columns_of(
     }
     let (columns, views) = (served.columns()?, served.description.joined_views());
     let reads: Vec<&str> = columns.columns().iter().map(|(name, _)| *name).collect();
-    let is_given_up = |name: &str| data.drop.contains(&glob::escape(name));
+    let is_given_up = |name: &str| given_up.contains(&glob::escape(name));
     let is_missing = |name: &&&str| !has(&all.columns, name) && !is_given_up(name);
     let has_same_views = views.iter().all(|view| data.join.contains(view));
     if let Some(missing) = reads.iter().find(is_missing)
@@ -198,6 +206,15 @@ fn keep_columns_of(
                 views.join(", ")
             ),
         };
+        return Err(Failure::invalid(text).hint(hint));
+    }
+    let mut empty = all.columns.iter().filter(|column| column.nulls == all.rows);
+    if let Some(Column { name, .. }) =
+        empty.find(|column| reads.contains(&column.name.as_str()) && !is_given_up(&column.name))
+        && data.features.is_empty()
+    {
+        let text = format!("{name:?}, which the served version reads, is empty in all newest rows");
+        let hint = "update its dataset or view, or put it in data.drop and apply the deployment";
         return Err(Failure::invalid(text).hint(hint));
     }
     let has_new_view = data.join.iter().any(|view| !views.contains(view));

@@ -9,13 +9,14 @@ use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::meaning::Categories;
 use bonfire_domain::spec::{ColumnKind, DataSpec, SplitBy};
 
-use super::unseen::{Row, hold_out, unseen, validation_share};
+use super::unseen::{Row, group_copies, hold_out, unseen, validation_share};
 use crate::connect::signals::Signals;
 use crate::connect::{Link, documents};
 use crate::dataset::name::derived_name;
 use crate::dataset::{files, import};
 use crate::model::TrainedModel;
 use crate::output::errors::{Exit, Failure};
+use crate::output::text;
 
 /// Datasets in the fleet, with their names.
 pub(super) struct Split {
@@ -34,6 +35,9 @@ struct RowColumns<'a> {
     /// `None` for a regression.
     classes: Option<Categories>,
     time: Option<&'a str>,
+    /// The column of a split by group.
+    group: Option<&'a str>,
+    weight: Option<&'a str>,
 }
 
 /// Splits the rows of the dataset `name`. The inner error says why no rows can be held out.
@@ -60,18 +64,20 @@ pub(super) async fn split(
     if let Some((missing, _)) = inputs.iter().find(|(name, _)| !has(name)) {
         return Ok(Err(format!("the newest rows have no column {missing:?}")));
     }
-    let split_time = data.split.column.as_deref();
-    let split_time = split_time.filter(|_| data.split.by == SplitBy::Time);
+    let split_by = |by| data.split.column.as_deref().filter(|_| data.split.by == by);
+    let split_time = split_by(SplitBy::Time);
     let classes = model.output.classes();
     let columns = RowColumns {
         inputs: inputs.iter().map(|(name, _)| *name).collect(),
         label,
         classes: (!classes.is_empty()).then(|| Categories::new(classes)),
         time: split_time.or(data.time.as_deref()),
+        group: split_by(SplitBy::Group),
+        weight: data.weight.as_deref(),
     };
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
-    let rows = read(link, of_served, &columns, folder).await?;
+    let mut rows = read(link, of_served, &columns, folder).await?;
     let Some(versions) = training_versions(link, served).await? else {
         return Ok(Err("the rows of the served version were deleted".to_owned()));
     };
@@ -79,10 +85,24 @@ pub(super) async fn split(
     for version in &versions {
         seen.push(read(link, version, &columns, folder).await?);
     }
+    if columns.group.is_none() {
+        group_copies(&mut rows, &mut seen);
+    }
     let new = unseen(rows.clone(), seen);
     let held_out = match hold_out(rows.len(), &new) {
         Ok(held_out) => held_out,
-        Err(why) => return Ok(Err(why)),
+        Err(mut why) => {
+            if columns.group.is_some() {
+                why.push_str("; only rows of new groups count as new");
+            }
+            if let others @ 1.. = all.rows - rows.len() as u64 {
+                let others = text::count(others, "row");
+                let reason =
+                    "no label, a class that the served version does not know, or a weight of 0";
+                why.push_str(&format!("; not counted: {others} with {reason}"));
+            }
+            return Ok(Err(why));
+        }
     };
     files::fetch(link, all, folder).await?;
     let others: RowSet = (0..all.rows)
@@ -132,9 +152,10 @@ async fn read(
     folder: &Path,
 ) -> Result<Vec<Row>, Failure> {
     files::fetch(link, dataset, folder).await?;
-    let names = columns.inputs.iter().copied();
     let has = |name: &&str| dataset.columns.iter().any(|column| column.name == *name);
-    let names = names.chain([columns.label]).chain(columns.time.filter(has));
+    let optional = [columns.time, columns.group, columns.weight].into_iter();
+    let names = columns.inputs.iter().copied().chain([columns.label]);
+    let names = names.chain(optional.flatten().filter(has));
     let names: Vec<String> = names.map(str::to_owned).collect();
     let (mut rows, mut index) = (Vec::new(), 0);
     let blob = |digest: &Digest| files::path(folder, digest);
@@ -142,9 +163,11 @@ async fn read(
         let cells = |name: &str| table.iter().find(|(other, _)| other == name);
         let cells = |name: &str| cells(name).map_or(&[][..], |(_, cells)| cells);
         let inputs: Vec<&[Cell]> = columns.inputs.iter().map(|name| cells(name)).collect();
-        let times = columns.time.map_or(&[][..], cells);
+        let [times, groups, weights] =
+            [columns.time, columns.group, columns.weight].map(|name| name.map_or(&[][..], cells));
         for (row, label) in cells(columns.label).iter().enumerate() {
-            if let Some(label) = columns.label_of(label) {
+            let has_weight = !matches!(weights.get(row), Some(Cell::Real(0.0)));
+            if let Some(label) = columns.label_of(label).filter(|_| has_weight) {
                 let time = match times.get(row) {
                     Some(Cell::Real(time)) => *time,
                     _ => f64::NEG_INFINITY,
@@ -155,6 +178,7 @@ async fn read(
                     input,
                     label,
                     time,
+                    group: groups.get(row).map(|cell| hash([cell].into_iter())),
                 });
             }
             index += 1;

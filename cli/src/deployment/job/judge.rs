@@ -58,7 +58,8 @@ async fn evaluate_on(
     Ok(evaluate_written_rows(model, &file))
 }
 
-/// Compares by the objective of the search. If it does not mean the same for both models, compares by the accuracy or the RMSE.
+/// Compares by the objective of the search. If it does not mean the same for both models, or does not tell them apart, compares by the
+/// accuracy or the RMSE. For example, all models have an F1 score of 0 on rows without the positive class.
 fn compare(
     objective: &Objective,
     served: &Evaluation,
@@ -81,7 +82,10 @@ fn compare(
     let key = objective.metric.as_str();
     let name = key.split_once('.').map_or(key, |(_, name)| name);
     let usual = [Metric::Accuracy, Metric::Rmse];
-    by(name, objective.goal)
+    let by_objective = by(name, objective.goal);
+    let decisive = by_objective.clone().filter(|c| c.served != c.new);
+    decisive
         .or_else(|| usual.iter().find_map(|m| by(m.name(), m.goal())))
+        .or(by_objective)
         .ok_or_else(|| "the two models have no metric in common".to_owned())
 }

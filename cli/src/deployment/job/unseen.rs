@@ -1,6 +1,6 @@
 //! Finds the rows that the served model has not trained on, and chooses those to hold out.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bonfire_data::RowSet;
 
@@ -11,6 +11,8 @@ const ROWS_MIN: usize = 30;
 const ROWS_MAX: usize = 10_000;
 /// Two tables have the same rows if the labels at the same positions differ at most this much, relative to those of unrelated rows.
 const LABEL_DIFFERENCE_MAX: f64 = 0.1;
+/// Inputs identify their rows if at least this share of them is distinct.
+const DISTINCT_SHARE_MIN: f64 = 0.9;
 
 /// A row with a label that the served model could predict.
 #[derive(Clone, Copy)]
@@ -22,15 +24,34 @@ pub(super) struct Row {
     pub label: f64,
     /// Negative infinity if there is none.
     pub time: f64,
+    /// A model that has trained on one row of a group cannot be judged by the others.
+    pub group: Option<u64>,
 }
 
-/// The rows that are in none of the tables `seen`, from the oldest to the newest.
+/// Makes rows with the same inputs a group, if the served model's training rows show that inputs are rarely equal by chance.
+pub(super) fn group_copies(rows: &mut [Row], seen: &mut [Vec<Row>]) {
+    let training = seen.first().map_or(&[][..], Vec::as_slice);
+    let distinct: HashSet<u64> = training.iter().map(|row| row.input).collect();
+    if distinct.len() as f64 >= DISTINCT_SHARE_MIN * training.len() as f64 {
+        for row in rows.iter_mut().chain(seen.iter_mut().flatten()) {
+            row.group = Some(row.input);
+        }
+    }
+}
+
+/// The rows that are in none of the tables `seen`, and in none of their groups, from the oldest to the newest.
 ///
 /// A seen row whose inputs are no longer there may have been deleted, or only changed, for example by rounding. It is then looked for by its
 /// time, and then by its position.
 pub(super) fn unseen(mut rows: Vec<Row>, seen: Vec<Vec<Row>>) -> Vec<Row> {
     rows.sort_by(|a, b| a.time.total_cmp(&b.time));
+    let groups: HashSet<u64> = seen.iter().flatten().filter_map(|row| row.group).collect();
     for mut seen in seen {
+        // Later rows are new, even if they have the inputs of a deleted row.
+        let times = seen.iter().map(|row| row.time);
+        let latest = times.filter(|time| time.is_finite()).reduce(f64::max);
+        let latest = latest.unwrap_or(f64::INFINITY);
+        let later = rows.split_off(rows.partition_point(|row| row.time <= latest));
         remove_pairs(&mut rows, &mut seen, |row| Some(row.input));
         remove_pairs(&mut rows, &mut seen, |row| {
             row.time.is_finite().then(|| row.time.to_bits())
@@ -38,7 +59,9 @@ pub(super) fn unseen(mut rows: Vec<Row>, seen: Vec<Vec<Row>>) -> Vec<Row> {
         if has_same_labels(&rows, &seen) {
             remove_pairs(&mut rows, &mut seen, |row| Some(row.index));
         }
+        rows.extend(later);
     }
+    rows.retain(|row| row.group.is_none_or(|group| !groups.contains(&group)));
     rows
 }
 
@@ -71,6 +94,7 @@ fn has_same_labels(rows: &[Row], seen: &[Row]) -> bool {
 }
 
 /// The newest half of the `new` rows, but at most a fifth of all labelled ones. The other half teaches the new model what has changed.
+/// Groups stay whole.
 pub(super) fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
     let count = (new.len() / 2).min(labelled / 5).min(ROWS_MAX);
     if count < ROWS_MIN {
@@ -80,7 +104,19 @@ pub(super) fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
             "of {all}, {new} are new to the served version; a comparison needs {all_min}, with {new_min} new ones"
         ));
     }
-    Ok(new.iter().rev().take(count).map(|row| row.index).collect())
+    let mut groups = HashMap::<u64, Vec<u64>>::new();
+    for (group, index) in new.iter().filter_map(|row| Some((row.group?, row.index))) {
+        groups.entry(group).or_default().push(index);
+    }
+    let mut held_out = Vec::new();
+    for row in new.iter().rev() {
+        match row.group {
+            _ if held_out.len() >= count => break,
+            Some(group) => held_out.extend(groups.remove(&group).unwrap_or_default()),
+            None => held_out.push(row.index),
+        }
+    }
+    Ok(held_out.into_iter().collect())
 }
 
 /// The largest share of validation rows with which a split by time still trains on half of the `new` rows that are not held out. `None` if
@@ -107,6 +143,7 @@ mod tests {
             input,
             label: f64::from(Digest::of(&input.to_le_bytes()).hex().as_str() < "2"),
             time: time(index),
+            group: None,
         };
         inputs.zip(0..).map(row).collect()
     }
@@ -115,8 +152,10 @@ mod tests {
         f64::NEG_INFINITY
     }
 
-    fn held_out(rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
-        hold_out(rows.len(), &unseen(rows, vec![seen.to_vec()]))
+    fn held_out(mut rows: Vec<Row>, seen: &[Row]) -> Result<RowSet, String> {
+        let mut seen = vec![seen.to_vec()];
+        group_copies(&mut rows, &mut seen);
+        hold_out(rows.len(), &unseen(rows, seen))
     }
 
     /// Changes the inputs of every `nth` row.
@@ -172,5 +211,15 @@ mod tests {
         let repeated = |count: u64| rows((0..count).map(|row| row % 4), no_time);
         let found = held_out(repeated(500), &repeated(400));
         assert_eq!(found, Ok((450..500).collect()));
+        let seen = rows((0..400).map(|row| row % 4), |index| index as f64);
+        let replaced = rows((0..400).map(|row| row % 4), |index| (index + 400) as f64);
+        assert_eq!(held_out(replaced, &seen), Ok((320..400).collect()));
+    }
+
+    #[test]
+    fn copies_are_held_out_together_and_those_of_seen_rows_are_not_new() {
+        let twice = rows((0..1_100).chain(900..1_100), no_time);
+        let found = held_out(twice, &rows(0..1_000, no_time));
+        assert_eq!(found, Ok((1_050..1_100).chain(1_250..1_300).collect()));
     }
 }
