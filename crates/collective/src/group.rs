@@ -182,6 +182,11 @@ impl Group {
         streams.filter(|stream| stream.uses_shared_memory()).count()
     }
 
+    /// Whether another member has closed its connection, for example because its process has ended.
+    pub fn has_closed_connection(&self) -> bool {
+        self.streams.iter().flatten().any(Stream::has_hung_up)
+    }
+
     /// Gathers the values of each member on all members, by rank. They may have different lengths.
     ///
     /// # Errors

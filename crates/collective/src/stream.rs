@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use nix::poll::PollFlags;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use rustls::Connection;
 
 use crate::shared_memory::SharedMemory;
@@ -51,6 +51,12 @@ impl Stream {
     pub fn is_local(&self) -> bool {
         let ends = self.tcp.local_addr().ok().zip(self.tcp.peer_addr().ok());
         ends.is_some_and(|(own, other)| own.ip() == other.ip())
+    }
+
+    /// Like [`Stream::is_closed`], but also while there is unread data.
+    pub fn has_hung_up(&self) -> bool {
+        let closed = PollFlags::from_bits_retain(nix::libc::POLLRDHUP);
+        poll(&mut [PollFd::new(self.as_fd(), closed)], PollTimeout::ZERO) == Ok(1)
     }
 
     /// Sends all further data through shared memory. The stream does not block any more.

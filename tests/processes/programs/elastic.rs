@@ -1,4 +1,4 @@
-//! Programs with `workers: { min, max }`.
+//! Programs that lose or gain workers.
 
 use std::fs;
 use std::time::Duration;
@@ -48,6 +48,35 @@ fn a_program_starts_again_when_a_worker_is_lost_or_joins() {
     let document = fleet.finished(&sweep, Duration::from_secs(120));
     assert_eq!(document["state"], "completed", "{document}");
     assert_eq!(document["trials"][0]["attempts"], 3, "{document}");
+    fleet.stop();
+}
+
+#[test]
+fn a_lost_worker_is_no_failure_of_a_program_with_a_fixed_number() {
+    let fleet = Fleet::start(1, 1);
+    let flag = fleet.dir.path().join("go-on");
+    let script = RESIZED.replace("FLAG", &format!("{flag:?}"));
+    let start_worker = || {
+        let arguments = ["worker", "--coordinator", &fleet.address(), "--slots", "1"];
+        fleet.command(arguments).spawn().unwrap()
+    };
+    let mut lost = start_worker();
+    let rest = "command: [python3, a.py]\nresources: { workers: 2 }\n";
+    let sweep = submit(&fleet, &folder(&fleet, rest, &[("a.py", &script)]));
+    wait_for_line(&fleet, &sweep, "[0] 2 from None");
+    wait_for_line(&fleet, &sweep, "[1] 2 from None");
+    wait_for_checkpoint(&fleet, &format!("{sweep}/0"));
+    lost.kill().unwrap();
+    lost.wait().unwrap();
+    // The first process fails meanwhile, before the coordinator has noticed the loss.
+    wait_for_line(&fleet, &sweep, "ConnectionResetError");
+    let mut other = start_worker();
+    wait_for_line(&fleet, &sweep, "[0] 2 from 3");
+    fs::write(flag, "").unwrap();
+    let document = fleet.finished(&sweep, Duration::from_secs(120));
+    assert_eq!(document["state"], "completed", "{document}");
+    other.kill().unwrap();
+    other.wait().unwrap();
     fleet.stop();
 }
 

@@ -21,7 +21,7 @@ use crate::executor::trial::Trial;
 use crate::ports::{self, PortClaim, PortRange};
 
 /// Longer than the leader takes to notice that a worker is lost.
-const RESIZE_TIMEOUT: Duration = Duration::from_secs(15);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Environment variables with which the processes of a trial find each other.
 type LaunchVariables = BTreeMap<&'static str, String>;
@@ -103,12 +103,12 @@ pub(super) fn join(
     Ok((group, all, claim))
 }
 
-/// Must be called when a program has failed. If its number of workers may change, the reason may be that another worker is lost. The
+/// Must be called when a program has failed. If another worker is gone, or their number may change, the reason may be a lost worker. The
 /// leader then stops this member, and starts the trial again. Returns that end if the order comes.
-pub(super) fn wait_for_resize(trial: &Trial<'_>) -> Option<AttemptEnd> {
+pub(super) fn wait_for_restart(trial: &Trial<'_>, misses_worker: bool) -> Option<AttemptEnd> {
     let has_others = trial.begin.order.members.len() > 1;
     let (since, progress) = (Instant::now(), trial.outbox.progress_reporter());
-    while is_elastic(trial) && has_others && since.elapsed() < RESIZE_TIMEOUT {
+    while (misses_worker || is_elastic(trial) && has_others) && since.elapsed() < RESTART_TIMEOUT {
         progress();
         if let Some(save) = trial.inbox.wait_end(super::READ_INTERVAL) {
             return Some(AttemptEnd::on_order(save));

@@ -285,7 +285,8 @@ impl<'a> Run<'a> {
                 );
                 detail.insert_str(detail.find('\n').unwrap_or(detail.len()), &hint);
             }
-            return group::wait_for_resize(self.trial).unwrap_or(end);
+            let misses_worker = self.started.shards.misses_worker;
+            return group::wait_for_restart(self.trial, misses_worker).unwrap_or(end);
         }
         match end == AttemptEnd::Reached && self.lacks_objective() {
             true => self.reported.end_without(&self.trial.spec.objective.metric),

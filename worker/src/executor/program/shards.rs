@@ -48,7 +48,9 @@ pub(super) struct Shards {
     incomplete: BTreeMap<u64, (u64, bool)>,
     workers: u64,
     /// The thread that writes the checkpoints.
-    writer: Option<(Sender<Job>, JoinHandle<()>)>,
+    writer: Option<(Sender<Job>, JoinHandle<bool>)>,
+    /// Whether another worker had ended or was lost before [`Shards::finish`].
+    pub misses_worker: bool,
 }
 
 impl Shards {
@@ -70,6 +72,7 @@ impl Shards {
             incomplete: BTreeMap::new(),
             workers,
             writer: Some((sender, thread)),
+            misses_worker: false,
         })
     }
 
@@ -172,7 +175,7 @@ impl Shards {
         }
         if let Some((sender, thread)) = self.writer.take() {
             drop(sender);
-            let _ = thread.join();
+            self.misses_worker = thread.join().unwrap_or(false);
         }
     }
 }
@@ -190,7 +193,8 @@ enum OtherWorkers {
     Lost,
 }
 
-fn write_all(group: Option<(Group, BlobSocket)>, received: &Receiver<Job>) {
+/// Returns whether another worker is gone.
+fn write_all(group: Option<(Group, BlobSocket)>, received: &Receiver<Job>) -> bool {
     let mut others = group.map_or(OtherWorkers::None, |(group, socket)| {
         OtherWorkers::Connected {
             group,
@@ -200,6 +204,11 @@ fn write_all(group: Option<(Group, BlobSocket)>, received: &Receiver<Job>) {
     });
     for job in received {
         job(&mut others);
+    }
+    match others {
+        OtherWorkers::None => false,
+        OtherWorkers::Connected { group, .. } => group.has_closed_connection(),
+        OtherWorkers::Lost => true,
     }
 }
 
