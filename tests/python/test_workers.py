@@ -6,6 +6,7 @@ import subprocess
 
 import numpy as np
 import pandas as pd
+import pytest
 
 from fleet import BONFIRE
 from members import executors, memory_peaks, peak_bytes, points, slowed, wait_for, workers, write_spec
@@ -130,6 +131,26 @@ def test_an_edit_is_checked_like_a_new_sweep(tmp_path):
         assert row["limit"] == (1 if code else trials)
     done = alone(tmp_path, "sweep", "edit", "last", "--set=resources.priority=1")
     assert done.returncode == 0 and "warning" not in done.stderr, done.stderr
+
+
+def test_batch_normalisation_gets_other_shards_only_before_training(tmp_path):
+    more = {"train": {"epochs": 1}, "resources": {"workers": 16}}
+    spec = write_spec(tmp_path, 200, 32, {"hidden": [8], "norm": "batch"}, **more)
+    with workers(tmp_path / "fleet", 2) as running:
+        running.run("sweep", "submit", spec)
+        said = running.run("sweep", "edit", "last", "--set=resources.workers=2", "--set=train.virtual_shards=2")
+        assert "train.virtual_shards from 16 to 2" in said
+        running.run("sweep", "watch", "last")
+        with pytest.raises(AssertionError, match="must stay 2"):
+            running.run("sweep", "edit", "last", "--set=train.virtual_shards=4")
+
+
+def test_shards_that_change_with_the_workers_are_named(tmp_path):
+    with workers(tmp_path / "fleet", 2) as running:
+        running.run("run", write_spec(tmp_path, 200, 32, {"hidden": [8]}, train={"epochs": 1}))
+        assert "train.virtual_shards from 1 to 8" in running.run("sweep", "edit", "last", "--set=resources.workers=2")
+        weights(running, "last/0")
+        assert json.loads((tmp_path / "weights.json").read_text())["exact"] is False
 
 
 def test_int8_gives_the_same_bits_if_each_member_adds_a_slice(tmp_path):

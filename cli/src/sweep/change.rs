@@ -17,7 +17,7 @@ struct Findings {
     warnings: Vec<String>,
 }
 
-/// Prints the warnings that `new` has and `old` has not.
+/// Prints the warnings that `new` has and `old` has not. With other workers it prints all, since the user may expect them to be solved.
 ///
 /// - `dataset`: the version of their rows.
 ///
@@ -39,7 +39,9 @@ pub async fn check(
     let known = find(link, old, rows.as_ref()).await?;
     let mut found = find(link, new, rows.as_ref()).await?;
     found.problems.retain(|line| !known.problems.contains(line));
-    found.warnings.retain(|line| !known.warnings.contains(line));
+    if old.has_same_placement(new) {
+        found.warnings.retain(|line| !known.warnings.contains(line));
+    }
     if !found.problems.is_empty() {
         return Err(Failure::invalid(found.problems.join("\n")));
     }

@@ -112,7 +112,7 @@ fn check(spec: &Spec, (smallest, largest): (Memory, Memory), worker_bytes: Optio
     let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
     Ok((peak > bytes).then(|| {
         format!(
-            "a trial may need up to {} of memory, but {limit}; if that is due to the batch, raise train.virtual_shards",
+            "a trial may need up to {} of memory, but {limit}; more train.virtual_shards need less for the rows of a batch, but more for the gradients",
             text::bytes(peak)
         )
     }))

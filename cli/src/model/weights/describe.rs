@@ -61,7 +61,7 @@ pub async fn describe(
         decimal: Some(dataset.and_then(|dataset| dataset.decimal)),
         preprocessing: prepared.map_or_else(Vec::new, |prepared| prepared.encodings),
         numerics: manifest.numerics.clone(),
-        exact: manifest.exact,
+        exact: manifest.exact && trial.exact,
         threshold: None,
         version: None,
         format: None,

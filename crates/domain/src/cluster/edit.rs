@@ -66,7 +66,15 @@ pub fn plan_edit(sweep: &Sweep, overrides: &[(String, String)]) -> Result<Planne
         mut spec,
         next,
         mut changes,
+        only_before_training,
     } = edit;
+    if let Some(problem) = only_before_training {
+        let has_trained =
+            |trial: &Trial| !trial.checkpoints.is_empty() || !trial.observations.is_empty();
+        if sweep.trials().iter().any(|trial| has_trained(trial)) {
+            return Err(problem.to_string());
+        }
+    }
     if let Some(search) = spec.search.as_mut().filter(|_| !next.is_empty()) {
         let trials = sweep.trials();
         let find = |point: &Assignment| {

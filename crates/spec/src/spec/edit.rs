@@ -41,6 +41,8 @@ pub struct Edit {
     pub next: Vec<Assignment>,
     /// One line for each changed setting, such as `resources.priority from 0 to 5`.
     pub changes: Vec<String>,
+    /// Why the edit is impossible if a trial has trained already.
+    pub only_before_training: Option<Problem>,
 }
 
 impl Spec {
@@ -67,7 +69,7 @@ impl Spec {
         spec.resources.preempt = checked.resources.preempt;
         spec.resources.preemptible = checked.resources.preemptible;
         spec.limits = checked.limits;
-        resources::take(&mut spec, &checked, overrides).map_err(|problem| vec![problem])?;
+        let only_before_training = resources::take(&mut spec, &checked, overrides).err();
         let mut next = Vec::new();
         if let (Some(search), Some(checked)) = (&mut spec.search, checked.search) {
             let forgiven = search.limit.forgiven;
@@ -83,6 +85,7 @@ impl Spec {
             spec,
             next,
             changes,
+            only_before_training,
         })
     }
 }
@@ -175,7 +178,12 @@ fn describe(old: &Spec, new: &Spec) -> Vec<String> {
         |path: &str| external::is_in(&KEYS, path) && path != PARAMETERS && path != START;
     for field in field::all().filter(|field| is_setting(field.path)) {
         let value = |spec: &Spec| super::resolved::written(&field.ty, (field.get)(spec)?);
-        compare(field.path, value(old), value(new));
+        // `auto` depends on the workers.
+        let shards = |spec: &Spec| Some(spec.virtual_shards().into());
+        match field.path == super::shards::PATH && !old.has_same_shards(new) {
+            true => compare(field.path, shards(old), shards(new)),
+            false => compare(field.path, value(old), value(new)),
+        }
     }
     if let (Some(old), Some(new)) = (&old.search, &new.search) {
         for parameter in old.space.parameters() {

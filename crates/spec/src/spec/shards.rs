@@ -112,9 +112,13 @@ pub(super) fn choose(spec: &mut Spec) {
 pub(super) fn warning(spec: &Spec) -> Option<Problem> {
     let batch = smallest_batch(spec);
     let (shards, rows) = small_shards(spec, batch)?;
+    let fewer = match shards > u32::from(spec.resources.workers) {
+        true => "lower train.virtual_shards",
+        false => "use fewer workers",
+    };
     let message = format!(
-        "batch normalisation sees only {rows} rows at a time, because a batch of {batch} is divided into {shards} virtual shards, at least \
-         one for each worker. The model may be much worse than with whole batches: raise data.batch to {}, or use model.norm: layer",
+        "batch normalisation sees only {rows} rows at a time, because a batch of {batch} is divided into {shards} virtual shards. The model \
+         may be much worse than with whole batches: raise data.batch to {}, {fewer}, or use model.norm: layer",
         shards * NORMALISED_ROWS_MIN
     );
     Some(Problem::at_path("data.batch", message))

@@ -69,7 +69,7 @@ pub(super) fn check_with_shards(
 /// Gives `spec` the workers, the device and the virtual shards of `checked`, which is the result of the overrides.
 ///
 /// # Errors
-/// The virtual shards would have to change, and its trials could not continue with others.
+/// The virtual shards have changed, and trials that have trained could not continue with others.
 pub(super) fn take(
     spec: &mut Spec,
     checked: &Spec,
@@ -109,7 +109,7 @@ pub(super) fn take(
         return Ok(());
     };
     let message = format!(
-        "the number of virtual shards must stay {old}, since {why}, and each worker needs one; for more, submit a new sweep with a higher {PATH}"
+        "the number of virtual shards must stay {old}, since {why}, and each worker needs one; for another number, submit a new sweep with {PATH}"
     );
     Err(Problem::at_path(
         if is_set { PATH } else { WORKERS },
@@ -126,7 +126,11 @@ mod tests {
         let (path, value) = set.split_once('=').unwrap();
         let spec = check(text.as_bytes(), &[]).unwrap();
         let edit = spec.edit(&[(path.to_owned(), value.to_owned())]);
-        edit.map(|edit| edit.spec).map_err(|e| e[0].to_string())
+        let edit = edit.map_err(|e| e[0].to_string())?;
+        match edit.only_before_training {
+            Some(problem) => Err(problem.to_string()),
+            None => Ok(edit.spec),
+        }
     }
 
     fn mlp(norm: &str, train: &str, resources: &str) -> String {
