@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from fleet import fleet
+from stores import until
 from test_serve import DIGITS, digits, served
 
 DEPLOYMENT = """
@@ -199,6 +200,8 @@ def test_what_changes_is_seen_and_told(server, hook):
             assert time.time() < limit
             time.sleep(0.3)
     assert (found["version"], found["before"], found["alias"]) == (2, 1, "production")
+    # The leader deletes the sweep of the last job after it has started the rollout.
+    until(lambda: not [row for row in call(server, "/v1/sweeps") if "bonfire.retraining" in row["tags"]])
     # The next version could not be rolled out now, so it is not trained.
     sweeps = len(call(server, "/v1/sweeps"))
     with pytest.raises(AssertionError, match="version 2 of digits is being rolled out"):
