@@ -184,6 +184,9 @@ def test_an_empty_column_or_other_classes_are_named(server, tmp_path):
         served.add(changed)
         with pytest.raises(AssertionError, match=said):
             served.retrain()
+    # A column in data.drop may go.
+    served.add([{name: row[name] for name in ["x", "y", "label"]} for row in rows])
+    assert served.retrain()["replaced"]
 
 
 def test_a_worse_model_is_not_registered(server, tmp_path):

@@ -53,11 +53,19 @@ pub(super) async fn choose(
     let mut spec = complete(&spec, &all.columns, all.rows);
     if let Some(data) = spec.data.as_mut().filter(|_| !is_program) {
         keep_columns_of(served, data, &given_up, &newest, &all)?;
+        // A column that is not used may be gone.
+        let names = all.columns.iter().map(|column| column.name.as_str());
+        for gone in glob::unmatched(&data.drop, names).into_iter().rev() {
+            data.drop.remove(gone);
+        }
     }
-    validate(&spec, &all.columns, Rows::All(all.rows)).map_err(|problems| {
-        let problems = Vec::from_iter(problems.iter().map(ToString::to_string)).join("; ");
-        Failure::invalid(format!("the spec does not fit the newest rows: {problems}"))
-    })?;
+    // Other problems need not stop the trials.
+    let problems = validate(&spec, &all.columns, Rows::All(all.rows)).err();
+    let mut problems = problems.into_iter().flatten();
+    if let Some(problem) = problems.find(|problem| problem.path == "data.positive") {
+        let text = format!("the spec does not fit the newest rows: {problem}");
+        return Err(Failure::invalid(text));
+    }
     let split = match spec.data.as_ref().filter(|_| !is_program) {
         Some(data) => {
             let of_served = with_features_of(link, served, (name, &newest), data).await?;
