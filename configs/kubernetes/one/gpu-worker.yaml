@@ -12,7 +12,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: worker
-      image: bonfire:0.2.0
+      image: bonfire:0.3.0
       env: [{ name: HOME, value: /tmp }]
       resources: { limits: { cpu: "4", memory: 16Gi, nvidia.com/gpu: 1 } }
       securityContext:
