@@ -3,7 +3,7 @@
 #   bonfire run configs/digits.yaml
 #
 # 36 small networks are started with different settings. After 1, 3 and 9 epochs only the best third continues, so most of
-# the time is spent on promising ones. docs/settings.md explains every key. `bonfire validate configs/digits.yaml --resolved` also shows the
+# the time is spent on promising ones. docs/reference/settings.md explains every key. `bonfire validate configs/digits.yaml --resolved` also shows the
 # defaults of those left out here.
 kind: sweep
 version: 1

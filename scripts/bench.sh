@@ -67,7 +67,7 @@ if [ "${1:-}" = gpu ]; then
   PYTHONPATH=tests/gpu:tests/python exec scripts/python.sh bench/gpu_calls.py "${@:2}"
 fi
 
-# If LIBTORCH is set (docs/gpu.md), T2 also measures the engine torch.
+# If LIBTORCH is set (docs/reference/gpu.md), T2 also measures the engine torch.
 cargo build --release --locked ${LIBTORCH:+--features=bonfire/torch} --package bonfire --package bonfire-bench --package bonfire-engine --bins >&2
 "$CARGO_TARGET_DIR/release/bonfire-bench" "$@"
 if [ "$*" = collective ]; then

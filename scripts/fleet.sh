@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the commands of docs/fleet.md and docs/operating.md on machines that are network namespaces, with a firewall between two workers and
+# Runs the commands of docs/reference/fleet.md and docs/reference/operating.md on machines that are network namespaces, with a firewall between two workers and
 # a full disk. Start it with scripts/soak.sh fleet.
 set -euo pipefail
 cd "$(dirname "$0")/.."

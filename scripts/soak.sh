@@ -16,13 +16,13 @@
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;
 #          `trial stacks` on a rank that hangs, and the examples of
-#          docs/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
-#   pretrained  docs/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
+#          docs/reference/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
+#   pretrained  docs/reference/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
 #          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
 #   judges  the figures and exports of each kind of model beside scikit-learn, LightGBM, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
 #   together  built-in models on three workers in network namespaces, also while a worker is killed every BONFIRE_EVERY seconds (15).
 #          The weights must be those of one worker (needs root)
-#   fleet  the commands of docs/fleet.md and docs/operating.md in network namespaces, with a firewall between two workers and a full disk
+#   fleet  the commands of docs/reference/fleet.md and docs/reference/operating.md in network namespaces, with a firewall between two workers and a full disk
 #          (needs root, iptables, curl)
 #   slurm  pools and job scripts on a real Slurm in namespaces of its own (needs root; installs Debian's packages)
 #   kubernetes  pools and configs/kubernetes on the real control plane, with a stand-in for the kubelet (installs it with micromamba)
@@ -31,7 +31,7 @@
 #   gpu    built-in models with Vulkan, on a GPU or on the software driver of mesa-vulkan-drivers: the numbers, exact resume, two workers
 #   cuda   built-in models with CUDA, against a stand-in for NVIDIA's driver: each kernel is compiled for five generations of GPUs
 #   gpu-steps  the lints of that build, and a part of both; the workflow for GitHub runs this in a job of its own
-#   torch  built-in models with LibTorch, from $LIBTORCH (see docs/gpu.md)
+#   torch  built-in models with LibTorch, from $LIBTORCH (see docs/reference/gpu.md)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"

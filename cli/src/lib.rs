@@ -15,7 +15,7 @@ mod serve;
 mod sweep;
 mod trial;
 
-/// For custom models, see `docs/your-own-model.md`.
+/// For custom models, see `docs/reference/your-own-model.md`.
 pub use bonfire_worker::{
     About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
 };

@@ -117,7 +117,7 @@ def test_stacks_show_the_rank_for_which_the_others_wait(tmp_path):
 
 def run_example(tmp_path, name):
     """Runs the command of the manual. Gives the best trial, and a function that runs further commands."""
-    [command] = re.findall(rf"`bonfire (run examples/{name}/[^`]+)`", (ROOT / "docs/programs.md").read_text())
+    [command] = re.findall(rf"`bonfire (run examples/{name}/[^`]+)`", (ROOT / "docs/reference/programs.md").read_text())
     shutil.copytree(ROOT / "examples" / name, tmp_path / "examples" / name)
 
     def bonfire(*arguments):

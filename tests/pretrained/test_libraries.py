@@ -27,7 +27,7 @@ from peers import image_features, read_images, text_features, transformers_featu
 
 BONFIRE = Path(os.environ["BONFIRE_BIN"])
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/pretrained.md").read_text()
+PAGE = (ROOT / "docs/reference/pretrained.md").read_text()
 RESNET, MINILM = "timm/resnet18.a1_in1k", "sentence-transformers/all-MiniLM-L6-v2"
 # The shorter side to which timm resizes images for its ResNets. Images of this size are only cropped.
 UNRESIZED = 235

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/start.md as written there. tests/python/test_readme.py runs those of the README.
+//! Runs the commands of docs/guides/start.md as written there. tests/python/test_readme.py runs those of the README.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -69,7 +69,7 @@ fn customers(numbers: std::ops::Range<u32>) -> Vec<String> {
 
 #[test]
 fn the_first_steps_lead_from_a_table_with_a_leak_to_explained_predictions() {
-    const PAGE: &str = "docs/start.md";
+    const PAGE: &str = "docs/guides/start.md";
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     let header = blocks(PAGE, "csv")[0].lines().next().unwrap().to_owned();

@@ -16,7 +16,7 @@ from fleet import fleet
 from network import BEHIND_PROXY, Proxy, User, certificates, running, web_server
 
 ROWS = [{"id": number, "size": number % 7} for number in range(1, 26)]
-PAGE = Path(__file__).parents[2] / "docs" / "data.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "data.md"
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import pytest
 from fleet import fleet
 from postgres import PASSWORD, database
 
-PAGE = Path(__file__).parents[2] / "docs" / "features.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "features.md"
 FILE = re.compile(r"in `([a-z]+\.yaml)`.*?```yaml\n(.*?)```", re.S)
 
 

@@ -13,7 +13,7 @@ HEAD = """# Commands
 
 This page is generated from the help of the commands; `bonfire COMMAND --help` also has examples. The options of
 `bonfire` itself work with every command. Within a section, an argument such as `<SWEEP>` is explained again only if
-its meaning changes. [reference.md](reference.md) has the exit codes and the JSON documents.
+its meaning changes. [interfaces.md](interfaces.md) has the exit codes and the JSON documents.
 """
 SECTION = re.compile(r"^([A-Z]\w+):\n((?:  .*\n)+)", re.M)
 ENTRY = re.compile(r"^ {2,6}(\S.*?)(?:  +(.*))?$", re.M)
@@ -40,11 +40,11 @@ def describe(path, explained):
 
 
 def test_the_reference_of_commands_is_their_help():
-    page, text = ROOT / "docs/commands.md", HEAD + describe([], {})
+    page, text = ROOT / "docs/reference/commands.md", HEAD + describe([], {})
     assert "**`bonfire trial artifact get " in text and "  - `--resume`: " in text
     if "UPDATE_GOLDEN" in os.environ:
         page.write_text(text)
-    assert page.read_text() == text, "docs/commands.md is outdated: run this test with UPDATE_GOLDEN=1"
+    assert page.read_text() == text, "docs/reference/commands.md is outdated: run this test with UPDATE_GOLDEN=1"
 
 
 def test_the_version_has_the_commit_of_a_checkout():
@@ -62,7 +62,7 @@ VARIABLE = re.compile(
 
 
 def test_the_table_has_all_environment_variables():
-    rows = (ROOT / "docs/environment.md").read_text().splitlines()
+    rows = (ROOT / "docs/reference/environment.md").read_text().splitlines()
     listed = [name for row in rows if row.startswith("| `") for name in re.findall(r"`(.+?)`", row.split("|")[1])]
     patterns = ["cli/src/**/*.rs", "coordinator/src/**/*.rs", "worker/src/**/*.rs", "proto/src/**/*.rs"]
     patterns += ["crates/*/src/**/*.rs", "python/bonfire/*.py"]
@@ -72,4 +72,4 @@ def test_the_table_has_all_environment_variables():
     assert {"BONFIRE_LOG", "NATS_CA", "PGPORT", "HF_HOME"} <= used
     missing = {name for name in used if not any(fnmatchcase(name, pattern) for pattern in listed)}
     missing.discard("BRANCH_EQ")  # a constant of ONNX, which only looks like a variable
-    assert missing <= {"UPDATE_GOLDEN"}, "docs/environment.md lacks these"
+    assert missing <= {"UPDATE_GOLDEN"}, "docs/reference/environment.md lacks these"

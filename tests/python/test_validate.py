@@ -41,7 +41,7 @@ def schema(kind):
 def examples():
     """The name, kind and text of each whole spec in the examples and the manual."""
     texts = [(path, path.read_text()) for name in ["configs", "examples"] for path in (ROOT / name).glob("**/*.yaml")]
-    for path in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]:
+    for path in [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]:
         texts += [(path, block) for block in re.findall(r"```yaml\n(.*?)```", path.read_text(), re.S)]
     return [(path.name, kind[1], text) for path, text in texts if (kind := KIND.search(text))]
 

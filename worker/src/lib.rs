@@ -35,7 +35,7 @@ pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gp
 pub use machine::{cores, host_name, may_be_shared};
 pub use ports::PortRange;
 
-/// Custom models, see `docs/your-own-model.md`.
+/// Custom models, see `docs/reference/your-own-model.md`.
 pub use bonfire_engine::{
     About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
 };

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, QUEUE_PER_SLOT, Sweep, Trial, TrialState};
 use crate::effect::Effect;
 use crate::id::{Digest, SlotId, TrialId};
 
-/// A broken invariant, with its number in docs/ARCHITECTURE.md.
+/// A broken invariant, with its number in docs/contributing/architecture.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
     pub invariant: &'static str,

@@ -4,7 +4,7 @@
 //! trials that went on to the next rung, and their forecasts there are its targets. So the rungs are fitted from the highest to the lowest,
 //! and no full training is needed to start. The errors of the regressions say how far early results can be trusted.
 //!
-//! docs/decisions/0029 explains how the scheduler `auto` and the samplers use this.
+//! docs/contributing/decisions/0029 explains how the scheduler `auto` and the samplers use this.
 
 use crate::curves::{Curves, Progress};
 

@@ -56,7 +56,7 @@ use point_hash::PointHash;
 use prior::Prior;
 use tried::TriedPoints;
 
-/// The search algorithm. `Auto` starts with Sobol points and combines a Gaussian process with TPE, see docs/decisions/0022.
+/// The search algorithm. `Auto` starts with Sobol points and combines a Gaussian process with TPE, see docs/contributing/decisions/0022.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SamplerKind {
     Auto,

@@ -1,4 +1,4 @@
-//! Checks a simulated run, each second and at its end. docs/ARCHITECTURE.md lists the invariants (I1 and so on).
+//! Checks a simulated run, each second and at its end. docs/contributing/architecture.md lists the invariants (I1 and so on).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Checks which crate may depend on which, as in the diagram of `docs/ARCHITECTURE.md`, for normal, build and dev dependencies.
+//! Checks which crate may depend on which, as in the diagram of `docs/contributing/architecture.md`, for normal, build and dev dependencies.
 
 use super::manifests::{Member, members};
 use super::{assert_clean, assert_one};

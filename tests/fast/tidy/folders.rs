@@ -1,4 +1,4 @@
-//! Checks which folder of a crate may use which, as in `docs/ARCHITECTURE.md`.
+//! Checks which folder of a crate may use which, as in `docs/contributing/architecture.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! Checks that a test or a predicate names each numbered invariant of `docs/ARCHITECTURE.md`.
+//! Checks that a test or a predicate names each numbered invariant of `docs/contributing/architecture.md`.
 
 use std::collections::BTreeMap;
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
 
-const DOCUMENT: &str = "docs/ARCHITECTURE.md";
+const DOCUMENT: &str = "docs/contributing/architecture.md";
 
 /// The numbers of the rows `| I7 | ... |` in the document, in order.
 fn listed(files: &[SourceFile]) -> Vec<u32> {

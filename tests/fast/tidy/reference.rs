@@ -1,9 +1,9 @@
-//! Checks that `docs/reference.md` names each field of the JSON documents and each metric of the coordinator.
+//! Checks that `docs/reference/interfaces.md` names each field of the JSON documents and each metric of the coordinator.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
 
-const PAGE: &str = "docs/reference.md";
+const PAGE: &str = "docs/reference/interfaces.md";
 /// The folder with the documents' types.
 const DOCUMENTS: &str = "crates/domain/src/view";
 /// Its type is read from a document, and never written.

@@ -1,4 +1,4 @@
-//! Grows one tree from the derivatives of the loss. See docs/decisions/0034-trees-have-their-own-grower.md.
+//! Grows one tree from the derivatives of the loss. See docs/contributing/decisions/0034-trees-have-their-own-grower.md.
 //!
 //! The derivatives are rounded so that all their sums are exact in f64. So the order of additions does not matter, nor the number of threads,
 //! and the histogram of a node is exactly that of its parent minus that of its sibling.

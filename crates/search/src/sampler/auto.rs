@@ -1,4 +1,4 @@
-//! The sampler `auto`, which is the default: chooses the algorithm for each suggestion. docs/decisions/0022 explains the rules.
+//! The sampler `auto`, which is the default: chooses the algorithm for each suggestion. docs/contributing/decisions/0022 explains the rules.
 
 use super::gp;
 use crate::Method;

@@ -1,7 +1,7 @@
 //! The scheduler `auto`: successive halving that compares forecasts of final results instead of the values so far.
 //!
 //! The best trials of a rung continue, and so does every trial that the forecast cannot tell from them. So if early results turn out to
-//! mislead, more and more trials get a full training. docs/decisions/0029 has the reasons.
+//! mislead, more and more trials get a full training. docs/contributing/decisions/0029 has the reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -55,7 +55,7 @@ pub(super) fn head(name: &str, task: Task, epochs: u64, objective: &str) -> Stri
         "model:\n  \
            kind: pretrained # a published network with a new last layer, the head\n  \
            name: {name}\n  \
-           train: head # the network reads each row only once; docs/pretrained.md shows how to train all of it\n\
+           train: head # the network reads each row only once; docs/reference/pretrained.md shows how to train all of it\n\
          optimizer: {{ kind: {optimizer} }}\n\
          {loss}\
          train: {{ epochs: {epochs}, evaluate: {epochs} epochs }} # passes over the data; only the finished head is evaluated\n\

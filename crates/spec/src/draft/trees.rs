@@ -1,4 +1,4 @@
-//! The search over gradient-boosted trees that is proposed for a table. docs/performance.md compares its results with those of other programs.
+//! The search over gradient-boosted trees that is proposed for a table. docs/reference/performance.md compares its results with those of other programs.
 
 use crate::spec::Task;
 

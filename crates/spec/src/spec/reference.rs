@@ -1,4 +1,4 @@
-//! Generates `docs/settings.md` from the table of fields.
+//! Generates `docs/reference/settings.md` from the table of fields.
 
 use std::path::Path;
 
@@ -240,7 +240,7 @@ fn page() -> String {
 /// `UPDATE_GOLDEN=1` writes the page.
 #[test]
 fn the_page_of_settings_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/settings.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/settings.md");
     let page = page();
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, &page).unwrap();
@@ -248,6 +248,6 @@ fn the_page_of_settings_is_up_to_date() {
     let found = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == page,
-        "docs/settings.md is outdated: run this test with UPDATE_GOLDEN=1"
+        "docs/reference/settings.md is outdated: run this test with UPDATE_GOLDEN=1"
     );
 }

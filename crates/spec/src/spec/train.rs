@@ -45,7 +45,7 @@ pub struct LocalUpdates {
     pub rounds_sum: bool,
 }
 
-/// The paper that docs/fleet.md refers to has a momentum of 0.9. That goes on applying the large changes of the first rounds for another
+/// The paper that docs/reference/fleet.md refers to has a momentum of 0.9. That goes on applying the large changes of the first rounds for another
 /// ten, and overshoots if there are not many more.
 impl Default for LocalUpdates {
     fn default() -> LocalUpdates {

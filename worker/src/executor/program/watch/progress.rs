@@ -1,7 +1,7 @@
 //! Decides when a checkpoint that a program writes by itself is complete, and to which evaluation it belongs. No I/O.
 //!
 //! That its files are closed proves nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
-//! once the program has gone on. See docs/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
+//! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
