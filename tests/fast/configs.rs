@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::spec::{check, render_problems};
 
-use crate::tidy::tree::root;
+use crate::tidy::tree::{self, root};
 
 /// The files in `configs/` with this extension, sorted.
 fn configs(extension: &str) -> Vec<PathBuf> {
@@ -57,18 +57,12 @@ fn the_specs_of_examples_load() {
 #[test]
 fn the_sweeps_in_the_manual_load() {
     let mut count = 0;
-    for path in files(&root().join("docs"), "md") {
-        let page = std::fs::read_to_string(&path).unwrap();
-        let blocks = page
-            .split("```yaml\n")
-            .filter_map(|rest| rest.split("```").next());
+    let is_page = |path: &str| path.starts_with("docs/") && path.ends_with(".md");
+    for page in tree::files().iter().filter(|file| is_page(&file.path)) {
+        let blocks = page.text.split("```yaml\n");
+        let blocks = blocks.filter_map(|rest| rest.split("```").next());
         for text in blocks.filter(|text| text.starts_with("kind: sweep\n")) {
-            assert_eq!(
-                check(text.as_bytes(), &[]).err(),
-                None,
-                "{}",
-                path.display()
-            );
+            assert_eq!(check(text.as_bytes(), &[]).err(), None, "{}", page.path);
             count += 1;
         }
     }
