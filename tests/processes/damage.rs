@@ -140,7 +140,7 @@ fn a_damaged_checkpoint_falls_back_to_the_one_before() {
     let mut fleet = Fleet::start(1, 1);
     let text = format!(
         "kind: sweep\nversion: 1\nname: long\ndata: {{ dataset: {}, label: label }}\ntask: classification\n\
-         model: {{ kind: linear }}\ntrain: {{ epochs: 50 }}\ncheckpoint: {{ every: 1 epoch, keep: {{ last: 2 }} }}\n",
+         model: {{ kind: linear }}\ntrain: {{ epochs: 4 }}\ncheckpoint: {{ every: 1 epoch, keep: {{ last: 2 }} }}\n",
         digits()
     );
     let spec = spec_file(fleet.dir.path(), "long.yaml", &text);
@@ -152,8 +152,10 @@ fn a_damaged_checkpoint_falls_back_to_the_one_before() {
     let calm = submit(&fleet);
     fleet.finished(&calm, LIMIT);
 
+    let hold = fleet.hold(60); // in the third epoch
     let name = submit(&fleet);
     let trial = format!("{name}/0");
+    hold.wait_for(1);
     wait_for("two checkpoints", LIMIT, || {
         let listed = fleet.run(["checkpoint", "list", &trial, "-o", "json"]);
         let of_this = listed.code == Some(0) && listed.json().as_array().unwrap().len() >= 2;
@@ -164,6 +166,7 @@ fn a_damaged_checkpoint_falls_back_to_the_one_before() {
         let shown = fleet.run(["trial", "show", &trial, "-o", "json"]).exits(0);
         (shown.json()["state"] == "paused").then_some(())
     });
+    drop(hold);
     let newest = fleet.run(["checkpoint", "show", &trial, "-o", "json"]);
     let newest = newest.exits(0).json();
     let chunk = &newest["contents"]["parts"][0]["chunks"][0]["digest"];

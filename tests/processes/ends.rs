@@ -12,6 +12,8 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
+/// For trials that end. An epoch has 23 steps.
+const EPOCHS: u32 = 6;
 
 /// The path of a spec that trains one model on the digits.
 fn digits(fleet: &Fleet, epochs: u32) -> String {
@@ -52,11 +54,11 @@ fn interrupt(child: &Child) {
 /// Ctrl-C saves and says how to continue. The final metrics are those of an uninterrupted run.
 #[test]
 fn ctrl_c_pauses_a_run_and_resume_goes_on() {
-    const EPOCHS: u32 = 80;
     let fleet = Fleet::new();
     let spec = digits(&fleet, EPOCHS);
+    let hold = fleet.hold(50);
     let running = started(fleet.command(["run", &spec, "-o", "json"]));
-    trained(&fleet, 2);
+    hold.wait_for(1);
     interrupt(&running);
     let output = running.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
@@ -65,6 +67,7 @@ fn ctrl_c_pauses_a_run_and_resume_goes_on() {
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(document["state"], "paused", "{document}");
     fleet.nothing_left();
+    drop(hold);
 
     let resumed = fleet.run(["run", &spec, "--resume", "-o", "json"]);
     let resumed = resumed.exits(0).json();
@@ -72,7 +75,7 @@ fn ctrl_c_pauses_a_run_and_resume_goes_on() {
     assert_eq!(resumed["trials"][0]["epochs"], EPOCHS);
     let attempts = attempts(&fleet);
     assert_eq!(attempts.len(), 2, "{attempts:?}");
-    assert!(attempts[1]["from_step"].as_u64() > Some(0), "{attempts:?}");
+    assert_eq!(attempts[1]["from_step"], 50, "{attempts:?}");
     fleet.nothing_left();
 
     let other = Fleet::new();
@@ -94,26 +97,26 @@ fn a_run_beside_a_server_has_its_own_workers() {
     output.read_line(&mut line).unwrap();
     assert!(line.contains("http://"), "{line}");
 
-    let spec = digits(&fleet, 80);
+    let spec = digits(&fleet, EPOCHS);
+    let mut hold = fleet.hold(50);
     let running = started(fleet.command(["run", &spec, "--workers", "2", "-o", "json"]));
-    trained(&fleet, 2);
+    hold.wait_for(1);
     interrupt(&running);
     let output = running.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(document["state"], "paused", "{document}");
 
+    hold.move_to(80);
     let running = started(fleet.command(["run", &spec, "--resume", "-o", "json"]));
-    trained(
-        &fleet,
-        document["trials"][0]["epochs"].as_u64().unwrap() + 1,
-    );
+    hold.wait_for(1);
     kill(Pid::from_raw(server.id() as i32), Signal::SIGINT).unwrap();
     server.wait().unwrap();
+    drop(hold);
     let output = running.wait_with_output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(document["trials"][0]["epochs"], 80, "{document}");
+    assert_eq!(document["trials"][0]["epochs"], EPOCHS, "{document}");
     fleet.nothing_left();
 }
 
@@ -134,7 +137,8 @@ fn a_paused_run_stops_no_other() {
     assert!(lines.read_line(&mut text).unwrap() > 0);
     assert!(progress.read_line(&mut text).unwrap() > 0);
 
-    let spec = digits(&fleet, 80);
+    let spec = digits(&fleet, EPOCHS);
+    let hold = fleet.hold(50);
     let others = [(); 2].map(|()| started(fleet.command(["run", &spec, "-o", "json"])));
     wait_for("three sweeps", LIMIT, || {
         let locks = std::fs::read_dir(fleet.data().join("sweep-locks")).ok()?;
@@ -142,6 +146,7 @@ fn a_paused_run_stops_no_other() {
     });
     interrupt(&first);
     assert_eq!(first.wait_with_output().unwrap().status.code(), Some(1));
+    drop(hold);
     let watched = watch.wait_with_output().unwrap();
     let shown = String::from_utf8_lossy(&watched.stdout);
     assert!(shown.contains("paused by a user"), "{watched:?}");
@@ -152,7 +157,7 @@ fn a_paused_run_stops_no_other() {
         let output = other.wait_with_output().unwrap();
         assert!(output.status.success(), "{output:?}");
         let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert_eq!(document["trials"][0]["epochs"], 80, "{document}");
+        assert_eq!(document["trials"][0]["epochs"], EPOCHS, "{document}");
     }
     fleet.nothing_left();
 }

@@ -10,7 +10,7 @@ use cluster_tests::procs::wait_for;
 
 const FINISHED: Duration = Duration::from_secs(300);
 
-/// For each case a name, the spec's data, task and model, its optimiser, and the number of epochs.
+/// For each case a name, and the spec's data, task, model and optimiser. Each trains four epochs.
 fn cases(dir: &Path) -> Vec<(&'static str, String)> {
     let line = |n: u32| {
         format!(
@@ -31,7 +31,7 @@ fn cases(dir: &Path) -> Vec<(&'static str, String)> {
             "linear",
             format!(
                 "data: {{ dataset: {digits}, label: label }}\n{classes}model: {{ kind: linear }}\n\
-                 optimizer: {{ kind: sgd, lr: 0.05, momentum: 0.9, nesterov: true }}\ntrain: {{ epochs: 50 }}\n"
+                 optimizer: {{ kind: sgd, lr: 0.05, momentum: 0.9, nesterov: true }}\ntrain: {{ epochs: 4 }}\n"
             ),
         ),
         (
@@ -39,28 +39,28 @@ fn cases(dir: &Path) -> Vec<(&'static str, String)> {
             format!(
                 "data: {{ dataset: {digits}, label: label, batch: 32 }}\n{classes}\
                  model: {{ kind: mlp, hidden: [64], dropout: 0.2, norm: batch }}\n\
-                 optimizer: {{ kind: adam, lr: 1e-3 }}\ntrain: {{ epochs: 10, virtual_shards: 2 }}\n"
+                 optimizer: {{ kind: adam, lr: 1e-3 }}\ntrain: {{ epochs: 4, virtual_shards: 2 }}\n"
             ),
         ),
         (
             "cnn",
             format!(
                 "data: {{ dataset: {images}, label: label, image: {{ column: image, shape: [1, 8, 8] }} }}\n{classes}\
-                 model: {{ kind: cnn, channels: [8], hidden: 16, norm: batch }}\ntrain: {{ epochs: 8 }}\n"
+                 model: {{ kind: cnn, channels: [8], hidden: 16, norm: batch }}\ntrain: {{ epochs: 4 }}\n"
             ),
         ),
         (
             "transformer",
             format!(
                 "data: {{ dataset: {text}, text: {{ column: text, context: 32 }}, batch: 16 }}\ntask: language_model\n\
-                 model: {{ kind: transformer, layers: 1, heads: 2, width: 16, dropout: 0.1 }}\ntrain: {{ epochs: 8 }}\n"
+                 model: {{ kind: transformer, layers: 1, heads: 2, width: 16, dropout: 0.1 }}\ntrain: {{ epochs: 4 }}\n"
             ),
         ),
         (
             "regression",
             format!(
                 "data: {{ dataset: {diabetes}, label: target }}\ntask: regression\n\
-                 model: {{ kind: mlp, hidden: [32] }}\ntrain: {{ epochs: 100 }}\n"
+                 model: {{ kind: mlp, hidden: [32] }}\ntrain: {{ epochs: 4 }}\n"
             ),
         ),
     ]
@@ -104,15 +104,24 @@ fn every_kind_of_model_goes_on_bit_for_bit_after_a_kill() {
             "{kind}"
         );
         let expected = outcome(&fleet, &calm);
+        // In the third epoch, so that the steps after the second checkpoint are lost.
+        let steps = expected.1.keys().map(|(_, step)| *step).max().unwrap();
+        let hold = fleet.hold(steps * 5 / 8);
         let killed = submit(&fleet, kind, &text);
+        hold.wait_for(1);
         wait_for("a checkpoint", FINISHED, || {
             (checkpoints(&fleet, &killed) > 0).then_some(())
         });
         assert!(fleet.kill_executor(0, 0), "{kind}");
+        drop(hold);
         let document = fleet.finished(&killed, FINISHED);
         assert_eq!(document["state"], "completed", "{kind}");
-        let attempts = document["trials"][0]["attempts"].as_u64().unwrap();
-        assert!(attempts > 1, "{kind} had ended before it was killed");
+        let shown = fleet.run(["trial", "show", &format!("{killed}/0"), "-o", "json"]);
+        let attempts = &shown.exits(0).json()["attempt_history"];
+        assert!(
+            attempts[1]["from_step"].as_u64() > Some(0),
+            "{kind}: {attempts}"
+        );
         let (weights, points) = outcome(&fleet, &killed);
         assert!(weights == expected.0, "{kind}: other weights");
         assert_eq!(points, expected.1, "{kind}");

@@ -49,10 +49,12 @@ fn weights(fleet: &Fleet, document: &Value) -> Vec<(f64, Vec<u8>)> {
 fn a_sweep_that_is_narrowed_limited_and_overtaken_ends_with_the_same_weights() {
     let mut fleet = Fleet::start(1, 2);
     let spec = digits(
-        20,
+        3,
         "parameters: { optimizer.lr: { values: [0.001, 0.002, 0.003, 0.004, 0.005] } }",
     );
+    let hold = fleet.hold(60); // in the second epoch
     let name = submit(&fleet, "steered", &spec);
+    hold.wait_for(2);
     wait_for("a checkpoint", FINISHED, || {
         (checkpoints(&fleet, &name) > 0).then_some(())
     });
@@ -79,6 +81,7 @@ fn a_sweep_that_is_narrowed_limited_and_overtaken_ends_with_the_same_weights() {
     wait_for("the urgent trial", FINISHED, || {
         trials(&fleet.sweep(&urgent), "running").pop().map(drop)
     });
+    drop(hold);
     fleet.kill_coordinator();
     let document = fleet.sweep(&name);
     let interrupted = trials(&document, "pending")

@@ -10,7 +10,7 @@ use cluster_tests::procs::wait_for;
 
 const FINISHED: Duration = Duration::from_secs(300);
 
-/// Includes batch normalisation and dropout, whose results must not depend on which worker computes them.
+/// An epoch has 23 steps. Includes batch normalisation and dropout, whose results must not depend on which worker computes them.
 fn cnn(workers: u16, epochs: u32) -> String {
     let images = repository().join("configs/data/digits-images.parquet");
     format!(
@@ -64,16 +64,19 @@ fn local_updates_give_the_same_weights_too() {
 #[test]
 fn a_killed_worker_changes_nothing() {
     let fleet = Fleet::start(2, 1);
-    let alone = submit(&fleet, "alone", &cnn(1, 12));
+    let alone = submit(&fleet, "alone", &cnn(1, 4));
     assert_eq!(fleet.finished(&alone, FINISHED)["state"], "completed");
-    let name = submit(&fleet, "killed", &cnn(2, 12));
-    for at in [0, 1] {
-        let before = checkpoints(&fleet, &name);
-        wait_for("another checkpoint", FINISHED, || {
-            (checkpoints(&fleet, &name) > before || before > 0).then_some(())
+    let mut hold = fleet.hold(0);
+    let name = submit(&fleet, "killed", &cnn(2, 4));
+    for (at, step) in [(0, 30), (1, 60)] {
+        hold.move_to(step);
+        hold.wait_for(2);
+        wait_for("a checkpoint", FINISHED, || {
+            (checkpoints(&fleet, &name) > 0).then_some(())
         });
         assert!(fleet.kill_executor(at, 0));
     }
+    drop(hold);
     let document = fleet.finished(&name, FINISHED);
     assert_eq!(document["state"], "completed", "{document}");
     let (expected, found) = (outcome(&fleet, &alone), outcome(&fleet, &name));
@@ -121,17 +124,18 @@ fn a_worker_may_end_in_any_phase_of_a_step() {
 #[test]
 fn a_model_trains_on_when_workers_are_killed() {
     let fleet = Fleet::start(3, 1);
-    let alone = submit(&fleet, "alone", &cnn(1, 20));
+    let alone = submit(&fleet, "alone", &cnn(1, 4));
     assert_eq!(fleet.finished(&alone, FINISHED)["state"], "completed");
-    let text = cnn(1, 20).replace("workers: 1", "workers: { min: 1, max: 3 }");
+    let text = cnn(1, 4).replace("workers: 1", "workers: { min: 1, max: 3 }");
+    let mut hold = fleet.hold(0);
     let name = submit(&fleet, "elastic", &text);
-    for at in [0, 1, 2] {
-        let before = checkpoints_seen(&fleet, &name);
-        wait_for("another checkpoint", FINISHED, || {
-            (checkpoints_seen(&fleet, &name) > before).then_some(())
-        });
+    // Within an epoch, at the end of one, and within the last one.
+    for (at, step) in [(0, 30), (1, 46), (2, 75)] {
+        hold.move_to(step);
+        hold.wait_for(3);
         assert!(fleet.kill_executor(at, 0));
     }
+    drop(hold);
     let document = fleet.finished(&name, FINISHED);
     assert_eq!(document["state"], "completed", "{document}");
     assert_eq!(document["trials"][0]["attempts"], 1, "{document}");
@@ -171,13 +175,4 @@ fn each_row_once(fleet: &Fleet, name: &str) {
         assert_eq!(epoch["complete"], true, "{epoch}");
         assert_eq!(epoch["rows"], epochs[0]["rows"], "{epoch}");
     }
-}
-
-/// The step of the latest checkpoint. Older ones are removed.
-fn checkpoints_seen(fleet: &Fleet, name: &str) -> u64 {
-    let trial = fleet.run(["trial", "show", &format!("{name}/0"), "-o", "json"]);
-    let document = (trial.code == Some(0)).then(|| trial.json());
-    let checkpoints = document.as_ref().and_then(|d| d["checkpoints"].as_array());
-    let last = checkpoints.and_then(|all| all.last());
-    last.and_then(|last| last["step"].as_u64()).unwrap_or(0)
 }

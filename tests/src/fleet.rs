@@ -11,7 +11,8 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::procs::{children, marked, wait_for};
+use crate::hold::Hold;
+use crate::procs::{LIMIT, children, marked, wait_for};
 
 /// The binary under test.
 ///
@@ -73,8 +74,6 @@ impl Outcome {
 const CONFIGURATION: &str = "coordinator.toml";
 /// Environment variable by which the processes of a fleet are found.
 const MARK: &str = "BONFIRE_TEST_FLEET";
-/// Maximum time for a process to start or end. Long enough for a machine that is very slow for a while.
-const LIMIT: Duration = Duration::from_secs(300);
 
 /// A coordinator and workers as separate processes. All of them are ended when it is dropped.
 pub struct Fleet {
@@ -144,6 +143,7 @@ impl Fleet {
             .arg(self.data())
             .current_dir(self.dir.path())
             .env(MARK, &self.mark)
+            .env("BONFIRE_HOLD", self.dir.path())
             .env_remove("BONFIRE_COORDINATOR")
             .stdin(Stdio::null());
         command
@@ -254,6 +254,11 @@ impl Fleet {
             }
         }
         names
+    }
+
+    /// Lets no built-in model train beyond `step`.
+    pub fn hold(&self, step: u64) -> Hold {
+        Hold::new(self.dir.path(), step)
     }
 
     /// Kills the coordinator with `kill -9` and starts a new one.

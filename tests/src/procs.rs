@@ -3,6 +3,9 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+/// Maximum time for a process to start or end. Long enough for a machine that is very slow for a while.
+pub(crate) const LIMIT: Duration = Duration::from_secs(300);
+
 /// Repeats `done` every few milliseconds until it returns a value.
 ///
 /// # Panics
@@ -29,6 +32,10 @@ fn parent(pid: i32) -> Option<i32> {
     fields.next()?.parse().ok()
 }
 
+pub(crate) fn is_alive(pid: i32) -> bool {
+    parent(pid).is_some()
+}
+
 fn process_ids() -> Vec<i32> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return vec![];
@@ -52,7 +59,7 @@ pub fn marked(key: &str, value: &str) -> Vec<i32> {
     let wanted = format!("{key}={value}").into_bytes();
     let metrics = format!("BONFIRE_METRICS={value}/").into_bytes();
     let carries = |pid: &i32| {
-        parent(*pid).is_some()
+        is_alive(*pid)
             && fs::read(format!("/proc/{pid}/environ")).is_ok_and(|env| {
                 env.split(|b| *b == 0)
                     .any(|v| v == wanted || v.starts_with(&metrics))

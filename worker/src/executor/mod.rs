@@ -9,6 +9,7 @@ mod cause;
 mod checkpoint_files;
 mod epoch_totals;
 pub mod frame;
+mod hold;
 mod inbox;
 mod lines;
 mod main;

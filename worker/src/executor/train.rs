@@ -17,6 +17,7 @@ use bonfire_engine::{StepReport, TrainError};
 
 use super::checkpoint_files::{self, LoadError};
 use super::epoch_totals::EpochTotals;
+use super::hold::wait_while_held;
 use super::model_data::EvalSplit;
 use super::models::Models;
 use super::training_group::TrainingGroup;
@@ -229,6 +230,9 @@ impl<'a> Training<'a> {
         }
         self.last_report = Instant::now();
         while self.step < until {
+            wait_while_held(self.step, || {
+                self.trial.inbox.has_interrupt() || self.trial.requested_end().is_some()
+            });
             if let Some(save) = self.trial.requested_end() {
                 if save && self.step > self.saved_step {
                     self.write_checkpoint(Evaluation::default())?;

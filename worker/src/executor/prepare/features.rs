@@ -8,6 +8,7 @@ use bonfire_engine::pretrained::Frozen;
 use bonfire_engine::{BatchInput, TrainError};
 
 use crate::executor::frame::{ExecutorMessage, LocalGpu, PrepareJob};
+use crate::executor::hold::wait_while_held;
 use crate::executor::model_data::from_data_error;
 use crate::executor::outbox::Outbox;
 use crate::executor::train::from_train_error;
@@ -38,11 +39,14 @@ pub(super) fn compute(
             DataError::Cancelled
         })
     };
+    let mut pieces = features.stored.len() as u64;
     let mut store = |piece: &PreparedManifest| {
         if let Ok(manifest) = serde_json::to_string(piece) {
             let key = piece.key;
             outbox.send(&ExecutorMessage::PreparedPiece { key, manifest });
         }
+        pieces += 1;
+        wait_while_held(pieces, || false);
     };
     let out = job.socket.output();
     let whole = prepare_features(features, out, &mut compute, &mut store, progress);
