@@ -58,5 +58,5 @@ else
   echo "the workflows are not checked: install actionlint or micromamba" >&2
 fi
 if command -v shellcheck >/dev/null; then
-  shellcheck scripts/{image,lint,package}.sh
+  shellcheck scripts/{image,install-for-tests,lint,package,test}.sh
 fi

@@ -6,6 +6,7 @@ here="$(dirname "$0")/.."
 requirements="$here/${BONFIRE_PYTHON:-tests/python}/requirements.txt"
 home="${CARGO_TARGET_DIR:-$here/target}/python${BONFIRE_PYTHON:+-${BONFIRE_PYTHON##*/}}"
 if ! cmp -s "$requirements" "$home/requirements.txt"; then
+  echo "installing $requirements with pip" >&2
   rm -rf "$home"
   python3 -m venv "$home"
   "$home/bin/pip" install --quiet --disable-pip-version-check --requirement "$requirements" >&2

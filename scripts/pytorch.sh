@@ -6,8 +6,11 @@ here="$(cd "$(dirname "$0")/.." && pwd)"
 requirements="$here/tests/ddp/requirements.txt"
 home="${CARGO_TARGET_DIR:-$here/target}/torch"
 if [ "${BONFIRE_TORCH:-$home}" = "$home" ] && ! cmp -s "$requirements" "$home/requirements.txt"; then
+  echo "installing PyTorch with pip (3 GB)" >&2
   python3 -m venv "$home"
-  "$home/bin/pip" install --quiet --disable-pip-version-check --no-deps --no-compile --requirement "$requirements" >&2
+  # The tests would take a half-installed environment for a whole one.
+  "$home/bin/pip" install --quiet --disable-pip-version-check --no-deps --no-compile --requirement "$requirements" >&2 ||
+    { rm -rf "$home" && exit 1; }
   cp "$requirements" "$home/"
 fi
 echo "${BONFIRE_TORCH:-$home}"

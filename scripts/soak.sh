@@ -37,13 +37,14 @@ cd "$(dirname "$0")/.."
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 built="${BONFIRE_BIN:-}"
 export BONFIRE_BIN="$CARGO_TARGET_DIR/debug/bonfire"
+export BONFIRE_TEST_SECONDS="${BONFIRE_TEST_SECONDS:-0}" # these tests take as long as their settings say
 name="${1:-kills}"
 shift || true
 
 case "$name" in
 gpu | cuda | gpu-steps)
   . scripts/gpu-build.sh
-  pytest=(scripts/python.sh -m pytest --quiet -o pythonpath=tests/python)
+  pytest=(scripts/python.sh -m pytest --quiet)
   [ "$name" != cuda ] || exec "${pytest[@]}" tests/gpu/test_cuda.py "$@"
   [ "$name" != gpu-steps ] || long=(--skip gradients_in_f16 --skip convolutions_of_all_shapes --skip long_sums)
   cargo test "${gpu_build[@]}" --test gpu -- ${long[@]+"${long[@]}"}
@@ -71,7 +72,7 @@ if [ "$name" = store ] || [ "$name" = histories ]; then
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:${weed%/*}"
   if [ "$name" = histories ]; then
     export BONFIRE_HISTORY_MINUTES="${BONFIRE_HISTORY_MINUTES:-30}"
-    exec scripts/python.sh -m pytest -s -o pythonpath=tests/python tests/histories "$@"
+    exec scripts/python.sh -m pytest -s tests/histories "$@"
   fi
   export BONFIRE_STORE_KILLS="${BONFIRE_STORE_KILLS:-200}" BONFIRE_STORE_OUTAGE="${BONFIRE_STORE_OUTAGE:-600}"
   exec scripts/python.sh -m pytest tests/python/test_store.py "$@"
@@ -88,7 +89,7 @@ if [ "$name" = pretrained ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   bench/peers/install.sh fortunes >/dev/null
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_PYTHON=tests/pretrained
-  exec scripts/python.sh -m pytest -s -o pythonpath=tests/python tests/pretrained "$@"
+  exec scripts/python.sh -m pytest -s tests/pretrained "$@"
 fi
 
 # The same packages as in scripts/test.sh. With others, Cargo would enable other features and build the tensor crates again.
@@ -107,7 +108,7 @@ ddp | programs)
   BONFIRE_TORCH="$(scripts/pytorch.sh)"
   export BONFIRE_TORCH
   [ "$name" != ddp ] || exec scripts/ddp.sh
-  exec scripts/python.sh -m pytest -o pythonpath=tests/python tests/ddp/test_{programs,checkpoints}.py tests/python/test_scripts.py "$@"
+  exec scripts/python.sh -m pytest tests/ddp/test_{programs,checkpoints}.py tests/python/test_scripts.py "$@"
   ;;
 pools)
   export BONFIRE_SIM_WORKERS="${BONFIRE_SIM_WORKERS:-1000}"

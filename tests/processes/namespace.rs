@@ -1,6 +1,8 @@
 //! Runs a test again in a namespace, where it may mount file systems or change the network. On a system that does not allow this, the test
-//! is skipped. With `CI=true` it fails then, unless `tests/may-skip.txt` names it.
+//! is skipped.
 
+use std::fs::File;
+use std::io::Write;
 use std::process::Command;
 
 const INSIDE: &str = "BONFIRE_TEST_NAMESPACE";
@@ -21,14 +23,9 @@ pub fn is_inside(test: &str, kind: &str, probe: &[&str]) -> bool {
     };
     let tried = namespace().args(probe).status();
     if !tried.is_ok_and(|status| status.success()) {
-        eprintln!("not tested: unshare --map-root-user {kind} {probe:?} fails on this system");
-        let names = include_str!("../may-skip.txt").lines();
-        let mut names = names.filter_map(|line| line.split_whitespace().next());
-        let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
-        assert!(
-            !is_ci || names.any(|name| test.starts_with(name)),
-            "allow namespaces, or name {test} in tests/may-skip.txt"
-        );
+        let probe = probe[0];
+        let reason = format!("this system does not allow `unshare --map-root-user {kind} {probe}`");
+        skip(test, &reason);
         return false;
     }
     let inside = namespace()
@@ -42,6 +39,25 @@ pub fn is_inside(test: &str, kind: &str, probe: &[&str]) -> bool {
     assert!(inside.status.success(), "{said}{failed}");
     assert!(said.contains("1 passed"), "{test} did not run: {said}");
     false
+}
+
+/// Adds a test to the list of skipped ones that `scripts/test.sh` prints. Rust's tests can only pass or fail, so without that list, it fails.
+#[track_caller]
+fn skip(test: &str, reason: &str) {
+    let names = include_str!("../may-skip.txt").lines();
+    let mut names = names.filter_map(|line| line.split_whitespace().next());
+    let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
+    assert!(
+        !is_ci || names.any(|name| test.starts_with(name)),
+        "{reason}: allow it, or name {test} in tests/may-skip.txt"
+    );
+    let Some(list) = std::env::var_os("BONFIRE_SKIPPED") else {
+        panic!("{reason}: allow it, or use scripts/test.sh, which skips {test} then");
+    };
+    let mut list = File::options().append(true).open(list).unwrap();
+    // One write, because several tests append.
+    let line = format!("{reason}\t{test}\n");
+    list.write_all(line.as_bytes()).unwrap();
 }
 
 /// Runs a command that must succeed.
