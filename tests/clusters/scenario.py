@@ -10,6 +10,8 @@ from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 
+from waiting import wait_until
+
 BONFIRE = os.environ["BONFIRE_BIN"]
 CONFIGS = Path(__file__).parents[2] / "configs"
 TRIALS = 6
@@ -20,14 +22,6 @@ def output(*command, **options):
     done = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
-
-
-def wait_for(what, find, seconds=120):
-    deadline = time.monotonic() + seconds
-    while not (found := find()):
-        assert time.monotonic() < deadline, f"waited {seconds} s for {what}"
-        time.sleep(0.2)
-    return found
 
 
 def write_spec(folder, text):
@@ -57,7 +51,7 @@ class Coordinator:
                 stdout=log,
                 stderr=log,
             )
-        wait_for("the coordinator", lambda: (self.data / "address").exists() or self.process.poll() is not None)
+        wait_until(lambda: (self.data / "address").exists() or self.process.poll() is not None)
         assert self.process.poll() is None, (self.folder / "coordinator.log").read_text()
         return self
 
@@ -91,11 +85,11 @@ class Coordinator:
 
     def wait_for_reason(self, text):
         """Until both the sweep and the list of workers show it."""
-        wait_for(text, lambda: text in (self.json("sweep", "show", "last")["reason"] or ""))
+        wait_until(lambda: text in (self.json("sweep", "show", "last")["reason"] or ""))
         assert text in self.run("fleet", "list")
 
     def completed(self):
-        wait_for("the end of the sweep", lambda: self.json("sweep", "show", "last")["state"] != "running", 900)
+        wait_until(lambda: self.json("sweep", "show", "last")["state"] != "running", 900)
         sweep = self.json("sweep", "show", "last")
         assert {trial["state"] for trial in sweep["trials"]} == {"completed"}, sweep
         return sweep
@@ -142,23 +136,23 @@ def undisturbed(folder, seconds):
 
 def disturbed_sweep(coordinator, cluster, spec, expected):
     """`cluster.jobs()` has the names of all jobs, each with its node or None. `cluster.cancel(NAME)` ends one."""
-    wait_for("the pools", lambda: all(p["state"] == "ready" for p in coordinator.json("fleet", "status")["pools"]))
+    wait_until(lambda: all(p["state"] == "ready" for p in coordinator.json("fleet", "status")["pools"]))
     assert cluster.jobs() == {} and coordinator.json("fleet", "list") == []
     sweep = coordinator.submit(spec)
     began = time.monotonic()
-    wait_for("the first job", cluster.jobs)
+    wait_until(cluster.jobs)
     listed = time.monotonic() - began
     asked = coordinator.logged_at("asking for a worker") - coordinator.logged_at("a sweep started")
     print(f"a job is asked for after {asked.total_seconds():.1f} s, and listed after {listed:.1f} s")
 
-    wait_for("four workers", lambda: len(coordinator.busy_workers()) == 4)
+    wait_until(lambda: len(coordinator.busy_workers()) == 4)
     first = cluster.jobs()
     assert len(first) == 4 and len(set(first.values())) == 4, first
     workers = [line for line in output("ps", "-eww", "-o", "args").splitlines() if "cluster-job=" in line]
     assert len(workers) >= 4 and not any(re.search("[0-9a-f]{64}", line) for line in workers)
 
     coordinator.kill_and_start()
-    wait_for("the jobs to be found", lambda: [job["state"] for job in coordinator.jobs()] == ["working"] * 4)
+    wait_until(lambda: [job["state"] for job in coordinator.jobs()] == ["working"] * 4)
     assert cluster.jobs() == first
 
     cancelled = coordinator.busy_workers()[0]["worker"]
@@ -173,6 +167,6 @@ def disturbed_sweep(coordinator, cluster, spec, expected):
     assert saved_on - {cancelled}, f"no job has reached its time limit: {attempts}"
     assert weights(coordinator.data) == expected
 
-    wait_for("an empty queue", lambda: not cluster.jobs() and not coordinator.jobs())
+    wait_until(lambda: not cluster.jobs() and not coordinator.jobs())
     assert "job:" not in coordinator.run("token", "list")
     assert list((coordinator.data / "pools").iterdir()) == []

@@ -7,9 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from waiting import wait_until
 
 from kubelet import Kubelet
-from scenario import CONFIGS, Coordinator, disturbed_sweep, output, undisturbed, wait_for
+from scenario import CONFIGS, Coordinator, disturbed_sweep, output, undisturbed
 
 SCRIPT = Path(__file__).parent / "kubernetes.sh"
 ONE = CONFIGS / "kubernetes/one"
@@ -63,7 +64,7 @@ class Kubernetes:
             subprocess.run([*self.kubectl, "delete", "resourcequota", "--all"], capture_output=True)
             if coordinator.json("sweep", "show", "last")["state"] == "running":
                 coordinator.run("sweep", "cancel", "last")
-            wait_for("no job to be left", lambda: not self.jobs() and not coordinator.jobs())
+            wait_until(lambda: not self.jobs() and not coordinator.jobs())
 
 
 @pytest.fixture(scope="module")
@@ -95,7 +96,7 @@ def test_the_reason_of_the_scheduler_is_passed_on(tmp_path, kubernetes):
 def test_the_reason_of_a_quota_is_passed_on(tmp_path, kubernetes):
     with kubernetes.fleet(tmp_path) as coordinator:
         kubernetes.run("create", "quota", "small", "--hard=requests.cpu=2")
-        wait_for("the quota", lambda: "used" in kubernetes.run("get", "quota", "small", "--output=json"))
+        wait_until(lambda: "used" in kubernetes.run("get", "quota", "small", "--output=json"))
         coordinator.submit("command: ['true']")
         coordinator.wait_for_reason("exceeded quota: small")
 
@@ -109,6 +110,6 @@ def test_a_pool_pauses_and_shows_the_last_lines(tmp_path, kubernetes):
 
 
 def test_the_pods_of_one_and_of_three_coordinators_are_admitted(kubernetes):
-    wait_for("one pod", lambda: len(kubernetes.get("pods", "app=bonfire")) == 1)
+    wait_until(lambda: len(kubernetes.get("pods", "app=bonfire")) == 1)
     kubernetes.apply(CONFIGS / "kubernetes/three")
-    wait_for("three pods", lambda: len(kubernetes.get("pods", "app=bonfire")) == 3)
+    wait_until(lambda: len(kubernetes.get("pods", "app=bonfire")) == 3)

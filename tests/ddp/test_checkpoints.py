@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 from own_checkpoints import check_pause_and_kill, commands_in, write_spec
 from test_programs import HERE, ROOT, coordinator, document, torch_on_path, wait_for, worker  # noqa: F401
+from waiting import wait_until
 
 
 @pytest.mark.parametrize(
@@ -72,11 +73,10 @@ def test_the_fsdp_example_loses_a_worker_and_grows_again(tmp_path):
 
     with coordinator(tmp_path / "data") as running, ExitStack() as stack:
         workers = [stack.enter_context(worker(running, tmp_path / f"worker-{number}")) for number in range(3)]
-        while not all(f"worker-{number}" in running.run("fleet", "list") for number in range(3)):
-            assert all(process.poll() is None for process in workers)
+        for number, process in enumerate(workers):
+            wait_until(lambda name=f"worker-{number}": name in running.run("fleet", "list"), process=process)
         trial = running.run("sweep", "submit", str(tmp_path / "tune.yaml")).strip() + "/0"
-        while not document(running, "trial", "list", "last"):
-            pass
+        wait_until(lambda: document(running, "trial", "list", "last"))
 
         def wait_for_sizes(pattern):
             sizes = lambda log: "".join(re.findall(r"saved epoch \d+ with (\d)", log))  # noqa: E731

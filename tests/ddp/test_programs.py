@@ -5,12 +5,13 @@ import os
 import re
 import shutil
 import subprocess
-import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import needs
 import pytest
 from fleet import BONFIRE, Fleet, fleet
+from waiting import wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -18,7 +19,7 @@ ROOT = HERE.parents[1]
 
 @pytest.fixture(autouse=True)
 def torch_on_path(monkeypatch):
-    monkeypatch.setenv("PATH", f"{os.environ['BONFIRE_TORCH']}/bin", prepend=os.pathsep)
+    monkeypatch.setenv("PATH", str(needs.torch_python().parent), prepend=os.pathsep)
 
 
 @contextmanager
@@ -33,9 +34,7 @@ def background(*arguments):
 @contextmanager
 def coordinator(data):
     with background("coordinator", "--port", "0", "--data", data) as process:
-        while not (data / "address").exists():
-            assert process.poll() is None
-            time.sleep(0.05)
+        wait_until((data / "address").exists, process=process)
         yield Fleet(data)
 
 
@@ -50,8 +49,7 @@ def submit(running, script, *arguments, **settings):
     path = running.data.parent / "spec.yaml"
     path.write_text(json.dumps({**spec, "command": ["python3", script, *arguments], **settings}))
     sweep = running.run("sweep", "submit", str(path)).strip()
-    while not document(running, "trial", "list", sweep):
-        time.sleep(0.2)
+    wait_until(lambda: document(running, "trial", "list", sweep))
     return f"{sweep}/0"
 
 
@@ -61,12 +59,14 @@ def document(running, *arguments):
 
 def wait_for(running, trial, condition):
     """Waits until the condition holds for the state and the log of the trial, and gives the log."""
-    while True:
+
+    def holds():
         state, log = document(running, "trial", "show", trial)["state"], running.run("trial", "logs", trial)
         if condition(state, log):
-            return log
+            return [log]  # the log may be empty
         assert state not in ("completed", "failed"), log
-        time.sleep(0.5)
+
+    return wait_until(holds, 1800)[0]
 
 
 @pytest.mark.parametrize("ranks", [1, 2])

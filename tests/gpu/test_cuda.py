@@ -3,7 +3,6 @@
 import json
 import re
 import subprocess
-import time
 import tomllib
 from collections import Counter
 from contextlib import contextmanager
@@ -12,6 +11,7 @@ from itertools import product
 from pathlib import Path
 
 import pytest
+from waiting import wait_until
 
 from machine import FAMILIES, HERE, MODELS, WHEELS, Machine, build_stand_ins, write_spec
 from ptx import follow
@@ -42,14 +42,6 @@ def machine(stand_ins, kernels, tmp_path):
     worker.mkdir(parents=True)
     (worker / "kernels").symlink_to(kernels)
     return lambda gpus, **variables: Machine(stand_ins, tmp_path, gpus, **variables)
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 600
-    while not (result := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
-    return result
 
 
 @contextmanager
@@ -146,7 +138,7 @@ def test_a_resumed_trial_has_the_same_arithmetic(machine, kind):
     machine.train(kind)
     with fleet(machine):
         machine.output("trial", "resume", "last", "--epochs", "2")
-        wait_until(lambda: last_trial(machine)["state"] == "completed")
+        wait_until(lambda: last_trial(machine)["state"] == "completed", 600)
     (resumed,) = [process for process in machine.take_calls() if process.passes()]
     found, expected = arithmetic(machine, resumed.passes()), arithmetic(machine, whole.passes()[12:])
     del found[-1][len(expected[-1]) :]  # only the resumed trial evaluates the test rows again

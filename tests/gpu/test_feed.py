@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 from tiny_networks import read_weights
+from waiting import wait_until
 
 from machine import FAMILIES, Machine, build_stand_ins, write_spec
 from test_vulkan import BONFIRE, VARIABLES, bonfire, weights
@@ -20,9 +21,7 @@ def running(folder, *arguments):
     with (folder / f"{arguments[0]}.log").open("w") as log:
         process = subprocess.Popen([BONFIRE, *arguments], cwd=folder, env=VARIABLES, stdout=log, stderr=log)
     try:
-        while not (folder / "bonfire-data/address").exists():
-            with pytest.raises(subprocess.TimeoutExpired):
-                process.wait(0.05)
+        wait_until((folder / "bonfire-data/address").exists, process=process)
         yield
     finally:
         process.terminate()

@@ -4,10 +4,11 @@ import json
 import os
 import signal
 import subprocess
-import time
 
 import pytest
+from hold import Hold
 from tiny_networks import read_weights
+from waiting import wait_until
 
 from machine import FAMILIES, write_spec
 
@@ -56,10 +57,10 @@ def test_the_check_passes(tmp_path):
 @pytest.mark.parametrize("kind", SMALL)
 def test_a_killed_trial_ends_with_the_same_bits(tmp_path, kind):
     run = ["run", write_spec(tmp_path, kind), *CLIPPED, *SMALL[kind], "--set=checkpoint.every=5 steps"]
-    killed = subprocess.Popen([BONFIRE, *run], cwd=tmp_path, env=VARIABLES, stdout=subprocess.DEVNULL)
-    while not (tmp_path / "bonfire-data/address").exists() or not has_checkpoint(tmp_path):
-        assert killed.poll() is None
-        time.sleep(0.05)
+    hold = Hold(tmp_path)
+    hold.at(7)
+    killed = subprocess.Popen([BONFIRE, *run], cwd=tmp_path, env=VARIABLES | hold.variables, stdout=subprocess.DEVNULL)
+    wait_until(lambda: hold.is_reached() and has_checkpoint(tmp_path), process=killed)
     killed.kill()
     assert killed.wait() == -signal.SIGKILL
     bonfire(tmp_path, *run, "--resume")
@@ -99,9 +100,7 @@ def test_two_workers_end_with_the_weights_of_one(tmp_path):
     processes = [subprocess.Popen([BONFIRE, "up", "--port", "0"], **start)]
     try:
         address = tmp_path / "bonfire-data/address"
-        while not address.exists():
-            assert processes[0].poll() is None
-            time.sleep(0.05)
+        wait_until(address.exists, process=processes[0])
         bonfire(tmp_path, *run)
         alone = weights(tmp_path)
         joining = ["--coordinator", address.read_text().strip(), "--address", "127.0.0.1"]

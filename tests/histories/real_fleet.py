@@ -13,7 +13,7 @@ from typing import Any
 from fleet import BONFIRE
 from ports import free_ports
 from seaweed import BUCKET, WITHOUT_CREDENTIALS, with_credentials
-from stores import until
+from waiting import wait_until
 
 ORPHAN_SECONDS = 8
 # A job is a worker on this machine. Both commands note the job, and the process that has run them.
@@ -83,7 +83,7 @@ class RealFleet:
         token = [] if key == self.ports[0] else ["--token-file", first / "token"]
         (self.data[key] / "address").unlink(missing_ok=True)
         self.spawn(key, "coordinator", "--data", self.data[key], "--port", key, *self.config(), *group, *token, *more)
-        until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None)
+        wait_until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None)
 
     def start_all(self, *first_flags: str) -> None:
         for port in self.ports:
@@ -143,7 +143,7 @@ class RealFleet:
                 return None if "away" in roles else roles.get("leader")
             return None
 
-        return int(until(find))
+        return int(wait_until(find))
 
     def running(self, *marks: str) -> list[int]:
         """The processes that were started for this history, and have `marks` in their environment."""

@@ -6,7 +6,7 @@ import random
 from contextlib import suppress
 
 from fleet import BONFIRE
-from stores import until
+from waiting import wait_until
 
 from real_fleet import RealFleet
 
@@ -71,16 +71,16 @@ def test_accuracy_recovers_without_a_command(tmp_path):
         assert accuracy(1000) < 0.82
 
         for has_begun in ["number", "comparison"]:
-            until(lambda key=has_begun: retraining().get(key))
+            wait_until(lambda key=has_begun: retraining().get(key))
             leader = fleet.leader()
             fleet.end(leader, is_kill=True)
             fleet.start(leader)
-        until(lambda: retraining().get("state") == "ended")
+        wait_until(lambda: retraining().get("state") == "ended")
 
         [record] = fleet.run("deployment", "show", "d")["retrainings"]
         assert (record["cause"], record["version"], record["replaced"]) == ("quality", 2, True), record
         assert [version["aliases"] for version in fleet.run("model", "show", "m")["versions"]] == [["production"], []]
-        until(lambda: [server["version"] for server in fleet.run("deployment", "show", "d")["replicas"]] == ["2"])
+        wait_until(lambda: [server["version"] for server in fleet.run("deployment", "show", "d")["replicas"]] == ["2"])
         assert accuracy(1000) > 0.93
     finally:
         fleet.close()

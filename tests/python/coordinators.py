@@ -8,14 +8,15 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from needs import NAMESPACE
 from ports import free_ports
+from waiting import wait_until
 
 BONFIRE = os.environ["BONFIRE_BIN"]
-NAMESPACE = ["unshare", "--map-root-user", "--mount", "sh", "-c"]
 
 
 class Coordinators:
@@ -60,8 +61,8 @@ class Coordinators:
     def roles(self) -> dict[int, str]:
         """The role of each coordinator, by port. Waits until one of them leads."""
         command = self.command("fleet", "status", "-o", "json")
-        deadline = time.monotonic() + 120
-        while True:
+
+        def roles_with_a_leader() -> dict[int, str] | None:
             began = time.monotonic()
             done = subprocess.run(command, capture_output=True, text=True)
             if done.returncode == 0:
@@ -74,7 +75,9 @@ class Coordinators:
                 assert done.returncode == 4, done.stderr
                 # With several addresses, a command waits 10 s for a leader. On a slow machine, that may be too short.
                 assert len(self.ports) == 1 or time.monotonic() - began > 9, done.stderr
-            assert time.monotonic() < deadline, self.logs()
+            return None
+
+        return wait_until(roles_with_a_leader, 120, details=self.logs)
 
     def listens(self, port: int) -> bool:
         with socket.socket() as probe:
@@ -85,10 +88,11 @@ class Coordinators:
 
     def wait(self) -> None:
         """Until all are there."""
-        deadline = time.monotonic() + 120
-        while len(roles := self.roles()) < len(self.ports) or "away" in roles.values():
-            assert time.monotonic() < deadline, roles
-            time.sleep(0.2)
+        wait_until(
+            lambda: len(roles := self.roles()) >= len(self.ports) and "away" not in roles.values(),
+            120,
+            details=self.roles,
+        )
 
     def replace(self, port: int) -> None:
         """Its disk is lost, and it comes back with an empty one."""
@@ -114,7 +118,7 @@ class Coordinators:
             except OSError as error:
                 assert error.errno == errno.ENOSPC
 
-    def pause(self, port: int) -> None:
+    def pause(self, port: int, meanwhile: Callable[[], None] = lambda: None) -> None:
         """Stops the process of the leader until another one is elected."""
         others = [self.folder / f"{other}.log" for other in self.ports if other != port]
 
@@ -124,10 +128,8 @@ class Coordinators:
         before = elections()
         self.processes[port].send_signal(signal.SIGSTOP)
         try:
-            deadline = time.monotonic() + 60
-            while elections() == before:
-                assert time.monotonic() < deadline, self.logs()
-                time.sleep(0.05)
+            meanwhile()
+            wait_until(lambda: elections() != before, 60, details=self.logs)
         finally:
             self.processes[port].send_signal(signal.SIGCONT)
 
@@ -151,10 +153,7 @@ def coordinators(
     for port in three.ports:
         three.start(port, *more)
     try:
-        deadline = time.monotonic() + 60
-        while not all(three.listens(port) for port in three.ports):
-            assert time.monotonic() < deadline, three.logs()
-            time.sleep(0.05)
+        wait_until(lambda: all(three.listens(port) for port in three.ports), 60, details=three.logs)
         three.leader()  # they listen before one of them leads
         yield three
     finally:

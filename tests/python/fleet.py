@@ -2,10 +2,11 @@
 
 import os
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from waiting import wait_until
 
 BONFIRE = os.environ["BONFIRE_BIN"]
 
@@ -30,13 +31,12 @@ class Fleet:
 def fleet(data: Path, *arguments: str, binary: str = BONFIRE) -> Iterator[Fleet]:
     """Runs until the end of the block."""
     (data / "address").unlink(missing_ok=True)  # a killed process leaves it behind
-    with (data.parent / f"{data.name}.log").open("w") as log:
+    log = data.parent / f"{data.name}.log"
+    with log.open("w") as output:
         command = [binary, "up", "--data", str(data), "--port", "0", *arguments]
-        process = subprocess.Popen(command, stdout=log, stderr=log)
+        process = subprocess.Popen(command, stdout=output, stderr=output)
     try:
-        while not (data / "address").exists():
-            assert process.poll() is None, (data.parent / f"{data.name}.log").read_text()
-            time.sleep(0.05)
+        wait_until((data / "address").exists, process=process, details=log.read_text)
         yield Fleet(data)
     finally:
         process.terminate()

@@ -4,12 +4,11 @@ import os
 import shutil
 import socket
 import subprocess
-import time
 from contextlib import contextmanager
 
-import pytest
-
+import needs
 from postgres import place
+from waiting import wait_until
 
 PASSWORD = "not told"
 
@@ -17,9 +16,7 @@ PASSWORD = "not told"
 @contextmanager
 def database(*arguments: str):
     """Gives its address and a way to ask it, until the end of the block."""
-    server = shutil.which("mariadbd") or shutil.which("mariadbd", path="/usr/sbin")
-    if not server:
-        pytest.skip("there is no MariaDB; scripts/test.sh says how to install it")
+    server = needs.program("mariadbd")
     folder, user, port = place("bonfire-mariadb-", "mysql")
     data, door = folder / "data", folder / "door"
     make = ["mariadb-install-db", "--no-defaults", f"--datadir={data}", "--auth-root-authentication-method=normal"]
@@ -41,9 +38,7 @@ def database(*arguments: str):
             return probe.connect_ex(str(door)) == 0
 
     try:
-        while not listens():
-            assert process.poll() is None, (folder / "log").read_text()
-            time.sleep(0.05)
+        wait_until(listens, process=process, details=(folder / "log").read_text)
         ask(f"create database shop; create user reader@'127.0.0.1' identified by '{PASSWORD}'")
         ask("grant select on shop.* to reader@'127.0.0.1'")
         yield f"mysql://reader@127.0.0.1:{port}/shop", ask

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from fleet import Fleet, fleet
+from waiting import wait_until
 
 
 def write_spec(folder: Path, rows: int, batch: int, model: dict[str, Any], **more: Any) -> str:
@@ -27,18 +28,11 @@ def write_spec(folder: Path, rows: int, batch: int, model: dict[str, Any], **mor
     return str(folder / "s.yaml")
 
 
-def wait_for(holds: Callable[[], bool], seconds: float = 600) -> None:
-    deadline = time.monotonic() + seconds
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 @contextmanager
 def workers(data: Path, count: int) -> Iterator[Fleet]:
     """A new fleet whose workers have one slot each."""
     with fleet(data, "--workers", str(count), "--slots", "1") as running:
-        wait_for(lambda: running.run("fleet", "list").count("ready") == count)
+        wait_until(lambda: running.run("fleet", "list").count("ready") == count)
         yield running
 
 
@@ -139,11 +133,11 @@ def memory_peaks(folder: Path, model: dict[str, Any]) -> dict[str, int]:
             settings = ["resources.workers={min: 1, max: 2}", "train.epochs=9999", "checkpoint.every=never"]
             settings += ["train.evaluate=never"]
             running.run("sweep", "submit", spec, *[f"--set={setting}" for setting in settings])
-            wait_for(lambda: len(points(running, "lr")) >= 2)
+            wait_until(lambda: len(points(running, "lr")) >= 2)
             os.kill(executors(running)[1], signal.SIGKILL)
-            wait_for(lambda: "continues from step" in running.run("trial", "logs", "last/0"))
+            wait_until(lambda: "continues from step" in running.run("trial", "logs", "last/0"))
             steps = len(points(running, "lr"))
-            wait_for(lambda: len(points(running, "lr")) >= steps + 3)
+            wait_until(lambda: len(points(running, "lr")) >= steps + 3)
 
         peaks["join"] = peak_bytes(running, join)
         running.run("sweep", "cancel", "last")

@@ -7,13 +7,15 @@ import tempfile
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
+import needs
 from ports import free_ports
 
-# There may be versions of which only the client is installed.
-PROGRAMS = sorted(initdb.parent for initdb in Path("/usr/lib/postgresql").glob("*/bin/initdb"))
 PASSWORD = "not told"
+
+
+def programs() -> Path:
+    """The folder of the server's programs. There may be other versions, of which only the client is installed."""
+    return Path(needs.program("initdb")).resolve().parent
 
 
 class Database:
@@ -25,7 +27,7 @@ class Database:
 
     def command(self) -> list[str]:
         place = ["-h", "127.0.0.1", "-p", str(self.port), "-U", "owner", "-d", "postgres"]
-        return [str(PROGRAMS[-1] / "psql"), *place, "-v", "ON_ERROR_STOP=1", "-qAt"]
+        return [str(programs() / "psql"), *place, "-v", "ON_ERROR_STOP=1", "-qAt"]
 
     def ask(self, sql: str) -> str:
         """What a statement answers."""
@@ -62,8 +64,7 @@ def place(prefix: str, owner: str) -> tuple[Path, str | None, int]:
 @contextmanager
 def database():
     """Runs until the end of the block."""
-    if not PROGRAMS:
-        pytest.skip("there is no PostgreSQL; scripts/test.sh says how to install it")
+    needs.program("initdb")
     folder, user, port = place("bonfire-postgres-", "postgres")
     secret = folder / "secret"
     secret.write_text(PASSWORD)
@@ -72,7 +73,7 @@ def database():
     data = folder / "data"
 
     def run(program: str, *arguments: str | Path) -> None:
-        command = [PROGRAMS[-1] / program, *arguments]
+        command = [programs() / program, *arguments]
         subprocess.run(command, check=True, capture_output=True, user=user, cwd=folder)
 
     run("initdb", "-D", data, "-U", "owner", "--auth", "scram-sha-256", "--pwfile", secret)

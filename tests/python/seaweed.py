@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +12,7 @@ from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[import-untyped]
 
 from ports import free_ports
+from waiting import wait_until
 
 KEY, SECRET, BUCKET = "test-key", "test-secret", "fleets"
 # Workers and commands get this environment, so that they have no credentials and look for none.
@@ -49,20 +49,22 @@ def seaweed(folder: Path) -> Iterator[int]:
     for name, port in ports.items():
         command += [f"-{name}.port={port}", f"-{name}.port.grpc={port + 1}"]
     log = folder / "seaweed.log"
+    store = client(ports["s3"])
+
+    def accepts_writes() -> bool:
+        try:
+            if not store.list_buckets()["Buckets"]:
+                store.create_bucket(Bucket=BUCKET)
+            # After its start, one of the first writes takes some 20 seconds.
+            for number in range(5):
+                store.put_object(Bucket=BUCKET, Key=f"ready/{number}", Body=b"ready")
+        except (BotoCoreError, ClientError):
+            return False
+        return True
+
     with log.open("w") as output, subprocess.Popen(command, cwd=folder, stdout=output, stderr=output) as server:
         try:
-            deadline, store = time.monotonic() + 120, client(ports["s3"])
-            while True:
-                try:
-                    if not store.list_buckets()["Buckets"]:
-                        store.create_bucket(Bucket=BUCKET)
-                    # After its start, one of the first writes takes some 20 seconds.
-                    for number in range(5):
-                        store.put_object(Bucket=BUCKET, Key=f"ready/{number}", Body=b"ready")
-                    break
-                except (BotoCoreError, ClientError):
-                    assert server.poll() is None and time.monotonic() < deadline, log.read_text()
-                    time.sleep(0.2)
+            wait_until(accepts_writes, process=server, details=log.read_text)
             yield ports["s3"]
         finally:
             server.kill()

@@ -9,17 +9,16 @@ import socket
 import socketserver
 import subprocess
 import threading
-import time
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
-import pytest
 from moto.server import ThreadedMotoServer
 
+import needs
 from fleet import BONFIRE
 from ports import free_ports
 from seaweed import BUCKET, WITHOUT_CREDENTIALS, client, with_credentials
+from waiting import wait_until
 
 AZURE_KEY = base64.b64encode(b"test-secret").decode()
 SLOW_DOWN = b"<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>"
@@ -42,9 +41,8 @@ def moto():
 @contextmanager
 def azurite(folder, *more):
     """Runs until the end of the block, with the account `test`. Gives its port."""
-    program = Path(BONFIRE).parents[1] / "azurite/node_modules/.bin/azurite-blob"
-    if not program.exists():
-        pytest.skip("there is no azurite; scripts/test.sh says how to install it")
+    program = needs.program("azurite-blob")
+    needs.program("node")
     port = free_ports(1)[0]
     command = [program, "--blobHost", "127.0.0.1", "--blobPort", str(port), "--inMemoryPersistence"]
     command += ["--silent", "--disableTelemetry", "--skipApiVersionCheck", *more]
@@ -56,14 +54,6 @@ def azurite(folder, *more):
             yield port
         finally:
             server.kill()
-
-
-def until(condition, seconds=180):
-    deadline = time.monotonic() + seconds
-    while not (found := condition()):
-        assert time.monotonic() < deadline, "the condition was not met in time"
-        time.sleep(0.1)
-    return found
 
 
 class Exchange(BaseHTTPRequestHandler):
@@ -182,7 +172,7 @@ class StoreFleet:
         (self.data / "address").unlink(missing_ok=True)
         place = ["--data", self.data, "--port", str(self.port), "--config", self.config(orphan_seconds)]
         self.spawn("coordinator", self.credentials, "coordinator", *place)
-        until(lambda: (self.data / "address").exists() or self.processes["coordinator"].poll() is not None)
+        wait_until(lambda: (self.data / "address").exists() or self.processes["coordinator"].poll() is not None)
         assert (self.data / "address").exists(), self.logs()
         self.token = (self.data / "token").read_text().strip()
 

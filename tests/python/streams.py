@@ -6,14 +6,14 @@ import shutil
 import subprocess
 import tempfile
 import threading
-import time
 from contextlib import contextmanager
 
 import nats
-import pytest
 from confluent_kafka import Producer
 
+import needs
 from postgres import place
+from waiting import wait_until
 
 
 class Nats:
@@ -47,17 +47,13 @@ class Nats:
 @contextmanager
 def nats_server(*arguments, **login):
     """Runs until the end of the block."""
-    program = shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
-    if program is None:
-        pytest.skip("there is no nats-server; scripts/test.sh says how to install it")
+    program = needs.program("nats-server")
     folder, _, port = place("bonfire-nats-", "root")
     command = [program, "-js", "-sd", folder, "-a", "127.0.0.1", "-p", str(port), "-l", folder / "log", *arguments]
     with subprocess.Popen(command) as process:
         try:
-            for _ in range(200):
-                if (folder / "log").exists() and "Server is ready" in (folder / "log").read_text():
-                    break
-                time.sleep(0.05)
+            log = folder / "log"
+            wait_until(lambda: log.exists() and "Server is ready" in log.read_text(), process=process)
             client = Nats(port, **login)
             yield client
             client.close()

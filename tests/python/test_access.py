@@ -7,13 +7,13 @@ import shlex
 import socket
 import ssl
 import subprocess
-import time
 from urllib.request import urlopen
 
 import pytest
 
 from coordinators import BONFIRE
 from ports import free_ports
+from waiting import wait_until
 
 SPEC = "kind: sweep\nversion: 1\nname: one\nmodel: { kind: noop, x: 0.5 }\n"
 
@@ -91,10 +91,7 @@ class Machines:
             return None
 
     def wait(self, is_so):
-        deadline = time.monotonic() + 120
-        while not is_so():
-            assert time.monotonic() < deadline, "\n".join(map(self.log, self.processes))
-            time.sleep(0.1)
+        wait_until(is_so, details=lambda: "\n".join(map(self.log, self.processes)))
 
 
 @pytest.fixture

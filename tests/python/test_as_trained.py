@@ -3,17 +3,17 @@
 import json
 import os
 import re
-import shutil
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from contextlib import contextmanager
 
 import pytest
 
+import needs
 from fleet import BONFIRE, fleet
-from test_containers import PATH, image, save
+from test_containers import image, save
+from waiting import wait_until
 
 TRAIN = """
 import bonfire
@@ -37,7 +37,7 @@ def up(tmp_path_factory):
     folder = tmp_path_factory.mktemp("as-trained")
     temporary = tmp_path_factory.mktemp("tmp")
     with pytest.MonkeyPatch.context() as patch:
-        for name, value in {**SECRETS, "PATH": PATH, "TMPDIR": str(temporary)}.items():
+        for name, value in {**SECRETS, "TMPDIR": str(temporary)}.items():
             patch.setenv(name, value)
         with fleet(folder / "data", "--workers", "1", "--slots", "4") as running:
             patch.undo()
@@ -90,13 +90,6 @@ def value(up, url, **row):
     return answer.get("error") or answer["predictions"][0]["value"]
 
 
-def wait(find):
-    deadline = time.monotonic() + 60
-    while not find():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-
-
 @contextmanager
 def serving(up, folder, model, token=None):
     """The address of a server, whose output is in server.log."""
@@ -105,7 +98,7 @@ def serving(up, folder, model, token=None):
         arguments = command(up, "serve", model, "--listen", "127.0.0.1:0", token=token)
         process = subprocess.Popen(arguments, stdout=file, stderr=file)
     try:
-        wait(lambda: "served at" in log.read_text() or process.poll() is not None)
+        wait_until(lambda: "served at" in log.read_text() or process.poll() is not None)
         assert process.poll() is None, log.read_text()
         yield re.search(r"served at (\S+)", log.read_text())[1]
     finally:
@@ -145,10 +138,10 @@ def test_a_program_has_its_parameters_variables_and_secrets(up, tmp_path):
     assert "not set in the environment of this server: MODEL_KEY" in refusal(up, "serve", "own@2")
     up.run("deploy", "own@2")
     up.run("rollout", "promote", "own")
-    wait(lambda: value(up, url) == 9)
+    wait_until(lambda: value(up, url) == 9)
     assert value(up, url, show="len(os.environ['MODEL_KEY'])") == len("first-secret")
     assert value(up, url, x=-1) == "ValueError: *** *** None"
-    wait(lambda: json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"][0]["version"] == "2")
+    wait_until(lambda: json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"][0]["version"] == "2")
     before = json.loads(up.run("deployment", "show", "own", "-o", "json"))
     assert "MODEL_KEY" in deploy(up, tmp_path, "own@production", secrets=["OTHER_KEY"])
     assert json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"] == before["replicas"]
@@ -156,8 +149,8 @@ def test_a_program_has_its_parameters_variables_and_secrets(up, tmp_path):
     up.run("deployment", "delete", "own")
 
 
-@pytest.mark.skipif(not shutil.which("apptainer", path=PATH), reason="Apptainer is not installed")
 def test_a_program_is_served_in_its_image(up, tmp_path):
+    needs.program("apptainer")
     (tmp_path / "project").mkdir()
     save(tmp_path / "project" / "train.tar", *image("41"))
     saves = """: > w; echo '{"epoch": 1, "loss": 1, "checkpoint": "w"}' >> $BONFIRE_METRICS"""
@@ -185,10 +178,10 @@ def test_a_server_that_may_only_read_follows_versions_not_numbers(up, tmp_path):
     )
     with serving(up, tmp_path, "read@production", re.search(r"[0-9a-f]{32,}[.0-9a-f]*", created)[0]) as url:
         assert value(up, url) == 3
-        wait(lambda: "sends no statistics" in (tmp_path / "server.log").read_text())
+        wait_until(lambda: "sends no statistics" in (tmp_path / "server.log").read_text())
         up.run("model", "delete", "read")
         up.run("model", "register", first, "read", "--alias", "production")
-        wait(lambda: value(up, url) == 2)
+        wait_until(lambda: value(up, url) == 2)
         assert ask(up, url, {"x": 1})["version"] == "1"
 
 
@@ -208,7 +201,7 @@ def test_apply_warns_of_limits_that_cannot_be_passed(up, tmp_path):
     up.run("model", "register", train(up, tmp_path, [1], data={"dataset": rows(tmp_path)}), "watched")
     assert "monitor.drift" not in deploy(up, tmp_path, "watched@2", monitor=monitor)
     assert "error" not in ask(up, f"{up.url}/serve/watched", *[{"x": 900}] * 300)
-    wait(lambda: "drift" in json.loads(up.run("deployment", "show", "watched", "-o", "json"))["alerts"])
+    wait_until(lambda: "drift" in json.loads(up.run("deployment", "show", "watched", "-o", "json"))["alerts"])
     up.run("deployment", "delete", "watched")
 
 
@@ -233,7 +226,7 @@ def test_a_feature_view_stays_as_a_version_needs_it(up, tmp_path):
     with serving(up, tmp_path, "churn@1") as url:
         assert ask(up, url, {"customer": 180})["predictions"][0]["class"] == "yes"
         up.run("apply", view("amount / 100"))
-        wait(lambda: "activity has changed since churn@1" in ask(up, url, {"customer": 180}).get("error", ""))
+        wait_until(lambda: "activity has changed since churn@1" in ask(up, url, {"customer": 180}).get("error", ""))
         for refused in [
             ("serve", "churn@1"),
             ("predict", "churn@1", new),

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 import pytest
 
 import mariadb
+import needs
 from certificates import AUTHORITY, Https, Maker, MySql, Postgres, listening
 from fleet import fleet
 from network import User
@@ -130,8 +131,7 @@ def attempt(user, server, url, **variables):
 
 def judge(user, server, command, **variables):
     """Whether another client has logged in."""
-    if not shutil.which(command[0]):
-        pytest.skip(f"there is no {command[0]}; scripts/test.sh says how to install it")
+    needs.program(command[0])
     server.logins.clear()
     environment = {"PATH": os.environ["PATH"], "HOME": user.home, "PGPASSWORD": "word", "PGGSSENCMODE": "disable"}
     environment = {name: str(value) for name, value in (environment | variables).items()}

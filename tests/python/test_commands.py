@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pyarrow as pa
@@ -16,6 +15,7 @@ from moto.server import ThreadedMotoServer
 from fleet import BONFIRE, fleet
 from test_databases import rows
 from test_sources import call, show
+from waiting import wait_until
 
 TOWNS = pa.table({"id": [1, 2], "town": ["ulm", "bonn"]})
 EXPECTED = [{"id": "1", "town": "ulm"}, {"id": "2", "town": "bonn"}]
@@ -125,13 +125,6 @@ def test_a_stored_command_runs_only_for_those_who_ask(server, monkeypatch):
         with pytest.raises(AssertionError, match="--accept"):
             server.run("dataset", "update", "mine")
     assert runs() == 4
-
-
-def wait_until(is_done):
-    deadline = time.monotonic() + 120
-    while not is_done():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGKILL])

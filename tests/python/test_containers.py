@@ -12,20 +12,23 @@ import sys
 import sysconfig
 import tarfile
 import threading
-import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
-from fleet import BONFIRE, fleet
+import needs
+from fleet import fleet
+from waiting import wait_until
 
-PATH = f"{os.environ['PATH']}:{Path(BONFIRE).parents[1] / 'apptainer' / 'bin'}"
 MANIFEST = "application/vnd.docker.distribution.manifest.v2+json"
 PYTHON = Path(sys.executable).resolve()
 
-# Without Apptainer, a worker would use the Docker of this machine.
-pytestmark = pytest.mark.skipif(not shutil.which("apptainer", path=PATH), reason="Apptainer is not installed")
+
+@pytest.fixture(scope="module", autouse=True)
+def apptainer():
+    """Without it, a worker would use the Docker of this machine."""
+    needs.program("apptainer")
 
 
 def digest(content):
@@ -115,12 +118,11 @@ def push(registry, version):
 
 @pytest.fixture
 def up(tmp_path, monkeypatch):
-    monkeypatch.setenv("PATH", PATH)
     monkeypatch.setenv("NOT_FOR_TRIALS", "1")
     (tmp_path / "project").mkdir()
     with fleet(tmp_path / "data", "--slots", "2") as running:
         yield running
-    wait("the end of all processes", lambda: not processes(tmp_path))
+    wait_until(lambda: not processes(tmp_path))
 
 
 def processes(*parts):
@@ -133,14 +135,6 @@ def processes(*parts):
             continue
         if all(str(part).encode() in text for part in parts):
             found.append(process.name)
-    return found
-
-
-def wait(what, find):
-    deadline = time.monotonic() + 300
-    while not (found := find()):
-        assert time.monotonic() < deadline, what
-        time.sleep(0.1)
     return found
 
 
@@ -157,7 +151,7 @@ def trial(up, sweep, *states):
         trials = json.loads(up.run("sweep", "show", sweep, "-o", "json"))["trials"]
         return next((t for t in trials if t["state"] in (*states, "failed")), None)
 
-    return wait(states, find)
+    return wait_until(find)
 
 
 def wait_for_log(up, sweep, text):
@@ -167,7 +161,7 @@ def wait_for_log(up, sweep, text):
         assert text in log or found["state"] != "failed", log
         return text in log and log
 
-    return wait(text, find)
+    return wait_until(find)
 
 
 TRAIN = """
@@ -242,8 +236,8 @@ def test_limits_end_all_processes_of_a_container(up, tmp_path):
     grow = "a=x;" + "a=$a$a$a$a;" * 13 + "sleep 600"  # 64 MiB
     sweep = submit(up, image=str(sif), command=["sh", "-c", grow], resources={"memory": "60MiB"})
     assert "out of memory" in trial(up, sweep)["reason"]
-    wait("the end of the program", lambda: not processes(f"BONFIRE_METRICS={tmp_path}"))
-    wait("the end of the mount", lambda: not processes("squashfuse", tmp_path))
+    wait_until(lambda: not processes(f"BONFIRE_METRICS={tmp_path}"))
+    wait_until(lambda: not processes("squashfuse", tmp_path))
 
 
 def test_a_file_that_has_changed_is_refused(up, tmp_path):

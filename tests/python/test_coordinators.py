@@ -5,7 +5,6 @@ import json
 import os
 import shutil
 import subprocess
-import time
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -13,9 +12,11 @@ from urllib.request import Request, urlopen
 import mlflow
 import pytest
 
-from coordinators import BONFIRE, NAMESPACE, coordinators
+import needs
+from coordinators import BONFIRE, coordinators
+from hold import Hold
 from ports import free_ports
-from stores import until
+from waiting import wait_until
 
 KILLS = int(os.environ.get("BONFIRE_LEADER_KILLS", "3"))
 EPOCHS = 5
@@ -55,7 +56,7 @@ def weights(run, folder):
     return digests
 
 
-def test_training_goes_on_while_leaders_are_killed(three, tmp_path):
+def test_training_goes_on_while_leaders_are_killed(three, tmp_path, monkeypatch):
     spec = tmp_path / "cnn.yaml"
     spec.write_text(SPEC)
     alone = tmp_path / "alone"
@@ -68,21 +69,28 @@ def test_training_goes_on_while_leaders_are_killed(three, tmp_path):
 
     run("run", str(spec), "--workers", "2", "--slots", "1")
     expected = weights(run, tmp_path)
+    hold = Hold(tmp_path)
+    monkeypatch.setenv("BONFIRE_HOLD", str(hold.folder))
     three.worker("one")
     three.worker("two")
     for number in range(KILLS):
+        hold.at(60)  # in the second epoch
         leader = three.leader()
         with subprocess.Popen(three.command("run", str(spec), "--quiet"), stdout=subprocess.DEVNULL) as training:
-            until(lambda number=number: len(sweeps()) > number)
-            until(lambda: json.loads(three.run("checkpoint", "list", "last", "-o", "json")))
+            wait_until(lambda number=number: len(sweeps()) > number)
+            wait_until(lambda: json.loads(three.run("checkpoint", "list", "last", "-o", "json")))
+            wait_until(hold.is_reached)
             assert training.poll() is None
             if number % 3 == 1:
-                three.pause(leader)
+                three.pause(leader, meanwhile=hold.release)
                 assert three.leader() != leader
             elif number % 3 == 2:
+                three.kill(leader)
+                hold.release()
                 three.replace(leader)
             else:
                 three.kill(leader)
+                hold.release()
                 assert three.roles()[leader] == "away"
                 three.start(leader)
             assert training.wait(300) == 0
@@ -147,22 +155,16 @@ def test_named_tokens_are_known_to_all(three):
         command = [BONFIRE, "fleet", "status", "--coordinator", three.addresses, "--token", secret]
         return subprocess.run(command, capture_output=True).returncode == 0
 
-    def wait(is_so):
-        deadline = time.monotonic() + 30
-        while not is_so():
-            assert time.monotonic() < deadline
-            time.sleep(0.2)
-
     secret = token(makes, "create", "ann", "--role", "read")
-    wait(lambda: all("ann" in token(port, "list") for port in three.ports))
+    wait_until(lambda: all("ann" in token(port, "list") for port in three.ports), 30)
     three.kill(makes)
-    wait(lambda: works(secret))
+    wait_until(lambda: works(secret), 30)
     token(revokes, "revoke", "ann")
     three.start(makes)
     # Only the tokens that the coordinators have created for workers are left.
-    wait(lambda: all(roles(port) == ["worker"] * 3 for port in three.ports))
+    wait_until(lambda: all(roles(port) == ["worker"] * 3 for port in three.ports), 30)
     three.wait()
-    wait(lambda: not works(secret))
+    wait_until(lambda: not works(secret), 30)
 
 
 def test_coordinators_are_removed(three):
@@ -190,11 +192,8 @@ def test_coordinators_are_removed(three):
     assert refused.returncode == 2 and "only coordinator" in refused.stderr
 
 
-MOUNTS = subprocess.run([*NAMESPACE, "mount -t tmpfs tmpfs /mnt"], capture_output=True).returncode == 0
-
-
-@pytest.mark.skipif(not MOUNTS, reason="this system lets nobody mount")
 def test_another_one_leads_while_a_disk_is_full(tmp_path):
+    needs.mounts()
     spec = tmp_path / "cnn.yaml"
     spec.write_text(SPEC.replace(f"epochs: {EPOCHS}", "epochs: 2"))
     with coordinators(tmp_path, disks=True) as three:
@@ -208,10 +207,7 @@ def test_another_one_leads_while_a_disk_is_full(tmp_path):
         with pytest.raises(HTTPError) as refused:
             urlopen(Request(url, bytes(1 << 20), headers, method="PUT"), timeout=60)
         assert refused.value.code == 507 and "disk is full" in refused.value.read().decode()
-        deadline = time.monotonic() + 60
-        while three.leader() == full:
-            assert time.monotonic() < deadline, "nobody else leads"
-            time.sleep(0.5)
+        wait_until(lambda: three.leader() != full, 60)
         three.run("run", str(spec), "--quiet")
         other = three.leader()
         assert other != full
@@ -288,10 +284,9 @@ def test_a_coordinator_without_the_others_says_that_it_is_not_in_its_list(tmp_pa
     file = tmp_path / "log"
     with file.open("w") as log, subprocess.Popen([BONFIRE, "coordinator", *place], stdout=log, stderr=log) as process:
         try:
-            deadline = time.monotonic() + 30
-            while "no address in --join leads to this coordinator" not in file.read_text():
-                assert time.monotonic() < deadline, file.read_text()
-                time.sleep(0.05)
+            wait_until(
+                lambda: "no address in --join leads to this coordinator" in file.read_text(), 30, details=file.read_text
+            )
         finally:
             process.kill()
 

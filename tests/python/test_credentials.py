@@ -14,7 +14,8 @@ from azure.storage.blob import BlobServiceClient
 from fleet import fleet
 from network import Quiet, User, running
 from seaweed import WITHOUT_CREDENTIALS
-from stores import StoreFleet, moto, until
+from stores import StoreFleet, moto
+from waiting import wait_until
 
 OBJECT = (200, {"ETag": '"1"', "Last-Modified": "Tue, 14 Nov 2023 22:13:20 GMT"}, b"id,size\n1,7\n2,8\n3,9\n")
 LATER = "2099-01-01T00:00:00Z"
@@ -191,7 +192,7 @@ def test_a_store_renews_its_credentials_in_time(cloud, tmp_path):
                 assert store.request("HEAD", f"/v1/blobs/{'0' * 64}").status == 404, store.logs()
                 return used[-1][0] != "key0"
 
-            until(has_renewed)
+            wait_until(has_renewed)
         finally:
             store.close()
     assert all(at < ends[name] for name, at in used)

@@ -2,15 +2,14 @@
 
 import io
 import itertools
-import shutil
 import struct
 import subprocess
 import zlib
 
 import numpy as np
-import pytest
 from PIL import Image, ImageOps
 
+import needs
 from test_pretrained import Folder
 
 # The shorter side of each image, and the size of the model's input. So the centre is cut out, and nothing is resampled.
@@ -25,7 +24,6 @@ model: {{ kind: linear }}
 data: {{ dataset: list.csv, valid: list.csv, label: number, image: {{ column: image, size: {SIDE} }} }}
 train: {{ epochs: 1 }}
 """
-needs_cjpeg = pytest.mark.skipif(not shutil.which("cjpeg"), reason="there is no cjpeg; scripts/test.sh installs it")
 
 
 def drawn(shape, seed=0):
@@ -97,11 +95,10 @@ def test_jpeg_of_pillow(tmp_path):
 
 
 def cjpeg(image, *options):
-    command = ["cjpeg", *options]
+    command = [needs.program("cjpeg"), *options]
     return subprocess.run(command, input=saved(image.convert("RGB"), "PPM"), capture_output=True, check=True).stdout
 
 
-@needs_cjpeg
 def test_jpeg_with_any_sampling_and_order_of_scans(tmp_path):
     scans = {"together": [], "progressive": ["-progressive"], "grey": ["-grayscale"]}
     for number, script in enumerate(["0; 1; 2;", "0; 1 2;", "2; 0; 1;"]):
@@ -159,7 +156,6 @@ def test_webp(tmp_path):
     check(tmp_path, images, largest=2, mean=0.6)
 
 
-@needs_cjpeg
 def test_other_images_are_refused_with_the_reason(tmp_path):
     image = drawn(SHAPES[0]).convert("RGB")
     whole = saved(image, "JPEG")

@@ -2,13 +2,13 @@
 
 import json
 import subprocess
-import time
 import urllib.error
 import urllib.request
 
 import pytest
 
 from fleet import BONFIRE, fleet
+from waiting import wait_until
 
 VIEW = "kind: feature_view\nname: activity\nentity: customer\ntime: at\nsql: select customer, at, amount from orders\n"
 SWEEP = """kind: sweep
@@ -58,10 +58,10 @@ def refused(server, code, *arguments):
 
 
 def wait_for_blobs(server, expected):
-    deadline = time.monotonic() + 120
-    while (found := {blob.name for blob in (server.data / "blobs").iterdir()}) != expected:
-        assert time.monotonic() < deadline, found
-        time.sleep(0.05)
+    def blobs():
+        return {blob.name for blob in (server.data / "blobs").iterdir()}
+
+    wait_until(lambda: blobs() == expected, 120, details=blobs)
 
 
 def test_a_version_is_deleted_with_its_files(server):

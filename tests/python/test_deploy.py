@@ -4,16 +4,16 @@ import json
 import os
 import signal
 import threading
-import time
 import urllib.error
 import urllib.request
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 from fleet import fleet
-from stores import until
 from test_serve import DIGITS, digits, served
+from waiting import wait_until
 
 DEPLOYMENT = """
 kind: deployment
@@ -135,8 +135,7 @@ def test_a_killed_server_loses_no_request(server, hook):
     def wait_for_answers():
         """Waits for a few more answers. With many, the repeated rows would count as drift."""
         enough = len(answered) + 7
-        while len(answered) < enough and not failed:
-            time.sleep(0.005)
+        wait_until(lambda: len(answered) >= enough or failed)
 
     threads = [threading.Thread(target=ask) for _ in range(2)]
     for thread in threads:
@@ -163,10 +162,7 @@ def test_what_changes_is_seen_and_told(server, hook):
     first = call(server, "/serve/digits/v1/predict", {"rows": wrong})
     for _ in range(3):
         call(server, "/serve/digits/v1/predict", {"rows": wrong})
-    limit = time.time() + 60
-    while not hook.messages:
-        assert time.time() < limit
-        time.sleep(0.2)
+    wait_until(lambda: hook.messages, 60)
     message = hook.messages[0]
     assert (message["event"], message["model"], message["column"]) == ("drift", "digits", "p10")
     changed = message["columns"][0]
@@ -191,17 +187,14 @@ def test_what_changes_is_seen_and_told(server, hook):
     assert "already has labels" in refused.value.read().decode()
 
     # The alert has trained a new version, which is compared with the old one.
-    limit = time.time() + 300
-    while True:
-        try:
-            found = json.loads(server.run("rollout", "status", "digits", "-o", "json"))
-            break
-        except AssertionError:
-            assert time.time() < limit
-            time.sleep(0.3)
+    def rollout():
+        with suppress(AssertionError):
+            return json.loads(server.run("rollout", "status", "digits", "-o", "json"))
+
+    found = wait_until(rollout)
     assert (found["version"], found["before"], found["alias"]) == (2, 1, "production")
     # The leader deletes the sweep of the last job after it has started the rollout.
-    until(lambda: not [row for row in call(server, "/v1/sweeps") if "bonfire.retraining" in row["tags"]])
+    wait_until(lambda: not [row for row in call(server, "/v1/sweeps") if "bonfire.retraining" in row["tags"]])
     # The next version could not be rolled out now, so it is not trained.
     sweeps = len(call(server, "/v1/sweeps"))
     with pytest.raises(AssertionError, match="version 2 of digits is being rolled out"):
@@ -212,10 +205,7 @@ def test_what_changes_is_seen_and_told(server, hook):
     with pytest.raises(AssertionError, match="bonfire deployment delete digits"):
         server.run("sweep", "delete", servers)
     server.run("deployment", "delete", "digits")
-    limit = time.time() + 60
-    while processes_with("serve digits@production --deployment digits", server):
-        assert time.time() < limit
-        time.sleep(0.2)
+    wait_until(lambda: not processes_with("serve digits@production --deployment digits", server), 60)
 
 
 def test_a_program_answers_with_what_it_saved(server):

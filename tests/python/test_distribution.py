@@ -97,6 +97,17 @@ class Kernel:
         raise AssertionError(f"the cell has ended before {trials} trials")
 
 
+# A trial begins only when it can remove a file from a folder, so the sweep cannot end before it is interrupted.
+TAKE_TICKET = """
+    import contextlib, time
+    while not bonfire.resume and not bonfire.should_stop():
+        with contextlib.suppress(StopIteration, FileNotFoundError):
+            next(Path({!r}).iterdir()).unlink()
+            break
+        time.sleep(0.05)
+"""
+
+
 def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist, tmp_path, monkeypatch):
     scripts = install(dist, tmp_path)
     missing = "import bonfire; bonfire.tune(lambda x: x, {'x': [1]}, goal='minimize')"
@@ -106,20 +117,29 @@ def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist,
     (packages / "of_the_tests.pth").write_text(sysconfig.get_path("purelib"))
     notebook = json.loads((SCRIPT.parents[1] / "examples/notebook/digits.ipynb").read_text())
     cells = {cell["id"]: "".join(cell["source"]) for cell in notebook["cells"]}
-    # So that the sweep does not end between two updates of the bar.
-    cells["function"] = cells["function"].replace("    done = 0", "    __import__('time').sleep(0.3); done = 0")
+    tickets = tmp_path / "tickets"
+    tickets.mkdir()
+    cells["function"] = cells["function"].replace("    done = 0", TAKE_TICKET.format(str(tickets)) + "    done = 0")
+
+    def let_start(trials):
+        for number in trials:
+            (tickets / str(number)).touch()
+
     ended = "{t['trial']: [t['value'], t['attempts']] for t in bonfire.load().trials if t['state'] == 'completed'}"
 
     with Kernel(scripts, tmp_path) as kernel:
         kernel.run(cells["function"])
         assert kernel.value("bonfire.__file__").startswith(str(packages))
+        let_start(range(6))
         rest = kernel.run_until(cells["tune"], 2)
         kernel.manager.interrupt_kernel()
         assert [output["ename"] for output in rest if "ename" in output] == ["KeyboardInterrupt"]
-        name, state, count = kernel.value("[(s := bonfire.load()).name, s.state, len(s.trials)]")
+        name, state = kernel.value("[(s := bonfire.load()).name, s.state]")
         assert state == "paused"
-        kernel.run_until(cells["tune"], count + 1)
+        let_start(range(6, 14))
+        kernel.run_until(cells["tune"], 7)
         kernel.manager.signal_kernel(signal.SIGKILL)
+    let_start(range(14, 200))
     with Kernel(scripts, tmp_path) as kernel:
         kernel.run(cells["function"])
         before = kernel.value(ended)

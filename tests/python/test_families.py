@@ -2,13 +2,12 @@
 
 import io
 import json
-import os
-from pathlib import Path
 
 import numpy as np
 import pytest
 from PIL import Image
 
+import needs
 import tiny_networks
 from judges.outside import PyTorch
 from network import web_server
@@ -23,8 +22,7 @@ def here(tmp_path):
 
 @pytest.fixture(scope="module")
 def pytorch():
-    folder = os.environ.get("BONFIRE_TORCH") or pytest.skip("BONFIRE_TORCH is not set: see scripts/pytorch.sh")
-    started = PyTorch(Path(folder) / "bin/python")
+    started = PyTorch(needs.torch_python())
     yield started
     started.close()
 

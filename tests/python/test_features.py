@@ -5,12 +5,12 @@ import json
 import os
 import signal
 import subprocess
-import time
 import urllib.request
 
 import pytest
 
 from fleet import BONFIRE, fleet
+from waiting import wait_until
 
 DAY = 86_400
 START = 1_704_067_200
@@ -138,10 +138,7 @@ def test_a_served_model_looks_features_up(server):
             # The changed view needs a version that was trained with it.
             server.run("run", str(server.folder / "churn.yaml"), "--quiet")
             server.run("model", "register", "last", "churn")
-            deadline = time.monotonic() + 60
-            while 'version="2"' not in urllib.request.urlopen(f"{address}/metrics").read().decode():
-                assert time.monotonic() < deadline
-                time.sleep(0.1)
+            wait_until(lambda: 'version="2"' in urllib.request.urlopen(f"{address}/metrics").read().decode(), 60)
             newest = json.loads(server.run("feature", "get", "activity", "--entity", "1", "-o", "json"))
             assert ask({"customer": 1}) == ask({"spent": newest["spent"], "code": "008"})
             assert ask({"customer": 1, "spent": 5, "code": "007"}) == ask({"spent": 5, "code": "007"})

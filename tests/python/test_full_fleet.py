@@ -8,6 +8,7 @@ import pytest
 
 from fleet import BONFIRE, fleet
 from test_deploy import call
+from waiting import wait_until
 
 SPEC = """
 kind: sweep
@@ -48,13 +49,6 @@ def document(server):
 
 def predict(server):
     return call(server, "/serve/d/v1/predict", {"rows": [{"x": -100}]})["predictions"][0]["class"]
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 180
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 def answers_during(server, change):

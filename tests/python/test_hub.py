@@ -5,10 +5,10 @@ import os
 import subprocess
 import threading
 import time
-from pathlib import Path
 
 import pytest
 
+import needs
 from fleet import BONFIRE
 from network import web_server
 from test_pretrained import Folder
@@ -49,9 +49,8 @@ class Hub(Folder):
         return self.attempt("validate", "spec.yaml", "--set=model.name=ann/tiny")
 
     def theirs(self):
-        folder = os.environ.get("BONFIRE_TORCH") or pytest.skip("BONFIRE_TORCH is not set: see scripts/pytorch.sh")
         variables = self.variables | {"HF_HUB_DISABLE_TELEMETRY": "1"}
-        command = [Path(folder) / "bin/python", "-c", DOWNLOAD]
+        command = [needs.torch_python(), "-c", DOWNLOAD]
         return subprocess.run(command, cwd=self.path, env=variables, capture_output=True, text=True)
 
     def requests(self, client):

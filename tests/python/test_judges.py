@@ -3,12 +3,11 @@
 BONFIRE_JUDGE_SEEDS sets the number of seeds. Models of tables get each seed, and the slower ones every fifth.
 """
 
+import functools
 import json
 import os
 import re
-import time
 from contextlib import ExitStack
-from pathlib import Path
 
 import numpy as np
 import onnxruntime
@@ -17,9 +16,11 @@ import pytest
 from sklearn.dummy import DummyClassifier, DummyRegressor
 from sklearn.model_selection import LeaveOneGroupOut, cross_val_score
 
+import needs
 from fleet import BONFIRE, fleet
 from judges import outside
 from judges.kinds import CUSTOM, TASKS, Case, kinds_of_schema
+from waiting import wait_until
 
 SEEDS = int(os.environ.get("BONFIRE_JUDGE_SEEDS", "3"))
 KINDS = kinds_of_schema()
@@ -62,20 +63,12 @@ def new_case(fleet_of, tmp_path):
 
 
 @pytest.fixture(scope="module")
-def started_pytorch():
-    folder = os.environ.get("BONFIRE_TORCH")
-    running = outside.PyTorch(Path(folder) / "bin/python") if folder else None
-    yield running
-    if running:
-        running.close()
-
-
-@pytest.fixture
-def pytorch(started_pytorch):
+def pytorch():
     """Call it last in a test, so that the other judges also run without PyTorch."""
-    return lambda: (
-        started_pytorch or pytest.skip("BONFIRE_TORCH does not name the folder that scripts/pytorch.sh prints")
-    )
+    started = functools.cache(lambda: outside.PyTorch(needs.torch_python()))
+    yield started
+    if started.cache_info().currsize:
+        started().close()
 
 
 def is_refused(case, what):
@@ -337,9 +330,7 @@ def test_a_threshold_is_exported_and_monitored(new_case):
     with outside.served(case, "threshold") as address:
         request = outside.post(address, "/v1/predict", outside.as_requested(rows))["id"]
         outside.post(address, "/v1/labels", {"id": request, "labels": rows["label"].tolist()})
-    limit = time.monotonic() + 60
-    while not (monitored := case.json("model", "monitor", "threshold"))["labelled"]:
-        assert time.monotonic() < limit
+    monitored = wait_until(lambda: (found := case.json("model", "monitor", "threshold"))["labelled"] and found, 60)
     metrics, _, _ = outside.classification_figures(rows["label"], expected, "fraud")
     for name in ["accuracy", "precision", "recall", "f1"]:
         assert monitored[name] == pytest.approx(metrics[name])

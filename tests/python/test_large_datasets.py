@@ -3,17 +3,16 @@
 import json
 import random
 import subprocess
-import time
 from contextlib import closing, contextmanager
 
 import pytest
 
-from coordinators import BONFIRE, NAMESPACE, coordinators
+import needs
+from coordinators import BONFIRE, coordinators
+from hold import Hold
 from seaweed import WITHOUT_CREDENTIALS
 from stores import SLOW_DOWN, StoreFleet, moto
-
-MOUNTS = subprocess.run([*NAMESPACE, "mount -t tmpfs tmpfs /mnt"], capture_output=True).returncode == 0
-pytestmark = pytest.mark.skipif(not MOUNTS, reason="this system lets nobody mount")
+from waiting import wait_until
 
 DISK_BYTES = 1 << 20
 ROWS = 14_000
@@ -35,9 +34,14 @@ checkpoint: { every: 1 epoch, keep: { last: 1, best: 1 } }
 """
 
 
+@pytest.fixture(scope="module", autouse=True)
+def mounts():
+    needs.mounts()
+
+
 def on_small_disk(folder, command):
     folder.mkdir(exist_ok=True)
-    return [*NAMESPACE, f'mount -t tmpfs -o size={DISK_BYTES} tmpfs "{folder}" && exec "$@"', "sh", *command]
+    return [*needs.NAMESPACE, f'mount -t tmpfs -o size={DISK_BYTES} tmpfs "{folder}" && exec "$@"', "sh", *command]
 
 
 def run_on_small_disk(fleet, *arguments):
@@ -52,20 +56,12 @@ def worker(fleet, name, small=True):
     command = fleet.command("worker", "--slots", "1", "--name", name, "--data", str(fleet.folder / name))
     with (fleet.folder / f"{name}.log").open("w") as log:
         command = on_small_disk(fleet.folder / name, command) if small else command
-        process = subprocess.Popen(command, stderr=log, env=WITHOUT_CREDENTIALS)
+        process = subprocess.Popen(command, stderr=log, env=WITHOUT_CREDENTIALS | Hold(fleet.folder).variables)
     try:
         yield process
     finally:
         process.terminate()
         process.wait(120)
-
-
-def wait_for(fleet, condition):
-    deadline = time.monotonic() + 600
-    while not (found := condition()):
-        assert time.monotonic() < deadline, fleet.logs()
-        time.sleep(0.1)
-    return found
 
 
 def show(fleet, *arguments):
@@ -80,7 +76,9 @@ def submit(fleet, spec=SPEC):
 
 
 def finish(fleet, sweep):
-    wait_for(fleet, lambda: show(fleet, "sweep", "show", sweep).get("state", "running") != "running")
+    wait_until(
+        lambda: show(fleet, "sweep", "show", sweep).get("state", "running") != "running", 600, details=fleet.logs
+    )
     return show(fleet, "trial", "show", f"{sweep}/0")
 
 
@@ -126,17 +124,20 @@ def test_a_small_disk_gives_the_same_weights_and_metrics(fleet):
 
 
 def test_a_killed_trial_continues_and_outlasts_the_coordinator(fleet):
+    hold = Hold(fleet.folder)
+    hold.at(30)  # in the second epoch
     sweep = submit(fleet)
+    trial = ["trial", "show", f"{sweep}/0"]
     with worker(fleet, "killed") as process:
-        wait_for(fleet, lambda: show(fleet, "trial", "show", f"{sweep}/0").get("checkpoints"))
+        wait_until(lambda: hold.is_reached() and show(fleet, *trial).get("checkpoints"), 600, details=fleet.logs)
         process.kill()
+    hold.at(50)
     with worker(fleet, "second"):
-        trial = ["trial", "show", f"{sweep}/0"]
-        wait_for(
-            fleet, lambda: (found := show(fleet, *trial)).get("worker") == "second" or found.get("state") == "completed"
-        )
+        wait_until(hold.is_reached, 600, details=fleet.logs)
+        assert show(fleet, *trial)["worker"] == "second"
         fleet.kill(fleet.ports[0])
-        wait_for(fleet, lambda: "WARN" in (fleet.folder / "second.log").read_text())
+        hold.release()
+        wait_until(lambda: "WARN" in (fleet.folder / "second.log").read_text(), 600, details=fleet.logs)
         fleet.start(fleet.ports[0])
         assert outcome(fleet, sweep) == fleet.expected
 
@@ -182,7 +183,7 @@ def test_pieces_come_directly_from_a_store_that_throttles(fleet, tmp_path):
         assert show(stored, "trial", "show", "last")["attempts"] == 1
         stored.run("sweep", "delete", "last")
         stored.run("dataset", "delete", "rows")
-        wait_for(stored, lambda: all(size < DISK_BYTES for size in stored.objects().values()))
+        wait_until(lambda: all(size < DISK_BYTES for size in stored.objects().values()), 600, details=stored.logs)
 
 
 def test_what_needs_a_whole_copy_is_refused(fleet):

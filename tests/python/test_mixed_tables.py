@@ -12,10 +12,10 @@ from sklearn.linear_model import LinearRegression
 from sklearn.metrics import root_mean_squared_error
 
 from fleet import fleet
-from stores import until
 from test_pretrained import FEATURES, Folder, post
 from test_retraining import Served
 from tiny_networks import CLASSES, TEXTS, picture, write_bert, write_resnet
+from waiting import wait_until
 
 EMBED = {"title": {"name": "bert", "context": 24}, "body": {"name": "bert", "context": 24}, "photo": {"name": "resnet"}}
 MODELS = {"linear": {}, "mlp": {"hidden": [16]}, "trees": {"depth": 2, "learning_rate": 0.3}}
@@ -249,4 +249,4 @@ def test_a_retraining_keeps_the_networks(tmp_path):
         served.add(rows(300, 90, "blue"))
         record = served.retrain()
         assert record["comparison"]["new"] == 1 and record["comparison"]["served"] < 0.5
-        until(lambda: served.columns(2) == ["x", "text"])
+        wait_until(lambda: served.columns(2) == ["x", "text"])

@@ -6,7 +6,6 @@ import socketserver
 import ssl
 import struct
 import threading
-import time
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from fleet import fleet
 from network import BEHIND_PROXY, Proxy, User, certificates, running, web_server
 from postgres import PASSWORD, database, place
 from streams import Kafka, nats_server
+from waiting import wait_until
 
 ROWS = b"id,size\n1,7\n2,8\n3,9\n"
 OBJECT = (200, {"ETag": '"1"', "Last-Modified": "Tue, 14 Nov 2023 22:13:20 GMT"}, ROWS)
@@ -185,8 +185,7 @@ def test_certificates_of_postgresql(user, postgres, keys):
         for key, value in settings.items():
             postgres.ask(f"alter system set {key} = '{value}'")
         postgres.ask("select pg_reload_conf()")
-        while postgres.ask("show ssl_cert_file").strip() != f"{name}.crt":
-            time.sleep(0.05)
+        wait_until(lambda name=name: postgres.ask("show ssl_cert_file").strip() == f"{name}.crt")
         login = {"PGPASSWORD": PASSWORD}
         trusting = {**login, "PGSSLROOTCERT": keys / f"{authority}.crt"}
         assert user.rows(source(""), **login) == 3

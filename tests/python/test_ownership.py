@@ -15,8 +15,9 @@ import pytest
 from coordinators import coordinators
 from fleet import BONFIRE
 from seaweed import BUCKET
-from stores import StoreFleet, moto, until
+from stores import StoreFleet, moto
 from test_store import FILES, check_checkpoints, program
+from waiting import wait_until
 
 NO_KEYS = b"<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>"
 MODEL = """
@@ -65,7 +66,7 @@ def wait_for_collector(fleet):
     put(fleet, "passing", random.randbytes(16))
     new = set(fleet.objects("files/")) - before
     assert fleet.request("DELETE", f"{FILES}/0/passing").status == 200
-    until(lambda: not new & set(fleet.objects("files/")))
+    wait_until(lambda: not new & set(fleet.objects("files/")))
 
 
 def test_a_copy_is_refused_however_far_its_log_has_got(fleet):
@@ -128,10 +129,10 @@ def test_a_backup_keeps_the_checkpoints_of_a_running_trial_until_gc_frees_them(f
     fleet.worker()
     put(fleet, "model", b"weights")
     fleet.run("sweep", "submit", program(fleet, 1000, epochs=100_000, pause=0.05))
-    until(lambda: fleet.json("checkpoint", "list", "last"))
+    wait_until(lambda: fleet.json("checkpoint", "list", "last"))
     offline(fleet, "data", "backup", "fleet.backup")
     (fleet.folder / "end").touch()
-    until(lambda: fleet.json("sweep", "show", "last")["state"] == "completed")
+    wait_until(lambda: fleet.json("sweep", "show", "last")["state"] == "completed")
     fleet.run("sweep", "delete", "last")
     assert fleet.request("DELETE", f"{FILES}/0/model").status == 200
     wait_for_collector(fleet)
@@ -145,7 +146,7 @@ def test_a_backup_keeps_the_checkpoints_of_a_running_trial_until_gc_frees_them(f
     assert fleet.json("gc", "--backups", "--older-than", "1h")["backups"] == kept
     assert fleet.json("gc", "--backups", "--dry-run")["backups"]["freed_bytes"] == kept["bytes"]
     assert fleet.json("gc", "--backups")["backups"]["freed_bytes"] == kept["bytes"]
-    until(lambda: list(fleet.objects()) == ["fleet.json"])
+    wait_until(lambda: list(fleet.objects()) == ["fleet.json"])
 
 
 def test_files_of_deleted_models_and_deployments_are_freed_and_no_others(fleet):
@@ -176,7 +177,7 @@ def test_files_of_deleted_models_and_deployments_are_freed_and_no_others(fleet):
 
     fleet.run("deployment", "delete", "d")
     fleet.run("model", "delete", "kept")
-    until(lambda: not fleet.objects(archive) and not fleet.objects("files/"))
+    wait_until(lambda: not fleet.objects(archive) and not fleet.objects("files/"))
 
 
 @pytest.mark.parametrize("is_database_ahead", [False, True])
@@ -202,7 +203,7 @@ def test_a_fleet_restored_from_busy_coordinators_stores_what_it_confirms(tmp_pat
         run = call(three, "runs/create", {"experiment_id": "0"})["run"]["info"]["run_id"]
         loggers = [threads.submit(keep_logging) for _ in range(4)]
         try:
-            until(lambda: len(confirmed) > 50)
+            wait_until(lambda: len(confirmed) > 50)
             before = set(confirmed)
             subprocess.run(
                 [BONFIRE, "coordinator", "backup", backup, "--data", tmp_path / str(three.leader())], check=True
@@ -244,23 +245,23 @@ stop = 'echo $BONFIRE_JOB >> {folder}/stopped'
         return (folder / "stopped").read_text().split() if (folder / "stopped").exists() else []
 
     start("data", fleet.port)
-    until((fleet.data / "address").exists)
+    wait_until((fleet.data / "address").exists)
     fleet.token = (fleet.data / "token").read_text().strip()
     (folder / "long.yaml").write_text(
         "kind: sweep\nversion: 1\nname: long\nmodel: { kind: noop, sleep: 1s }\ntrain: { epochs: 600 }\n"
     )
     fleet.run("sweep", "submit", "long.yaml")
-    job = until(lambda: fleet.json("fleet", "list"))[0]["worker"]
+    job = wait_until(lambda: fleet.json("fleet", "list"))[0]["worker"]
     try:
-        until(lambda: "has_joined" in (fleet.data / "tokens.json").read_text())
+        wait_until(lambda: "has_joined" in (fleet.data / "tokens.json").read_text())
         offline(fleet, "data", "backup", "fleet.backup")
         offline(fleet, "restored", "restore", "fleet.backup")
         shutil.copytree(fleet.data, folder / "copied")
         for name in ("restored", "copied"):
             start(name)
         for name in ("restored", "copied"):
-            until(lambda log=folder / f"{name}.log": "left alone" in log.read_text() or job in stopped())
+            wait_until(lambda log=folder / f"{name}.log": "left alone" in log.read_text() or job in stopped())
         assert job not in stopped()
     finally:
         fleet.run("sweep", "cancel", "long")
-    until(lambda: job in stopped())
+    wait_until(lambda: job in stopped())

@@ -5,7 +5,6 @@ import io
 import json
 import os
 import platform
-import shutil
 import signal
 import subprocess
 import tarfile
@@ -17,6 +16,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+import needs
 from fleet import fleet
 from test_serve import digits
 
@@ -40,14 +40,20 @@ def blob(image, about):
 def test_the_same_model_gives_the_same_image(folder):
     first, second = [(folder / image / "index.json").read_bytes() for image in ["image", "again"]]
     assert first == second
-    if shutil.which("skopeo"):
-        command = ["skopeo", "copy", f"oci:{folder}/image:1", f"dir:{folder}/copied"]
-        subprocess.run(command, check=True, capture_output=True)
-        assert (folder / "copied" / "manifest.json").exists()
 
 
-@pytest.mark.skipif(os.getuid() != 0, reason="only root may change the root folder")
+def test_skopeo_reads_the_image(folder):
+    # Only Debian's package comes with a policy for signatures. The image has none.
+    copy = ["--insecure-policy", "copy", f"oci:{folder}/image:1", f"dir:{folder}/copied"]
+    subprocess.run([needs.program("skopeo"), *copy], check=True, capture_output=True)
+    assert (folder / "copied" / "manifest.json").exists()
+
+
 def test_its_file_system_runs(folder):
+    chroot = [needs.program("chroot")]
+    if os.getuid() != 0:
+        needs.mounts()
+        chroot = [needs.program("unshare"), "--map-root-user", *chroot]
     image = folder / "image"
     index = json.loads((image / "index.json").read_text())
     manifest = json.loads(blob(image, index["manifests"][0]))
@@ -58,7 +64,7 @@ def test_its_file_system_runs(folder):
             archive.extractall(root, filter="tar")
     listen = ["127.0.0.1:0" if word.startswith("0.0.0.0") else word for word in config["Cmd"]]
     environment = dict(variable.split("=", 1) for variable in config["Env"])
-    command = [shutil.which("chroot"), str(root), *config["Entrypoint"], *listen]
+    command = [*chroot, str(root), *config["Entrypoint"], *listen]
     with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as process:
         try:
             address = process.stdout.readline().split("http://")[1].strip()
@@ -71,7 +77,7 @@ def test_its_file_system_runs(folder):
             task = json.loads((folder / "ecs" / "task-definition.json").read_text())
             kind, *check, _address = task["containerDefinitions"][0]["healthCheck"]["command"]
             assert kind == "CMD"
-            check = [shutil.which("chroot"), str(root), *check, address]
+            check = [*chroot, str(root), *check, address]
             subprocess.run(check, env=environment, check=True)
         finally:
             process.send_signal(signal.SIGINT)

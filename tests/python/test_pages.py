@@ -5,22 +5,21 @@ import json
 import math
 import os
 import re
-import shutil
 import time
 import urllib.request
 from pathlib import Path
 
 import pytest
 
+import needs
 from fleet import fleet
+from waiting import wait_until
 
 sync_api = pytest.importorskip("playwright.sync_api")
 expect = sync_api.expect
 expect.set_options(timeout=20_000)
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 SHOTS = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "screenshots"
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="there is no Chromium; scripts/test.sh says how to install it")
 
 # A program that reports a point, and goes on when the test lets it.
 SLOW = """
@@ -45,7 +44,8 @@ def server(tmp_path_factory):
 @pytest.fixture(scope="module")
 def browser():
     with sync_api.sync_playwright() as playwright:
-        chromium = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
+        program = needs.program("chromium", "chromium-browser", "google-chrome")
+        chromium = playwright.chromium.launch(executable_path=program, args=["--no-sandbox"])
         yield chromium
         chromium.close()
 
@@ -140,9 +140,7 @@ def test_a_running_trial_is_followed(server, page):
     spec.write_text(f"kind: sweep\nversion: 1\nname: slow\ncommand: [python3, slow.py, {go}]\nfiles: [slow.py]\n")
     name = server.run("sweep", "submit", str(spec)).split()[0]
     # The trial is created a little later, and its page is not updated if it was opened before.
-    limit = time.monotonic() + 60
-    while not best_of(server)["trials"]:
-        assert time.monotonic() < limit
+    wait_until(lambda: best_of(server)["trials"], 60)
     page.goto(f"/trials/{name}/0")
     page.locator("header").get_by_text("running", exact=True).wait_for()
     go.touch()

@@ -5,7 +5,6 @@ import os
 import socket
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 
@@ -13,6 +12,7 @@ import pytest
 
 from fleet import BONFIRE, Fleet
 from test_serve import DIGITS, digits, served
+from waiting import wait_until
 
 SCRIPT = """
 import pathlib
@@ -72,13 +72,6 @@ name: digits
 model: digits@production
 monitor: { drift: 5, notify: { url: "http://127.0.0.1:0/TOP" }, on_drift: { run: linear.yaml } }
 """
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def create_token(data, role):

@@ -1,9 +1,9 @@
 """The jobs of a pool when another coordinator takes the lead."""
 
 import json
-import time
 
 from coordinators import BONFIRE, coordinators
+from waiting import wait_until
 
 
 def test_a_new_leader_finds_the_jobs_of_the_last_one(tmp_path):
@@ -33,25 +33,19 @@ search: { limit: { trials: 2 }, parameters: { model.x: { min: 0.0, max: 1.0 } } 
 
     with coordinators(tmp_path, more=["--config", str(config)]) as three:
 
-        def wait_until(is_done):
-            deadline = time.monotonic() + 120
-            while not is_done():
-                assert time.monotonic() < deadline, three.logs()
-                time.sleep(0.05)
-
         def jobs():
             return [job["job"] for job in json.loads(three.run("fleet", "status", "-o", "json"))["pools"][0]["jobs"]]
 
         try:
             leader = three.leader()
             three.run("sweep", "submit", str(spec))
-            wait_until(lambda: len(lines("started")) == 2)
+            wait_until(lambda: len(lines("started")) == 2, details=three.logs)
             three.kill(leader)
             three.leader()
-            wait_until(jobs)
+            wait_until(jobs, details=three.logs)
             assert jobs() == lines("started")
         finally:
             (tmp_path / "go").touch()
-        wait_until(lambda: not jobs())
+        wait_until(lambda: not jobs(), details=three.logs)
         assert json.loads(three.run("sweep", "show", "last", "-o", "json"))["state"] == "completed"
         assert len(lines("started")) == 2 and lines("stopped") == lines("started")

@@ -8,7 +8,6 @@ import os
 import re
 import signal
 import subprocess
-import time
 import urllib.error
 import urllib.request
 from contextlib import contextmanager
@@ -23,6 +22,7 @@ import tritonclient.http
 
 import tiny_networks
 from fleet import BONFIRE, fleet
+from hold import Hold
 from network import web_server
 from tiny_networks import (
     CLASSES,
@@ -35,6 +35,7 @@ from tiny_networks import (
     read_weights,
     write_task,
 )
+from waiting import wait_until
 
 # The outputs of the libraries for `picture(0)` to `picture(2)`, and for TEXTS. tests/pretrained checks them.
 FEATURES = json.loads(Path(__file__).with_name("tiny_features.json").read_text())
@@ -51,6 +52,18 @@ class Folder:
 
     def start(self, *arguments, **options):
         return subprocess.Popen([BONFIRE, *arguments], cwd=self.path, env=self.variables, text=True, **options)
+
+    def kill_at(self, step, arguments, is_stored):
+        """Runs a command, and kills it when it has done so many steps and their results are stored."""
+        hold = Hold(self.path)
+        hold.at(step)
+        self.variables |= hold.variables
+        with self.start(*arguments, stdout=subprocess.DEVNULL) as process:
+            try:
+                wait_until(lambda: hold.is_reached() and is_stored(), process=process)
+            finally:
+                process.kill()
+        hold.release()
 
     def attempt(self, *arguments):
         return subprocess.run([BONFIRE, *arguments], cwd=self.path, env=self.variables, capture_output=True, text=True)
@@ -151,16 +164,10 @@ def test_the_body_learns_at_its_own_rate(here, family):
 @pytest.mark.parametrize("family", ["resnet", "bert", "dinov2"])
 def test_a_kill_and_a_second_worker_change_no_bit(here, family):
     augment = {} if family == "bert" else {"augment": {"flip": True, "crop": 0.6}}
-    epochs = 12 if augment else 50  # enough for the kill to come before the end
-    run = ["run", here.spec(family, **augment), f"--set=train.epochs={epochs}", "--set=train.virtual_shards=2"]
+    run = ["run", here.spec(family, **augment), "--set=train.epochs=3", "--set=train.virtual_shards=2"]
     run += ["--set=checkpoint.every=5 steps", "--set=model.dropout=0.1"]
-    killed = here.start(*run, stdout=subprocess.DEVNULL)
-    is_up = (here.path / "bonfire-data/address").exists
-    while not is_up() or "@" not in here.attempt("checkpoint", "list", "last").stdout:
-        assert killed.poll() is None
-        time.sleep(0.02)
-    killed.kill()
-    killed.wait()
+    # In the second epoch, two steps after a checkpoint.
+    here.kill_at(17, run, lambda: "@" in here.attempt("checkpoint", "list", "last").stdout)
     here.run(*run, "--resume")
     trial = here.json("trial", "show", "last")
     assert trial["exact"] and trial["attempt_history"][-1]["from_step"] > 0
@@ -201,13 +208,12 @@ def test_a_kill_loses_only_one_piece_of_the_features(here):
     piece, run = 4096, ["run", here.spec("bert", batch=512), *HEAD, "--set=train.epochs=1"]
     tiny_networks.write_texts(here.path / "texts.csv", 6 * piece)
     data = here.path / "bonfire-data"
-    killed = here.start(*run, stdout=subprocess.DEVNULL)
     # The second piece is uploaded after the first one was reported. A row has 12 features and a target.
-    while sum(file.stat().st_size == piece * 13 * 4 for file in data.glob("blobs/" + "[0-9a-f]" * 64)) < 2:
-        assert killed.poll() is None
-        time.sleep(0.02)
-    killed.kill()
-    killed.wait()
+    here.kill_at(
+        2,
+        run,
+        lambda: sum(file.stat().st_size == piece * 13 * 4 for file in data.glob("blobs/" + "[0-9a-f]" * 64)) >= 2,
+    )
     with fleet(data):
         here.run(*run, "--resume")
         resumed = here.weights()

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import numpy
@@ -14,6 +13,7 @@ import pandas
 import pytest
 
 from fleet import BONFIRE, fleet
+from waiting import wait_until
 
 MODULE = Path(__file__).parents[2] / "python"
 SCRIPT = "import bonfire; x = bonfire.params['x']; bonfire.log(loss=(x - 2) ** 2, stage='end')"
@@ -109,9 +109,7 @@ else:
     command = [sys.executable, "-c", f"import bonfire; bonfire.run({spec(values=[1])!r})"]
     environment = {**os.environ, "PYTHONPATH": str(MODULE)}
     with subprocess.Popen(command, env=environment, start_new_session=True, stderr=subprocess.PIPE, text=True) as cell:
-        while not started.exists():
-            assert cell.poll() is None, cell.stderr.read()
-            time.sleep(0.05)
+        wait_until(started.exists, process=cell, details=lambda: cell.kill() or cell.stderr.read())
         os.killpg(cell.pid, signal.SIGINT)
         assert cell.stderr.read().endswith("KeyboardInterrupt\n")
     assert bonfire.run(spec(values=[1]), resume=True).best["value"] == 7

@@ -4,7 +4,6 @@ import csv
 import json
 import signal
 import subprocess
-import time
 import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ import tritonclient.grpc
 import tritonclient.http
 
 from fleet import BONFIRE, fleet
+from waiting import wait_until
 
 DIGITS = Path("configs/data/digits.csv").resolve()
 # With this rate nothing is learnt.
@@ -97,28 +97,25 @@ def test_clients_of_the_open_inference_protocol_get_the_same_answers(server):
 def test_a_worse_version_is_rolled_back_and_an_equal_one_is_promoted(server):
     rows, _ = digits()
     with served(server, "digits@production") as address:
+
+        def has_ended():
+            """About a thousand requests are needed."""
+            if (found := rollout(server))["state"] != "running":
+                return found
+            for row in rows[:200]:
+                ask(address, [row])
+
         for version, end in [(2, "rolled back"), (3, "promoted")]:
             server.run("deploy", f"digits@{version}", "--canary", "50%")
-            limit = time.time() + 300  # about a thousand requests are needed
-            while (found := rollout(server))["state"] == "running":
-                assert time.time() < limit, found
-                for row in rows[:200]:
-                    ask(address, [row])
+            found = wait_until(has_ended, details=lambda: rollout(server))
             assert found["state"] == end, found
-        limit = time.time() + 60
-        while ask(address, rows[:1])["version"] != "3":
-            assert time.time() < limit
-            time.sleep(0.1)
+        wait_until(lambda: ask(address, rows[:1])["version"] == "3", 60)
 
         # If a version becomes a shadow right after its canary release, clients no longer get its predictions.
-        limit = time.time() + 300
         server.run("deploy", "digits@1", "--canary", "50%")
-        while ask(address, rows[:1])["version"] != "1":
-            assert time.time() < limit
+        wait_until(lambda: ask(address, rows[:1])["version"] == "1")
         server.run("rollout", "abort", "digits")
         server.run("deploy", "digits@1", "--canary", "100%", "--shadow")
-        while rollout(server)["all"]["requests"] == 0:
-            assert time.time() < limit
-            ask(address, rows[:1])
+        wait_until(lambda: ask(address, rows[:1]) and rollout(server)["all"]["requests"])
         assert {ask(address, rows[:1])["version"] for _ in range(20)} == {"3"}
     assert server.run("model", "history", "digits").count("production") == 2

@@ -5,7 +5,6 @@ import http.client
 import json
 import math
 import subprocess
-import time
 
 import numpy as np
 import pytest
@@ -15,6 +14,7 @@ import tritonclient.http
 from fleet import BONFIRE, fleet
 from test_deploy import TRAIN
 from test_serve import served
+from waiting import wait_until
 
 SPEC = """
 kind: sweep
@@ -84,12 +84,16 @@ def probabilities(address, rows):
     return [p for prediction in answer["predictions"] for p in prediction["probabilities"].values()]
 
 
-def wait_for_end_of_rollout(server, meanwhile=lambda: time.sleep(0.1)):
-    limit = time.time() + 300
-    while (found := json.loads(server.run("rollout", "status", "m", "-o", "json")))["state"] == "running":
-        assert time.time() < limit, found
+def wait_for_end_of_rollout(server, meanwhile=lambda: None):
+    def status():
+        return json.loads(server.run("rollout", "status", "m", "-o", "json"))
+
+    def has_ended():
+        if (found := status())["state"] != "running":
+            return found
         meanwhile()
-    return found, server.run("rollout", "status", "m")
+
+    return wait_until(has_ended, details=status), server.run("rollout", "status", "m")
 
 
 def test_columns_may_have_two_dimensions_and_nan_is_missing(address):
@@ -150,8 +154,7 @@ def test_after_sigterm_a_server_is_not_ready_but_answers(server):
             with tritonclient.grpc.InferenceServerClient(address) as client:
                 assert client.is_server_ready()
                 process.terminate()
-                while (found := call(address, "/v2/health/ready"))[0] == 200:
-                    time.sleep(0.01)
+                found = wait_until(lambda: (answer := call(address, "/v2/health/ready"))[0] != 200 and answer)
                 assert (found[0], found[1]["ready"]) == (503, False)
                 assert not client.is_server_ready()
             status, _, headers = call(address, "/v1/predict", {"rows": [ROW]})

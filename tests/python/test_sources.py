@@ -8,7 +8,6 @@ import sqlite3
 import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 from urllib.parse import parse_qs, urlparse
 from urllib.request import Request, urlopen
 
@@ -18,6 +17,7 @@ from azure.storage.blob import BlobServiceClient
 from moto.server import ThreadedMotoServer
 
 import mariadb
+import needs
 from fleet import BONFIRE, fleet
 from postgres import PASSWORD, database, place
 
@@ -137,9 +137,8 @@ def test_files_of_a_bucket(server, monkeypatch):
 
 
 def test_files_of_azure(server, monkeypatch):
-    program = Path(BONFIRE).parents[1] / "azurite/node_modules/.bin/azurite-blob"
-    if not program.exists():
-        pytest.skip("there is no azurite; scripts/test.sh says how to install it")
+    program = needs.program("azurite-blob")
+    needs.program("node")
     folder, _, port = place("bonfire-azure-", "root")
     url = f"http://127.0.0.1:{port}"
     listen = ["--blobHost", "127.0.0.1", "--blobPort", str(port), "--location", folder]

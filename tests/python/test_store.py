@@ -20,7 +20,8 @@ from azure.storage.blob import BlobServiceClient
 
 from coordinators import coordinators
 from seaweed import BUCKET, WITHOUT_CREDENTIALS, seaweed
-from stores import AZURE_KEY, SLOW_DOWN, StoreFleet, azurite, moto, until
+from stores import AZURE_KEY, SLOW_DOWN, StoreFleet, azurite, moto
+from waiting import wait_until
 
 IS_SOAK = "BONFIRE_STORE_KILLS" in os.environ
 KILLS = int(os.environ.get("BONFIRE_STORE_KILLS", "4"))
@@ -101,7 +102,7 @@ def check_checkpoints(fleet, size, run=None):
 
 
 def wait_for_end(fleet):
-    state = until(lambda: (state := fleet.json("sweep", "show", "last")["state"]) != "running" and state)
+    state = wait_until(lambda: (state := fleet.json("sweep", "show", "last")["state"]) != "running" and state)
     trial = fleet.json("trial", "why", "last/0")
     assert (state, trial["state"]) == ("completed", "completed"), trial
     # An attempt that finds its checkpoint missing fails, and the next one starts from an earlier checkpoint.
@@ -144,7 +145,7 @@ def test_a_store_in_azure(fleet):
         fleet.run("run", program(fleet, 5 * MIB, epochs=2))
         check_checkpoints(fleet, 5 * MIB)
         fleet.run("sweep", "delete", "last")
-        until(lambda: list(container.list_blob_names()) == ["a/fleet.json"])
+        wait_until(lambda: list(container.list_blob_names()) == ["a/fleet.json"])
         assert "pass through" not in fleet.logs()
 
 
@@ -211,16 +212,16 @@ def test_outages_delay_and_are_explained(fleet):
     fleet.coordinator()
     fleet.worker()
     fleet.run("sweep", "submit", program(fleet, 1000, epochs=10_000, pause=0.5))
-    until(lambda: fleet.json("checkpoint", "list", "last"))
+    wait_until(lambda: fleet.json("checkpoint", "list", "last"))
     # At first, only the worker is throttled.
     fleet.proxy.fault = lambda request: request.is_signed and request.respond(503, SLOW_DOWN)
-    until(lambda: "SlowDown" in fleet.run("trial", "why", "last/0"))
+    wait_until(lambda: "SlowDown" in fleet.run("trial", "why", "last/0"))
     fleet.proxy.fault = lambda request: request.respond(503, SLOW_DOWN)
     (fleet.folder / "end").touch()
     fleet.end("coordinator", kill=True)
     fleet.coordinator()
     time.sleep(OUTAGE_SECONDS)
-    until(lambda: "wait for the store" in fleet.run("trial", "why", "last/0"))
+    wait_until(lambda: "wait for the store" in fleet.run("trial", "why", "last/0"))
     fleet.proxy.heal()
     wait_for_end(fleet)
     check_checkpoints(fleet, 1000)
@@ -325,7 +326,7 @@ def test_a_deletion_of_the_previous_leader_does_not_hit_a_new_upload(fleet, monk
         three.run("sweep", "delete", "last")
         assert held.wait(180)
         three.kill(three.leader())
-        until(lambda: not fleet.objects("blobs/"))
+        wait_until(lambda: not fleet.objects("blobs/"))
         three.leader()
         three.run("run", spec)
         assert {name[:70] for name in first} & {name[:70] for name in fleet.objects("blobs/")}
@@ -401,7 +402,7 @@ def test_kills_lose_nothing_and_leave_nothing(fleet):
     assert fleet.request("PUT", f"{FILES}/0/notes.txt", b"notes").status == 200
     assert fleet.request("PUT", f"{FILES}/0/notes.txt", b"newer").status == 200
     assert fleet.request("PUT", f"{FILES}/0/again.txt", b"newer").status == 200
-    until(lambda: len(fleet.objects()) == 2)
+    wait_until(lambda: len(fleet.objects()) == 2)
     assert "fleet.json" in fleet.objects()
     assert fleet.request("GET", f"{FILES}/0/notes.txt").content == b"newer"
     assert not fleet.s3.list_multipart_uploads(Bucket=BUCKET).get("Uploads")

@@ -12,7 +12,9 @@ from pathlib import Path
 import numpy
 import pytest
 
+import needs
 from fleet import BONFIRE, fleet
+from waiting import wait_until
 
 MODULE = Path(__file__).parents[2] / "python"
 GRID = {"goal": "minimize", "sampler": "grid"}
@@ -104,10 +106,7 @@ def test_a_slot_imports_once_and_a_crash_or_leak_ends_one_trial(bonfire, tmp_pat
     (tmp_path / "imports").unlink()
     bonfire.tune(objective, {"x": range(3, 13)}, spec={"resources.slots": len(os.sched_getaffinity(0))}, **GRID)
     assert (tmp_path / "imports").read_text() == "i"
-    deadline = time.monotonic() + 10
-    while list(Path("bonfire-data").glob("workers/*/spool/preloader-*")):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    wait_until(lambda: not list(Path("bonfire-data").glob("workers/*/spool/preloader-*")), 10)
 
 
 def test_a_later_import_sees_what_the_function_has_done(bonfire):
@@ -189,9 +188,7 @@ def test_a_worker_with_another_python_is_named_and_gets_no_trial(bonfire, tmp_pa
         command = [BONFIRE, "worker", "--coordinator", running.url, "--name", "old", "--data", tmp_path / "old"]
         with subprocess.Popen(command, env={"PATH": str(tmp_path), "BONFIRE_TOKEN": running.token}) as worker:
             try:
-                while "old" not in running.run("fleet", "list"):
-                    assert worker.poll() is None
-                    time.sleep(0.05)
+                wait_until(lambda: "old" in running.run("fleet", "list"), process=worker)
                 sweep = bonfire.tune(lambda x: x, {"x": range(6)}, **options)
             finally:
                 worker.terminate()
@@ -225,7 +222,7 @@ print(bonfire.tune(objective, {"x": [1, 2]}, goal="minimize", sampler="grid", wo
 """
     Path("packages").mkdir()
     Path("packages/cloudpickle").symlink_to(importlib.import_module("cloudpickle").__path__[0])
-    python, path = Path(os.environ["BONFIRE_TORCH"], "bin/python"), f"{MODULE}:{Path('packages').absolute()}"
+    python, path = needs.torch_python(), f"{MODULE}:{Path('packages').absolute()}"
     name = script(text, python, PYTHONPATH=path)
     assert values(bonfire.load(name)) == [12, 24]
     assert script(text, python, PYTHONPATH=path) == name

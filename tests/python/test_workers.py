@@ -9,7 +9,8 @@ import pandas as pd
 import pytest
 
 from fleet import BONFIRE
-from members import executors, memory_peaks, peak_bytes, points, slowed, wait_for, workers, write_spec
+from members import executors, memory_peaks, peak_bytes, points, slowed, workers, write_spec
+from waiting import wait_until
 
 
 def alone(folder, *arguments):
@@ -171,11 +172,11 @@ def test_a_slow_member_is_named_and_gets_fewer_shards_with_the_same_bits(tmp_pat
     with workers(tmp_path / "fleet", 2) as running:
         running.run("run", spec)
         expected = weights(running, "last/0")
-        wait_for(lambda: len(executors(running)) == 2)
+        wait_until(lambda: len(executors(running)) == 2)
         with slowed(executors(running)[1], 0.1):
             running.run("sweep", "submit", spec, "--set=resources.workers=2")
-            wait_for(lambda: "s-" in running.run("trial", "list", "last"))
-            wait_for(lambda: "is slow to" in running.run("trial", "why", "last/0"), 120)
+            wait_until(lambda: "s-" in running.run("trial", "list", "last"))
+            wait_until(lambda: "is slow to" in running.run("trial", "why", "last/0"), 120)
             assert "is slow to" in running.run("trial", "show", "last/0")
         running.run("sweep", "watch", "last")
         assert re.search("now compute ([12], [67]|[67], [12]) virtual", running.run("trial", "logs", "last/0"))
