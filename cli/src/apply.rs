@@ -8,7 +8,7 @@ use bonfire_domain::spec::{BrokenRule, DeploymentSpec, FileKind, check_file, jso
 use serde::Serialize;
 
 use self::dataset_file::DatasetFile;
-use crate::args::{Apply, Global, LocalArgs, Schema, SchemaKind, SpecArgs, Submit, Validate};
+use crate::args::{Apply, Global, LocalArgs, Schema, SchemaKind, SpecArgs, Validate};
 use crate::connect::{IfMissing, Link};
 use crate::dataset;
 use crate::dataset::feature::{self, View};
@@ -17,7 +17,7 @@ use crate::model::in_use;
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
-use crate::sweep::spec_file::{SpecFile, problems_failure, read_bounded};
+use crate::sweep::spec_file::{SpecFile, problems_failure, read_text};
 use crate::sweep::validate::check_data;
 use crate::sweep::{memory, resume, run};
 
@@ -32,8 +32,8 @@ enum File {
 impl File {
     /// Reads and checks a file, without asking a fleet or a source.
     fn read(args: &SpecArgs) -> Result<File, Failure> {
-        let path = &args.spec;
-        let text = read_bounded(path)?;
+        let path = args.path();
+        let text = read_text(args)?;
         let failure = |problems: Vec<_>| problems_failure(&problems, path, &text);
         let kind = FileKind::of(&text).map_err(failure)?;
         let file = match kind {
@@ -75,11 +75,11 @@ fn broken_rules_of_deployment(path: &Path, spec: &DeploymentSpec) -> Vec<BrokenR
 
 /// Creates or updates what a file describes.
 pub async fn apply(global: &Global, args: &Apply) -> Outcome {
-    let path = &args.file;
     let spec = SpecArgs {
-        spec: path.clone(),
+        spec: args.file.clone(),
         overrides: Vec::new(),
     };
+    let path = spec.path();
     match File::read(&spec)? {
         File::Dataset(file) => {
             dataset::add_remote(global, Some(&file.name), &file.source(path), false).await
@@ -89,13 +89,13 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
             in_use::check_view_change(&link.api(), &view).await?;
             feature::apply(&link, &view).await
         }
-        File::Sweep(file) => submit_once(global, spec, &file).await,
+        File::Sweep(file) => submit_once(global, &file).await,
         File::Deployment(spec) => deployment::deploy(global, path, &spec).await,
     }
 }
 
 /// Submits a sweep, unless there is one with the same spec.
-async fn submit_once(global: &Global, spec: SpecArgs, file: &SpecFile) -> Outcome {
+async fn submit_once(global: &Global, file: &SpecFile) -> Outcome {
     let local = LocalArgs {
         workers: None,
         slots: None,
@@ -111,12 +111,7 @@ async fn submit_once(global: &Global, spec: SpecArgs, file: &SpecFile) -> Outcom
             )
         });
     }
-    let submit = Submit {
-        spec,
-        local,
-        follow: false,
-    };
-    run::submit(global, &submit).await
+    run::submit_file(global, file, local).await
 }
 
 /// Checks a file. A sweep is also checked against its data, and so is the one that a deployment runs after an alert.
@@ -135,7 +130,7 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
             print_valid(args, &file.spec.resolved())
         }
         File::Deployment(spec) => {
-            if let Some((file, _)) = deployment::sweep_file(&args.spec.spec, &spec)? {
+            if let Some((file, _)) = deployment::sweep_file(args.spec.path(), &spec)? {
                 file.warn();
                 check_data(global, &file).await?;
             }
@@ -149,7 +144,7 @@ fn print_valid(args: &Validate, resolved: &impl Serialize) -> Outcome {
         if args.resolved {
             serde_saphyr::to_string(resolved).unwrap_or_default()
         } else {
-            format!("{} is valid", args.spec.spec.display())
+            format!("{} is valid", args.spec.path().display())
         }
     })
 }

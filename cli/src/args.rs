@@ -11,6 +11,7 @@ mod import;
 mod model;
 mod serve;
 mod sim;
+mod spec;
 mod sweep;
 mod token;
 mod trial;
@@ -25,7 +26,7 @@ pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;
 pub use fleet::FleetCommand;
 pub use gc::Gc;
-pub use help::parse;
+pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};
 pub use model::{
     Deploy, Evaluate, Explain, ModelCommand, MonitorModel, Package, Predict, Register,
@@ -33,6 +34,7 @@ pub use model::{
 };
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
 pub use sim::Sim;
+pub use spec::SpecArgs;
 pub use sweep::{
     Cancel, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep,
     RetrySweep, SortSweeps, Submit, Suggest, SweepCommand, Top,
@@ -123,6 +125,8 @@ pub enum OutputForm {
     Table,
     /// A JSON document with stable field names
     Json,
+    /// A line of JSON for each message and for the result, all on standard output
+    Jsonl,
 }
 
 #[derive(Debug, Subcommand)]
@@ -134,7 +138,7 @@ pub enum Command {
     Init(Init),
     /// Run a sweep and show its progress; trains on this machine, unless a coordinator is given or running
     #[command(
-        after_help = "Examples:\n  bonfire run digits.yaml\n  bonfire run digits.yaml --set optimizer.lr=1e-3 --workers 2\n  bonfire run digits.yaml --resume -o json"
+        after_help = "Examples:\n  bonfire run digits.yaml\n  bonfire run digits.yaml --set optimizer.lr=1e-3 --workers 2\n  bonfire run digits.yaml --resume -o json\n  bonfire run - -o jsonl < digits.yaml"
     )]
     Run(Run),
     /// Start a coordinator and workers on this machine
@@ -254,16 +258,6 @@ pub enum Command {
     /// An executor process of a worker, started by it
     #[command(hide = true)]
     Executor,
-}
-
-/// A spec with its overrides.
-#[derive(Clone, Debug, Args)]
-pub struct SpecArgs {
-    /// Spec file (YAML)
-    pub spec: PathBuf,
-    /// Override a setting of a sweep, for example --set data.batch=64; may be repeated
-    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = parse_override)]
-    pub overrides: Vec<(String, String)>,
 }
 
 #[derive(Clone, Debug, Args)]

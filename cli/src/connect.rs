@@ -26,7 +26,7 @@ use crate::connect::local::{
 };
 use crate::connect::web::Api;
 use crate::output::errors::{Exit, Failure, START_MORE};
-use crate::output::{note, say, text};
+use crate::output::{error, note, text};
 
 /// Environment variable for the address of a fleet.
 const COORDINATOR: &str = "BONFIRE_COORDINATOR";
@@ -79,7 +79,7 @@ impl Drop for Local {
             let stop = || Handle::current().block_on(local.stop());
             // The command itself has succeeded or failed before.
             if let Err(failure) = tokio::task::block_in_place(stop) {
-                say(&failure.to_string());
+                error(&failure);
             }
         }
     }

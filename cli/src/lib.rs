@@ -24,9 +24,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::CommandFactory;
-use tracing_subscriber::EnvFilter;
 
-use args::{Cli, Command, CoordinatorCommand, ImportCommand, WorkerCommand};
+use args::{Cli, Command, CoordinatorCommand, ImportCommand, OutputForm, WorkerCommand};
 use output::errors::{Exit, Failure, Outcome};
 
 /// Time for background tasks to end after a command is done.
@@ -43,48 +42,43 @@ pub fn main() -> ExitCode {
     }
     let cli = match args::parse() {
         Ok(cli) => cli,
-        Err(error) => {
-            // Printing help or the version is no error, and neither is a closed pipe.
-            let (text, hidden) = (
-                error.to_string(),
-                output::password::hide_in(&error.to_string()),
-            );
-            match error.use_stderr() && hidden != text {
-                true => output::say(hidden.trim_end()),
-                false => drop(error.print()),
-            }
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid as u8));
-        }
+        Err(error) => return report_arguments(&error),
     };
-    output::configure(&cli.global);
+    output::configure(cli.global.output, cli.global.quiet);
     start_logging(&cli.command);
     let outcome = run_command(&cli).and_then(|exit| output::check_written().map(|()| exit));
     match outcome {
         Ok(exit) => ExitCode::from(exit as u8),
         Err(failure) => {
             let exit = failure.exit;
-            output::say(&failure.with_flags(&connect::flags(&cli.global)).to_string());
+            output::error(&failure.with_flags(&connect::flags(&cli.global)));
             ExitCode::from(exit as u8)
         }
     }
 }
 
-/// Logs go to stderr; `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their own messages, so the
+/// Prints what is wrong with the arguments, or the help or the version, which are no errors.
+fn report_arguments(error: &clap::Error) -> ExitCode {
+    let text = error.to_string();
+    if error.use_stderr() && args::asks_for_json_lines(std::env::args_os()) {
+        output::configure(OutputForm::Jsonl, false);
+        output::error(&Failure::invalid(text.trim_start_matches("error: ")));
+    } else if error.use_stderr() && output::password::hide_in(&text) != text {
+        output::say(text.trim_end());
+    } else {
+        let _ = error.print(); // with colours; a closed pipe is no error
+    }
+    ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid as u8))
+}
+
+/// `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their own messages, so the
 /// coordinator and the workers in their process only log errors.
 fn start_logging(command: &Command) {
-    let default = match command {
+    output::log::start(match command {
         Command::Up(_) | Command::Coordinator(_) | Command::Worker(_) => "warn,bonfire=info",
         Command::Serve(_) => "error,bonfire::serve=info",
         _ => "error",
-    };
-    let filter = EnvFilter::try_from_env("BONFIRE_LOG").unwrap_or_else(|_| EnvFilter::new(default));
-    let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    // Fails only if logging was already started.
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(ansi)
-        .try_init();
+    });
 }
 
 fn run_command(cli: &Cli) -> Outcome {

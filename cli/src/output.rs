@@ -1,10 +1,12 @@
-//! Output: results on stdout, progress and errors on stderr.
+//! Output: results on stdout, progress and errors on stderr. With `-o jsonl`, all of them are lines of JSON on stdout.
 
 pub mod confirmation;
 pub mod drift;
 pub mod errors;
 pub mod json;
 pub mod leaderboard;
+pub mod log;
+pub mod message;
 pub mod password;
 pub mod progress;
 pub mod table;
@@ -16,13 +18,15 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bonfire_domain::spec::Problem;
 use serde::Serialize;
 
-use crate::args::{Global, OutputForm};
+use crate::args::OutputForm;
 use errors::{Exit, Failure, Outcome, cannot_write};
+use message::{Kind, Passwords, send, tell};
 
-/// Whether results are JSON documents, and whether notes are left out. Global, because stdout and stderr are.
-static IS_JSON: AtomicBool = AtomicBool::new(false);
+/// The form of the output, and whether notes are left out. Global, because stdout and stderr are.
+static FORM: OnceLock<OutputForm> = OnceLock::new();
 static IS_QUIET: AtomicBool = AtomicBool::new(false);
 
 /// Why a result could not be written to stdout. The command continues, and reports it at its end.
@@ -38,13 +42,18 @@ pub fn check_written() -> Result<(), Failure> {
 }
 
 /// Sets how this process prints.
-pub fn configure(global: &Global) {
-    IS_JSON.store(global.output == OutputForm::Json, Ordering::Relaxed);
-    IS_QUIET.store(global.quiet, Ordering::Relaxed);
+pub fn configure(form: OutputForm, is_quiet: bool) {
+    FORM.get_or_init(|| form);
+    IS_QUIET.store(is_quiet, Ordering::Relaxed);
 }
 
+/// Whether results are JSON documents.
 pub fn is_json() -> bool {
-    IS_JSON.load(Ordering::Relaxed)
+    matches!(FORM.get(), Some(OutputForm::Json | OutputForm::Jsonl))
+}
+
+fn is_json_lines() -> bool {
+    FORM.get() == Some(&OutputForm::Jsonl)
 }
 
 fn is_quiet() -> bool {
@@ -62,11 +71,16 @@ pub fn print_result(document: &impl Serialize, text: impl FnOnce() -> String) ->
 
 /// Prints a result to stdout. A closed pipe (`| head`) is no error; others are reported at the end.
 pub fn print(text: &str) {
+    if is_json_lines() {
+        write(&[&json::text_result(text)]);
+        return;
+    }
     let end = if text.ends_with('\n') { "" } else { "\n" };
     write(&[text, end]);
 }
 
-/// Writes a part of the result to stdout. Returns whether the reader is still there.
+/// Writes a part of the result to stdout, as it is; JSON must come from [`json::part`] or [`json::List`]. Returns whether the reader is
+/// still there.
 pub fn write(parts: &[&str]) -> bool {
     let mut out = io::stdout().lock();
     let mut parts = parts.iter();
@@ -90,33 +104,63 @@ pub fn save_report(file: &Path, page: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Prints assumptions about the data to stderr. If there are many, only the first ones.
+/// Prints assumptions about the data. If there are many, people get only the first ones.
 pub fn notices(notices: &[String]) {
     const SHOWN: usize = 20;
-    for notice in notices.iter().take(SHOWN) {
-        note(&format!("note: {notice}"));
+    let shown = if is_json_lines() { usize::MAX } else { SHOWN };
+    for notice in notices.iter().take(shown) {
+        tell(&Kind::Notice, notice);
     }
-    if notices.len() > SHOWN {
+    if notices.len() > shown {
         note(&format!(
             "and {} more notes like these",
-            notices.len() - SHOWN
+            notices.len() - shown
         ));
     }
 }
 
-/// Prints a note to stderr.
+/// Prints what the command does, unless `--quiet` is given.
 pub fn note(text: &str) {
-    if !is_quiet() {
-        say(text);
-    }
+    tell(&Kind::Note, text);
 }
 
-/// Prints a line to stderr. Errors and notes may quote what the user wrote, so passwords are hidden here.
+/// Like [`note`], for advice on what to type next.
+pub fn hint(text: &str) {
+    tell(&Kind::Hint, text);
+}
+
+/// Like [`note`], for a probable mistake. People see `warning: ` before the text.
+pub fn warn(text: &str) {
+    warn_at(&[], text);
+}
+
+/// Like [`warn`], for a text that describes these problems of a spec.
+pub fn warn_at(problems: &[Problem], text: &str) {
+    let problems = problems.iter().map(Into::into).collect();
+    tell(&Kind::Warning { problems }, text);
+}
+
+/// Like [`warn`], also with `--quiet`.
+pub fn warn_always(text: &str) {
+    let problems = Vec::new();
+    send(&Kind::Warning { problems }, text, Passwords::Hide);
+}
+
+/// Prints an error with its details and its hint. Programs get these in fields of their own.
+pub fn error(failure: &Failure) {
+    let text = match is_json_lines() {
+        true => failure.text.trim_end().to_owned(),
+        false => failure.to_string(),
+    };
+    send(&failure.into(), &text, Passwords::Hide);
+}
+
+/// Like [`note`], also with `--quiet`. Messages may quote what the user wrote, so all of these functions hide passwords.
 pub fn say(text: &str) {
-    say_whole(&crate::output::password::hide_in(text));
+    send(&Kind::Note, text, Passwords::Hide);
 }
 
 /// Like [`say`], but hides nothing. For a text that the user must judge, whose author could make any part look like a password.
 pub fn say_whole(text: &str) {
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    send(&Kind::Note, text, Passwords::Show);
 }

@@ -42,7 +42,9 @@ use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepComman
 use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept, rank, summary, test_metrics};
-use crate::output::{confirmation, is_json, json, note, print, print_result, table, text, usage};
+use crate::output::{
+    confirmation, hint, is_json, json, note, print, print_result, table, text, usage,
+};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 
 /// Maximum number of trials in `sweep show`.
@@ -304,7 +306,7 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
         }
         let document = &ending.document;
         print_result(document, || leaderboard(document, usize::MAX))?;
-        note(&match row.external {
+        hint(&match row.external {
             true => ask_hint(&row.sweep, front.link.flags()),
             false => format!("no worker is running this sweep; resume it with: {resume}"),
         });

@@ -214,7 +214,7 @@ async fn metrics(global: &Global, args: &Metrics) -> Outcome {
         is_first = false;
     }
     match is_json() {
-        true => print(list.end()),
+        true => list.finish(),
         false if is_first => print(&table.next([])),
         false => {}
     }

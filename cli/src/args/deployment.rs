@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Clone, Debug, Args)]
 pub struct Apply {
-    /// YAML file with kind: dataset, feature_view, sweep or deployment
+    /// YAML file with kind: dataset, feature_view, sweep or deployment, or - for standard input
     pub file: PathBuf,
 }
 

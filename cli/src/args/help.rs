@@ -1,4 +1,6 @@
-//! Keeps the general options out of the help of single commands.
+//! Parses the arguments, and keeps the general options out of the help of single commands.
+
+use std::ffi::OsString;
 
 use clap::{Arg, Command, CommandFactory, FromArgMatches};
 
@@ -13,6 +15,19 @@ const GENERAL_OPTIONS: &str =
 /// They are invalid, or ask for the help or the version.
 pub fn parse() -> Result<Cli, clap::Error> {
     Cli::from_arg_matches(&command().try_get_matches()?)
+}
+
+/// Whether the arguments have `-o jsonl`. For those that clap refuses: it stops at the first mistake, and returns nothing.
+pub fn asks_for_json_lines(arguments: impl Iterator<Item = OsString>) -> bool {
+    let options: Vec<OsString> = arguments.take_while(|word| word != "--").collect();
+    let is_joined = |word: &OsString| {
+        ["-ojsonl", "-o=jsonl", "--output=jsonl"]
+            .iter()
+            .any(|form| word == form)
+    };
+    let is_pair =
+        |pair: &[OsString]| (pair[0] == "-o" || pair[0] == "--output") && pair[1] == "jsonl";
+    options.iter().any(is_joined) || options.windows(2).any(is_pair)
 }
 
 /// Each command has hidden copies of the general options, which clap uses instead of the visible ones.
@@ -33,6 +48,24 @@ fn with_pointer(command: Command) -> Command {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn json_lines_are_noticed_among_wrong_arguments() {
+        let asks = |line: &str| asks_for_json_lines(line.split(' ').map(OsString::from));
+        for form in [
+            "-o jsonl",
+            "-ojsonl",
+            "-o=jsonl",
+            "--output jsonl",
+            "--output=jsonl",
+        ] {
+            let line = format!("bonfire sweep list {form}");
+            assert!(command().try_get_matches_from(line.split(' ')).is_ok());
+            assert!(asks(&format!("bonfire run --wrong {form}")), "{form}");
+            assert!(!asks(&format!("bonfire run -- {form}")), "{form}");
+        }
+        assert!(!asks("bonfire run jsonl -o json"));
+    }
 
     #[test]
     fn general_options_work_everywhere_and_are_shown_once() {

@@ -150,7 +150,7 @@ pub struct EditSweep {
 pub struct RetrySweep {
     /// Name of the sweep, a unique prefix of it, or `last`
     pub sweep: String,
-    /// Spec with the corrected command [default: the one with the sweep's name in or below the current folder]
+    /// Spec with the corrected command, or - for standard input [default: the one with the sweep's name in or below the current folder]
     pub spec: Option<PathBuf>,
     /// Override a setting of that spec, as for `run`; may be repeated
     #[arg(long = "set", value_name = "PATH=VALUE", value_parser = super::parse_override)]

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use crate::connect::web::{Api, escape};
 use crate::model::TrainedModel;
-use crate::output::{say, text};
+use crate::output::{text, warn_always};
 use crate::serve::compares_requests;
 
 /// What the servers of a model can measure.
@@ -53,7 +53,7 @@ pub(super) async fn warn(api: &Api, deployment: &DeploymentSpec, trained: &Train
         of_program(&trained.description, served.as_ref())
     };
     for warning in warnings(monitor, &trained.label(), &measured) {
-        say(&format!("warning: {warning}"));
+        warn_always(&warning);
     }
 }
 

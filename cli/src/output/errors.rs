@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fmt, io};
 
 use bonfire_data::DataError;
+use bonfire_domain::spec::Problem;
 use bonfire_proto::TokenError;
 use bonfire_proto::client::{Cause, ClientError};
 
@@ -36,6 +37,8 @@ pub struct Failure {
     pub hint_needs_flags: bool,
     /// Lines before the error, such as the problems of a spec with their positions.
     pub details: String,
+    /// The problems of a spec that `details` shows, for programs.
+    pub problems: Vec<Problem>,
     /// Set if the coordinator has refused a request for one of these reasons.
     pub conflict: Option<Conflict>,
 }
@@ -49,6 +52,8 @@ pub enum Conflict {
     InUse,
     /// The role of the token does not allow it.
     Forbidden,
+    /// The sweep that was to be resumed has higher limits than the spec.
+    LowerLimits,
 }
 
 impl Failure {
@@ -59,6 +64,7 @@ impl Failure {
             hint: None,
             hint_needs_flags: false,
             details: String::new(),
+            problems: Vec::new(),
             conflict: None,
         }
     }

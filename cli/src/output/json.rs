@@ -1,19 +1,54 @@
-//! JSON documents for scripts: one for each command, indented, with a line break at the end.
+//! JSON documents for scripts: one for each command, indented, with a line break at the end. With `-o jsonl`, a result is one line
+//! among the messages.
 
 use serde::Serialize;
 
-/// Prints one document.
-pub fn print(document: &impl Serialize) {
-    // Cannot fail, because our documents only have string keys.
-    super::print(&serde_json::to_string_pretty(document).unwrap_or_default());
+use super::{is_json_lines, write};
+
+/// A result with `-o jsonl`.
+#[derive(Serialize)]
+#[serde(tag = "kind", rename = "result")]
+struct ResultLine<'a, T> {
+    document: Option<&'a T>,
+    /// What a command prints that has no document.
+    text: Option<&'a str>,
 }
 
-/// A document on a single line, for output that has no end.
+/// Prints one document.
+pub fn print(document: &impl Serialize) {
+    match is_json_lines() {
+        true => _ = write(&[&part(document)]),
+        // Cannot fail, because our documents only have string keys.
+        false => super::print(&serde_json::to_string_pretty(document).unwrap_or_default()),
+    }
+}
+
+/// One of several documents of a command, on a line of its own, with the line break.
+pub fn part(document: &impl Serialize) -> String {
+    let text = match is_json_lines() {
+        true => line(&ResultLine {
+            document: Some(document),
+            text: None,
+        }),
+        false => line(document),
+    };
+    text + "\n"
+}
+
+/// A text as a result for `-o jsonl`, with the line break.
+pub(super) fn text_result(text: &str) -> String {
+    line(&ResultLine::<()> {
+        document: None,
+        text: Some(text),
+    }) + "\n"
+}
+
+/// A document on a single line.
 pub fn line(document: &impl Serialize) -> String {
     serde_json::to_string(document).unwrap_or_default()
 }
 
-/// Prints a list while it is read, in the same form as [`print`].
+/// Prints a list while it is read, in the same form as [`print`]. With `-o jsonl`, each batch of entries is a result of its own.
 #[derive(Debug, Default)]
 pub struct List {
     has_entries: bool,
@@ -22,6 +57,10 @@ pub struct List {
 impl List {
     /// The text of the next entries.
     pub fn next(&mut self, entries: &[impl Serialize]) -> String {
+        if is_json_lines() {
+            self.has_entries = true;
+            return part(&entries);
+        }
         let text = serde_json::to_string_pretty(entries).unwrap_or_default();
         // In a list with entries, the closing bracket is on its own line.
         let Some(text) = text.strip_prefix('[').and_then(|t| t.strip_suffix("\n]")) else {
@@ -32,8 +71,16 @@ impl List {
         format!("{before}{text}")
     }
 
-    /// The text that ends the list.
-    pub fn end(&self) -> &'static str {
+    /// Prints the end of the list.
+    pub fn finish(self) {
+        match (is_json_lines(), self.has_entries) {
+            (true, true) => {}
+            (true, false) => print(&[(); 0]),
+            (false, _) => super::print(self.end()),
+        }
+    }
+
+    fn end(&self) -> &'static str {
         if self.has_entries { "\n]" } else { "[]" }
     }
 }

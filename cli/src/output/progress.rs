@@ -1,6 +1,7 @@
-//! Shows progress on stderr: bars on a terminal, otherwise a line every few seconds.
+//! Shows progress: bars on a terminal, otherwise a message every few seconds.
 
 mod time_left;
+mod transfer;
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -12,12 +13,12 @@ use bonfire_domain::view::{
 };
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
-use super::{is_quiet, say, text};
+use super::message::{Kind, tell};
+use super::{is_json_lines, is_quiet, note, text, warn};
+pub use transfer::Transfer;
 
 /// Time between two plain lines.
 const LINE_EVERY: Duration = Duration::from_secs(5);
-/// Operations that are shorter than this show no progress.
-const SILENT_MAX: Duration = Duration::from_secs(1);
 
 enum Mode {
     Quiet,
@@ -28,7 +29,7 @@ enum Mode {
 fn mode() -> Mode {
     if is_quiet() {
         Mode::Quiet
-    } else if std::io::stderr().is_terminal() {
+    } else if std::io::stderr().is_terminal() && !is_json_lines() {
         Mode::Terminal
     } else {
         Mode::Lines { last: None }
@@ -37,94 +38,6 @@ fn mode() -> Mode {
 
 fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
-}
-
-/// Progress of a transfer of bytes or rows.
-pub struct Transfer {
-    what: String,
-    unit: &'static str,
-    mode: Mode,
-    began: Instant,
-    bar: Option<ProgressBar>,
-}
-
-impl Transfer {
-    /// `unit` is `bytes`, or what is counted, such as `rows`.
-    pub fn new(what: impl Into<String>, unit: &'static str) -> Transfer {
-        Transfer {
-            what: what.into(),
-            unit,
-            mode: mode(),
-            began: Instant::now(),
-            bar: None,
-        }
-    }
-
-    pub fn update(&mut self, done: u64, total: Option<u64>) {
-        if self.began.elapsed() < SILENT_MAX {
-            return;
-        }
-        match &mut self.mode {
-            Mode::Quiet => {}
-            Mode::Terminal => {
-                let (what, unit) = (self.what.clone(), self.unit);
-                let bar = self.bar.get_or_insert_with(|| bar(&what, unit, total));
-                bar.set_position(done);
-            }
-            Mode::Lines { last } => {
-                if last.is_none_or(|at| at.elapsed() >= LINE_EVERY) {
-                    *last = Some(Instant::now());
-                    say(&format!(
-                        "{}: {}",
-                        self.what,
-                        amount(done, total, self.unit)
-                    ));
-                }
-            }
-        }
-    }
-}
-
-impl Drop for Transfer {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
-
-fn bar(what: &str, unit: &str, total: Option<u64>) -> ProgressBar {
-    let amount = if unit == "bytes" {
-        "{bytes}/{total_bytes} {bytes_per_sec} {eta}".to_owned()
-    } else {
-        format!("{{human_pos}}/{{human_len}} {unit} {{per_sec}} {{eta}}")
-    };
-    let bar = match total {
-        Some(total) => {
-            ProgressBar::new(total).with_style(style(&format!("{{msg}} {{wide_bar}} {amount}")))
-        }
-        None => ProgressBar::new_spinner(),
-    };
-    bar.with_message(what.to_owned())
-}
-
-fn amount(done: u64, total: Option<u64>, unit: &str) -> String {
-    let size = |n: u64| {
-        if unit == "bytes" {
-            text::bytes(n)
-        } else {
-            format!("{n} {unit}")
-        }
-    };
-    match total {
-        Some(total) if total > 0 => format!(
-            "{} of {} ({} %)",
-            size(done),
-            size(total),
-            done * 100 / total
-        ),
-        _ => size(done),
-    }
 }
 
 /// The progress of a sweep, short enough for a few lines.
@@ -224,6 +137,37 @@ impl SweepProgress {
         self.parts().join("; ")
     }
 
+    fn message(&self) -> Kind<'_> {
+        Kind::Progress {
+            sweep: &self.sweep,
+            state: &self.state,
+            reason: self.reason.as_deref(),
+            counts: &self.counts,
+            limit: self.limit,
+            metric: &self.metric,
+            best: self.best.as_ref(),
+            seconds: self.seconds,
+            seconds_left: self.seconds_left(),
+        }
+    }
+
+    /// Whether more than the time has changed in the message.
+    fn differs_from(&self, other: &SweepProgress) -> bool {
+        (
+            &self.state,
+            &self.reason,
+            &self.counts,
+            self.limit,
+            &self.best,
+        ) != (
+            &other.state,
+            &other.reason,
+            &other.counts,
+            other.limit,
+            &other.best,
+        )
+    }
+
     /// Trials per hour or minute, and the remaining time. Empty if both are unknown.
     fn pace(&self) -> String {
         let done = f64::from(self.done());
@@ -320,6 +264,8 @@ pub struct Display {
     bars: Option<(MultiProgress, ProgressBar, ProgressBar)>,
     /// The highest number of running trials so far, which is an estimate of the number of slots.
     slots: u32,
+    /// The progress in the last message.
+    told: Option<SweepProgress>,
 }
 
 impl Display {
@@ -328,6 +274,7 @@ impl Display {
             mode: mode(),
             bars: None,
             slots: 0,
+            told: None,
         }
     }
 
@@ -337,9 +284,14 @@ impl Display {
         match &mut self.mode {
             Mode::Quiet => {}
             Mode::Lines { last } => {
-                if last.is_none_or(|at| at.elapsed() >= LINE_EVERY) {
+                // Programs draw their own bars, so they get each change. The coordinator sends at most four a second.
+                let is_news = |told| is_json_lines() && progress.differs_from(told);
+                if last.is_none_or(|at| at.elapsed() >= LINE_EVERY)
+                    || self.told.as_ref().is_some_and(is_news)
+                {
                     *last = Some(Instant::now());
-                    say(&progress.line());
+                    tell(&progress.message(), &progress.line());
+                    self.told = Some(progress.clone());
                 }
             }
             Mode::Terminal => {
@@ -357,12 +309,23 @@ impl Display {
 
     /// Prints a permanent line above the table.
     pub fn note(&self, line: &str) {
-        match (&self.mode, &self.bars) {
-            (Mode::Quiet, _) => {}
-            (_, Some((all, _, _))) => {
-                let _ = all.println(line);
-            }
-            (_, None) => say(line),
+        self.above_bars(|| note(line));
+    }
+
+    /// Like [`Display::note`], for a warning.
+    pub fn warn(&self, line: &str) {
+        self.above_bars(|| warn(line));
+    }
+
+    /// Like [`Display::note`], for a line that a trial has printed.
+    pub fn log(&self, trial: &str, line: &str) {
+        self.above_bars(|| tell(&Kind::TrialLog { trial }, line));
+    }
+
+    fn above_bars(&self, print: impl FnOnce()) {
+        match &self.bars {
+            Some((all, _, _)) => all.suspend(print),
+            None => print(),
         }
     }
 }
@@ -464,12 +427,5 @@ mod tests {
         progress.epochs = 6;
         let line = "a-1: 9 of 9 trials; 2 running, 7 paused; best valid.loss 0.5 by a-1/7; 10 s; about 5 s left";
         assert_eq!(progress.line(), line);
-    }
-
-    #[test]
-    fn amounts_are_readable() {
-        assert_eq!(amount(512, Some(1024), "bytes"), "512 B of 1.0 KiB (50 %)");
-        assert_eq!(amount(5, None, "rows"), "5 rows");
-        assert_eq!(amount(0, Some(0), "rows"), "0 rows");
     }
 }

@@ -18,8 +18,8 @@ use crate::connect::local::{Owner, Workers, worker_failure};
 use crate::connect::signals::{Signals, stop_now};
 use crate::connect::{IfMissing, Link, RECONNECTING, documents, is_unreachable};
 use crate::output::errors::{Exit, Failure};
-use crate::output::note;
 use crate::output::progress::{Display, SweepProgress};
+use crate::output::{hint, note};
 use crate::sweep::logs;
 
 /// Time for running trials to save after Ctrl-C.
@@ -40,7 +40,7 @@ pub struct Foreground {
     /// The file with the pools of the coordinator in this process. `workers` then only reserves the data directory.
     pools: Option<PathBuf>,
     /// Log lines of a running trial, to be shown.
-    log: Option<mpsc::Receiver<String>>,
+    log: Option<mpsc::Receiver<logs::Line>>,
 }
 
 /// What Ctrl-C does.
@@ -84,7 +84,7 @@ impl Ending {
     }
 }
 
-async fn next_line(log: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
+async fn next_line(log: &mut Option<mpsc::Receiver<logs::Line>>) -> Option<logs::Line> {
     log.as_mut()?.recv().await
 }
 
@@ -184,7 +184,7 @@ impl Foreground {
     /// Lets other processes ask this local fleet for the trials of an external sweep.
     pub fn share_external_trials(&self, sweep: &str) {
         self.link.share();
-        note(&ask_hint(sweep, self.link.flags()));
+        hint(&ask_hint(sweep, self.link.flags()));
     }
 
     /// Starts local workers, unless other processes have workers for this coordinator. First pauses sweeps that were left in the state
@@ -249,7 +249,7 @@ impl Foreground {
                     if let Some(why) = self.watch(watch, &mut followed, &mut display).await? {
                         let rest = async {
                             while let Some(line) = next_line(&mut self.log).await {
-                                display.note(&line);
+                                display.log(&line.trial, &line.text);
                             }
                         };
                         let _ = timeout(LAST_LINES_MAX, rest).await;
@@ -300,9 +300,9 @@ impl Foreground {
                     self.pause(followed, display).await?;
                 }
                 failure = worker_failure(&mut self.workers) => return Err(failure),
-                Some(line) = next_line(&mut self.log) => display.note(&line),
+                Some(line) = next_line(&mut self.log) => display.log(&line.trial, &line.text),
                 () = sleep_until(followed.deadline) => {
-                    display.note("not everything was saved in time; trials will continue from their last checkpoints");
+                    display.warn("not everything was saved in time; trials will continue from their last checkpoints");
                     return Ok(Some(EndReason::Paused));
                 }
                 _ = poll.tick() => match self.refresh(followed, display).await {

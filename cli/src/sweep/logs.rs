@@ -17,6 +17,12 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 /// Number of lines that may wait to be shown.
 const QUEUE_LINES: usize = 1_000;
 
+/// A line that a trial has printed.
+pub struct Line {
+    pub trial: String,
+    pub text: String,
+}
+
 pub async fn logs(global: &Global, args: &Logs) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     if args.follow {
@@ -67,7 +73,7 @@ async fn follow(mut link: Link, selector: &str) -> Outcome {
             Err(failure) => return Err(failure),
         };
         let text: String = match is_json() {
-            true => lines.iter().map(|line| json::line(line) + "\n").collect(),
+            true => lines.iter().map(json::part).collect(),
             false => format_lines(&lines),
         };
         if !write(&[&text]) {
@@ -77,7 +83,7 @@ async fn follow(mut link: Link, selector: &str) -> Outcome {
 }
 
 /// Returns a channel with the lines of a trial, until it ends or the receiver is dropped.
-pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<String> {
+pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
     let (sender, receiver) = mpsc::channel(QUEUE_LINES);
     tokio::spawn(async move {
         let mut tail = Tail {
@@ -98,7 +104,8 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<String> {
                 Ok(None) | Err(_) => return,
             };
             for line in lines {
-                if sender.send(text::log_line(&line.text)).await.is_err() {
+                let (trial, text) = (tail.trial.clone(), text::log_line(&line.text));
+                if sender.send(Line { trial, text }).await.is_err() {
                     return;
                 }
             }

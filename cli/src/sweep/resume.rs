@@ -12,8 +12,8 @@ use bonfire_proto::client::Fleet;
 
 use crate::connect::documents;
 use crate::dataset::feature;
-use crate::output::errors::Failure;
-use crate::output::note;
+use crate::output::errors::{Conflict, Failure};
+use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use crate::sweep::{self, edit, run, submit};
@@ -48,7 +48,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
     };
     let name = matched.row.sweep.clone();
     if has_other_files(file, &matched.spec)? {
-        note(&format!(
+        hint(&format!(
             "{name} continues with its original files; to use the changed ones, leave out --resume"
         ));
     }
@@ -65,7 +65,9 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
         let hint = format!(
             "run it without --resume for a new sweep, or put the limits of {name} into the spec"
         );
-        Failure::invalid(problem).context(&name).hint(hint)
+        let mut failure = Failure::invalid(problem).context(&name).hint(hint);
+        failure.conflict = Some(Conflict::LowerLimits);
+        failure
     })?;
     let mut limits = matched.limits;
     if !edits.is_empty() {

@@ -3,11 +3,12 @@
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
 
-use crate::args::{Global, Run, Submit};
+use crate::args::{Global, LocalArgs, Run, Submit};
 use crate::connect::{IfMissing, documents};
 use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
-use crate::output::{is_json, json, note, print, table, text};
+use crate::output::message::{Kind, tell};
+use crate::output::{hint, is_json, json, print, table, text};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::{find, has_files, idle_gpus, optimism, refit, resume, submit, unfinished};
@@ -64,12 +65,19 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
         };
         return self::run(global, &run).await;
     }
-    let file = SpecFile::read(&args.spec)?;
+    submit_file(global, &SpecFile::read(&args.spec)?, args.local).await
+}
+
+/// Submits a spec and prints the name of its sweep, without following it.
+///
+/// # Errors
+/// As [`run`].
+pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> Outcome {
     file.warn();
     file.check_data()?;
-    Foreground::with(global, IfMissing::Create, args.local, async |front| {
+    Foreground::with(global, IfMissing::Create, local, async |front| {
         front.check_fit(&file.spec).await?;
-        let name = create(front, &file).await?;
+        let name = create(front, file).await?;
         if is_json() {
             json::print(&documents::sweep(&front.link.fleet, &name).await?);
             return Ok(Exit::Done);
@@ -77,7 +85,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
         print(&name);
         if front.needs_workers().await? {
             let flags = front.link.flags();
-            note(&match file.spec.is_external() {
+            hint(&match file.spec.is_external() {
                 true => ask_hint(&name, flags),
                 false => format!("no workers are running yet; start some with: bonfire sweep resume {name}{flags}, or bonfire up{flags}"),
             });
@@ -99,7 +107,8 @@ async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Failur
         .search
         .as_ref()
         .map_or(Some(1), |search| search.limit.trials);
-    note(&format!("{name} is submitted to {}", front.link.location()));
+    let submitted = format!("{name} is submitted to {}", front.link.location());
+    tell(&Kind::Submitted { sweep: &name }, &submitted);
     if external {
         front.share_external_trials(&name);
     }
@@ -137,15 +146,17 @@ pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<En
         false => front.start_workers(Some(&row.sweep)).await?,
     }
     documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume).await?;
-    note(&format!("{} continues", row.sweep));
+    let sweep = &row.sweep;
+    tell(&Kind::Resumed { sweep }, &format!("{sweep} continues"));
     let interrupt = on_interrupt(row.external);
     front.follow(&row.sweep, row.limit, interrupt).await
 }
 
 fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> String {
     let flags = front.link.flags();
-    // The workers of a remote fleet continue the sweep without this command, so the spec is not needed.
-    if front.link.is_remote() || document.was_edited() {
+    // The workers of a remote fleet continue the sweep without this command, so the spec is not needed. After an edit the spec no longer
+    // matches the sweep, and one from standard input is gone.
+    if front.link.is_remote() || document.was_edited() || args.spec.is_stdin() {
         return format!("bonfire sweep resume {}{flags}", document.sweep);
     }
     let sets = args
@@ -180,10 +191,10 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     if is_json() {
         json::print(document);
         if is_paused {
-            note(&format!("{name} is paused; resume it with: {resume}"));
+            hint(&format!("{name} is paused; resume it with: {resume}"));
         }
         if is_detached {
-            note(&format!(
+            hint(&format!(
                 "{name} continues in the background; follow it again with: {follow_again}"
             ));
         }

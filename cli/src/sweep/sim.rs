@@ -74,7 +74,7 @@ fn refuse(args: &Sim, problems: &[TableProblem]) -> Failure {
     let count = text::count(problems.len() as u64, "problem");
     Failure::invalid(format!(
         "{count} in {file} for {}",
-        args.spec.spec.display()
+        args.spec.path().display()
     ))
     .details(lines)
 }

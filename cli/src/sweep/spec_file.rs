@@ -1,14 +1,12 @@
 //! Reads a spec file, checks it alone and against its data, and resolves its paths.
 
-use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
 use bonfire_domain::dataset::Column;
 use bonfire_domain::spec::{
-    ColumnKind, DataSpec, Problem, Spec, SpecText, TEXT_BYTES_MAX, check, place, render_problems,
-    warnings,
+    ColumnKind, DataSpec, Problem, Spec, SpecText, check, place, render_problems, warnings,
 };
 use bonfire_domain::validate::{Rows, complete, validate, validate_validation_rows};
 
@@ -16,7 +14,7 @@ use crate::args::SpecArgs;
 use crate::dataset::feature;
 use crate::dataset::name::dataset_name;
 use crate::output::errors::Failure;
-use crate::output::{note, text};
+use crate::output::{text, warn, warn_at};
 use crate::sweep::files::Files;
 use crate::sweep::{findings, program};
 
@@ -59,7 +57,7 @@ impl SpecFile {
     /// # Errors
     /// The file cannot be read, or all problems with their positions.
     pub fn read(args: &SpecArgs) -> Result<SpecFile, Failure> {
-        SpecFile::of_text(args, read_bounded(&args.spec)?)
+        SpecFile::of_text(args, read_text(args)?)
     }
 
     /// As [`SpecFile::read`], for a file that was already read.
@@ -67,7 +65,7 @@ impl SpecFile {
     /// # Errors
     /// All problems with their positions.
     pub fn of_text(args: &SpecArgs, text: Vec<u8>) -> Result<SpecFile, Failure> {
-        let path = args.spec.clone();
+        let path = args.path().to_owned();
         let mut spec = check(&text, &args.overrides)
             .map_err(|problems| problems_failure(&problems, &path, &text))?;
         let folder = path.parent().unwrap_or(Path::new(""));
@@ -162,17 +160,17 @@ impl SpecFile {
         SpecText::of(&self.text, &self.overrides)
     }
 
-    /// Warns about probable mistakes on stderr.
+    /// Warns about probable mistakes.
     pub fn warn(&self) {
         let mut problems = warnings(&self.spec);
         place(&mut problems, &self.text);
         let text = String::from_utf8_lossy(&self.text);
         for problem in problems {
             let rendered = problem.render(&self.path.display().to_string(), &text);
-            note(&format!("warning: {}", rendered.trim_end()));
+            warn_at(&[problem], rendered.trim_end());
         }
         for warning in program::warnings(self) {
-            note(&format!("warning: {}", text::visible(&warning)));
+            warn(&text::visible(&warning));
         }
     }
 
@@ -333,22 +331,20 @@ fn data_problems(
 pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Failure {
     let file = path.display().to_string();
     let count = text::count(problems.len() as u64, "problem");
-    Failure::invalid(format!("{count} in {file}")).details(render_problems(problems, &file, text))
+    Failure {
+        details: render_problems(problems, &file, text),
+        problems: problems.to_vec(),
+        ..Failure::invalid(format!("{count} in {file}"))
+    }
 }
 
-/// Reads at most one byte more than the maximum size of a spec, so that huge files are refused quickly.
+/// The text of a spec, as [`SpecArgs::read`] returns it.
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn read_bounded(path: &Path) -> Result<Vec<u8>, Failure> {
-    let failed =
-        |e: std::io::Error| Failure::invalid(format!("cannot read {}: {e}", path.display()));
-    let mut text = Vec::new();
-    let file = File::open(path).map_err(failed)?;
-    file.take(TEXT_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut text)
-        .map_err(failed)?;
-    Ok(text)
+pub fn read_text(args: &SpecArgs) -> Result<Vec<u8>, Failure> {
+    let failed = |e| Failure::invalid(format!("cannot read {}: {e}", args.path().display()));
+    args.read().map_err(failed)
 }
 
 /// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that is no file is a dataset in the fleet.

@@ -1,0 +1,49 @@
+//! The spec that a command names: a file, or standard input.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::spec::TEXT_BYTES_MAX;
+use clap::Args;
+
+/// A spec with its overrides.
+#[derive(Clone, Debug, Args)]
+pub struct SpecArgs {
+    /// Spec file (YAML), or - for standard input; its paths are then relative to the current folder
+    pub spec: PathBuf,
+    /// Override a setting of a sweep, for example --set data.batch=64; may be repeated
+    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = super::parse_override)]
+    pub overrides: Vec<(String, String)>,
+}
+
+impl SpecArgs {
+    pub fn is_stdin(&self) -> bool {
+        self.spec.as_os_str() == "-"
+    }
+
+    /// The path for messages, and for resolving the paths in the spec. Standard input counts as a file in the current folder.
+    pub fn path(&self) -> &Path {
+        match self.is_stdin() {
+            true => Path::new("<stdin>"),
+            false => &self.spec,
+        }
+    }
+
+    /// Reads at most one byte more than the maximum size of a spec, so that huge files are refused quickly. Call it only once, because
+    /// standard input cannot be read again.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        let source: Box<dyn Read> = match self.is_stdin() {
+            true => Box::new(io::stdin()),
+            false => Box::new(File::open(&self.spec)?),
+        };
+        let mut text = Vec::new();
+        source
+            .take(TEXT_BYTES_MAX as u64 + 1)
+            .read_to_end(&mut text)?;
+        Ok(text)
+    }
+}
