@@ -31,16 +31,16 @@ class Progress:
         self._has_bar = False
 
     def show(self, sweep: dict[str, Any], is_last: bool = False) -> None:
-        """sweep: its document."""
+        """sweep: a message of the kind `progress`."""
         if self.is_quiet:
             return
-        done = sum(trial["state"] in _ENDED for trial in sweep["trials"])
-        limit = sweep.get("limit") and max(sweep["limit"], len(sweep["trials"]))
+        done = sum(sweep["counts"].get(state, 0) for state in _ENDED)
+        limit = sweep.get("limit") and max(
+            sweep["limit"], sum(sweep["counts"].values())
+        )
         text = f"{sweep['sweep']}: {done}{f' of {limit}' if limit else ''} trials"
         if sweep["best"]:
-            text += (
-                f", best {sweep['objective']['metric']} {sweep['best']['value']:.6g}"
-            )
+            text += f", best {sweep['metric']} {sweep['best']['value']:.6g}"
         if sweep["state"] != "running":
             text += f", {sweep['state']}"
         elif sweep["reason"]:

@@ -8,30 +8,16 @@ import importlib
 import json
 import os
 import shutil
+import signal
 import socket
-import subprocess
 import tempfile
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Union
 
-from ._sweep import _binary
+from ._command import NOT_FOUND, Call, find_binary, show_warning
 
 AnyPath = Union[str, "os.PathLike[str]"]
 _ROWS_SHOWN = 10
-_PR_SET_PDEATHSIG = 1
-
-
-def with_this_process(signal: int) -> Callable[[], None]:
-    """For `preexec_fn`: the command gets this signal when its caller ends, even by SIGKILL."""
-    import ctypes
-
-    prctl = ctypes.CDLL(None).prctl
-
-    def ask() -> None:
-        prctl(_PR_SET_PDEATHSIG, signal)
-
-    return ask
 
 
 class Connection:
@@ -43,7 +29,7 @@ class Connection:
         self.is_remote = bool(coordinator or os.environ.get("BONFIRE_COORDINATOR"))
         # Absolute, because the current folder may change.
         self.data = Path(data or "bonfire-data").absolute()
-        self.command = [_binary()]
+        self.command = [find_binary()]
         if coordinator:
             self.command.append(f"--coordinator={coordinator}")
         if token_file:
@@ -51,23 +37,13 @@ class Connection:
         if data or not self.is_remote:
             self.command.append(f"--data={self.data}")
 
-    def text(self, *arguments: str) -> str:
-        """What a command prints. Raises LookupError if what it names does not exist."""
-        done = subprocess.run(
-            [*self.command, "--quiet", *arguments],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            encoding="utf-8",
-            errors="replace",
-            check=False,
-        )
-        if done.returncode != 0:
-            kind = LookupError if done.returncode == 3 else RuntimeError
-            raise kind(done.stderr.strip() or f"bonfire ended with {done.returncode}")
-        return done.stdout
-
     def read(self, *arguments: str) -> Any:
-        return json.loads(self.text("--output=json", *arguments))
+        """The document that a command prints. Raises LookupError if what it names does not exist."""
+        call = Call([*self.command, *arguments])
+        if code := call.wait(show_warning):
+            kind = LookupError if code == NOT_FOUND else RuntimeError
+            raise kind(call.why_failed())
+        return call.document
 
     def is_served(self) -> bool:
         """Whether a coordinator runs without a command of this module."""
@@ -82,25 +58,18 @@ class Connection:
 
     def login(self) -> str:
         """The address of the web interface, with the token. Serves it until this process ends, if nobody else does."""
-        command = subprocess.Popen(
-            [*self.command, "open", "--print"],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            start_new_session=True,
-            preexec_fn=with_this_process(15),  # noqa: PLW1509, it only makes a system call
-        )
-        assert command.stdout is not None
-        with command.stdout:
-            address: str = command.stdout.readline().strip()
-        _servers[:] = [*(other for other in _servers if other.poll() is None), command]
-        if not address:
-            raise RuntimeError("`bonfire open` cannot reach the coordinator")
-        return address
+        call = Call([*self.command, "open", "--print"], orphan_signal=signal.SIGTERM)
+        _servers[:] = [*(one for one in _servers if one.process.poll() is None), call]
+        for message in call.messages():
+            if message["kind"] == "result":
+                call.close()
+                return str(message["text"])
+            show_warning(message)
+        call.wait(show_warning)
+        raise RuntimeError(call.why_failed())
 
 
-_servers: list[subprocess.Popen[str]] = []
+_servers: list[Call] = []
 
 
 class Sweep:
@@ -136,14 +105,14 @@ class Sweep:
         if not saved:
             raise LookupError(f"{name} has no checkpoint; bonfire.save makes one")
         best = ["--best"] * any(one["value"] is not None for one in saved)
-        self._connection.text("checkpoint", "export", name, str(target), *best)
+        self._connection.read("checkpoint", "export", name, str(target), *best)
         return target
 
     def files(self, trial: int | None = None, to: AnyPath | None = None) -> Path:
         """Download the folder with the files that a trial wrote. Otherwise like `checkpoint`."""
         name, target = self._trial(trial), _target(to, "files")
         try:
-            self._connection.text("trial", "artifact", "get", name, ".", str(target))
+            self._connection.read("trial", "artifact", "get", name, ".", str(target))
         except LookupError:
             raise LookupError(
                 f"{name} has no files; checkpoint() gives what it passed to bonfire.save"
@@ -152,10 +121,8 @@ class Sweep:
 
     def log(self, trial: int | None = None) -> str:
         """What a trial has printed, by default the best one."""
-        lines = self._connection.text(
-            "--output=json", "trial", "logs", self._trial(trial)
-        )
-        return "".join(f"{line['text']}\n" for line in json.loads(lines))
+        lines = self._connection.read("trial", "logs", self._trial(trial))
+        return "".join(f"{line['text']}\n" for line in lines)
 
     @property
     def url(self) -> str | None:
@@ -229,7 +196,7 @@ class Sweep:
             raise ImportError("a DataFrame needs pandas; .trials does not") from None
         with tempfile.TemporaryDirectory() as folder:
             file = Path(folder, "rows.json")
-            self._connection.text("sweep", "export", self.name, str(file), *options)
+            self._connection.read("sweep", "export", self.name, str(file), *options)
             return pandas.DataFrame(json.loads(file.read_text("utf-8")))
 
 

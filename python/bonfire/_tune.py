@@ -8,28 +8,24 @@ import json
 import os
 import re
 import signal
-import subprocess
 import sys
 import tempfile
-import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Literal
 
 from . import _function
+from ._command import NOT_FOUND, Call, Message, is_warning, render
 from ._progress import Progress
-from ._results import AnyPath, Connection, Sweep, with_this_process
+from ._results import AnyPath, Connection, Sweep
 from ._space import Choices, describe
 from ._sweep import _plain
 from ._trial import choice_key
 
 Goal = Literal["minimize", "maximize"]
-# Notes and progress lines of `bonfire run`.
-_STARTED = re.compile(r"^(\S+) (is submitted to |continues$)")
-_REPLACED = re.compile(r"^\S+: \d+( of \d+)? trials|original files|resume it with")
-_POLL_SECONDS = 1.0
-_NOT_FOUND = 3
+_SPEC = ".bonfire-spec"
+_LOG_LINES_MAX = 100
 
 
 class TrialError(RuntimeError):
@@ -134,12 +130,13 @@ def tune(
         ]
         _link_local_paths(content, folder)
         text = json.dumps(content, default=_plain, ensure_ascii=False, indent=1)
-        # A real file would be among the files of the trials.
-        (folder / "tune").symlink_to("/dev/stdin")
+        # Paths are relative to the spec, so it lies among the files of the trials. They do not get it.
+        (folder / _SPEC).write_text(text, "utf-8")
+        Path(temporary, ".bonfireignore").write_text(_SPEC)
         options = [f"--pool={os.path.abspath(pool)}"] if pool else []
-        run = _Run(connection, progress, folder, text, options)
+        run = _Run(connection, progress, folder, options)
         document = (run.resume() if resume else None) or run.start()
-    return _finish(Sweep(connection, document), document, choices, progress)
+    return _finish(connection, document, choices, progress)
 
 
 def _check_arguments(function: Callable[..., object], space: dict[str, Any]) -> None:
@@ -221,22 +218,25 @@ class _Run:
         connection: Connection,
         progress: Progress,
         folder: Path,
-        spec: str,
         options: list[str],
     ) -> None:
         self.connection, self.progress = connection, progress
         self.folder, self.options = folder, options
-        self.spec = spec
         self.name: str | None = None
-        self.notes: list[str] = []
+        self.shown: set[str] = set()
 
     def resume(self) -> dict[str, Any] | None:
         """The sweep of the same call at its end; None if a new one is needed."""
-        code, document = self._call("--resume")
+        call = self._call("--resume")
+        document: dict[str, Any] | None = call.document
         if document is None:
-            if code == _NOT_FOUND or "not lowered" in "".join(self.notes):
+            error = call.error or {}
+            if (
+                error.get("exit_code") == NOT_FOUND
+                or error.get("cause") == "lower_limits"
+            ):
                 return None
-            raise self._error()
+            raise _error(call)
         if self.name is None:
             if document["state"] != "completed":
                 return None
@@ -246,103 +246,85 @@ class _Run:
         return document
 
     def start(self) -> dict[str, Any]:
-        document = self._call()[1]
-        if document is None:
-            raise self._error()
-        return document
+        call = self._call()
+        if call.document is None:
+            raise _error(call)
+        return dict(call.document)
 
-    def _error(self) -> RuntimeError:
-        # Lines and columns are those of a spec that the user has never seen.
-        text = re.sub(
-            rf"{re.escape(str(self.folder))}/tune[:\d]* ?", "", "\n".join(self.notes)
+    def _call(self, *options: str) -> Call:
+        arguments = ["run", *self.options, *options, str(self.folder / _SPEC)]
+        # After this process, the command acts as if its terminal was closed.
+        call = Call(
+            [*self.connection.command, *arguments],
+            path=self._path(),
+            orphan_signal=signal.SIGHUP,
         )
-        return RuntimeError(text.strip() or "bonfire run has ended without a result")
+        try:
+            call.wait(self._show)
+        except BaseException:
+            if call.document and call.document["state"] == "paused":
+                name = call.document["sweep"]
+                self.progress.note(f"{name} is paused; the same call continues it")
+            raise
+        return call
 
-    def _call(self, *options: str) -> tuple[int, dict[str, Any] | None]:
-        self.notes = []
-        command = [*self.connection.command, "run", "--output=json"]
-        command += [*self.options, *options, str(self.folder / "tune")]
-        errors, output = (
-            self.folder.with_name("errors"),
-            self.folder.with_name("output"),
-        )
-        with errors.open("w") as stderr, output.open("w") as stdout:
-            process = subprocess.Popen(
-                command,
-                env={**os.environ, "PATH": self._path()},
-                stdin=subprocess.PIPE,
-                stdout=stdout,
-                stderr=stderr,
-                # It gets each interrupt once, from here. After this process, it acts as if its terminal was closed.
-                start_new_session=True,
-                preexec_fn=with_this_process(signal.SIGHUP),  # noqa: PLW1509, it only makes a system call
-            )
-        with errors.open(encoding="utf-8", errors="replace") as lines:
-            try:
-                assert process.stdin is not None
-                with suppress(BrokenPipeError), process.stdin:
-                    process.stdin.write(self.spec.encode())
-                self._follow(process, lines)
-            except BaseException:
-                self._pause(process)
-                raise
-        text = output.read_text("utf-8")
-        return process.returncode, json.loads(text) if text.strip() else None
-
-    def _path(self) -> str:
+    def _path(self) -> list[str]:
         """For workers on this machine, python3 is this Python."""
         python = Path(sys.executable).with_name("python3")
         if not (python.exists() and python.samefile(sys.executable)):
             python = self.folder.with_name("python3")
             python.unlink(missing_ok=True)
             python.symlink_to(sys.executable)
-        return os.pathsep.join([str(python.parent), *os.get_exec_path()])
+        return [str(python.parent), *os.get_exec_path()]
 
-    def _follow(self, process: subprocess.Popen[bytes], lines: Iterable[str]) -> None:
-        due = time.monotonic()
-        while True:
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(0.1)
-            for line in map(str.rstrip, lines):
-                if started := _STARTED.match(line):
-                    self.name = started[1]
-                if not _REPLACED.search(line):
-                    self.notes.append(line)
-                    if self.name:
-                        self.progress.note(line)
-            if process.returncode is not None:
+    def _show(self, message: Message) -> None:
+        kind, text = message["kind"], _render(message)
+        if kind in ("submitted", "resumed"):
+            self.name = message["sweep"]
+        if kind in ("warning", "notice"):
+            # If there is nothing to resume, the second call finds the same.
+            if text in self.shown:
                 return
-            began = time.monotonic()
-            if self.name and began >= due and not self.progress.is_quiet:
-                with suppress(RuntimeError, LookupError):  # `run` reports what is wrong
-                    self.progress.show(self.connection.read("sweep", "show", self.name))
-                # The document of a large sweep takes time from its trials.
-                due = began + max(_POLL_SECONDS, 10 * (time.monotonic() - began))
+            self.shown.add(text)
+        if kind == "progress":
+            self.progress.show(message)
+        elif is_warning(message):
+            self.progress.warn(text)
+        elif kind != "hint":  # hints are about commands that the user has not typed
+            self.progress.note(text)
 
-    def _pause(self, process: subprocess.Popen[bytes]) -> None:
-        process.terminate()
-        try:
-            if self.name:
-                self.progress.note("pausing; interrupt again to stop without saving")
-            process.wait()
-        except KeyboardInterrupt:
-            process.kill()
-            process.wait()
-            raise
-        if self.name:
-            self.progress.note(f"{self.name} is paused; the same call continues it")
+
+def _render(message: Message) -> str:
+    """Leaves out lines and columns, which are those of a spec that the user has never seen."""
+    problems = [
+        f"{problem['key']}: {problem['text']}" if problem["key"] else problem["text"]
+        for problem in message.get("problems", ())
+    ]
+    if problems:
+        message = {**message, "text": "\n".join(problems), "details": ""}
+    return render(message)
+
+
+def _error(call: Call) -> RuntimeError:
+    return RuntimeError(_render(call.error) if call.error else call.why_failed())
 
 
 def _finish(
-    sweep: Sweep, document: dict[str, Any], choices: Choices, progress: Progress
+    connection: Connection,
+    document: dict[str, Any],
+    choices: Choices,
+    progress: Progress,
 ) -> Sweep:
-    progress.show(document, is_last=True)
+    sweep = Sweep(connection, document)
+    counts = Counter(trial["state"] for trial in sweep.trials)
+    metric = document["objective"]["metric"]
+    progress.show({**document, "counts": counts, "metric": metric}, is_last=True)
     for trial in [*sweep.trials, *filter(None, [sweep.best])]:
         for name in trial["parameters"].keys() & choices.keys():
             label = trial["parameters"][name]
             trial["parameters"][name] = choices[name].get(choice_key(label), label)
     failed = [trial for trial in sweep.trials if trial["state"] == "failed"]
-    first = f"\n\n{_describe_failure(sweep, failed[0])}" if failed else ""
+    first = f"\n\n{_describe_failure(connection, failed[0])}" if failed else ""
     if sweep.state != "completed":
         message = f"{sweep.name} is {sweep.state}: {document['reason']}{first}"
         raise TrialError(message, sweep) if failed else RuntimeError(message)
@@ -352,9 +334,14 @@ def _finish(
     return sweep
 
 
-def _describe_failure(sweep: Sweep, trial: dict[str, Any]) -> str:
-    log = sweep.log(trial["number"])
-    start = log.find("Traceback (most recent call last):")
-    text = log[start:].rsplit("\nthe command failed", 1)[0]
-    reason = text.strip() if start >= 0 else trial["reason"]
-    return f"{trial['trial']} with {trial['parameters']}:\n{reason}"
+def _describe_failure(connection: Connection, trial: dict[str, Any]) -> str:
+    """The end of the log of its last attempt, which has the traceback if there is one."""
+    log = connection.read("trial", "logs", trial["trial"])
+    lines = [line["text"] for line in log if line["attempt"] == log[-1]["attempt"]]
+    if len(lines) > _LOG_LINES_MAX:
+        lines = [f"... sweep.log({trial['number']}) has all", *lines[-_LOG_LINES_MAX:]]
+    # The log lacks the reason if the trial was killed from outside, as for its memory.
+    reason = trial["reason"] or ""
+    if reason.partition("\n")[0] not in lines:
+        lines.append(reason)
+    return "\n".join([f"{trial['trial']} with {trial['parameters']}:", *lines])

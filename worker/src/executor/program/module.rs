@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use super::variables::Variables;
 
 /// Names and contents of the files in `python/bonfire`.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 14] = [
     ("__init__.py", include_str!("module/__init__.py")),
+    ("_command.py", include_str!("module/_command.py")),
     ("_fingerprint.py", include_str!("module/_fingerprint.py")),
     ("_function.py", include_str!("module/_function.py")),
     ("_optimizers.py", include_str!("module/_optimizers.py")),
