@@ -18,8 +18,8 @@ use crate::output::errors::{Exit, Failure, Outcome};
 use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
 use crate::sweep::spec_file::{SpecFile, problems_failure, read_text};
-use crate::sweep::validate::check_data;
-use crate::sweep::{memory, resume, run};
+use crate::sweep::validate::{check_data, show_memory};
+use crate::sweep::{resume, run};
 
 /// A file without problems of its own.
 enum File {
@@ -125,7 +125,7 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
         File::Sweep(file) => {
             file.warn();
             if let Some(dataset) = check_data(global, &file).await? {
-                memory::explain(&file, &dataset.columns, dataset.rows)?;
+                show_memory(&file, &dataset);
             }
             print_valid(args, &file.spec.resolved())
         }

@@ -1,7 +1,6 @@
 //! The `sweep` commands.
 
 mod baseline;
-mod change;
 pub mod edit;
 pub mod export;
 pub mod files;
@@ -11,7 +10,6 @@ pub mod importance;
 pub mod init;
 pub mod left_out;
 pub mod logs;
-pub mod memory;
 pub mod origin;
 pub mod plot;
 mod pretrained;

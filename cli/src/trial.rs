@@ -10,7 +10,7 @@ pub mod tensorboard;
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
-use bonfire_proto::wire::{ControlTrial, Fork};
+use bonfire_proto::wire::{Action, ControlTrial, Fork};
 use serde::Serialize;
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
@@ -243,23 +243,14 @@ async fn why(global: &Global, selector: &str) -> Outcome {
 
 async fn stop(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let document = control(&link, selector, TrialAction::Stop).await?;
-    print_result(&document, || format!("{} is stopping", document.row.trial))
-}
-
-async fn control(
-    link: &Link,
-    selector: &str,
-    action: TrialAction,
-) -> Result<TrialDocument, Failure> {
     let trial = documents::trial(&link.fleet, selector).await?.row.trial;
-    link.fleet
-        .control_trial(ControlTrial {
-            trial: trial.clone(),
-            action,
-        })
+    let action = TrialAction::Stop;
+    let trial = link
+        .fleet
+        .control_trial(ControlTrial { trial, action })
         .await?;
-    documents::trial(&link.fleet, &trial).await
+    let document = documents::trial(&link.fleet, &trial).await?;
+    print_result(&document, || format!("{trial} is stopping"))
 }
 
 async fn resume(global: &Global, args: &ResumeTrial) -> Outcome {
@@ -311,12 +302,14 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         );
         return Err(Failure::invalid(text));
     }
-    placement::change(&front.link, &sweep.sweep, &placement).await?;
     let action = match epochs {
         Some(epochs) => TrialAction::TrainTo { epochs },
         None => TrialAction::Resume,
     };
-    let document = control(&front.link, &before.row.trial, action).await?;
+    let trial = before.row.trial;
+    let action = Action::Trial(ControlTrial { trial, action });
+    let name = placement::change_with(&front.link, &sweep.sweep, placement, action).await?;
+    let document = documents::trial(&front.link.fleet, &name).await?;
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is resumed").await
 }
@@ -342,15 +335,6 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     let spec = documents::spec(&front.link.fleet, sweep_of(&parent)).await?;
     let (placement, overrides) = placement::split(&args.overrides);
     let parameters = override_parameters(&parent, &overrides);
-    spec.with_parameters(&parameters).map_err(|problems| {
-        Failure::invalid(
-            problems
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-                .join("\n"),
-        )
-    })?;
     if parent.checkpoints.is_empty() {
         let text = format!("{} has no checkpoint to fork from", parent.row.trial);
         let hint = match spec.is_external() {
@@ -364,18 +348,15 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         };
         return Err(Failure::not_found(text).hint(hint));
     }
-    if !placement.is_empty() {
-        placement::check_fork_first(&spec, &parent, step, &parameters)?;
-    }
     let sweep = find_sweep(front, &parent).await?;
-    placement::change(&front.link, &sweep.sweep, &placement).await?;
     let fork = Fork {
         request_id: documents::random_id()?,
         trial: parent.row.trial.clone(),
         step,
         parameters,
     };
-    let name = front.link.fleet.fork(fork).await?;
+    let name =
+        placement::change_with(&front.link, &sweep.sweep, placement, Action::Fork(fork)).await?;
     let document = documents::trial(&front.link.fleet, &name).await?;
     start_workers(front, &sweep).await?;
     follow_to_end(front, document, "is forked").await

@@ -42,6 +42,7 @@ pub async fn prepare(
     };
     let mut signals = Signals::watch()?;
     let submission = submit::prepare(link, &file, &mut signals).await?;
+    crate::sweep::validate::show_submission(&submission);
     Ok(Some(Retrain {
         spec: Some(submission.spec.canonical()),
         dataset: Some(dataset),

@@ -1,7 +1,7 @@
-//! `sweep edit`: changes settings of a sweep. One that has ended continues with them.
+//! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the edits that come with a resume or a fork.
 
 use bonfire_coordinator::bodies::{EditBody, Edited};
-use bonfire_domain::spec::Spec;
+use bonfire_proto::wire::{Action, Change, Changed};
 use serde_json::json;
 
 use crate::args::{EditSweep, Global};
@@ -9,7 +9,8 @@ use crate::connect::local::Owner;
 use crate::connect::{IfMissing, Link, documents};
 use crate::output::errors::{Failure, Outcome};
 use crate::output::{note, print_result, text};
-use crate::sweep::{change, find};
+use crate::sweep::find;
+use crate::sweep::validate::show_warnings;
 
 /// # Errors
 /// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do. Then nothing is changed.
@@ -17,8 +18,10 @@ pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let before = find(&link, &args.sweep).await?;
     let name = &before.sweep;
-    let answer = send(&link, name, &args.overrides).await?;
-    let outcome = print_result(&answer, || describe(name, &answer));
+    let answer = send(&link, name, &args.overrides).await;
+    let answer = answer.map_err(|failure| failure.context(name))?;
+    show_warnings(&answer.warnings);
+    let outcome = print_result(&answer, || describe(name, &answer.changes));
     if before.state != "running" && find(&link, name).await?.state == "running" {
         note(&match link.owner() {
             Owner::Fleet => format!("{name} continues"),
@@ -32,36 +35,69 @@ pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
 }
 
 /// One line for each change.
-pub fn describe(name: &str, answer: &Edited) -> String {
-    if answer.changes.is_empty() {
+pub fn describe(name: &str, changes: &[String]) -> String {
+    if changes.is_empty() {
         return format!("{name} already has these settings");
     }
     let line = |change: &String| format!("{name}: changed {}", text::visible(change));
-    Vec::from_iter(answer.changes.iter().map(line)).join("\n")
+    Vec::from_iter(changes.iter().map(line)).join("\n")
 }
 
 /// Asks the coordinator to edit the sweep with this name.
 ///
 /// # Errors
-/// Its refusal, or the edit does not fit the rows or the memory.
+/// Its refusal. Then nothing is changed.
 pub async fn send(
     link: &Link,
     name: &str,
     overrides: &[(String, String)],
 ) -> Result<Edited, Failure> {
-    // The coordinator explains edits that are invalid in themselves. It may also know specs that this version cannot read.
-    if let Ok(old) = Spec::from_canonical(&documents::spec_text(&link.fleet, name).await?)
-        && let Ok(edit) = old.edit(overrides)
-    {
-        let dataset = find(link, name).await?.dataset;
-        let checked = change::check(link, &old, &edit.spec, dataset.as_deref()).await;
-        checked.map_err(|failure| failure.context(name))?;
-    }
     let set = overrides
         .iter()
         .map(|(path, value)| (path.clone(), json!(value)));
     let body = EditBody { set: set.collect() };
     let path = format!("{}/edit", documents::sweep_path(name));
-    let answer = link.api().post(&path, &body).await;
-    answer.map_err(|failure| failure.context(name))
+    link.api().post(&path, &body).await
+}
+
+/// Asks the coordinator for an action together with an edit of the sweep with this name.
+///
+/// # Errors
+/// Its refusal. Then nothing is changed, unless the error says so.
+pub async fn send_with(link: &Link, name: &str, change: Change) -> Result<Changed, Failure> {
+    match link.fleet.change(change.clone()).await? {
+        Some(changed) => Ok(changed),
+        None => send_separately(link, name, change).await,
+    }
+}
+
+/// Coordinators before version 0.3.0 take the edit and the action one after the other.
+async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Changed, Failure> {
+    let edit = async || match change.settings.is_empty() {
+        true => Ok(Vec::new()),
+        false => Ok::<_, Failure>(send(link, name, &change.settings).await?.changes),
+    };
+    let half_done = |mut failure: Failure, done: &str| {
+        failure.text = format!("{}; the request {done}", failure.text);
+        failure
+    };
+    let (changes, done) = match change.action.clone() {
+        Action::Sweep(control) => {
+            let name = link.fleet.control_sweep(control).await?;
+            let edited = edit().await;
+            let edited = edited.map_err(|f| half_done(f, "has taken effect without its edit"));
+            (edited?, Ok(name))
+        }
+        Action::Trial(control) => (edit().await?, link.fleet.control_trial(control).await),
+        Action::Fork(fork) => (edit().await?, link.fleet.fork(fork).await),
+    };
+    let name = done.map_err(|error| match changes.is_empty() {
+        true => error.into(),
+        false => half_done(error.into(), &format!("has changed {}", changes.join("; "))),
+    })?;
+    Ok(Changed {
+        name,
+        changes,
+        warnings: Vec::new(),
+    })
 }

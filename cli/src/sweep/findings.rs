@@ -4,15 +4,14 @@
 use std::path::Path;
 
 use bonfire_data::RowSample;
+use bonfire_domain::admit;
 use bonfire_domain::classes::Positive;
 use bonfire_domain::dataset::{Column, DatasetManifest, OutputShape};
 use bonfire_domain::draft::quoted;
-use bonfire_domain::meaning::{Accepted, Categories};
+use bonfire_domain::meaning::Accepted;
 use bonfire_domain::scoring::Metric;
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
-use bonfire_domain::validate::{
-    complete, feature_columns, name_positive, notices, several_labels, unused_notices,
-};
+use bonfire_domain::validate::{feature_columns, several_labels};
 
 use crate::connect::Link;
 use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
@@ -27,15 +26,6 @@ const BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of columns that a note names.
 const NAMED_MAX: usize = 10;
 
-/// The notes that follow from the statistics of the columns: which are not used, and what becomes of empty cells.
-pub fn of_columns(spec: &Spec, columns: &[Column], rows: u64) -> Vec<String> {
-    [
-        unused_notices(spec, columns, rows),
-        notices(spec, columns, rows),
-    ]
-    .concat()
-}
-
 /// The notes for a spec and a dataset in the fleet.
 ///
 /// - `spec`: as the user has written it.
@@ -49,7 +39,7 @@ pub async fn of_dataset(
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
 ) -> Result<Vec<String>, Failure> {
-    let completed = complete(spec, &dataset.columns, dataset.rows);
+    let completed = admit::completed(spec, &dataset.columns, dataset.rows);
     if spec.program.is_some() {
         return Ok(Vec::new());
     }
@@ -133,7 +123,7 @@ pub fn label_note(spec: &Spec, columns: &[Column], sampled: &[String]) -> Option
 ///
 /// - `columns`: with their statistics over `rows` rows.
 pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample) -> Vec<String> {
-    let completed = complete(spec, columns, rows);
+    let completed = admit::completed(spec, columns, rows);
     let (Some((data, label)), Some(written)) = (labelled(&completed), &spec.data) else {
         return Vec::new();
     };
@@ -154,11 +144,9 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
         .filter(|c| !leaks.contains(&c.name.as_str()));
     notes.extend(date_note(written, others.copied(), rows));
     let metric = &spec.objective.metric;
-    let mut named = spec.clone();
-    name_positive(&mut named, columns);
     // The sample has no weights.
     let baseline = labels.filter(|_| data.weight.is_none()).and_then(|labels| {
-        let positive = Positive::of(&named, &labels.output);
+        let positive = Positive::of(&completed, &labels.output);
         Baseline::of(
             metric,
             &labels.output,
@@ -171,39 +159,6 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
         let value = text::number(format!("{value:.2e}").parse().unwrap_or(value));
         format!("{what} gives a {metric} of about {value}{about}; a useful model must be better")
     }));
-    notes
-}
-
-/// Notes about the labels of `data.valid`: rows without one, and a positive class without rows.
-pub fn of_valid_labels(
-    spec: &Spec,
-    dataset: &DatasetManifest,
-    valid: &DatasetManifest,
-) -> Vec<String> {
-    let label =
-        labelled(spec).and_then(|(_, label)| valid.columns.iter().find(|c| c.name == label));
-    let Some(label) = label else {
-        return Vec::new();
-    };
-    let mut notes = Vec::new();
-    if label.nulls > 0 {
-        notes.push(format!(
-            "data.valid: the label {:?} is empty in {} of {} rows; such rows are left out",
-            label.name, label.nulls, valid.rows
-        ));
-    }
-    let mut named = spec.clone();
-    name_positive(&mut named, &dataset.columns);
-    let classes = Categories::new(label.top.iter().map(|(class, _)| class));
-    let lists_all = label.distinct == Some(label.top.len() as u64);
-    if let Some(positive) = named
-        .positive()
-        .filter(|class| lists_all && classes.find(class).is_none())
-    {
-        notes.push(format!(
-            "data.valid: no row has the positive class {positive:?}, so no metric shows how well it is found"
-        ));
-    }
     notes
 }
 

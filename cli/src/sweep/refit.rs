@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use bonfire_domain::Digest;
+use bonfire_domain::admit::Notices;
 use bonfire_domain::spec::{Notify, Period, Spec, is_hidden_address};
 use bonfire_domain::view::TrialDocument;
 
@@ -32,6 +33,8 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
             dataset: trial.dataset.as_deref().and_then(Digest::parse),
             valid: None,
             origin: origin::of(Path::new(".")),
+            notices: Notices::default(),
+            findings: Vec::new(),
         };
         if let Some(parent) = &trial.row.parent {
             note(&format!(

@@ -3,20 +3,21 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::Digest;
+use bonfire_domain::admit::completed;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::{Limits, Spec, SpecText};
-use bonfire_domain::validate::complete;
 use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
+use bonfire_proto::wire::{Action, Change, ControlSweep};
 
-use crate::connect::documents;
+use crate::connect::{Link, documents};
 use crate::dataset::feature;
 use crate::output::errors::{Conflict, Failure};
 use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{self, edit, run, submit};
+use crate::sweep::{self, edit, run, submit, validate};
 
 /// A sweep with the same spec, except for some limits, the ranges of parameters and `search.confirm`.
 struct Match {
@@ -78,18 +79,35 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
             ..Limits::default()
         };
     }
-    if !limits.is_empty() {
-        let extended = SweepAction::Extend { limits };
-        let extended = documents::control(&front.link.fleet, &name, extended).await;
-        extended.map_err(|error| Failure::from(error).context(&name))?;
-        note(&format!("{name} has the new limits"));
-    }
-    if !edits.is_empty() {
-        let answer = edit::send(&front.link, &name, &edits).await?;
-        note(&edit::describe(&name, &answer));
-    }
+    let changed = change(&front.link, &name, limits, edits).await;
+    changed.map_err(|failure| failure.context(&name))?;
     let row = sweep::find(&front.link, &name).await?;
     run::continue_sweep(front, &row).await
+}
+
+/// Gives a sweep new limits and edits it: both or neither.
+async fn change(
+    link: &Link,
+    name: &str,
+    limits: Limits,
+    settings: Vec<(String, String)>,
+) -> Result<(), Failure> {
+    let is_edited = !settings.is_empty();
+    let (changes, warnings) = if limits.is_empty() {
+        let edited = edit::send(link, name, &settings).await?;
+        (edited.changes, edited.warnings)
+    } else {
+        let (sweep, action) = (name.to_owned(), SweepAction::Extend { limits });
+        let action = Action::Sweep(ControlSweep { sweep, action });
+        let changed = edit::send_with(link, name, Change { settings, action }).await?;
+        note(&format!("{name} has the new limits"));
+        (changed.changes, changed.warnings)
+    };
+    validate::show_warnings(&warnings);
+    if is_edited {
+        note(&edit::describe(name, &changes));
+    }
+    Ok(())
 }
 
 fn is_open(row: &SweepRow) -> bool {
@@ -163,8 +181,7 @@ async fn compare(
             if spec.model.is_trees() && !spec.has_own_grower() {
                 written.train.trees_version.get_or_insert(1);
             }
-            let mut wanted = complete(&written, &manifest.columns, manifest.rows);
-            bonfire_domain::validate::name_positive(&mut wanted, &manifest.columns);
+            let mut wanted = completed(&written, &manifest.columns, manifest.rows);
             if let (Some(old), Some(new), Some(written_data)) =
                 (&spec.data, &mut wanted.data, &file.spec.data)
                 && old.drop.starts_with(&written_data.drop)

@@ -128,6 +128,7 @@ fn on_interrupt(external: bool) -> Interrupt {
 
 async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Failure> {
     let submission = submit::prepare(&front.link, file, &mut front.signals).await?;
+    super::validate::show_submission(&submission);
     submit::submit(&front.link.fleet, &submission).await
 }
 

@@ -16,7 +16,7 @@ use crate::dataset::name::dataset_name;
 use crate::output::errors::Failure;
 use crate::output::{text, warn, warn_at};
 use crate::sweep::files::Files;
-use crate::sweep::{findings, program};
+use crate::sweep::program;
 
 /// Fields for the training rows and the validation rows.
 pub const DATASET: &str = "data.dataset";
@@ -260,7 +260,7 @@ impl SpecFile {
         ImportOptions::of_spec(&self.spec)
     }
 
-    /// Assumptions about the data, one sentence each.
+    /// Assumptions about how to read the files, one sentence each.
     pub fn notices(&self, peeked: &Peek) -> Vec<String> {
         let read = peeked.notices.iter().map(ToString::to_string);
         let valid = match &self.valid {
@@ -270,8 +270,7 @@ impl SpecFile {
         let valid = valid.into_iter().flat_map(|valid| valid.notices);
         let valid = valid.filter(|notice| !peeked.notices.contains(notice));
         let valid = valid.map(|notice| format!("{VALID}: {notice}"));
-        let used = findings::of_columns(&self.spec, &peeked.columns, peeked.rows);
-        used.into_iter().chain(read).chain(valid).collect()
+        read.chain(valid).collect()
     }
 
     /// The error for problems that were found with the data. It shows their positions in the spec.

@@ -1,13 +1,16 @@
 //! Submits a spec: imports and uploads its rows, then creates the sweep.
+//!
+//! The spec is admitted here with the same function as in the coordinator, and is sent completed. So its problems have positions in the
+//! file, and a coordinator of an earlier version, which completes nothing, trains the same.
 
 use std::path::Path;
 
 use bonfire_domain::Digest;
+use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
-use bonfire_domain::numerics;
 use bonfire_domain::origin::Origin;
-use bonfire_domain::spec::{Precision, Problem, Spec};
-use bonfire_domain::validate::{Rows, valid_notices};
+use bonfire_domain::spec::{Problem, Spec, warnings};
+use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
@@ -18,9 +21,8 @@ use crate::dataset::import::Import;
 use crate::dataset::name::{dataset_name, derived_name};
 use crate::dataset::{feature, not_from_files};
 use crate::output::errors::{Exit, Failure};
-use crate::output::notices;
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, memory, origin, pretrained, program};
+use crate::sweep::{findings, origin, pretrained, program};
 
 /// A spec whose rows are in the fleet.
 #[derive(Clone, Debug)]
@@ -30,9 +32,12 @@ pub struct Submission {
     /// The validation rows as `NAME@VERSION`, without the features of `data.join`.
     pub valid: Option<String>,
     pub origin: Origin,
+    pub notices: Notices,
+    /// Notes on what the results will mean, from a sample of the rows and from earlier sweeps.
+    pub findings: Vec<String>,
 }
 
-/// Uploads the rows of a spec, and adds the dataset version to it.
+/// Uploads the rows of a spec, adds the dataset version to it, and completes it.
 ///
 /// # Errors
 /// Rows cannot be read or do not match the spec, the fleet cannot store them, Ctrl-C.
@@ -62,11 +67,14 @@ pub async fn prepare(
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
         SpecRows::None => {
+            let Admitted { spec, notices } = admit_file(file, &spec, None, &Workers::default())?;
             return Ok(Submission {
                 spec,
                 dataset: None,
                 valid: None,
                 origin,
+                notices,
+                findings: Vec::new(),
             });
         }
         SpecRows::Files(source) => {
@@ -97,7 +105,6 @@ pub async fn prepare(
         data.valid.clone_from(&valid);
         if !data.join.is_empty() {
             (name, manifest) = feature::join(link, &name, &manifest, data, signals).await?;
-            file.check_joined_columns(&manifest.columns, Rows::All(manifest.rows))?;
             let joined = data.valid.as_deref().and_then(parse_version);
             if let Some(version) = joined {
                 valid_manifest = Some(documents::manifest(&link.fleet, version).await?);
@@ -105,44 +112,58 @@ pub async fn prepare(
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
-    memory::check_fleet(link, file, &manifest.columns, manifest.rows).await?;
-    notices(precision_note(link, &spec).await?.as_slice());
-    let assumed = findings::of_columns(&spec, &manifest.columns, manifest.rows);
-    notices(&assumed);
+    let data = Data::of(&manifest, valid_manifest.as_ref());
+    let admitted = admit_file(file, &spec, Some(data), &workers(link).await?)?;
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(link, &spec, &manifest, valid_manifest.as_ref()).await;
-    notices(&found.unwrap_or_else(|failure| {
+    let mut findings = found.unwrap_or_else(|failure| {
         vec![format!(
             "the columns were not checked against the label: {}",
             failure.text
         )]
-    }));
-    let mut spec = bonfire_domain::validate::complete(&spec, &manifest.columns, manifest.rows);
-    bonfire_domain::validate::name_positive(&mut spec, &manifest.columns);
-    notices(&findings::of_earlier_sweeps(link, &spec).await);
+    });
+    findings.extend(findings::of_earlier_sweeps(link, &admitted.spec).await);
     Ok(Submission {
-        spec,
+        spec: admitted.spec,
         dataset: Some(manifest.version),
         valid,
         origin,
+        notices: admitted.notices,
+        findings,
     })
 }
 
-/// A note if 16 bits save no time on the workers of the fleet.
-async fn precision_note(link: &Link, spec: &Spec) -> Result<Option<String>, Failure> {
-    if spec.train.precision == Precision::F32 {
-        return Ok(None);
-    }
+/// Admits the spec of a file. The warnings that need no data are left out, because [`SpecFile::warn`] has them with their positions.
+///
+/// - `spec`: that of the file, with what was uploaded for it.
+///
+/// # Errors
+/// All problems, at their positions in the file.
+pub fn admit_file(
+    file: &SpecFile,
+    spec: &Spec,
+    data: Option<Data<'_>>,
+    workers: &Workers,
+) -> Result<Admitted, Failure> {
+    let admitted = admit(spec, &Stage::Written, data, workers);
+    let mut admitted = admitted.map_err(|problems| file.problems(problems))?;
+    let known = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
+    admitted.notices.warnings.retain(|one| !known.contains(one));
+    Ok(admitted)
+}
+
+/// The workers of the fleet.
+async fn workers(link: &Link) -> Result<Workers, Failure> {
     let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
-    let mut classes: Vec<&str> = fleet.workers.iter().map(|w| w.numerics.as_str()).collect();
-    // The workers of this process may not have joined yet.
-    let own = link.local().map(|_| bonfire_engine::numerics_class());
-    classes.extend(own.as_deref());
-    // Pools may bring other processors.
-    if !fleet.pools.is_empty() {
-        classes.clear();
-    }
-    Ok(numerics::precision_note(spec, &classes))
+    let joined = fleet
+        .workers
+        .iter()
+        .map(|w| (w.memory, w.numerics.as_str()));
+    // The workers of this process may not have joined yet. Only their processor is known then, and not their memory.
+    let is_waiting = link.local().is_some() && fleet.workers.is_empty();
+    let own = is_waiting.then(bonfire_engine::numerics_class);
+    let all = joined.chain(own.as_deref().map(|class| (0, class)));
+    Ok(Workers::new(all, !fleet.pools.is_empty()))
 }
 
 /// Checks that the files of a spec do not replace a feature view, or a dataset with its own source.
@@ -207,8 +228,6 @@ async fn prepare_valid(
             (name.clone(), manifest)
         }
     };
-    notices(&valid_notices(&file.spec, dataset.1, &valid));
-    notices(&findings::of_valid_labels(&file.spec, dataset.1, &valid));
     Ok(Some((format!("{name}@{}", valid.version.hex()), valid)))
 }
 

@@ -1,5 +1,6 @@
-//! Checks the spec of a sweep against its data, without running it.
+//! Checks the spec of a sweep against its data, without running it, and prints what its admission has noticed.
 
+use bonfire_domain::admit::{Data, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
 
@@ -7,9 +8,10 @@ use crate::args::Global;
 use crate::connect::{IfMissing, Link};
 use crate::dataset::files::total_bytes;
 use crate::output::errors::Failure;
-use crate::output::{note, notices};
-use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, pretrained, submit};
+use crate::output::{note, notices, warn};
+use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
+use crate::sweep::submit::{self, Submission, admit_file};
+use crate::sweep::{findings, pretrained};
 
 /// The dataset of a spec.
 pub struct DatasetSummary {
@@ -30,6 +32,12 @@ pub async fn check_data(
     let file = &found.file;
     let summary = match file.check_data()? {
         Some(summary) => {
+            admit(
+                global,
+                file,
+                Table::Files(&summary.columns, rows_of(&summary)),
+            )
+            .await?;
             notices(&file.notices(&summary));
             notices(&pretrained::cut::of_sample(
                 &found,
@@ -54,11 +62,7 @@ pub async fn check_data(
             };
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
             file.check_valid_data((&manifest.columns, manifest.rows))?;
-            notices(&findings::of_columns(
-                &file.spec,
-                &manifest.columns,
-                manifest.rows,
-            ));
+            admit(global, file, Table::Version(&manifest)).await?;
             notices(findings::label_note(&file.spec, &manifest.columns, &[]).as_slice());
             DatasetSummary {
                 rows: manifest.rows,
@@ -67,11 +71,42 @@ pub async fn check_data(
             }
         }
     };
-    if let Some(valid) = registered_manifest(global, file, VALID).await? {
-        let dataset = (&summary.columns[..], summary.rows);
-        file.check_valid_columns(dataset, &valid.columns, Rows::All(valid.rows))?;
-    }
     Ok(Some(summary))
+}
+
+/// Admits a spec as a submission would, but for any workers.
+async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<(), Failure> {
+    let valid = registered_manifest(global, file, VALID).await?;
+    let data = Data {
+        training,
+        valid: valid.as_ref(),
+        awaits_join: file.join_settings().is_some(),
+    };
+    show(&admit_file(file, &file.spec, Some(data), &Workers::default())?.notices);
+    Ok(())
+}
+
+/// Says how much memory a trial needs, if there is an estimate.
+pub fn show_memory(file: &SpecFile, dataset: &DatasetSummary) {
+    if let Some(memory) = describe_memory(&file.spec, &dataset.columns, dataset.rows) {
+        note(&format!("a trial needs {memory}"));
+    }
+}
+
+pub fn show_submission(submission: &Submission) {
+    show(&submission.notices);
+    notices(&submission.findings);
+}
+
+fn show(noticed: &Notices) {
+    show_warnings(&noticed.warnings);
+    notices(&noticed.notes);
+}
+
+pub fn show_warnings(warnings: &[String]) {
+    for warning in warnings {
+        warn(warning);
+    }
 }
 
 /// A dataset in the fleet that the spec names at `key`, if there is a fleet.

@@ -3,7 +3,9 @@
 //!
 //! Field names do not change once they are released. A new field of a response needs a default, because earlier coordinators do not send it.
 
+use bonfire_domain::admit::Notices;
 use bonfire_domain::deployment::Status;
+use bonfire_domain::spec::Problem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -37,6 +39,32 @@ pub struct ErrorBody {
     /// What prevents a deletion, each with its `kind` and `name`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub used_by: Vec<Value>,
+    /// Why a spec is refused.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ProblemBody>,
+}
+
+/// A problem of a spec.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ProblemBody {
+    /// The key; empty for the whole spec.
+    pub path: String,
+    /// From 1; `None` if the text of the spec does not have the key.
+    pub line: Option<u32>,
+    pub column: Option<u32>,
+    pub message: String,
+}
+
+impl From<&Problem> for ProblemBody {
+    fn from(problem: &Problem) -> ProblemBody {
+        let has_position = problem.line > 0;
+        ProblemBody {
+            path: problem.path.clone(),
+            line: has_position.then_some(problem.line),
+            column: has_position.then_some(problem.column),
+            message: problem.message.clone(),
+        }
+    }
 }
 
 impl ErrorBody {
@@ -72,6 +100,14 @@ pub enum ErrorCode {
     Unknown,
 }
 
+/// The response of `POST /v1/sweeps`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Submitted {
+    pub sweep: String,
+    #[serde(flatten)]
+    pub notices: Notices,
+}
+
 /// The request of `POST /v1/sweeps/NAME/edit`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -86,6 +122,9 @@ pub struct Edited {
     pub sweep: String,
     /// A description of each change.
     pub changes: Vec<String>,
+    /// Probable mistakes that the edit brings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The response of `DELETE /v1/datasets/NAME` and `DELETE /v1/features/NAME`.

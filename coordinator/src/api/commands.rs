@@ -2,39 +2,28 @@
 
 use std::sync::Arc;
 
-use bonfire_domain::cluster::{
-    SweepState, check_artifact_name, check_program_parameters, plan_edit,
-};
-use bonfire_domain::command::{Admission, Command, SweepAction};
+use bonfire_domain::admit::Stage;
+use bonfire_domain::change::PlanError;
+use bonfire_domain::cluster::check_artifact_name;
+use bonfire_domain::command::{Admission, Command};
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::reason::describe_edit;
 use bonfire_domain::select::{self, SelectError};
-use bonfire_domain::spec::Limits;
+use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::{Cluster, Digest, TrialId};
-use bonfire_proto::wire::{
-    AddArtifact, AddDataset, ControlSweep, ControlTrial, DeleteCheckpoint, Fork, SetAdmission,
-    Submit,
-};
-use tokio::task::spawn_blocking;
+use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, SetAdmission, Submit};
 
-use crate::access::caller::caller;
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
 use crate::api::hidden_addresses;
-use crate::app::AppError;
+use crate::app::{AppError, View};
+use crate::duties::admit::{admit, describe};
 
 /// Characters for random suffixes, without those that are easily confused.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 const SUFFIX_CHARS: usize = 3;
-/// How often a fork is proposed while its parent replaces its last checkpoint.
-const FORK_ATTEMPTS: usize = 50;
 /// Number of attempts to find a free name. Each one adds a character, because thousands of sweeps may have the same beginning.
 const NAME_ATTEMPTS_MAX: usize = 16;
-/// Number of attempts to edit a sweep whose spec others change at the same time.
-const EDIT_ATTEMPTS_MAX: usize = 4;
-/// Maximum length of an edit in the history of a sweep.
-const EDIT_CHARS_MAX: usize = 2_000;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -45,14 +34,74 @@ pub(crate) enum CommandError {
     Select(#[from] SelectError),
     #[error("{0}")]
     InvalidRequest(String),
+    /// A spec is not admitted.
+    #[error("{}", describe(.0))]
+    Problems(Vec<Problem>),
+    /// The state of a sweep does not allow an edit.
+    #[error("{0}")]
+    EditRefused(Refusal),
     #[error("the coordinator lacks {count} of the blobs, such as {}: upload them first", first.short())]
     MissingBlobs { count: usize, first: Digest },
     #[error(transparent)]
     Store(#[from] crate::config::store::StoreFault),
 }
 
-/// Submits a sweep. Returns its name, which usually gets a random suffix of three characters.
+impl CommandError {
+    pub(crate) fn refused(refusal: Refusal, is_edit: bool) -> CommandError {
+        match is_edit && refusal != Refusal::NoSuchSweep {
+            true => CommandError::EditRefused(refusal),
+            false => AppError::Refused(refusal).into(),
+        }
+    }
+}
+
+impl From<PlanError> for CommandError {
+    fn from(error: PlanError) -> CommandError {
+        match error {
+            PlanError::Invalid(text) => CommandError::InvalidRequest(text),
+            PlanError::Select(error) => error.into(),
+            PlanError::Refused { refusal, is_edit } => CommandError::refused(refusal, is_edit),
+        }
+    }
+}
+
+/// Submits a spec that a client has completed. Its text is stored as it is, since it also shows which fields the client's release has.
 pub(crate) async fn submit(context: &Context, request: Submit) -> Result<String, CommandError> {
+    // A repeated request gets its sweep, even if the workers have changed since.
+    if let Some(name) = requested_sweep(context, request.request_id).await? {
+        return Ok(name);
+    }
+    let spec = Spec::from_canonical(&request.spec).map_err(|error| {
+        let problem = error.to_string();
+        AppError::Refused(Refusal::SpecUnreadable { problem })
+    })?;
+    if spec.data.is_some() && request.dataset.is_none() {
+        let problem = Problem::at_path("data.dataset", "the request names no version of it");
+        return Err(CommandError::Problems(vec![problem]));
+    }
+    let fleet = (&context.app, &context.pools);
+    let admitted = admit(fleet, spec, Stage::Completed, request.dataset).await?;
+    admitted.map_err(CommandError::Problems)?;
+    create_sweep(context, request).await
+}
+
+/// The name of the sweep that an earlier request with this number has created.
+pub(crate) async fn requested_sweep(
+    context: &Context,
+    request_id: u64,
+) -> Result<Option<String>, AppError> {
+    let find = move |view: &View<'_>| {
+        let sweep = view.cluster.sweep_requested(request_id);
+        sweep.map(|sweep| sweep.name.clone())
+    };
+    context.app.read_local(find).await
+}
+
+/// Creates a sweep whose spec is admitted. Returns its name, which usually gets a random suffix of three characters.
+pub(crate) async fn create_sweep(
+    context: &Context,
+    request: Submit,
+) -> Result<String, CommandError> {
     check_name(&request.name)?;
     let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
     let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
@@ -128,142 +177,6 @@ fn random_suffix(chars: usize) -> Result<String, CommandError> {
         .collect())
 }
 
-pub(crate) async fn control_sweep(
-    context: &Context,
-    request: ControlSweep,
-) -> Result<String, CommandError> {
-    let (sweep, name, has_failed) = find(context, move |cluster| {
-        let id = select::sweep(cluster, &request.sweep)?;
-        let state = cluster.sweep(id).map(|sweep| &sweep.state);
-        let has_failed = state == Some(&SweepState::Failed);
-        Ok((id, sweep_name(cluster, id), has_failed))
-    })
-    .await?;
-    let action = match request.action {
-        // A failed sweep continues with its current limits.
-        SweepAction::Resume if has_failed => SweepAction::Extend {
-            limits: Limits::default(),
-        },
-        action => action,
-    };
-    context
-        .app
-        .propose(Command::ControlSweep {
-            sweep,
-            action,
-            at: context.clock.wall(),
-        })
-        .await?;
-    Ok(name)
-}
-
-/// Changes settings of a sweep. Returns its name, and one line for each change.
-pub(crate) async fn edit_sweep(
-    context: &Context,
-    selector: String,
-    overrides: Vec<(String, String)>,
-) -> Result<(String, Vec<String>), CommandError> {
-    let id = find(context, move |cluster| select::sweep(cluster, &selector)).await?;
-    for _ in 0..EDIT_ATTEMPTS_MAX {
-        let sweep = context
-            .app
-            .read(move |view| view.cluster.sweep(id).cloned())
-            .await?;
-        let sweep = sweep.ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
-        let (name, overrides) = (sweep.name.clone(), overrides.clone());
-        let edit = spawn_blocking(move || plan_edit(&sweep, &overrides)).await;
-        let edit = edit.map_err(|_| AppError::Stopping)?;
-        let edit = edit.map_err(CommandError::InvalidRequest)?;
-        if edit.changes.is_empty() {
-            return Ok((name, edit.changes));
-        }
-        let changes = edit.changes.clone();
-        let what = describe_edit(&changes)
-            .chars()
-            .take(EDIT_CHARS_MAX)
-            .collect();
-        let command = edit.command(id, what, context.clock.wall());
-        // Unlike other actions, an edit is also recorded if the token has no name.
-        let command = Command::By {
-            who: caller().unwrap_or_else(|| "the fleet's owner".to_owned()),
-            command: Box::new(command),
-        };
-        match context.app.propose(command).await {
-            Ok(_) => return Ok((name, changes)),
-            Err(AppError::Refused(Refusal::SpecChanged)) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Err(AppError::Refused(Refusal::SpecChanged).into())
-}
-
-pub(crate) async fn control_trial(
-    context: &Context,
-    request: ControlTrial,
-) -> Result<String, CommandError> {
-    let (trial, action) = find(context, move |cluster| {
-        let id = select::trial(cluster, &request.trial)?;
-        Ok((id, cluster.action_on_trial(id, request.action)))
-    })
-    .await?;
-    context
-        .app
-        .propose(Command::ControlTrial {
-            trial,
-            action,
-            at: context.clock.wall(),
-        })
-        .await?;
-    trial_name(context, trial).await
-}
-
-/// Forks a trial. A running trial may replace its last checkpoint before the command is applied; the new one is then taken.
-pub(crate) async fn fork(context: &Context, request: Fork) -> Result<String, CommandError> {
-    for _ in 1..FORK_ATTEMPTS {
-        match fork_once(context, request.clone()).await {
-            Err(CommandError::App(AppError::Refused(Refusal::NoSuchCheckpoint { .. })))
-                if request.step.is_none() => {}
-            result => return result,
-        }
-    }
-    fork_once(context, request).await
-}
-
-async fn fork_once(context: &Context, request: Fork) -> Result<String, CommandError> {
-    let (parent, step, mut parameters, spec) = find(context, move |cluster| {
-        let at = match request.step {
-            Some(step) => format!("{}@{step}", request.trial),
-            None => request.trial.clone(),
-        };
-        let (parent, step) = select::checkpoint(cluster, &at, false)?;
-        let inherited = cluster
-            .trial(parent)
-            .map(|t| t.parameters.clone())
-            .unwrap_or_default();
-        let spec = cluster.sweep(parent.sweep).map(|sweep| sweep.spec.clone());
-        Ok((parent, step, inherited, spec))
-    })
-    .await?;
-    if let Some(spec) = spec {
-        check_program_parameters(&spec, &parameters, &request.parameters)
-            .map_err(CommandError::InvalidRequest)?;
-    }
-    parameters.extend(request.parameters);
-    let command = Command::Fork {
-        request: request.request_id,
-        parent,
-        step,
-        parameters,
-        at: context.clock.wall(),
-    };
-    let effects = context.app.propose(command).await?;
-    let trial = effects.iter().find_map(|e| match e {
-        Effect::TrialCreated { trial } => Some(*trial),
-        _ => None,
-    });
-    trial_name(context, trial.unwrap_or(parent)).await
-}
-
 /// Adds a dataset version whose files are already uploaded. Returns the version, and whether it has become the newest version of the
 /// dataset.
 pub(crate) async fn add_dataset(
@@ -289,7 +202,10 @@ pub(crate) async fn add_dataset(
 }
 
 /// Checks that the coordinator has all of these blobs.
-async fn check_blobs_exist(context: &Context, needed: Vec<BlobRef>) -> Result<(), CommandError> {
+pub(crate) async fn check_blobs_exist(
+    context: &Context,
+    needed: Vec<BlobRef>,
+) -> Result<(), CommandError> {
     let missing = context.blobs.missing(needed).await?;
     match missing.first() {
         Some(first) => Err(CommandError::MissingBlobs {
@@ -370,7 +286,7 @@ pub(crate) async fn set_admission(
 
 /// Finds the object that a request names. If there is none, the state of this coordinator may be outdated, so the search is repeated after
 /// the other coordinators have confirmed that this one leads.
-async fn find<T: Send + 'static>(
+pub(crate) async fn find<T: Send + 'static>(
     context: &Context,
     find: impl Fn(&Cluster) -> Result<T, SelectError> + Send + Sync + 'static,
 ) -> Result<T, CommandError> {

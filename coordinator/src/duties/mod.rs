@@ -1,5 +1,6 @@
 //! What only the leader does, mostly in the background.
 
+pub(crate) mod admit;
 pub(crate) mod deployments;
 pub(crate) mod membership;
 pub(crate) mod notify;

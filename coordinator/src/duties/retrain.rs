@@ -1,14 +1,17 @@
 //! Takes the steps of all retrainings. [`bonfire_domain::retraining`] decides; this module proposes its commands and stores its records.
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bonfire_domain::admit::Stage;
 use bonfire_domain::command::Command;
 use bonfire_domain::effect::Refusal;
 use bonfire_domain::origin::Origin;
 use bonfire_domain::retraining::{
     self, Package, Retraining, RolloutSettings, Situation, Step, decide, remove_job,
 };
+use bonfire_domain::spec::Spec;
 use bonfire_records::{
     Deployment, ModelWrite, Pair, Retrain, RetrainEffect, RolloutState, RolloutWrite, RunsError,
     ServingWrite, Write, WriteResult,
@@ -18,6 +21,8 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::app::{App, AppError};
+use crate::duties::admit::{admit, describe};
+use crate::duties::pools::PoolsHandle;
 use crate::observe::clock::Clock;
 use crate::tracking::runs::Runs;
 
@@ -109,6 +114,7 @@ pub(crate) struct Retrainer {
     pub(crate) app: App,
     pub(crate) runs: Runs,
     pub(crate) clock: Clock,
+    pub(crate) pools: PoolsHandle,
 }
 
 impl Retrainer {
@@ -169,9 +175,9 @@ impl Retrainer {
         let (retraining, with) = match step {
             None => return Ok(has_removed),
             Some(Step::Resume(command)) => return Ok(self.propose(command).await?.is_ok()),
-            Some(Step::Submit(command)) => match self.propose(command).await? {
-                Ok(()) | Err(Refusal::NameTaken { .. }) => return Ok(true),
-                Err(refusal) => (last.end(refusal.to_string(), time), None),
+            Some(Step::Submit(command)) => match self.submit(command, stored).await? {
+                Ok(()) => return Ok(true),
+                Err(reason) => (last.end(reason, time), None),
             },
             Some(Step::Store(next)) => (next, None),
             Some(Step::Register(next, package)) => (next, Some(register(model, package, time))),
@@ -210,6 +216,32 @@ impl Retrainer {
             (removal, all.last().and_then(|last| decide(last, &now)))
         });
         decided.await
+    }
+
+    /// Admits and proposes a search, a refit or a job. The inner error says why it is refused.
+    ///
+    /// Its spec counts as a change of the one that the user has applied. So a problem that only the newest rows bring, such as a new
+    /// class with a single row, does not keep a model from being retrained if its trials can run.
+    async fn submit(
+        &self,
+        command: Command,
+        stored: &Stored,
+    ) -> Result<Result<(), String>, AppError> {
+        let applied = Retrain::read(stored.deployment.retrain.as_ref()).spec;
+        if let Command::SubmitSweep { spec, dataset, .. } = &command
+            && let Ok(spec) = Spec::from_canonical(spec)
+            && let Some(Ok(applied)) = applied.as_deref().map(Spec::from_canonical)
+        {
+            let (fleet, stage) = ((&self.app, &self.pools), Stage::Changed(Arc::new(applied)));
+            if let Err(problems) = admit(fleet, spec, stage, *dataset).await? {
+                return Ok(Err(describe(&problems)));
+            }
+        }
+        Ok(match self.propose(command).await? {
+            // If the name is taken, the next round tries another one.
+            Ok(()) | Err(Refusal::NameTaken { .. }) => Ok(()),
+            Err(refusal) => Err(refusal.to_string()),
+        })
     }
 
     async fn propose(&self, command: Command) -> Result<Result<(), Refusal>, AppError> {

@@ -280,6 +280,7 @@ fn spawn_duties(
         app: app.clone(),
         runs: runs.clone(),
         clock: context.clock.clone(),
+        pools: context.pools.clone(),
     };
     let mut tasks = vec![
         tokio::spawn(deletions),

@@ -2,6 +2,8 @@
 //!
 //! This crate never uses a clock, threads, files, environment variables, random numbers or a `HashMap`.
 
+pub mod admit;
+pub mod change;
 pub mod checkpoint;
 pub mod cluster;
 pub mod command;

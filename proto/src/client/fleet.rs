@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_domain::order::{WorkerInfo, WorkerStatus};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::{
     AuthorizedChannel, CALL_TIMEOUT, Cause, ClientError, Receiver, ReportReceiver, ReportSender,
@@ -16,8 +16,9 @@ use crate::pb::control_client::ControlClient;
 use crate::pb::worker_client::WorkerClient;
 use crate::tls::Connector;
 use crate::wire::{
-    AddArtifact, AddDataset, Ask, ControlSweep, ControlTrial, DOCUMENT_BYTES_MAX, DeleteCheckpoint,
-    Document, Fork, MESSAGE_BYTES_MAX, SetAdmission, Submit, Tell, WireError,
+    Action, AddArtifact, AddDataset, Ask, Change, Changed, ControlSweep, ControlTrial,
+    DOCUMENT_BYTES_MAX, DeleteCheckpoint, Document, Fork, MESSAGE_BYTES_MAX, SetAdmission, Submit,
+    Tell, WireError,
 };
 use crate::{Token, pb};
 
@@ -138,6 +139,25 @@ impl Fleet {
         let request = pb::ForkRequest::from(fork);
         let send = || async { self.control().fork(with_timeout(request.clone())).await };
         Ok(self.call_with_retries(send).await?.name)
+    }
+
+    /// Edits a sweep, and resumes or forks. `None` if the coordinator does not know this call; nothing has changed then.
+    pub async fn change(&self, change: Change) -> Result<Option<Changed>, ClientError> {
+        let is_repeatable = matches!(change.action, Action::Fork(_));
+        let request = pb::ChangeRequest::from(change);
+        let send = || async {
+            match self.control().change(with_timeout(request.clone())).await {
+                // Coordinators before version 0.3.0 may also deny a named token the calls that they do not know.
+                Err(e) if matches!(e.code(), Code::Unimplemented | Code::PermissionDenied) => {
+                    Ok(Response::new(None))
+                }
+                reply => Ok(reply?.map(|reply| Some(Changed::from(reply)))),
+            }
+        };
+        match is_repeatable {
+            true => self.call_with_retries(send).await,
+            false => self.call(send()).await,
+        }
     }
 
     /// Asks for a trial of an external sweep. Returns an `AskDocument`.

@@ -1,6 +1,7 @@
 //! Converts messages to domain types and back. Every received message is validated.
 
 mod ask;
+mod change;
 mod checkpoint;
 mod control;
 mod event;
@@ -11,6 +12,7 @@ mod session;
 mod stacks;
 
 pub use ask::{Ask, INTERMEDIATE_AT_MAX, Tell};
+pub use change::{Action, Change, Changed};
 pub use control::{
     AddArtifact, AddDataset, ControlSweep, ControlTrial, DeleteCheckpoint, Document, Fork,
     PATH_BYTES_MAX, SELECTOR_BYTES_MAX, SetAdmission, Submit,

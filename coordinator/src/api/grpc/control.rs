@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bonfire_proto::pb;
 use bonfire_proto::pb::control_server::Control;
-use bonfire_proto::wire::Document;
+use bonfire_proto::wire::{Action, Document};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, Pieces};
-use crate::api::{asks, commands};
+use crate::api::{asks, changes, commands};
 
 /// Minimum time between two versions of a watched document.
 const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -71,25 +71,30 @@ impl Control for ControlService {
         &self,
         request: Request<pb::ControlSweepRequest>,
     ) -> Result<Response<pb::Named>, Status> {
-        let request = request.into_inner().try_into()?;
-        Ok(name_response(
-            commands::control_sweep(&self.context, request).await?,
-        ))
+        let action = Action::Sweep(request.into_inner().try_into()?);
+        Ok(name_response(changes::act(&self.context, action).await?))
     }
 
     async fn control_trial(
         &self,
         request: Request<pb::ControlTrialRequest>,
     ) -> Result<Response<pb::Named>, Status> {
-        let request = request.into_inner().try_into()?;
-        Ok(name_response(
-            commands::control_trial(&self.context, request).await?,
-        ))
+        let action = Action::Trial(request.into_inner().try_into()?);
+        Ok(name_response(changes::act(&self.context, action).await?))
     }
 
     async fn fork(&self, request: Request<pb::ForkRequest>) -> Result<Response<pb::Named>, Status> {
+        let action = Action::Fork(request.into_inner().try_into()?);
+        Ok(name_response(changes::act(&self.context, action).await?))
+    }
+
+    async fn change(
+        &self,
+        request: Request<pb::ChangeRequest>,
+    ) -> Result<Response<pb::ChangeReply>, Status> {
         let request = request.into_inner().try_into()?;
-        Ok(name_response(commands::fork(&self.context, request).await?))
+        let changed = changes::change(&self.context, request).await?;
+        Ok(Response::new(changed.into()))
     }
 
     async fn ask(

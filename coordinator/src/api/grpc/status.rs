@@ -7,6 +7,9 @@ use crate::api::commands::CommandError;
 use crate::api::documents::DocumentError;
 use crate::app::AppError;
 
+/// Maximum length of the problems of a spec. A status travels in a header, where each of these bytes may take three.
+const PROBLEMS_BYTES_MAX: usize = 2_500;
+
 impl From<AppError> for Status {
     fn from(error: AppError) -> Status {
         let text = error.to_string();
@@ -48,9 +51,14 @@ impl From<CommandError> for Status {
         match error {
             CommandError::App(error) => error.into(),
             CommandError::Select(error) if !error.is_wrong_request() => Status::not_found(text),
-            CommandError::Select(_) | CommandError::InvalidRequest(_) => {
-                Status::invalid_argument(text)
+            CommandError::Problems(problems) if text.len() > PROBLEMS_BYTES_MAX => {
+                let start = &text[..text.floor_char_boundary(PROBLEMS_BYTES_MAX)];
+                Status::invalid_argument(format!("{start}... ({} problems)", problems.len()))
             }
+            CommandError::Select(_)
+            | CommandError::InvalidRequest(_)
+            | CommandError::Problems(_)
+            | CommandError::EditRefused(_) => Status::invalid_argument(text),
             CommandError::MissingBlobs { .. } => Status::failed_precondition(text),
             CommandError::Store(_) => Status::resource_exhausted(text),
         }

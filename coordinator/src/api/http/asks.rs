@@ -5,17 +5,17 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::effect::Refusal;
-use bonfire_proto::wire::{Ask, ControlSweep, Tell};
+use bonfire_proto::wire::{self, Ask, ControlSweep, Tell};
 use bytes::Bytes;
 use http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::api::asks;
-use crate::api::bodies::{EditBody, Edited};
-use crate::api::commands::{self, CommandError};
+use crate::api::bodies::{EditBody, Edited, ErrorBody, ProblemBody};
+use crate::api::commands::CommandError;
 use crate::api::context::Context;
+use crate::api::{asks, changes};
 use crate::app::AppError;
 
 use super::error_response;
@@ -66,7 +66,8 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
         Some(Action::Tell(trial)) => tell(&context, trial, &body).await.map(json_response),
         Some(Action::Edit(sweep)) => edit(&context, sweep, &body).await.map(json_response),
         Some(Action::Control(sweep, action)) => {
-            let done = commands::control_sweep(&context, ControlSweep { sweep, action }).await;
+            let action = wire::Action::Sweep(ControlSweep { sweep, action });
+            let done = changes::act(&context, action).await;
             done.map(|name| json_response(json!({ "sweep": name })))
         }
         None => {
@@ -74,7 +75,16 @@ pub(super) async fn post(State(context): State<Context>, uri: Uri, body: Bytes) 
             return error_response(StatusCode::NOT_FOUND, text);
         }
     };
-    answer.unwrap_or_else(|error| error_response(status_code(&error), error))
+    answer.unwrap_or_else(|error| command_error(&error))
+}
+
+/// An error as JSON. The problems of a spec are also listed one by one.
+pub(super) fn command_error(error: &CommandError) -> Response {
+    let mut body = ErrorBody::new(error.to_string());
+    if let CommandError::Problems(problems) = error {
+        body.problems = problems.iter().map(ProblemBody::from).collect();
+    }
+    (status_code(error), axum::Json(body)).into_response()
 }
 
 fn json_response(answer: impl Serialize) -> Response {
@@ -114,8 +124,12 @@ async fn edit(context: &Context, sweep: String, body: &[u8]) -> Result<Edited, C
         value => (path, value.to_string()),
     };
     let overrides = read::<EditBody>(body)?.set.into_iter().map(as_text);
-    let (sweep, changes) = commands::edit_sweep(context, sweep, overrides.collect()).await?;
-    Ok(Edited { sweep, changes })
+    let changed = changes::edit(context, sweep, overrides.collect()).await?;
+    Ok(Edited {
+        sweep: changed.name,
+        changes: changed.changes,
+        warnings: changed.warnings,
+    })
 }
 
 fn invalid_request(error: impl std::fmt::Display) -> CommandError {
@@ -133,16 +147,18 @@ fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, CommandError> {
 
 pub(super) fn status_code(error: &CommandError) -> StatusCode {
     match error {
-        CommandError::InvalidRequest(_) => StatusCode::BAD_REQUEST,
+        CommandError::InvalidRequest(_) | CommandError::Problems(_) => StatusCode::BAD_REQUEST,
         CommandError::Select(select) if select.is_wrong_request() => StatusCode::BAD_REQUEST,
         CommandError::Select(_) => StatusCode::NOT_FOUND,
-        CommandError::MissingBlobs { .. } => StatusCode::CONFLICT,
+        CommandError::MissingBlobs { .. } | CommandError::EditRefused(_) => StatusCode::CONFLICT,
         CommandError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
         CommandError::App(error) => match error {
             AppError::Refused(Refusal::NoSuchSweep | Refusal::NoSuchTrial) => StatusCode::NOT_FOUND,
             AppError::Refused(
                 Refusal::NotExternal
                 | Refusal::NotFinite
+                | Refusal::NoSuchSource { .. }
+                | Refusal::NoSource { .. }
                 | Refusal::NoSuchMetric { .. }
                 | Refusal::MetricMissing { .. },
             ) => StatusCode::BAD_REQUEST,

@@ -49,7 +49,7 @@ pub use blobs::Blobs;
 pub use edit::{PlannedEdit, plan_edit};
 pub use external::INTERMEDIATE_VALUES_MAX;
 pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
-pub use fork::{check as check_fork, check_program_parameters};
+pub(crate) use fork::check_program_parameters;
 pub use group::MEMBERS_MAX;
 pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, not_kept_note};
 pub use library::Library;

@@ -1,0 +1,182 @@
+//! Changes stored sweeps and their trials: edits, resumes, forks and the like. [`bonfire_domain::change`] plans the steps; this module
+//! admits their specs, and proposes their commands.
+
+use bonfire_domain::admit::Stage;
+use bonfire_domain::change::{Plan, Step, plan};
+use bonfire_domain::command::Command;
+use bonfire_domain::effect::{Effect, Refusal};
+use bonfire_domain::{Digest, SweepId, select};
+use bonfire_proto::wire::{Action, Change, Changed};
+use tokio::task::spawn_blocking;
+
+use crate::access::caller::caller;
+use crate::api::commands::{CommandError, find, find_trial};
+use crate::api::context::Context;
+use crate::app::AppError;
+use crate::duties::admit::admit;
+
+/// How often steps are planned anew, because others have changed the spec meanwhile, or a parent has replaced its last checkpoint.
+const REPEATS_MAX: usize = 50;
+
+/// Changes settings of a sweep.
+pub(crate) async fn edit(
+    context: &Context,
+    sweep: String,
+    settings: Vec<(String, String)>,
+) -> Result<Changed, CommandError> {
+    let id = find_sweep(context, sweep).await?;
+    take_steps(context, id, &[Step::Edit(settings)]).await
+}
+
+/// Performs an action without an edit. Returns the name of the sweep, of the trial, or of the new trial.
+pub(crate) async fn act(context: &Context, action: Action) -> Result<String, CommandError> {
+    let settings = Vec::new();
+    Ok(change(context, Change { settings, action }).await?.name)
+}
+
+/// Performs an action together with an edit of its sweep.
+pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed, CommandError> {
+    let has_edit = !change.settings.is_empty();
+    let edit = has_edit.then_some(Step::Edit(change.settings));
+    let (id, steps) = match change.action {
+        Action::Sweep(control) => {
+            let id = find_sweep(context, control.sweep).await?;
+            (id, [Some(Step::Sweep(control.action)), edit])
+        }
+        Action::Trial(control) => {
+            let trial = find_trial(context, control.trial).await?;
+            let (number, action) = (trial.number, control.action);
+            (trial.sweep, [edit, Some(Step::Trial { number, action })])
+        }
+        Action::Fork(fork) => {
+            // The name may also be that of a checkpoint.
+            let at_step = fork.step.map_or_else(String::new, |n| format!("@{n}"));
+            let name = format!("{}{at_step}", fork.trial);
+            let has_step = name.contains('@');
+            let found = find(context, move |all| select::checkpoint(all, &name, false));
+            let (parent, step) = found.await?;
+            let fork = Step::Fork {
+                request: fork.request_id,
+                parent: parent.number,
+                step: has_step.then_some(step),
+                parameters: fork.parameters,
+            };
+            (parent.sweep, [edit, Some(fork)])
+        }
+    };
+    let steps = Vec::from_iter(steps.into_iter().flatten());
+    take_steps(context, id, &steps).await
+}
+
+async fn find_sweep(context: &Context, name: String) -> Result<SweepId, CommandError> {
+    find(context, move |cluster| select::sweep(cluster, &name)).await
+}
+
+/// Proposes one step after the other. Before the first one, all have been tried and admitted.
+async fn take_steps(
+    context: &Context,
+    id: SweepId,
+    steps: &[Step],
+) -> Result<Changed, CommandError> {
+    let mut changed = Changed::default();
+    let mut taken = 0;
+    let Err(error) = take_all(context, id, steps, &mut taken, &mut changed).await else {
+        return Ok(changed);
+    };
+    // The state has changed between two steps, for example by the request of another user.
+    let done = match steps[..taken].first() {
+        None => return Err(error),
+        Some(Step::Edit(_)) if changed.changes.is_empty() => return Err(error),
+        Some(Step::Edit(_)) => format!("has changed {}", changed.changes.join("; ")),
+        Some(_) => "has taken effect without its edit".to_owned(),
+    };
+    let text = format!("{error}; the request {done}");
+    Err(CommandError::InvalidRequest(text))
+}
+
+/// Counts the steps in `taken`, and collects their results in `changed`.
+async fn take_all(
+    context: &Context,
+    id: SweepId,
+    steps: &[Step],
+    taken: &mut usize,
+    changed: &mut Changed,
+) -> Result<(), CommandError> {
+    let (mut is_admitted, mut repeats) = (false, 0);
+    while let Some(step) = steps.get(*taken) {
+        let (plan, sweep, dataset) = plan_next(context, id, steps[*taken..].to_vec()).await?;
+        if !is_admitted {
+            changed.warnings.clear();
+            for (stored, spec) in plan.specs {
+                let fleet = (&context.app, &context.pools);
+                let admitted = admit(fleet, spec, Stage::Changed(stored), dataset).await?;
+                let mut warnings = admitted.map_err(CommandError::Problems)?.notices.warnings;
+                warnings.retain(|warning| !changed.warnings.contains(warning));
+                changed.warnings.extend(warnings);
+            }
+            is_admitted = true;
+        }
+        let is_edit = matches!(step, Step::Edit(_));
+        let proposed = match plan.command {
+            // Unlike other actions, an edit is also recorded if the token has no name.
+            Some(command) if is_edit => {
+                let who = caller().unwrap_or_else(|| "the fleet's owner".to_owned());
+                let command = Box::new(command);
+                context.app.propose(Command::By { who, command }).await
+            }
+            Some(command) => context.app.propose(command).await,
+            None => Ok(Vec::new()),
+        };
+        let refusal = match proposed {
+            Ok(effects) => {
+                if !is_edit || changed.name.is_empty() {
+                    changed.name = name_after(step, sweep, &effects);
+                }
+                changed.changes.extend(plan.changes);
+                *taken += 1;
+                continue;
+            }
+            Err(AppError::Refused(refusal)) => refusal,
+            Err(error) => return Err(error.into()),
+        };
+        repeats += 1;
+        match (&refusal, step) {
+            (Refusal::SpecChanged, _) if repeats < REPEATS_MAX => is_admitted = false,
+            // The specs stay the same. Without admitting them again, the fork is quicker than the parent's next checkpoint.
+            (Refusal::NoSuchCheckpoint { .. }, Step::Fork { step: None, .. })
+                if repeats < REPEATS_MAX => {}
+            _ => return Err(CommandError::refused(refusal, is_edit)),
+        }
+    }
+    Ok(())
+}
+
+/// The plan for the remaining steps, the name of the sweep, and the version of its dataset.
+async fn plan_next(
+    context: &Context,
+    id: SweepId,
+    steps: Vec<Step>,
+) -> Result<(Plan, String, Option<Digest>), CommandError> {
+    let cluster = match steps.len() {
+        1 => context.app.read(move |v| v.cluster.excerpt(id)).await?,
+        _ => context.app.snapshot().await?,
+    };
+    let sweep = cluster.sweep(id);
+    let sweep = sweep.ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
+    let (name, dataset, at) = (sweep.name.clone(), sweep.dataset, context.clock.wall());
+    let planned = spawn_blocking(move || plan(cluster, id, &steps, at)).await;
+    Ok((planned.map_err(|_| AppError::Stopping)??, name, dataset))
+}
+
+/// The name of the sweep or trial that a step has changed or created.
+fn name_after(step: &Step, sweep: String, effects: &[Effect]) -> String {
+    let created = effects.iter().find_map(|effect| match effect {
+        Effect::TrialCreated { trial } => Some(trial.number),
+        _ => None,
+    });
+    match step {
+        Step::Edit(_) | Step::Sweep(_) => sweep,
+        Step::Trial { number, .. } => format!("{sweep}/{number}"),
+        Step::Fork { parent, .. } => format!("{sweep}/{}", created.unwrap_or(*parent)),
+    }
+}

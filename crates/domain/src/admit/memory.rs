@@ -1,0 +1,74 @@
+//! Compares the memory that the trials of a spec need with what they can get.
+
+use crate::dataset::Column;
+use crate::spec::{Problem, Spec};
+use crate::validate::memory;
+
+/// A trial may need this many times its estimate, for example while a worker joins.
+const PEAK_FACTOR: f64 = 1.2;
+
+/// What a trial needs, such as `about 450.0 MiB of memory on each worker`. `None` if there is no estimate for the kind of model.
+pub fn describe_memory(spec: &Spec, columns: &[Column], rows: u64) -> Option<String> {
+    let (smallest, largest) = memory(spec, columns, rows)?;
+    let [least, most] = [smallest, largest].map(|trial| size_text(trial.bytes_expected));
+    let size = match least == most {
+        true => least,
+        false => format!("{least} to {most}"),
+    };
+    let holder = match spec.resources.gpu > 0.0 {
+        true => "GPU",
+        false => "worker",
+    };
+    Some(format!("about {size} of memory on each {holder}"))
+}
+
+/// Returns a warning if a trial may not fit.
+///
+/// - `worker_bytes`: the memory of the largest worker.
+///
+/// # Errors
+/// No trial fits into `resources.memory`, or into the largest worker.
+pub(super) fn check(
+    spec: &Spec,
+    columns: &[Column],
+    rows: u64,
+    worker_bytes: Option<u64>,
+) -> Result<Option<String>, Problem> {
+    let of_spec = spec.resources.memory;
+    let limits = [
+        of_spec.map(|bytes| (bytes, "resources.memory is")),
+        worker_bytes.map(|bytes| (bytes, "the largest worker has")),
+    ];
+    let limit = limits.into_iter().flatten().min();
+    // On a GPU, the model is not in this memory.
+    let Some((bytes, whose)) = limit.filter(|_| spec.resources.gpu == 0.0) else {
+        return Ok(None);
+    };
+    let Some((smallest, largest)) = memory(spec, columns, rows) else {
+        return Ok(None);
+    };
+    let limit = format!("{whose} {}", size_text(bytes));
+    if smallest.bytes_min > bytes {
+        let message = format!(
+            "{} weights with their gradients and optimiser state need {} on each worker, but {limit}; use a smaller model or more memory",
+            smallest.parameters,
+            size_text(smallest.bytes_min)
+        );
+        return Err(Problem::at_path("model", message));
+    }
+    let peak = (PEAK_FACTOR * largest.bytes_expected as f64) as u64;
+    Ok((peak > bytes).then(|| {
+        format!(
+            "a trial may need up to {} of memory, but {limit}; more train.virtual_shards need less for the rows of a batch, but more for the gradients",
+            size_text(peak)
+        )
+    }))
+}
+
+fn size_text(bytes: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
+    match units.into_iter().find(|(_, bits)| bytes >> bits > 0) {
+        Some((unit, bits)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => format!("{bytes} B"),
+    }
+}

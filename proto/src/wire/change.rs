@@ -1,0 +1,84 @@
+//! An edit of a sweep together with the action that needs it.
+
+use super::{ControlSweep, ControlTrial, Fork, SPEC_BYTES_MAX, WireError, check_max, required};
+use crate::pb;
+use crate::pb::change_request::{Setting, With};
+
+/// Edits a sweep, and resumes or forks. If one of the two is refused, neither happens.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    /// Settings of the sweep by their paths, as in `--set`. May be empty.
+    pub settings: Vec<(String, String)>,
+    pub action: Action,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Comes before the edit.
+    Sweep(ControlSweep),
+    /// Comes after the edit.
+    Trial(ControlTrial),
+    /// Comes after the edit.
+    Fork(Fork),
+}
+
+/// The response to a [`Change`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changed {
+    /// The full name of the sweep, of the trial, or of the new trial.
+    pub name: String,
+    /// One line for each changed setting.
+    pub changes: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl From<Change> for pb::ChangeRequest {
+    fn from(c: Change) -> pb::ChangeRequest {
+        let setting = |(path, value)| Setting { path, value };
+        pb::ChangeRequest {
+            settings: c.settings.into_iter().map(setting).collect(),
+            with: Some(match c.action {
+                Action::Sweep(control) => With::Sweep(control.into()),
+                Action::Trial(control) => With::Trial(control.into()),
+                Action::Fork(fork) => With::Fork(fork.into()),
+            }),
+        }
+    }
+}
+
+impl TryFrom<pb::ChangeRequest> for Change {
+    type Error = WireError;
+    fn try_from(m: pb::ChangeRequest) -> Result<Change, WireError> {
+        // As they would be written: `path=value`.
+        let bytes = m.settings.iter().map(|s| s.path.len() + 1 + s.value.len());
+        check_max("settings", bytes.sum(), SPEC_BYTES_MAX)?;
+        Ok(Change {
+            settings: m.settings.into_iter().map(|s| (s.path, s.value)).collect(),
+            action: match required("with", m.with)? {
+                With::Sweep(control) => Action::Sweep(control.try_into()?),
+                With::Trial(control) => Action::Trial(control.try_into()?),
+                With::Fork(fork) => Action::Fork(fork.try_into()?),
+            },
+        })
+    }
+}
+
+impl From<Changed> for pb::ChangeReply {
+    fn from(c: Changed) -> pb::ChangeReply {
+        pb::ChangeReply {
+            name: c.name,
+            changes: c.changes,
+            warnings: c.warnings,
+        }
+    }
+}
+
+impl From<pb::ChangeReply> for Changed {
+    fn from(m: pb::ChangeReply) -> Changed {
+        Changed {
+            name: m.name,
+            changes: m.changes,
+            warnings: m.warnings,
+        }
+    }
+}
