@@ -136,7 +136,7 @@ pub(super) struct UploadQuery {
     pub(super) offset: u64,
 }
 
-async fn upload_blob(
+pub(super) async fn upload_blob(
     State(state): State<BlobState>,
     Path(digest): Path<String>,
     Query(query): Query<UploadQuery>,

@@ -14,6 +14,7 @@ mod runs;
 pub(crate) mod serving;
 mod sources;
 mod stored_blobs;
+mod submit;
 mod tell_body;
 
 use axum::body::Body;
@@ -58,6 +59,7 @@ pub(crate) fn routes(store: Option<&Store>) -> Router<Context> {
         .merge(sources::routes())
         .merge(features::routes())
         .merge(datasets::routes())
+        .route("/v1/sweeps", get(document).post(submit::post))
         .route("/v1/{*path}", get(document).merge(post_routes))
 }
 

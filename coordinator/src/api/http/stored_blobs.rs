@@ -138,7 +138,7 @@ async fn sign_piece(
     })
 }
 
-async fn upload(
+pub(super) async fn upload(
     State(context): State<Context>,
     Extension(store): Extension<Store>,
     Path(digest): Path<String>,

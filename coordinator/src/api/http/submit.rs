@@ -1,0 +1,273 @@
+//! `POST /v1/sweeps`: submits a spec as a user has written it. The body is the spec, or a tar archive with the spec and the files of its
+//! program.
+
+mod archive;
+mod written;
+
+use std::fs::File;
+use std::io;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Extension, FromRef, Path, Query, State};
+use axum::response::{IntoResponse, Response};
+use bonfire_domain::Digest;
+use bonfire_domain::admit::{Admitted, Notices, Stage};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::origin::Origin;
+use bonfire_domain::spec::{Problem, Spec, TEXT_BYTES_MAX, check, place};
+use bonfire_proto::wire::Submit;
+use http::{HeaderMap, StatusCode, header};
+use serde::Deserialize;
+use tokio::task::spawn_blocking;
+use tokio_util::io::ReaderStream;
+
+use self::archive::Archive;
+use super::asks::command_error;
+use super::blobs::{self, BlobState, Upload, UploadQuery, next_chunk};
+use super::{error_response, stored_blobs};
+use crate::access::caller::caller;
+use crate::api::bodies::Submitted;
+use crate::api::commands::{self, CommandError, no_random_bytes};
+use crate::api::context::Context;
+use crate::app::AppError;
+use crate::duties::admit::admit;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Options {
+    /// The path of the spec in the body, if that is an archive.
+    spec: Option<String>,
+    /// Any text. Repeating a request with the same text, spec and files returns the same sweep.
+    request: Option<String>,
+}
+
+/// A spec that is valid in itself, and what has come with it.
+struct Received {
+    text: Vec<u8>,
+    spec: Spec,
+    /// The packed files of its program, which the spec already names.
+    files: Option<(BlobRef, File)>,
+    /// What it needs and has not got.
+    problems: Vec<Problem>,
+    notes: Vec<String>,
+}
+
+/// Why a submission is refused.
+enum Refused {
+    Command(CommandError),
+    Request(StatusCode, String),
+}
+
+impl<E: Into<CommandError>> From<E> for Refused {
+    fn from(error: E) -> Refused {
+        Refused::Command(error.into())
+    }
+}
+
+pub(super) async fn post(
+    State(context): State<Context>,
+    options: Result<Query<Options>, QueryRejection>,
+    body: Body,
+) -> Response {
+    let submitted = match options {
+        Ok(Query(options)) => submit(&context, options, body).await,
+        Err(rejection) => Err(invalid(rejection.body_text())),
+    };
+    match submitted {
+        Ok((status, submitted)) => {
+            let location = [(header::LOCATION, format!("/v1/sweeps/{}", submitted.sweep))];
+            (status, location, Json(submitted)).into_response()
+        }
+        Err(Refused::Command(error)) => command_error(&error),
+        Err(Refused::Request(status, text)) => error_response(status, text),
+    }
+}
+
+/// Nothing is stored before the spec is admitted.
+async fn submit(
+    context: &Context,
+    options: Options,
+    body: Body,
+) -> Result<(StatusCode, Submitted), Refused> {
+    let mut received = receive(context, options.spec, body).await?;
+    let request_id = request_id(options.request.as_deref(), &received.spec)?;
+    if let Some(sweep) = commands::requested_sweep(context, request_id).await? {
+        let notices = Notices::default();
+        return Ok((StatusCode::OK, Submitted { sweep, notices }));
+    }
+    let (Admitted { spec, mut notices }, dataset) = admit_received(context, &mut received).await?;
+    notices.notes.splice(..0, received.notes);
+    let submit = Submit {
+        request_id,
+        name: spec.name.clone(),
+        spec: spec.canonical(),
+        dataset,
+        fixed_name: false,
+        origin: Origin::default(),
+    };
+    let mut blobs = Vec::new();
+    if let Some((blob, file)) = received.files {
+        store(context, blob, file).await?;
+        blobs.push(blob);
+    }
+    let _check = context.blobs.checks.begin().await;
+    commands::check_blobs_exist(context, blobs).await?;
+    let sweep = commands::create_sweep(context, submit).await?;
+    Ok((StatusCode::CREATED, Submitted { sweep, notices }))
+}
+
+/// - `path`: of the spec, if the body is an archive.
+async fn receive(context: &Context, path: Option<String>, body: Body) -> Result<Received, Refused> {
+    let Some(path) = path else {
+        let text = read_text(body).await?;
+        let parsed = spawn_blocking(move || parse(text, None)).await;
+        return parsed.map_err(|_| AppError::Stopping)?;
+    };
+    let data = context.data.clone();
+    let parsed = spawn_blocking(move || {
+        let mut archive = Archive::receive(body, &data).map_err(archive_error)?;
+        let text = archive.take_spec(&path).map_err(archive_error)?;
+        parse(text, Some(archive))
+    });
+    parsed.await.map_err(|_| AppError::Stopping)?
+}
+
+/// Reads a body that is a spec.
+async fn read_text(mut body: Body) -> Result<Vec<u8>, Refused> {
+    let mut text = Vec::new();
+    while text.len() <= TEXT_BYTES_MAX {
+        match next_chunk(&mut body).await {
+            Ok(chunk) => text.extend_from_slice(&chunk),
+            Err(Upload::Complete) => break,
+            Err(_) => return Err(invalid("the request body is incomplete")),
+        }
+    }
+    if text.contains(&0) {
+        return Err(invalid(
+            "the body is not text; if it is a tar archive, name the spec in it, as in /v1/sweeps?spec=sweep.yaml",
+        ));
+    }
+    if text.len() > TEXT_BYTES_MAX {
+        let text = format!("a spec may have at most {TEXT_BYTES_MAX} bytes");
+        return Err(Refused::Request(StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
+    Ok(text)
+}
+
+/// Checks the text of a spec, and packs the files of its program.
+fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
+    let mut spec = check(&text, &[]).map_err(|mut problems| {
+        let is_json = text.trim_ascii_start().starts_with(b"{");
+        if archive.is_none() && !is_json && !text.contains(&b'\n') {
+            let message = "the spec has no line breaks; curl keeps them with --data-binary @FILE, but not with -d";
+            problems.push(Problem::at_path("", message));
+        }
+        CommandError::Problems(problems)
+    })?;
+    let (mut problems, mut notes) = (written::needs_of_client(&spec), Vec::new());
+    let mut files = None;
+    match (&mut spec.program, archive) {
+        (Some(program), Some(mut archive)) => {
+            notes.extend(archive.leave_out_private());
+            problems.extend(archive.select(&program.files));
+            files = archive.pack().map_err(archive_error)?;
+            program.archive = files.as_ref().map(|(blob, _)| *blob);
+        }
+        (Some(program), None) if !program.files.is_empty() => {
+            let message = "the request has no files: send a tar archive with them and the spec to /v1/sweeps?spec=PATH, or write files: [] if the command needs none";
+            problems.push(Problem::at_path("files", message));
+        }
+        _ => {}
+    }
+    Ok(Received {
+        text,
+        spec,
+        files,
+        problems,
+        notes,
+    })
+}
+
+/// The number by which a repeated request is recognised. It depends on all that the sweep is made of, so a text that is used again for
+/// something else never returns the wrong sweep.
+fn request_id(request: Option<&str>, spec: &Spec) -> Result<u64, CommandError> {
+    let Some(request) = request else {
+        return getrandom::u64().map_err(no_random_bytes);
+    };
+    let all = serde_json::json!([request, caller(), spec.canonical()]).to_string();
+    let digest = Digest::of(all.as_bytes());
+    Ok(u64::from_le_bytes(std::array::from_fn(|i| digest.0[i])))
+}
+
+/// Admits a spec with the datasets that it names. Also returns the version of its training rows.
+async fn admit_received(
+    context: &Context,
+    received: &mut Received,
+) -> Result<(Admitted, Option<Digest>), CommandError> {
+    let mut spec = received.spec.clone();
+    let read = context.app.read(move |view| {
+        let found = written::name_versions(&mut spec, view.cluster.library());
+        (spec, found)
+    });
+    let (spec, found) = read.await?;
+    let mut problems = std::mem::take(&mut received.problems);
+    match found {
+        Err(missing) => problems.extend(missing),
+        // Without its networks or joined features, further problems of a model would not be real.
+        Ok(_) if !problems.is_empty() => {}
+        Ok(dataset) => {
+            let fleet = (&context.app, &context.pools);
+            match admit(fleet, spec, Stage::Written, dataset).await? {
+                Ok(admitted) => return Ok((admitted, dataset)),
+                Err(found) => problems = found,
+            }
+        }
+    }
+    place(&mut problems, &received.text);
+    Err(CommandError::Problems(problems))
+}
+
+/// Stores the files of a program in the same way as a blob that a client uploads.
+async fn store(context: &Context, blob: BlobRef, file: File) -> Result<(), Refused> {
+    let body = Body::from_stream(ReaderStream::new(tokio::fs::File::from_std(file)));
+    let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, blob.bytes.into())]);
+    let (digest, query) = (Path(blob.digest.hex()), Query(UploadQuery { offset: 0 }));
+    let response = match context.blobs.store.clone() {
+        Some(store) => {
+            let (state, store) = (State(context.clone()), Extension(store));
+            let stored = stored_blobs::upload(state, store, digest, query, headers, body);
+            stored.await.into_response()
+        }
+        None => {
+            let state = State(BlobState::from_ref(context));
+            blobs::upload_blob(state, digest, query, headers, body).await
+        }
+    };
+    let status = response.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    let text = axum::body::to_bytes(response.into_body(), TEXT_BYTES_MAX).await;
+    let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
+    let text = format!("cannot store the files: {}", text.trim_end());
+    Err(Refused::Request(status, text))
+}
+
+fn invalid(text: impl Into<String>) -> Refused {
+    Refused::Request(StatusCode::BAD_REQUEST, text.into())
+}
+
+fn archive_error(error: io::Error) -> Refused {
+    let status = match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            return AppError::DiskFull.into();
+        }
+        io::ErrorKind::FileTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        // The system only has a code for errors of this machine's files.
+        _ if error.raw_os_error().is_some() => StatusCode::INTERNAL_SERVER_ERROR,
+        _ => StatusCode::BAD_REQUEST,
+    };
+    Refused::Request(status, format!("cannot read the archive: {error}"))
+}

@@ -1,0 +1,320 @@
+//! Receives a user's tar archive, and packs the files of a program as the command line does. Nothing is unpacked under its own name: the
+//! contents wait in one temporary file.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufWriter, Cursor, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::{Component, Path, PathBuf};
+
+use axum::body::Body;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::spec::{Problem, TEXT_BYTES_MAX};
+use bytes::Bytes;
+use tar::EntryType;
+use tokio::runtime::Handle;
+
+use crate::api::http::blobs::{Upload, next_chunk};
+
+/// Maximum size of all files together.
+const CONTENTS_BYTES_MAX: u64 = 512 << 20;
+/// Maximum size of a body, which also has a header for each entry.
+const BODY_BYTES_MAX: u64 = 2 * CONTENTS_BYTES_MAX;
+/// Maximum number of files, folders and links.
+const ENTRIES_MAX: usize = 100_000;
+const PATH_BYTES_MAX: usize = 1_024;
+/// Maximum size of the headers of an entry. They are read into memory.
+const HEADERS_BYTES_MAX: u64 = 64 << 10;
+/// Maximum size of the zeros after the last entry.
+const PADDING_BYTES_MAX: u64 = 1 << 20;
+/// Names of files and folders that are never stored.
+const PRIVATE: [&str; 3] = [".git", "__pycache__", ".env"];
+/// Maximum number of paths that a note names.
+const NAMED_MAX: usize = 5;
+/// The time of all files, and the level of zstd. With those of the command line, equal files give the same blob from both.
+const MODIFIED: u64 = 946_684_800;
+const COMPRESSION: i32 = 3;
+
+/// The files of an archive.
+pub(super) struct Archive {
+    contents: File,
+    /// By their paths. `None` for a symbolic link.
+    files: BTreeMap<PathBuf, Option<Content>>,
+    /// An empty file for the result.
+    packed: File,
+}
+
+/// Where a file is in [`Archive::contents`].
+#[derive(Clone, Copy)]
+struct Content {
+    offset: u64,
+    bytes: u64,
+    is_executable: bool,
+}
+
+impl Archive {
+    /// Reads a tar archive, which may be compressed with gzip or zstd. Runs on a blocking thread.
+    ///
+    /// - `folder`: for temporary files.
+    ///
+    /// # Errors
+    /// [`ErrorKind::FileTooLarge`] beyond a limit; or it is no complete archive, or has a path that leaves it.
+    pub(super) fn receive(body: Body, folder: &Path) -> io::Result<Archive> {
+        let mut archive = Archive {
+            contents: tempfile::tempfile_in(folder)?,
+            files: BTreeMap::new(),
+            packed: tempfile::tempfile_in(folder)?,
+        };
+        let allowed = Cell::new(HEADERS_BYTES_MAX);
+        let inner = decompress(BodyReader::new(body))?;
+        let mut tar = tar::Archive::new(Limited(inner, &allowed));
+        let mut total: u64 = 0;
+        for (count, entry) in tar.entries()?.enumerate() {
+            let mut entry = entry.map_err(|error| match (count, error.kind()) {
+                // The library's text would quote the bytes.
+                (0, ErrorKind::Other) => invalid("it is no tar archive"),
+                _ => error,
+            })?;
+            let size = entry.size();
+            if count >= ENTRIES_MAX {
+                return Err(too_large(&format!("{ENTRIES_MAX} files and folders")));
+            }
+            // A hard link counts like the file that it repeats.
+            let original = archive.original_of(&entry)?;
+            total = total.saturating_add(original.map_or(size, |file| file.bytes.max(size)));
+            if total > CONTENTS_BYTES_MAX {
+                return Err(too_large(&format!("{} MiB", CONTENTS_BYTES_MAX >> 20)));
+            }
+            allowed.set(size);
+            let offset = archive.contents.stream_position()?;
+            if io::copy(&mut entry, &mut archive.contents)? < size {
+                return Err(invalid("it ends within a file"));
+            }
+            allowed.set(HEADERS_BYTES_MAX);
+            let content = match entry.header().entry_type() {
+                EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
+                    Some(Content {
+                        offset,
+                        bytes: size,
+                        is_executable: entry.header().mode()? & 0o111 != 0,
+                    })
+                }
+                EntryType::Link | EntryType::Symlink => original,
+                _ => continue,
+            };
+            archive.files.insert(inner_path(&entry.path()?)?, content);
+        }
+        // Reading to the end verifies the checksum of the compression. An archive that was cut between two files has no zeros there.
+        allowed.set(PADDING_BYTES_MAX);
+        match io::copy(&mut tar.into_inner(), &mut io::sink())? {
+            0 => Err(invalid("it is empty, or its end is missing")),
+            _ => Ok(archive),
+        }
+    }
+
+    /// The file that an entry repeats, if it is a hard link.
+    fn original_of(&self, entry: &tar::Entry<'_, impl Read>) -> io::Result<Option<Content>> {
+        let is_hard = entry.header().entry_type() == EntryType::Link;
+        let Some(target) = entry.link_name()?.filter(|_| is_hard) else {
+            return Ok(None);
+        };
+        Ok(self.files.get(&inner_path(&target)?).copied().flatten())
+    }
+
+    /// The text of the spec at a path. Only the files in its folder remain, with paths that are relative to it.
+    ///
+    /// # Errors
+    /// There is no such file.
+    pub(super) fn take_spec(&mut self, path: &str) -> io::Result<Vec<u8>> {
+        let path = inner_path(Path::new(path))?;
+        let Some(Some(content)) = self.files.get(&path).copied() else {
+            let mut paths = self.files.keys();
+            let other = paths.find(|other| **other != path && other.ends_with(&path));
+            let hint = other.map_or_else(String::new, |other| format!("; did you mean {other:?}?"));
+            return Err(invalid(&format!("it has no file {path:?}{hint}")));
+        };
+        // One byte more than a spec may have, so that its check names the limit.
+        let mut text = vec![0; content.bytes.min(TEXT_BYTES_MAX as u64 + 1) as usize];
+        self.contents.read_exact_at(&mut text, content.offset)?;
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let inside = |(path, content): (PathBuf, _)| {
+            Some((path.strip_prefix(folder).ok()?.to_owned(), content))
+        };
+        let all = std::mem::take(&mut self.files);
+        self.files = all.into_iter().filter_map(inside).collect();
+        Ok(text)
+    }
+
+    /// Removes repositories, caches, secrets, virtual environments, and data directories with their tokens. All readers of the fleet can
+    /// download the files of a program. Returns a note that names what was removed.
+    pub(super) fn leave_out_private(&mut self) -> Option<String> {
+        let mut private: BTreeSet<PathBuf> = BTreeSet::new();
+        for (path, content) in &self.files {
+            for part in path.ancestors() {
+                let name = part.file_name().and_then(|name| name.to_str());
+                let found = match name.unwrap_or_default() {
+                    name if PRIVATE.contains(&name) => Some(part),
+                    "pyvenv.cfg" | "conda-meta" => part.parent(),
+                    "format" if part == path && self.is_format_of_data(*content) => part.parent(),
+                    _ => None,
+                };
+                let found = found.filter(|found| !found.as_os_str().is_empty());
+                private.extend(found.map(Path::to_owned));
+            }
+        }
+        let is_private = |path: &Path| path.ancestors().any(|part| private.contains(part));
+        self.files.retain(|path, _| !is_private(path));
+        let is_outermost = |path: &&PathBuf| !path.parent().is_some_and(is_private);
+        let names = private.iter().filter(is_outermost);
+        let mut names = Vec::from_iter(names.map(|path| path.display().to_string()));
+        if names.len() > NAMED_MAX {
+            let more = names.split_off(NAMED_MAX).len();
+            names.push(format!("and {more} more"));
+        }
+        (!names.is_empty()).then(|| format!("these files are not stored: {}", names.join(", ")))
+    }
+
+    fn is_format_of_data(&self, content: Option<Content>) -> bool {
+        const START: &[u8] = b"bonfire-data ";
+        let mut start = [0; START.len()];
+        let content = content.filter(|content| content.bytes >= START.len() as u64);
+        content.is_some_and(|c| self.contents.read_exact_at(&mut start, c.offset).is_ok())
+            && start == START
+    }
+
+    /// Keeps only what `files` of a spec lists. Returns the problems of its entries.
+    pub(super) fn select(&mut self, entries: &[String]) -> Vec<Problem> {
+        let (mut listed, mut problems) = (BTreeSet::new(), Vec::new());
+        for (i, entry) in entries.iter().enumerate() {
+            let message = match inner_path(Path::new(entry)) {
+                // The paths in a folder follow its own.
+                Ok(path) => match self.files.range(path.clone()..).next() {
+                    Some((first, _)) if first.starts_with(&path) => {
+                        listed.insert(path);
+                        continue;
+                    }
+                    _ => "the archive has no such file or folder beside the spec",
+                },
+                Err(_) => "must be in the folder of the spec: move the spec up in the archive",
+            };
+            problems.push(Problem::at_path(format!("files[{i}]"), message));
+        }
+        let is_listed = |path: &Path| path.ancestors().any(|part| listed.contains(part));
+        self.files.retain(|path, _| is_listed(path));
+        if let Some((link, _)) = self.files.iter().find(|(_, content)| content.is_none()) {
+            let message = format!("{link:?} is a link: put its target in the archive (tar -h)");
+            problems.push(Problem::at_path("files", message));
+        }
+        problems
+    }
+
+    /// The files as a compressed archive, which only depends on names, contents and permissions. `None` if there are none.
+    pub(super) fn pack(mut self) -> io::Result<Option<(BlobRef, File)>> {
+        if self.files.is_empty() {
+            return Ok(None);
+        }
+        let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), COMPRESSION)?;
+        let mut tar = tar::Builder::new(encoder);
+        for (path, content) in &self.files {
+            let Some(content) = content else { continue };
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.bytes);
+            header.set_mtime(MODIFIED);
+            header.set_mode(if content.is_executable { 0o755 } else { 0o644 });
+            self.contents.seek(SeekFrom::Start(content.offset))?;
+            tar.append_data(&mut header, path, (&self.contents).take(content.bytes))?;
+        }
+        tar.into_inner()?.finish()?.flush()?;
+        self.packed.rewind()?;
+        let blob = bonfire_store::blob_of(self.packed.try_clone()?)?;
+        self.packed.rewind()?;
+        Ok(Some((blob, self.packed)))
+    }
+}
+
+/// A path without `.`, which stays inside the archive.
+fn inner_path(path: &Path) -> io::Result<PathBuf> {
+    if path.as_os_str().len() > PATH_BYTES_MAX {
+        let text = format!("a path has more than {PATH_BYTES_MAX} bytes");
+        return Err(invalid(&text));
+    }
+    let parts = path.components().filter(|part| *part != Component::CurDir);
+    let checked = parts.map(|part| match part {
+        Component::Normal(name) => Ok(name),
+        _ => Err(invalid(&format!("{path:?} is absolute, or has .. in it"))),
+    });
+    checked.collect()
+}
+
+/// Recognises the compression by the first bytes.
+fn decompress(mut body: BodyReader) -> io::Result<Box<dyn Read>> {
+    let mut start = Vec::new();
+    body.by_ref().take(4).read_to_end(&mut start)?;
+    let all = Cursor::new(start.clone()).chain(body);
+    Ok(match start[..] {
+        [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(all)),
+        [0x28, 0xb5, 0x2f, 0xfd] => Box::new(zstd::Decoder::new(all)?),
+        _ => Box::new(all),
+    })
+}
+
+fn invalid(text: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, text)
+}
+
+fn too_large(limit: &str) -> io::Error {
+    let text = format!(
+        "it has more than {limit}; leave out what the command does not need, or add data as a dataset"
+    );
+    io::Error::new(ErrorKind::FileTooLarge, text)
+}
+
+/// Reads a body on a blocking thread.
+struct BodyReader {
+    body: Body,
+    chunk: Bytes,
+    received: u64,
+}
+
+impl BodyReader {
+    fn new(body: Body) -> BodyReader {
+        BodyReader {
+            body,
+            chunk: Bytes::new(),
+            received: 0,
+        }
+    }
+}
+
+impl Read for BodyReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            self.chunk = match Handle::current().block_on(next_chunk(&mut self.body)) {
+                Ok(chunk) => chunk,
+                Err(Upload::Complete) => return Ok(0),
+                Err(_) => return Err(invalid("the request body is incomplete")),
+            };
+            self.received += self.chunk.len() as u64;
+            if self.received > BODY_BYTES_MAX {
+                return Err(too_large(&format!("{} MiB", BODY_BYTES_MAX >> 20)));
+            }
+        }
+        let part = self.chunk.split_to(self.chunk.len().min(buffer.len()));
+        buffer[..part.len()].copy_from_slice(&part);
+        Ok(part.len())
+    }
+}
+
+/// Fails if more bytes are read than the cell allows.
+struct Limited<'a>(Box<dyn Read>, &'a Cell<u64>);
+
+impl Read for Limited<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        let left = self.1.get().checked_sub(count as u64);
+        let too_long = || invalid("a header, or what follows the last file, is too long");
+        self.1.set(left.ok_or_else(too_long)?);
+        Ok(count)
+    }
+}
