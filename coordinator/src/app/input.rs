@@ -2,6 +2,7 @@
 
 use super::waiting_clients::Reply;
 use bonfire_consensus::LogDone;
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::Cluster;
 use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::leader::{self, Leader, Time};
@@ -25,6 +26,7 @@ pub(crate) enum Input {
     /// A worker opened a control stream. An older stream of the same worker is closed.
     Connected {
         info: WorkerInfo,
+        abilities: Abilities,
         status: WorkerStatus,
         stream: Stream,
     },

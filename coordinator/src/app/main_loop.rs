@@ -264,13 +264,21 @@ impl MainLoop {
             }
             Input::Connected {
                 info,
+                abilities,
                 status,
                 stream,
             } => {
                 if let Some(older) = self.worker_streams.insert(info.worker, stream) {
                     older.replaced.cancel();
                 }
-                self.step_leader(time, leader::Input::Connected { info, status });
+                self.step_leader(
+                    time,
+                    leader::Input::Connected {
+                        info,
+                        abilities,
+                        status,
+                    },
+                );
             }
             Input::WorkerMessage {
                 worker,

@@ -2,6 +2,7 @@
 //!
 //! This crate never uses a clock, threads, files, environment variables, random numbers or a `HashMap`.
 
+pub mod ability;
 pub mod admit;
 pub mod change;
 pub mod checkpoint;

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use bonfire_search::Assignment;
 use serde::{Deserialize, Serialize};
 
+use crate::ability::Abilities;
 use crate::checkpoint::Checkpoint;
 use crate::dataset::BlobRef;
 use crate::fault::AttemptEnd;
@@ -23,6 +24,7 @@ pub struct WorkerInfo {
     pub labels: BTreeMap<String, String>,
     /// Memory of the machine in bytes.
     pub memory: u64,
+    /// Only for users. Decisions use its [`Abilities`].
     pub version: String,
     /// Build, engine and processor. Results are bit-identical only within one class.
     pub numerics: String,
@@ -114,6 +116,8 @@ pub struct Peer {
     pub number: u16,
     /// `HOST:PORT` and the key that identifies the member.
     pub address: String,
+    /// Those of its worker. None if the coordinator is too old to send them.
+    pub abilities: Abilities,
 }
 
 /// From a worker to the leader. Events have consecutive numbers, are accepted in this order, and are sent again until they are

@@ -9,6 +9,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use crate::ability::Abilities;
 use crate::cluster::{Cluster, QUEUE_PER_SLOT, WorkerState};
 use crate::command::Admission;
 use crate::id::{Slot, SlotId, WorkerId};
@@ -52,12 +53,13 @@ pub type Load = BTreeMap<SlotId, usize>;
 /// As [`free_slots`], and [`Skip::TooFew`].
 pub fn decide_starts(
     cluster: &Cluster,
+    abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     may_queue: bool,
     reachable: impl Fn(&WorkerState) -> bool,
 ) -> Result<Vec<Vec<SlotId>>, Skip> {
-    let mut slots = free_slots(cluster, spec, load, may_queue, reachable)?;
+    let mut slots = free_slots(cluster, abilities, spec, load, may_queue, reachable)?;
     let resources = &spec.resources;
     let members_min = usize::from(resources.min_workers());
     let members_max = usize::from(resources.workers);
@@ -93,12 +95,13 @@ pub fn decide_starts(
 /// first.
 pub fn decide_joins(
     cluster: &Cluster,
+    abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     beside: SlotId,
     reachable: impl Fn(&WorkerState) -> bool,
 ) -> Vec<SlotId> {
-    let slots = free_slots(cluster, spec, load, false, reachable);
+    let slots = free_slots(cluster, abilities, spec, load, false, reachable);
     let mut slots = slots.unwrap_or_default();
     slots.retain(|slot| can_train_together(cluster, spec, beside, *slot));
     slots
@@ -157,6 +160,7 @@ fn take_group(free: &mut Vec<SlotId>, wanted: usize) -> Option<Vec<SlotId>> {
 /// If there is none: the most informative [`Skip`].
 fn free_slots(
     cluster: &Cluster,
+    abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     may_queue: bool,
@@ -167,7 +171,7 @@ fn free_slots(
     let mut busy = 0;
     let mut found: Vec<(usize, SlotId)> = Vec::new();
     for worker in cluster.workers() {
-        if let Err(why) = check_worker(worker, spec) {
+        if let Err(why) = check_worker(worker, abilities(worker.id()), spec) {
             skip = skip.max(why);
             continue;
         }
@@ -277,13 +281,19 @@ pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> O
 }
 
 /// Whether attempts of this spec could use a slot if it were free.
-pub fn can_use(cluster: &Cluster, spec: &Spec, slot: SlotId) -> bool {
+pub fn can_use(
+    cluster: &Cluster,
+    abilities: impl Fn(WorkerId) -> Abilities,
+    spec: &Spec,
+    slot: SlotId,
+) -> bool {
     let worker = cluster.worker(slot.worker);
     let slot = usize::from(slot.slot.0);
     worker.is_some_and(|worker| {
         let info = &worker.info;
         let needed = |first| check_slot(spec, &info.labels, &info.slots, first).unwrap_or(0);
-        check_worker(worker, spec).is_ok() && (0..=slot).any(|first| first + needed(first) > slot)
+        check_worker(worker, abilities(worker.id()), spec).is_ok()
+            && (0..=slot).any(|first| first + needed(first) > slot)
     })
 }
 
@@ -360,7 +370,7 @@ pub fn check_fit(
 ///
 /// - `free`: for each slot of the worker, whether it is free.
 pub fn take_free(spec: &Spec, worker: &WorkerInfo, free: &mut [bool], wanted: usize) -> usize {
-    if check_worker_info(spec, worker).is_err() {
+    if check_worker_fit(spec, &worker.labels, worker.memory).is_err() {
         return 0;
     }
     let mut members = 0;
@@ -407,20 +417,9 @@ fn check_worker_fit(
     }
 }
 
-fn check_worker_info(spec: &Spec, worker: &WorkerInfo) -> Result<(), Skip> {
-    check_worker_fit(spec, &worker.labels, worker.memory)?;
-    // It would ignore the key, and report the metrics of another class.
-    if spec.positive().is_some() && worker.version == "0.1.0" {
-        return Err(Skip::NoWorkerForPositiveClass);
-    }
-    if spec.has_new_inputs() && worker.version == "0.1.0" {
-        return Err(Skip::NoWorkerForInputs);
-    }
-    Ok(())
-}
-
-fn check_worker(worker: &WorkerState, spec: &Spec) -> Result<(), Skip> {
-    check_worker_info(spec, &worker.info)?;
+fn check_worker(worker: &WorkerState, abilities: Abilities, spec: &Spec) -> Result<(), Skip> {
+    check_worker_fit(spec, &worker.info.labels, worker.info.memory)?;
+    abilities.check(spec)?;
     match &worker.admission {
         Admission::Open => Ok(()),
         Admission::Draining => Err(Skip::AllDraining),

@@ -12,6 +12,7 @@ mod state;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::ability::Abilities;
 use crate::id::{Digest, Now, WorkerId};
 use crate::job::{JOB_LABEL, JobTime};
 use crate::order::WorkerInfo;
@@ -62,6 +63,7 @@ pub struct Demand {
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub info: WorkerInfo,
+    pub abilities: Abilities,
     /// For each slot, whether a trial could start there.
     pub free: Vec<bool>,
     pub time: Option<JobTime>,

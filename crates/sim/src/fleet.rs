@@ -11,6 +11,7 @@ mod worker;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::{TrialMetrics, TrialState};
 use bonfire_domain::command::Command;
 use bonfire_domain::effect::{Effect, Refusal};
@@ -465,7 +466,11 @@ impl TableFleet {
         let ready = executor(ExecutorEvent::Ready);
         self.step_session(index, vec![ready, SessionInput::Connected]);
         let status = self.workers[index].session.status();
-        self.inbox.push_back(Input::Connected { info, status });
+        self.inbox.push_back(Input::Connected {
+            info,
+            abilities: Abilities::ALL,
+            status,
+        });
     }
 
     /// A worker's machine fails. The leader sees that the stream has ended, waits, and declares the worker lost.

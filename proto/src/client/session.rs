@@ -1,5 +1,6 @@
 //! A client for the control stream of a worker.
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::order::{WorkerInfo, WorkerStatus};
 use prost::Message;
 use tokio::sync::mpsc;
@@ -63,7 +64,11 @@ pub(super) async fn open(
     status: WorkerStatus,
 ) -> Result<(SessionSender, SessionReceiver), ClientError> {
     let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
-    let hello = FromWorker::Hello { info, status };
+    let hello = FromWorker::Hello {
+        info,
+        abilities: Abilities::ALL,
+        status,
+    };
     // Cannot fail, because the channel is empty.
     let _ = outgoing.try_send(hello.into());
     let mut client = fleet.worker();

@@ -1,5 +1,6 @@
 //! Converts messages to domain types and back. Every received message is validated.
 
+mod abilities;
 mod ask;
 mod change;
 mod checkpoint;

@@ -127,6 +127,7 @@ impl From<Peer> for pb::meet::Peer {
         pb::meet::Peer {
             number: peer.number.into(),
             address: peer.address,
+            abilities: Some(peer.abilities.into()),
         }
     }
 }
@@ -137,6 +138,7 @@ impl TryFrom<pb::meet::Peer> for Peer {
         Ok(Peer {
             number: to_u16("meet.peers.number", m.number)?,
             address: text("meet.peers.address", m.address, NAME_BYTES_MAX)?,
+            abilities: m.abilities.unwrap_or_default().try_into()?,
         })
     }
 }
@@ -375,6 +377,7 @@ impl TryFrom<pb::Preparing> for Preparing {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use bonfire_domain::ability::Abilities;
     use bonfire_domain::search::Value;
     use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId};
 
@@ -440,6 +443,7 @@ mod tests {
             peers: vec![Peer {
                 number: 5,
                 address: "10.0.0.1:4000 ab".into(),
+                abilities: Abilities::ALL,
             }],
         });
     }

@@ -1,11 +1,12 @@
 //! Messages on the control stream of a worker.
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
 use bonfire_domain::stacks::StacksReply;
 
 use super::{
-    DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, attempt_id, check_max, order,
-    required, text,
+    DETAIL_BYTES_MAX, EVENTS_MAX, NAME_BYTES_MAX, WireError, abilities, attempt_id, check_max,
+    order, required, text,
 };
 use crate::pb;
 
@@ -15,6 +16,7 @@ pub enum FromWorker {
     /// Must be the first message.
     Hello {
         info: WorkerInfo,
+        abilities: Abilities,
         status: WorkerStatus,
     },
     Heartbeat(WorkerStatus),
@@ -53,9 +55,14 @@ impl From<FromWorker> for pb::FromWorker {
         use pb::from_worker::Message;
         pb::FromWorker {
             message: Some(match message {
-                FromWorker::Hello { info, status } => Message::Hello(pb::Hello {
+                FromWorker::Hello {
+                    info,
+                    abilities,
+                    status,
+                } => Message::Hello(pb::Hello {
                     info: Some(info.into()),
                     status: Some(status.into()),
+                    abilities: Some(abilities.into()),
                 }),
                 FromWorker::Heartbeat(status) => Message::Heartbeat(status.into()),
                 FromWorker::Events(events) => Message::Events(pb::Events {
@@ -73,10 +80,14 @@ impl TryFrom<pb::FromWorker> for FromWorker {
     fn try_from(m: pb::FromWorker) -> Result<FromWorker, WireError> {
         use pb::from_worker::Message;
         Ok(match required("message", m.message)? {
-            Message::Hello(m) => FromWorker::Hello {
-                info: required("hello.info", m.info)?.try_into()?,
-                status: required("hello.status", m.status)?.try_into()?,
-            },
+            Message::Hello(m) => {
+                let info: WorkerInfo = required("hello.info", m.info)?.try_into()?;
+                FromWorker::Hello {
+                    abilities: abilities::of_worker(m.abilities, &info.version)?,
+                    info,
+                    status: required("hello.status", m.status)?.try_into()?,
+                }
+            }
             Message::Heartbeat(m) => FromWorker::Heartbeat(m.try_into()?),
             Message::Events(m) => FromWorker::Events(events(m)?),
             Message::Goodbye(_) => FromWorker::Goodbye,
@@ -220,6 +231,7 @@ mod tests {
         };
         check_round_trip(FromWorker::Hello {
             info,
+            abilities: Abilities::ALL,
             status: status.clone(),
         });
         check_round_trip(FromWorker::Heartbeat(status));

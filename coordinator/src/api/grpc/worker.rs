@@ -62,7 +62,12 @@ impl Worker for WorkerService {
         let first = first
             .map_err(|_| Status::deadline_exceeded("the worker did not send hello in time"))??;
         let first = FromWorker::try_from(first.ok_or_else(|| WireError::missing("hello"))?)?;
-        let FromWorker::Hello { info, status } = first else {
+        let FromWorker::Hello {
+            info,
+            abilities,
+            status,
+        } = first
+        else {
             return Err(WireError::new("message", "the first message must be hello").into());
         };
         if let Some(job) = caller().as_deref().and_then(job_of)
@@ -96,6 +101,7 @@ impl Worker for WorkerService {
             .app
             .send(Input::Connected {
                 info,
+                abilities,
                 status,
                 stream,
             })

@@ -103,6 +103,7 @@ impl Leader {
         let matters = free.contains(&true) || worker.info.labels.contains_key(JOB_LABEL);
         matters.then(|| Machine {
             info: worker.info.clone(),
+            abilities: self.abilities()(worker.id()),
             free,
             time: self.job_time(worker.id()),
         })

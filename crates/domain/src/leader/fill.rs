@@ -125,7 +125,7 @@ impl Leader {
         load: &Load,
     ) -> Option<BTreeSet<SlotId>> {
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
-        decide_reservation(cluster, &sweep.spec, load, usable)
+        decide_reservation(cluster, self.abilities(), &sweep.spec, load, usable)
     }
 
     /// Keeps slots for a trial that needs several: nothing else starts on them. Returns whether this has changed the load; `None` if the

@@ -40,9 +40,10 @@ impl Leader {
         let Some(all) = all.filter(|_| is_current) else {
             return vec![]; // a member is not ready
         };
-        let peer = |(_, member): &(WorkerId, &Listening)| Peer {
+        let peer = |(worker, member): &(WorkerId, &Listening)| Peer {
             number: member.id.attempt.member(),
             address: member.address.clone(),
+            abilities: self.abilities()(*worker),
         };
         let peers: Vec<Peer> = all.iter().map(peer).collect();
         let knows_all = |member: &Listening| {
@@ -88,7 +89,9 @@ impl Leader {
         let can_start = |sweep: &Sweep| self.reservation(cluster, sweep, &Load::new()).is_some();
         let is_needed = |slot: &SlotId| {
             let mut waiting = open.iter().filter(|sweep| needs_slots(sweep));
-            waiting.any(|sweep| can_use(cluster, &sweep.spec, *slot) && can_start(sweep))
+            waiting.any(|sweep| {
+                can_use(cluster, self.abilities(), &sweep.spec, *slot) && can_start(sweep)
+            })
         };
         let can_grow = |sweep: &&Sweep| {
             let resources = &sweep.spec.resources;
@@ -118,7 +121,14 @@ impl Leader {
                 }
                 let has_time = |id| self.job_time(id).is_none_or(|time| time.is_enough(0));
                 let reachable = |w: &WorkerState| self.is_reachable(w.id()) && has_time(w.id());
-                let free = decide_joins(cluster, &sweep.spec, load, *first, reachable);
+                let free = decide_joins(
+                    cluster,
+                    self.abilities(),
+                    &sweep.spec,
+                    load,
+                    *first,
+                    reachable,
+                );
                 if let Some(slot) = free.into_iter().find(|slot| !is_needed(slot)) {
                     if sweep.spec.program.is_some() {
                         return Some(
@@ -164,7 +174,7 @@ impl Leader {
                 let members = cluster.fleet().members(id);
                 let last = members
                     .iter()
-                    .rfind(|(_, slot)| can_use(cluster, &sweep.spec, *slot));
+                    .rfind(|(_, slot)| can_use(cluster, self.abilities(), &sweep.spec, *slot));
                 let Some((last, slot)) = last.filter(|_| members.len() > members_min) else {
                     continue;
                 };

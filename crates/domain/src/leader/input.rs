@@ -2,6 +2,7 @@
 
 use bonfire_search::Assignment;
 
+use crate::ability::Abilities;
 use crate::command::Command;
 use crate::effect::{Effect, Refusal};
 use crate::id::{Attempt, Digest, LogIndex, Now, SweepId, TrialId, WallMs, WorkerId};
@@ -24,6 +25,7 @@ pub enum Input {
     /// A worker opened its control stream.
     Connected {
         info: WorkerInfo,
+        abilities: Abilities,
         status: WorkerStatus,
     },
     Heartbeat {

@@ -1,6 +1,7 @@
 //! Handles connections, heartbeats and events of workers, and removes workers that are lost.
 
 use super::{Action, Leader, Loss, Pending, Time, orders};
+use crate::ability::Abilities;
 use crate::cluster::{Cluster, WorkerState};
 use crate::command::{Admission, Command};
 use crate::fault::{AttemptEnd, LostCause};
@@ -15,6 +16,8 @@ pub struct Contact {
     pub connected: bool,
     /// The description that it sent when it connected.
     pub info: Option<WorkerInfo>,
+    /// From its greeting.
+    pub abilities: Option<Abilities>,
     /// When it last sent something. A new leader starts with a time in the future, which gives workers longer to connect.
     pub last_message: Now,
     pub status: WorkerStatus,
@@ -30,6 +33,7 @@ impl Contact {
         Contact {
             connected: false,
             info: None,
+            abilities: None,
             last_message,
             status: WorkerStatus::default(),
             is_job: false,
@@ -44,11 +48,20 @@ impl Leader {
         self.contacts.get(&worker)
     }
 
+    /// What each worker can do. One that has not greeted this leader yet gets no trials anyway, and is not said to lack anything.
+    pub(super) fn abilities(&self) -> impl Fn(WorkerId) -> Abilities {
+        |worker| {
+            let greeted = self.contact(worker).and_then(|contact| contact.abilities);
+            greeted.unwrap_or(Abilities::ALL)
+        }
+    }
+
     pub(super) fn connected(
         &mut self,
         time: Time,
         cluster: &Cluster,
         info: WorkerInfo,
+        abilities: Abilities,
         status: WorkerStatus,
     ) -> Vec<Action> {
         let worker = info.worker;
@@ -56,6 +69,7 @@ impl Leader {
         let contact = Contact {
             connected: true,
             info: Some(info.clone()),
+            abilities: Some(abilities),
             last_message: time.now,
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),

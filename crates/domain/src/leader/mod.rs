@@ -194,7 +194,11 @@ impl Leader {
                 actions.extend(self.schedule(time, cluster));
                 actions
             }
-            Input::Connected { info, status } => self.connected(time, cluster, info, status),
+            Input::Connected {
+                info,
+                abilities,
+                status,
+            } => self.connected(time, cluster, info, abilities, status),
             Input::Heartbeat { worker, status } => self.heartbeat(time, cluster, worker, status),
             Input::Events { worker, events } => self.events(time, cluster, worker, events),
             Input::Disconnected { worker } => self.disconnected(time, worker),

@@ -132,7 +132,10 @@ impl Leader {
             .agenda
             .heads()
             .filter_map(|rank| cluster.sweep(rank.sweep));
-        heads.any(|sweep| takes_several(&sweep.spec) && has_idle_slot(cluster, &sweep.spec, load))
+        heads.any(|sweep| {
+            takes_several(&sweep.spec)
+                && has_idle_slot(cluster, self.abilities(), &sweep.spec, load)
+        })
     }
 
     /// How many members of attempts a sweep may run, if others of the same priority need slots, too.
@@ -142,12 +145,16 @@ impl Leader {
             return None;
         }
         // A member may need several slots, such as all those of a GPU, and some workers may be unsuitable.
-        let members_max = |worker: &WorkerState| {
-            let info = &worker.info;
-            check_fit(&sweep.spec, &info.labels, info.memory, &info.slots).unwrap_or(0)
-        };
+        let members_max = |worker| self.check_fit(sweep, worker).unwrap_or(0);
         let members: usize = cluster.workers().map(members_max).sum();
         Some(members.div_ceil(sharing).max(open_servers(sweep)))
+    }
+
+    /// How many members of a sweep's attempts a worker can run at a time, or what it lacks.
+    pub(super) fn check_fit(&self, sweep: &Sweep, worker: &WorkerState) -> Result<usize, Skip> {
+        self.abilities()(worker.id()).check(&sweep.spec)?;
+        let info = &worker.info;
+        check_fit(&sweep.spec, &info.labels, info.memory, &info.slots)
     }
 
     /// The attempts on each slot, including proposed ones.
@@ -224,8 +231,10 @@ impl Leader {
         };
         let reachable = |w: &WorkerState| self.is_reachable(w.id());
         let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
-        decide_starts(cluster, spec, load, may_queue, usable).map_err(|skip| {
-            let would_start = || decide_starts(cluster, spec, load, may_queue, reachable).is_ok();
+        decide_starts(cluster, self.abilities(), spec, load, may_queue, usable).map_err(|skip| {
+            let would_start = || {
+                decide_starts(cluster, self.abilities(), spec, load, may_queue, reachable).is_ok()
+            };
             match lacks_time.get() && would_start() {
                 true => Skip::TooLittleTime,
                 false => skip,

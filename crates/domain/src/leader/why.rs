@@ -6,7 +6,7 @@ use super::{Leader, Time};
 use crate::cluster::{Cluster, QUEUE_PER_SLOT, StopRequest, Sweep, SweepState, TrialState};
 use crate::id::{SlotId, SweepId, TrialId, WorkerId};
 use crate::order::{Preparing, Unreachable};
-use crate::placement::{Load, Needs, Skip, check_fit};
+use crate::placement::{Load, Needs, Skip};
 
 const WHEN_BUSY: &str = "wait, add a worker, or pause another sweep";
 
@@ -72,8 +72,7 @@ impl Leader {
                 .workers()
                 .filter(|worker| self.is_disk_full(worker.id()));
             workers.find_map(|worker| {
-                let info = &worker.info;
-                check_fit(&sweep.spec, &info.labels, info.memory, &info.slots).ok()?;
+                self.check_fit(sweep, worker).ok()?;
                 self.why_disk_full(cluster, worker.id())
             })
         };

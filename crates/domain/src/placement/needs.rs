@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{is_server, trains_on_gpu};
+use crate::ability::Abilities;
 use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Precision, Spec};
 
 /// Specs with equal needs can use the same slots, and have the same claim to them. So if one finds no slot, the others find none either.
@@ -19,6 +20,7 @@ pub struct Needs {
     gpu_bits: u64,
     memory: Option<u64>,
     labels: BTreeMap<String, String>,
+    abilities: Abilities,
     is_program: bool,
     custom_model: Option<String>,
     uses_torch: bool,
@@ -45,6 +47,7 @@ impl Needs {
             gpu_bits: resources.gpu.to_bits(),
             memory: resources.memory,
             labels: resources.labels.clone(),
+            abilities: Abilities::needed_by(spec),
             is_program: spec.program.is_some(),
             custom_model: match &spec.model {
                 ModelSpec::Custom { name, .. } => Some(name.clone()),

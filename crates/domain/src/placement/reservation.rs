@@ -3,20 +3,22 @@
 use std::collections::BTreeSet;
 
 use super::{Load, add_load, can_train_together, check_slot, check_worker, is_server};
+use crate::ability::Abilities;
 use crate::cluster::{Cluster, WorkerState};
-use crate::id::{Slot, SlotId};
+use crate::id::{Slot, SlotId, WorkerId};
 use crate::spec::Spec;
 
 /// The slots to reserve: those with the fewest attempts. `None` if the workers for which `usable` is true can never run such an attempt.
 pub fn decide_reservation(
     cluster: &Cluster,
+    abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     usable: impl Fn(&WorkerState) -> bool,
 ) -> Option<BTreeSet<SlotId>> {
     let mut ranges: Vec<(usize, Vec<SlotId>)> = Vec::new();
     let workers = cluster.workers().filter(|worker| usable(worker));
-    for worker in workers.filter(|w| check_worker(w, spec).is_ok()) {
+    for worker in workers.filter(|w| check_worker(w, abilities(w.id()), spec).is_ok()) {
         let slot_id = |slot| SlotId {
             worker: worker.id(),
             slot,
@@ -64,8 +66,15 @@ pub fn decide_reservation(
 }
 
 /// Whether a reservation for this spec could include a slot without attempts.
-pub fn has_idle_slot(cluster: &Cluster, spec: &Spec, load: &Load) -> bool {
-    let mut workers = cluster.workers().filter(|w| check_worker(w, spec).is_ok());
+pub fn has_idle_slot(
+    cluster: &Cluster,
+    abilities: impl Fn(WorkerId) -> Abilities,
+    spec: &Spec,
+    load: &Load,
+) -> bool {
+    let mut workers = cluster
+        .workers()
+        .filter(|w| check_worker(w, abilities(w.id()), spec).is_ok());
     workers.any(|state| {
         let (worker, info) = (state.id(), &state.info);
         let is_idle = |slot: usize| {

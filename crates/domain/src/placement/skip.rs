@@ -30,14 +30,8 @@ pub enum Skip {
     NoWorkerWithModel { name: String },
     #[error("no worker was built with LibTorch (train.engine: torch)")]
     NoWorkerWithTorch,
-    #[error(
-        "workers of version 0.1.0 cannot train with a positive class (data.positive): upgrade them"
-    )]
-    NoWorkerForPositiveClass,
-    #[error(
-        "workers of version 0.1.0 cannot train with data.embed, data.weight, data.dates or train.trees_version 2: upgrade them, or set the last two to [] and 1"
-    )]
-    NoWorkerForInputs,
+    #[error("workers of an earlier version cannot {lack}")]
+    NoWorkerWithAbility { lack: &'static str },
     #[error("the jobs of the free workers end before a trial could save its work")]
     TooLittleTime,
     #[error("every suitable worker is draining")]

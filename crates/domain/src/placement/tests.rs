@@ -55,31 +55,6 @@ fn a_group_takes_equal_numbers_of_slots_on_few_machines() {
 }
 
 #[test]
-fn a_positive_class_needs_a_worker_that_knows_it() {
-    let check = |positive: &str, version: &str, expected: Result<(), Skip>| {
-        let text = format!(
-            "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: {{ kind: linear }}\n\
-             data: {{ dataset: ./a.csv, label: y{positive} }}\n"
-        );
-        let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
-        let worker = WorkerInfo {
-            worker: WorkerId(1),
-            name: "a".to_owned(),
-            slots: Vec::new(),
-            labels: BTreeMap::new(),
-            memory: 1 << 30,
-            version: version.to_owned(),
-            numerics: String::new(),
-        };
-        assert_eq!(check_worker_info(&spec, &worker), expected, "{text}");
-    };
-    let fraud = ", positive: fraud";
-    check(fraud, "0.1.0", Err(Skip::NoWorkerForPositiveClass));
-    check(fraud, "0.2.0", Ok(()));
-    check("", "0.1.0", Ok(()));
-}
-
-#[test]
 fn an_attempt_takes_consecutive_slots() {
     let devices = "c c c 0 0 0 0 1 1 1 1";
     check("slots: 1", devices, "1 1 1 - - - - - - - -");

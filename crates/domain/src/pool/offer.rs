@@ -34,12 +34,12 @@ impl Offer {
 
     /// The expected worker. What a configuration cannot tell, such as the models in its binary, is assumed to suit the spec.
     pub(super) fn worker_for(&self, spec: &Spec) -> WorkerInfo {
-        let mut abilities = vec![PROGRAMS.to_owned(), TORCH.to_owned()];
+        let mut assumed = vec![PROGRAMS.to_owned(), TORCH.to_owned()];
         if let ModelSpec::Custom { name, .. } = &spec.model {
-            abilities.push(model_label(name));
+            assumed.push(model_label(name));
         }
-        let abilities = abilities.into_iter().map(|label| (label, "yes".to_owned()));
-        let mut labels: BTreeMap<String, String> = abilities.collect();
+        let assumed = assumed.into_iter().map(|label| (label, "yes".to_owned()));
+        let mut labels: BTreeMap<String, String> = assumed.collect();
         if let Some(version) = spec.resources.labels.get(PYTHON) {
             labels.insert(PYTHON.to_owned(), version.clone());
         }

@@ -113,10 +113,8 @@ fn suitable_pools(demand: &Demand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
 }
 
 fn take_present(demand: &Demand, machine: &Machine, free: &mut [bool], wanted: usize) -> usize {
-    match machine
-        .time
-        .is_none_or(|time| time.is_enough(demand.save_ms))
-    {
+    let has_time = machine.time.is_none_or(|t| t.is_enough(demand.save_ms));
+    match has_time && machine.abilities.check(&demand.spec).is_ok() {
         true => take_free(&demand.spec, &machine.info, free, wanted),
         false => 0,
     }

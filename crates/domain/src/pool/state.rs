@@ -395,6 +395,9 @@ fn lack(demand: &Demand, worker: &Machine) -> Option<String> {
     if let Err(skip) = check_fit(&demand.spec, &info.labels, info.memory, &info.slots) {
         return Some(format!("{skip}; make the pool's jobs match its offers"));
     }
+    if let Err(skip) = worker.abilities.check(&demand.spec) {
+        return Some(skip.to_string());
+    }
     let time = worker.time.filter(|time| time.total_ms < demand.save_ms)?;
     Some(format!(
         "a trial saves no checkpoint and needs more than the {} s that a job has for it; give the jobs more time, or save checkpoints",

@@ -1,5 +1,6 @@
 //! Attempts on several workers.
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::command::Command;
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::leader::Input;
@@ -216,8 +217,11 @@ fn members_get_all_addresses_when_all_are_ready() {
     assert_eq!(count_meets(2, 1, &[0, 1]), 0);
     let slot = story.cluster.trial(id.trial).unwrap().slot;
     assert_eq!(slot.map(|slot: SlotId| slot.worker), Some(WorkerId(1)));
-    let peers = r#"peers: [Peer { number: 0, address: "10.0.0.1:4000" }, Peer { number: 1, address: "10.0.0.2:4000" }]"#;
-    assert!(story.text.contains(peers), "{}", story.text);
+    let peers = format!(
+        r#"peers: [Peer {{ number: 0, address: "10.0.0.1:4000", abilities: {0:?} }}, Peer {{ number: 1, address: "10.0.0.2:4000", abilities: {0:?} }}]"#,
+        Abilities::ALL
+    );
+    assert!(story.text.contains(&peers), "{}", story.text);
 }
 
 /// A model that trains on one to three workers. There are two with one slot each.

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::command::{ClientReport, Command};
 use bonfire_domain::dataset::BlobRef;
@@ -187,7 +188,11 @@ impl Story {
         self.sequences.insert(WorkerId(number), 1);
         self.event(
             &format!("w{number} joins"),
-            Input::Connected { info, status },
+            Input::Connected {
+                info,
+                abilities: Abilities::ALL,
+                status,
+            },
         );
     }
 

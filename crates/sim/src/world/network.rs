@@ -1,5 +1,6 @@
 //! The simulated network: connections open and break; messages are delayed, lost and repeated.
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::leader::Input;
 use bonfire_domain::order::{Order, WorkerEvent};
 use bonfire_domain::session::SessionInput;
@@ -111,7 +112,14 @@ impl World<'_> {
         match message {
             FromWorker::Hello(status) => {
                 let info = self.workers[worker_index].info();
-                self.step_leader(node, Input::Connected { info, status })
+                self.step_leader(
+                    node,
+                    Input::Connected {
+                        info,
+                        abilities: Abilities::ALL,
+                        status,
+                    },
+                )
             }
             FromWorker::Heartbeat(status) => {
                 self.step_leader(node, Input::Heartbeat { worker, status })

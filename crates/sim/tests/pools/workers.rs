@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_domain::ability::Abilities;
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::job::{Departure, JOB_LABEL, Lifetime};
@@ -93,7 +94,11 @@ impl World {
                 worker.info.clone(),
                 worker.with_time(now, worker.session.status()),
             );
-            self.inbox.push_back(Input::Connected { info, status });
+            self.inbox.push_back(Input::Connected {
+                info,
+                abilities: Abilities::ALL,
+                status,
+            });
             self.step_worker(name, SessionInput::Connected);
         }
     }

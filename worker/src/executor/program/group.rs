@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bonfire_collective::{Group, Identity, Member};
+use bonfire_domain::ability::DIRECT_UPLOADS;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::spec::Torchrun;
 use serde_json::Value;
@@ -26,9 +27,16 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 /// Environment variables with which the processes of a trial find each other.
 type LaunchVariables = BTreeMap<&'static str, String>;
 
+/// The other workers of an attempt.
+pub(super) struct Others {
+    pub group: Group,
+    /// Whether all workers can upload their own files of a shared checkpoint.
+    pub all_upload: bool,
+}
+
 /// The connections to the other workers of an attempt.
 struct Connected {
-    group: Group,
+    others: Others,
     /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
     master_address: (String, u16),
     port: PortClaim,
@@ -46,11 +54,11 @@ pub(super) fn join(
     command: &[String],
     threads: usize,
     error_file: &Path,
-) -> Result<(Option<Group>, LaunchVariables, PortClaim), AttemptEnd> {
+) -> Result<(Option<Others>, LaunchVariables, PortClaim), AttemptEnd> {
     let has_gpu = trial.spec.resources.gpu > 0.0;
     let mut all = LaunchVariables::new();
     let mut claim = PortClaim::default();
-    let (group, nodes) = match trial
+    let (others, nodes) = match trial
         .begin
         .member
         .as_ref()
@@ -69,7 +77,7 @@ pub(super) fn join(
             let host = all.get("MASTER_ADDR").cloned().unwrap_or_default();
             let (count, rank) = (member.members, member.id);
             (
-                Some(connected.group),
+                Some(connected.others),
                 Nodes {
                     count,
                     rank,
@@ -93,14 +101,14 @@ pub(super) fn join(
         }
     };
     let torchrun = Torchrun::find(command);
-    if group.is_some() || torchrun.is_some() {
+    if others.is_some() || torchrun.is_some() {
         all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
     }
     all.extend(torchrun::defaults(&nodes));
     if let Some(found) = torchrun {
         torchrun::adapt(&mut all, &nodes, found.processes(), threads, has_gpu);
     }
-    Ok((group, all, claim))
+    Ok((others, all, claim))
 }
 
 /// Must be called when a program has failed. If another worker is gone, or their number may change, the reason may be a lost worker. The
@@ -176,8 +184,9 @@ fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<Connected, AttemptE
         Some(save) => AttemptEnd::on_order(save),
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
     })?;
+    let all_upload = peers.iter().all(|peer| peer.abilities.has(DIRECT_UPLOADS));
     Ok(Connected {
-        group,
+        others: Others { group, all_upload },
         master_address,
         port: claim,
     })

@@ -1,7 +1,7 @@
 //! Writes checkpoints on another thread. All processes of a program can contribute files to a checkpoint.
 //!
 //! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first one reports the
-//! checkpoint. Workers of earlier versions cannot do that; with one of them, the first worker collects all files.
+//! checkpoint. If one of the workers cannot do that, the first worker collects all files.
 
 mod upload;
 
@@ -24,9 +24,6 @@ use crate::executor::outbox::Outbox;
 const PIECE_BYTES: usize = 4 << 20;
 /// Number of message tags for a checkpoint. No checkpoint has that many pieces.
 const TAGS_PER_CHECKPOINT: u64 = 1 << 32;
-
-/// Added to the announced size by a worker that can upload its files. Earlier versions round it off.
-const CAN_UPLOAD: f64 = 0.25;
 
 /// Writes a checkpoint.
 type Job = Box<dyn FnOnce(&mut OtherWorkers) + Send>;
@@ -54,7 +51,7 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// `group`: the other workers of the program. `socket`: for uploads.
+    /// `group`: the other workers of the program. `socket`: for uploads; `None` if the first worker must collect all files.
     ///
     /// # Errors
     /// No thread can be started.
@@ -66,7 +63,7 @@ impl Shards {
         let workers = group.as_ref().map_or(1, Group::size) as u64;
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("shards".to_owned());
-        let thread = thread.spawn(move || write_all(group.zip(socket), &receiver))?;
+        let thread = thread.spawn(move || write_all(group, socket, &receiver))?;
         Ok(Shards {
             folder,
             incomplete: BTreeMap::new(),
@@ -185,22 +182,18 @@ enum OtherWorkers {
     None,
     Connected {
         group: Group,
-        socket: BlobSocket,
-        /// Whether all of them are known to upload their own files.
-        all_upload: bool,
+        /// Set if all of them upload their own files.
+        socket: Option<BlobSocket>,
     },
     /// Sending or receiving has failed.
     Lost,
 }
 
 /// Returns whether another worker is gone.
-fn write_all(group: Option<(Group, BlobSocket)>, received: &Receiver<Job>) -> bool {
-    let mut others = group.map_or(OtherWorkers::None, |(group, socket)| {
-        OtherWorkers::Connected {
-            group,
-            socket,
-            all_upload: false,
-        }
+fn write_all(group: Option<Group>, socket: Option<BlobSocket>, received: &Receiver<Job>) -> bool {
+    let mut others = group.map_or(OtherWorkers::None, |group| OtherWorkers::Connected {
+        group,
+        socket,
     });
     for job in received {
         job(&mut others);
@@ -231,17 +224,10 @@ fn gather(others: &mut OtherWorkers, files: &LocalFiles) -> io::Result<Gathered>
     match others {
         OtherWorkers::None => Ok(Gathered::Archives(files.is_complete.then(Vec::new))),
         OtherWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
-        OtherWorkers::Connected {
-            group,
-            socket,
-            all_upload,
-        } => {
-            if !*all_upload {
-                let archives = gather_archives(group, files, all_upload)?;
-                if !*all_upload {
-                    return Ok(Gathered::Archives(archives));
-                }
-            }
+        OtherWorkers::Connected { group, socket } => {
+            let Some(socket) = socket else {
+                return gather_archives(group, files).map(Gathered::Archives);
+            };
             let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
             upload::upload(group, socket, &files.folder, files.is_complete, tag)
                 .map(Gathered::Uploaded)
@@ -290,12 +276,8 @@ fn group_error(error: GroupError) -> io::Error {
 }
 
 /// Sends the files of this worker to the first worker as an archive. On the first worker, returns the archives of the others. `None` if a
-/// process could not save its files. If all workers can upload their files, it only sets `all_upload`.
-fn gather_archives(
-    group: &mut Group,
-    files: &LocalFiles,
-    all_upload: &mut bool,
-) -> io::Result<Option<Vec<PathBuf>>> {
+/// process could not save its files.
+fn gather_archives(group: &mut Group, files: &LocalFiles) -> io::Result<Option<Vec<PathBuf>>> {
     let is_first = group.rank() == 0;
     let archive = files.folder.with_extension("tar");
     let mut file = File::options()
@@ -318,16 +300,12 @@ fn gather_archives(
     let size = if is_first { 0 } else { file.metadata()?.len() };
     let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
     // If files are missing on any worker, nothing is sent.
-    let announced = if files.is_complete {
-        size as f64 + CAN_UPLOAD
-    } else {
-        -1.0
-    };
+    let announced = if files.is_complete { size as f64 } else { -1.0 };
     let sizes = group.all_gather(tag, &[announced]).map_err(group_error)?;
-    *all_upload = sizes.iter().flatten().all(|size| size.fract() > 0.0);
-    if *all_upload || sizes.iter().flatten().any(|size| *size < 0.0) {
+    if sizes.iter().flatten().any(|size| *size < 0.0) {
         return Ok(None);
     }
+    // Workers of version 0.2.0 add a fraction to their size, which is cut off here.
     let sizes: Vec<u64> = sizes.iter().flatten().map(|size| *size as u64).collect();
     let largest = sizes.iter().copied().max().unwrap_or(0);
     let mut archives = Vec::new();

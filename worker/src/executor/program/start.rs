@@ -92,7 +92,7 @@ pub(super) fn start(
     );
     let image = program.image.as_deref().map(|name| launch.image(name));
     let image = image.transpose()?;
-    let (group, launch_variables, port) =
+    let (others, launch_variables, port) =
         group::join(trial, command, local.threads, &launch.folder.error)?;
     for (name, value) in launch_variables {
         // The user's settings take precedence.
@@ -100,7 +100,10 @@ pub(super) fn start(
             launch.variables.0.insert(name.to_owned(), value);
         }
     }
-    let shards = Shards::start(launch.folder.shards.clone(), group, local.blobs.clone());
+    let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
+    let socket = local.blobs.clone().filter(|_| all_upload);
+    let group = others.map(|others| others.group);
+    let shards = Shards::start(launch.folder.shards.clone(), group, socket);
     let shards = shards.map_err(io_failed("start a thread"))?;
     let watched = launch
         .watch(origin)

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use proptest::prelude::*;
 
 use super::*;
+use crate::ability::Abilities;
 use crate::cluster::SWEEPS_READ;
 use crate::command::{Command, SweepAction};
 use crate::fault::{AttemptEnd, Failure, failed};
@@ -58,23 +59,31 @@ impl Fleet {
             is_compared,
         };
         for (number, devices) in (1..).zip(workers) {
-            let slot = |device: &&str| SlotInfo {
-                device: (*device).to_owned(),
-            };
-            let info = WorkerInfo {
-                worker: WorkerId(number),
-                name: format!("w{number}"),
-                slots: devices.iter().map(slot).collect(),
-                labels: [(PROGRAMS.to_owned(), "yes".to_owned())].into(),
-                memory: 1 << 30,
-                version: "1".to_owned(),
-                numerics: "same".to_owned(),
-            };
-            let status = WorkerStatus::default();
-            fleet.lead(Input::Connected { info, status });
+            fleet.connect(number, devices, Abilities::ALL);
         }
-        fleet.settle();
         fleet
+    }
+
+    fn connect(&mut self, number: u64, devices: &[&str], abilities: Abilities) {
+        let slot = |device: &&str| SlotInfo {
+            device: (*device).to_owned(),
+        };
+        let info = WorkerInfo {
+            worker: WorkerId(number),
+            name: format!("w{number}"),
+            slots: devices.iter().map(slot).collect(),
+            labels: [(PROGRAMS.to_owned(), "yes".to_owned())].into(),
+            memory: 1 << 30,
+            version: "1".to_owned(),
+            numerics: "same".to_owned(),
+        };
+        let status = WorkerStatus::default();
+        self.lead(Input::Connected {
+            info,
+            abilities,
+            status,
+        });
+        self.settle();
     }
 
     fn lead(&mut self, input: Input) {
@@ -222,6 +231,46 @@ fn the_work_does_not_grow_with_the_number_of_waiting_sweeps() {
         let few = work(workers, 20);
         assert!(few[0] > 0 && few[1] > 0, "nothing is counted");
         assert_eq!(work(workers, 200), few);
+    }
+}
+
+/// Trains a linear model. `data`: further keys of it.
+fn linear(data: &str) -> String {
+    let text = format!(
+        "kind: sweep\nversion: 1\nname: job\ntask: classification\nmodel: {{ kind: linear }}\ndata: {{ dataset: d, label: y, {data} }}\n"
+    );
+    let spec = crate::spec::check(text.as_bytes(), &[]);
+    spec.unwrap().canonical()
+}
+
+#[test]
+fn a_sweep_that_needs_newer_workers_does_not_block_the_others() {
+    for (data, key) in [
+        ("positive: fraud", "data.positive"),
+        ("weight: w", "data.weight"),
+    ] {
+        let mut fleet = Fleet::new(&[], true);
+        // Sweeps that wait for a worker are in their queues when it comes.
+        fleet.submit(&linear(data));
+        fleet.submit(&linear("batch: 8"));
+        fleet.settle();
+        let sweeps_on = |fleet: &Fleet, worker| {
+            let attempts = fleet.cluster.worker(WorkerId(worker)).unwrap().attempts();
+            attempts.map(|(_, id)| id.trial.sweep.0).collect::<Vec<_>>()
+        };
+        fleet.connect(1, &["cpu"; 2], Abilities::NONE);
+        assert_eq!(sweeps_on(&fleet, 1), [1], "{data}");
+        let why = fleet
+            .leader
+            .why_sweeps(&fleet.cluster, fleet.cluster.sweeps());
+        let why = &why[&SweepId(0)];
+        assert!(
+            why.starts_with("waits: workers of an earlier version cannot"),
+            "{why}"
+        );
+        assert!(why.contains(key), "{why}");
+        fleet.connect(2, &["cpu"], Abilities::ALL);
+        assert_eq!(sweeps_on(&fleet, 2), [0], "{data}");
     }
 }
 

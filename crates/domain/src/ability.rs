@@ -1,0 +1,150 @@
+//! What workers can do that those of earlier releases cannot. A worker names its abilities in its greeting.
+//!
+//! Only the leader knows them, because it gives work only to workers that have greeted it. They are not in the log, so a new ability changes
+//! no stored format. What differs between workers of the same release, such as their GPUs, is in their labels.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::placement::Skip;
+use crate::spec::Spec;
+
+/// All abilities of this version. To add one, add a row. A name never changes, because workers send it.
+const KNOWN: &[Ability] = &[
+    Ability {
+        name: "positive-class",
+        is_needed: |spec| spec.positive().is_some(),
+        lack: "train with a positive class (data.positive): upgrade them",
+    },
+    Ability {
+        name: "column-inputs",
+        is_needed: Spec::has_new_inputs,
+        lack: "train with data.embed, data.weight, data.dates or train.trees_version 2: upgrade them, or set the last two to [] and 1",
+    },
+    Ability::optional(DIRECT_UPLOADS),
+];
+const _: () = assert!(KNOWN.len() < u64::BITS as usize);
+
+/// Each member of a program uploads its own files of a shared checkpoint. If one member lacks this, the first one collects all files.
+pub const DIRECT_UPLOADS: &str = "direct-uploads";
+
+struct Ability {
+    name: &'static str,
+    /// Whether a worker without it would refuse the spec, or train something else than it asks for.
+    is_needed: fn(&Spec) -> bool,
+    /// What such workers cannot do, and the remedy. See [`Skip::NoWorkerWithAbility`].
+    lack: &'static str,
+}
+
+impl Ability {
+    /// One that is used if the workers have it, but that no spec needs.
+    const fn optional(name: &'static str) -> Ability {
+        Ability {
+            name,
+            is_needed: |_| false,
+            lack: "",
+        }
+    }
+}
+
+/// A set of abilities. It has a bit for each one that this version knows, so other versions must get the names.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Abilities(u64);
+
+impl Abilities {
+    pub const NONE: Abilities = Abilities(0);
+    /// Those of a worker of this version.
+    pub const ALL: Abilities = Abilities((1 << KNOWN.len()) - 1);
+
+    /// Ignores unknown names, which come from newer versions.
+    pub fn named(names: &[impl AsRef<str>]) -> Abilities {
+        Abilities::select(|ability| names.iter().any(|name| name.as_ref() == ability.name))
+    }
+
+    /// Those without which a worker cannot run the trials of a spec.
+    pub fn needed_by(spec: &Spec) -> Abilities {
+        Abilities::select(|ability| (ability.is_needed)(spec))
+    }
+
+    pub fn names(self) -> impl Iterator<Item = &'static str> {
+        self.rows().map(|ability| ability.name)
+    }
+
+    pub fn has(self, name: &str) -> bool {
+        self.names().any(|own| own == name)
+    }
+
+    /// Checks that a worker with these abilities can run the trials of a spec.
+    ///
+    /// # Errors
+    /// The first ability that it lacks.
+    pub fn check(self, spec: &Spec) -> Result<(), Skip> {
+        let mut lacking = Abilities(!self.0).rows();
+        match lacking.find(|ability| (ability.is_needed)(spec)) {
+            Some(ability) => Err(Skip::NoWorkerWithAbility { lack: ability.lack }),
+            None => Ok(()),
+        }
+    }
+
+    fn select(is_selected: impl Fn(&Ability) -> bool) -> Abilities {
+        let rows = KNOWN.iter().enumerate();
+        let selected = rows.filter(|(_, ability)| is_selected(ability));
+        Abilities(selected.map(|(bit, _)| 1_u64 << bit).sum())
+    }
+
+    fn rows(self) -> impl Iterator<Item = &'static Ability> {
+        let rows = KNOWN.iter().enumerate();
+        let own = rows.filter(move |(bit, _)| (self.0 >> bit) & 1 == 1);
+        own.map(|(_, ability)| ability)
+    }
+}
+
+impl fmt::Debug for Abilities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.names()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// `data`: further keys of it. `needed`: the names of the abilities that the spec needs.
+    #[track_caller]
+    fn check(data: &str, needed: &[&str]) {
+        let text = format!(
+            "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: {{ kind: linear }}\n\
+             data: {{ dataset: ./a.csv, label: y, {data} }}\n"
+        );
+        let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
+        let found: Vec<&str> = Abilities::needed_by(&spec).names().collect();
+        assert_eq!(found, needed);
+        assert_eq!(Abilities::named(needed).check(&spec), Ok(()));
+        for lacking in Abilities::ALL.names() {
+            let others: Vec<&str> = Abilities::ALL.names().filter(|n| *n != lacking).collect();
+            let is_refused = Abilities::named(&others).check(&spec).is_err();
+            assert_eq!(is_refused, needed.contains(&lacking), "without {lacking}");
+        }
+    }
+
+    #[test]
+    fn a_spec_needs_the_abilities_for_its_keys() {
+        check("batch: 8", &[]);
+        check("positive: fraud", &["positive-class"]);
+        check("weight: w", &["column-inputs"]);
+        check(
+            "positive: fraud, weight: w",
+            &["positive-class", "column-inputs"],
+        );
+    }
+
+    #[test]
+    fn each_name_is_one_ability() {
+        for name in Abilities::ALL.names() {
+            let found: Vec<&str> = Abilities::named(&[name, "unknown"]).names().collect();
+            assert_eq!(found, [name]);
+        }
+    }
+}
