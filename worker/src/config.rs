@@ -8,10 +8,10 @@ use bonfire_domain::job::{JOB_LABEL, Lifetime};
 use bonfire_proto::{Token, TokenError};
 use serde::Deserialize;
 
-use crate::executor::{Launch, SlotConfig};
 use crate::gpus::Gpus;
-use crate::ports::PortRange;
-use crate::slurm::SlurmJob;
+use crate::machine::ports::PortRange;
+use crate::machine::slurm::SlurmJob;
+use crate::protocol::launch::Launch;
 
 /// Everything a worker needs to run.
 #[derive(Clone, Debug)]
@@ -169,23 +169,6 @@ impl WorkerConfig {
             .job_end
             .map(|end| end.saturating_duration_since(Instant::now()));
         Lifetime::new(self.idle.map(ms), left.map(ms), ms(self.drain_max))
-    }
-
-    /// `threads`: of each executor.
-    pub(crate) fn slot_config(&self, threads: usize) -> SlotConfig {
-        let launch = match &self.executor.launch {
-            Some(launch) => Launch {
-                threads,
-                ..launch.clone()
-            },
-            None => Launch::of_this_binary(threads),
-        };
-        SlotConfig {
-            launch,
-            nice: self.executor.nice,
-            attempts_max: self.executor.trials_max,
-            idle_memory_max: self.executor.resident_bytes_max,
-        }
     }
 
     /// Parses a configuration file. Relative paths are relative to `base`, the folder of the file.

@@ -3,10 +3,10 @@
 
 mod amd;
 pub mod check;
-mod job;
 mod monitor;
 mod nvidia;
 mod probe;
+mod task;
 mod toolkit;
 
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use std::path::Path;
 use bonfire_domain::placement::{GpuSupport, SLOTS_PER_GPU, is_mig_slice};
 use bonfire_engine::HAS_GPU;
 
-use crate::executor::frame::LocalGpu;
-use crate::slurm::SlurmJob;
+use crate::machine::slurm::SlurmJob;
+use crate::protocol::frames::LocalGpu;
 use probe::Probe;
 
-pub use job::{JOB_ARGUMENT, job_main};
 pub use monitor::{GpuMonitor, Reading};
+pub use task::{TASK_ARGUMENT, task_main};
 
 const CUDA_VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR_VISIBLE: &str = "ROCR_VISIBLE_DEVICES";

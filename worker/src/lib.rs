@@ -1,39 +1,26 @@
-//! The worker: agent, executor processes and checkpoint uploads.
+//! The worker: the agent, and the executor processes that it starts. `README.md` says which folder runs in which process.
 //!
 //! [`run`] is the agent, and [`executor_main`] the hidden subcommand that it starts for each slot. The `domain` crate decides which
 //! attempts run, and `engine` trains the models.
 
-mod address;
 mod agent;
-mod cache;
-mod cgroup;
-mod clock;
 mod config;
-mod disk;
-mod event_queue;
-pub mod executor;
-mod fetcher;
+mod executor;
 mod gpus;
-mod keep;
-mod link;
-mod load;
 mod machine;
-mod mlflow;
-mod ports;
-mod publish;
-mod remedy;
-mod reports;
-mod slurm;
-mod specs;
+pub mod protocol;
 
-pub use agent::{WorkerEnd, WorkerError, run};
+pub use agent::{WorkerEnd, WorkerError, install_module, run};
 pub use config::{ConfigError, ExecutorConfig, WorkerConfig};
-pub use disk::free_bytes;
 pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
+pub use machine::disk::free_bytes;
+pub use machine::ports::PortRange;
 pub use machine::{cores, host_name, may_be_shared};
-pub use ports::PortRange;
+
+/// A slot without an agent, for tests with real executors.
+pub use agent::{Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, Usage, run_slot};
 
 /// Custom models, see `docs/reference/your-own-model.md`.
 pub use bonfire_engine::{

@@ -1,18 +1,21 @@
-//! Describes this machine.
+//! What the agent and the executors ask of this machine: cores, memory, disks, ports, clocks and processes.
+
+pub mod address;
+pub mod cgroup;
+pub mod clock;
+pub mod disk;
+pub mod ports;
+pub mod process;
+pub mod remedy;
+pub mod slurm;
 
 use std::path::Path;
-use std::process::Command;
-use std::sync::LazyLock;
 
-use bonfire_domain::WorkerId;
-use bonfire_domain::order::{SlotInfo, WorkerInfo};
-use bonfire_domain::placement::{CPU, PROGRAMS, PYTHON, TORCH, model_label};
+use bonfire_domain::order::SlotInfo;
+use bonfire_domain::placement::CPU;
 use nix::sys::statfs::{Statfs, statfs};
 
-use crate::cgroup;
-use crate::config::WorkerConfig;
-use crate::gpus::{self, Gpu};
-use crate::slurm::SlurmJob;
+use self::slurm::SlurmJob;
 
 /// The type numbers of NFS, Lustre, GPFS, BeeGFS, Ceph, CIFS, SMB2 and FUSE.
 const NETWORK_FILE_SYSTEMS: [u32; 8] = [
@@ -42,14 +45,6 @@ pub fn may_be_shared(folder: &Path) -> bool {
     SlurmJob::current().is_some() || found.is_some_and(is_network)
 }
 
-/// Number of slots without a GPU.
-fn cpu_slots(config: &WorkerConfig) -> u16 {
-    config
-        .slots
-        .unwrap_or_else(|| u16::try_from(cores()).unwrap_or(u16::MAX))
-        .max(1)
-}
-
 /// A random number from the operating system, which can be part of a secret.
 ///
 /// # Errors
@@ -69,52 +64,6 @@ pub fn threads(cores: usize, all: &[SlotInfo], used: &[SlotInfo]) -> usize {
         _ => all.iter().filter(is_cpu).count(),
     };
     (cores * used.len() / same_kind.max(1)).max(1)
-}
-
-/// The description with which the worker registers. Reads the running binary, so call it only once.
-pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> WorkerInfo {
-    let name = config.name.clone();
-    let name = name.unwrap_or_else(|| {
-        let host = host_name().unwrap_or_else(|| "worker".to_owned());
-        format!("{host}-{:04}", worker.0 % 10_000)
-    });
-    let slot = |device: &str| SlotInfo {
-        device: device.to_owned(),
-    };
-    let mut slots = vec![slot(CPU); usize::from(cpu_slots(config))];
-    for gpu in gpus {
-        slots.extend(vec![slot(&gpu.device); gpu.slots()]);
-    }
-    let mut labels = gpus::labels(gpus);
-    if config.programs {
-        static VERSION: LazyLock<Option<String>> = LazyLock::new(python_version);
-        labels.extend(VERSION.clone().map(|version| (PYTHON.to_owned(), version)));
-    }
-    labels.extend(config.labels.clone());
-    let runs_programs = if config.programs { "yes" } else { "no" };
-    let models = bonfire_engine::registered().into_iter();
-    labels.extend(models.map(|name| (model_label(&name), "yes".to_owned())));
-    if bonfire_engine::HAS_TORCH {
-        labels.insert(TORCH.to_owned(), "yes".to_owned());
-    }
-    labels.insert(PROGRAMS.to_owned(), runs_programs.to_owned());
-    WorkerInfo {
-        worker,
-        name,
-        slots,
-        labels,
-        memory: memory(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        numerics: bonfire_engine::numerics_class(),
-    }
-}
-
-/// The version of `python3` without its last part, such as `3.12`.
-fn python_version() -> Option<String> {
-    let output = Command::new("python3").arg("-V").output().ok()?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    let mut parts = text.strip_prefix("Python ")?.split('.');
-    Some(format!("{}.{}", parts.next()?, parts.next()?))
 }
 
 pub fn host_name() -> Option<String> {

@@ -7,18 +7,21 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use super::tree::{self, SourceFile};
 use super::{assert_clean, assert_one};
 
-/// The source folder of a crate, and its modules, lowest first. Each may use those before it, except those joined to it by `+`.
+/// A folder in the sources of a crate, and its modules, lowest first. Each may use those before it, except those joined to it by `+`.
 ///
-/// `lib` stands for everything that the root of the crate defines or exports again.
+/// `lib` stands for everything that the root of the crate defines or exports again, and `mod` for that of an inner folder.
 #[rustfmt::skip]
 const ORDERS: &[(&str, &str)] = &[
     ("cli/src/", "args output connect dataset+fleet sweep trial+mlflow model serve deployment apply lib main"),
     ("coordinator/src/", "config observe+access replication app tracking blobs duties api server peers lib tests"),
     ("crates/engine/src/", "error+numbers device kernels metrics networks+optimise train trees+pretrained+custom builtin predict+export+speed lib"),
+    ("worker/src/", "machine protocol gpus config agent+executor lib"),
+    ("worker/src/agent/", "error+greeting+link+python folder+blobs+proxy+slot load+keep supervisor mod"),
+    ("worker/src/executor/", "allocator+sigterm+outbox+blob_client+checkpoint_files inbox trial peers builtin+program main mod"),
 ];
 
 /// What `crate::*` and `use crate as other` are called, which would hide later modules.
-const WHOLE_CRATE: &str = "the whole crate";
+const EVERYTHING: &str = "everything";
 
 fn row(order: &str, module: &str) -> Option<usize> {
     let mut rows = order.split(' ');
@@ -29,76 +32,91 @@ fn row(order: &str, module: &str) -> Option<usize> {
 fn check_order(files: &[SourceFile]) -> Vec<String> {
     let mut wrong = Vec::new();
     for file in files.iter().filter(|file| file.is_rust()) {
-        let mut orders = ORDERS.iter();
-        let Some((folder, order)) = orders.find(|(folder, _)| file.path.starts_with(folder)) else {
-            continue;
-        };
-        let path = &file.path[folder.len()..];
-        let module = path.split(['/', '.']).next().unwrap_or_default();
-        let Some(own) = row(order, module) else {
-            wrong.push(format!("{}: {module} is not in the order", file.path));
-            continue;
-        };
-        // The number of `super::` that lead to the root of the crate.
-        let is_its_folder = path.ends_with("/mod.rs") || ["lib.rs", "main.rs"].contains(&path);
-        let depth = path.split('/').count() - usize::from(is_its_folder);
-        let mut names = BTreeSet::new();
-        find_paths(file.text.parse().unwrap(), depth, &mut names);
-        for name in names {
-            let used = row(order, &name).map_or("lib", |_| name.as_str());
-            if used != module && row(order, used).is_none_or(|other| other >= own) {
-                wrong.push(format!("{}: {module} must not use {name}", file.path));
+        for (folder, order) in ORDERS {
+            if file.path.starts_with(folder) {
+                wrong.extend(check_file(file, folder, order));
             }
         }
     }
     wrong
 }
 
-/// Collects the names at the root of the crate that some code uses.
-///
-/// - `depth`: the number of modules around the code.
-fn find_paths(code: TokenStream, depth: usize, names: &mut BTreeSet<String>) {
+fn check_file(file: &SourceFile, folder: &str, order: &str) -> Vec<String> {
+    let module = file.path[folder.len()..].split(['/', '.']).next().unwrap();
+    let Some(own) = row(order, module) else {
+        return vec![format!("{}: {module} is not in the order", file.path)];
+    };
+    let mut paths = BTreeSet::new();
+    find_paths(
+        file.text.parse().unwrap(),
+        &module_of(&file.path),
+        &mut paths,
+    );
+    let folder = module_of(folder);
+    let root = if folder.is_empty() { "lib" } else { "mod" };
+    let inside = paths
+        .iter()
+        .filter_map(|path| path.strip_prefix(&folder[..]));
+    let names: BTreeSet<&String> = inside.filter_map(|path| path.first()).collect();
+    let is_later = |name: &&String| {
+        let used = row(order, name).map_or(root, |_| name.as_str());
+        used != module && row(order, used).is_none_or(|other| other >= own)
+    };
+    let describe = |name| format!("{}: {module} must not use {name}", file.path);
+    names.into_iter().filter(is_later).map(describe).collect()
+}
+
+/// The path of a file's or folder's module, from the root of its crate.
+fn module_of(path: &str) -> Vec<String> {
+    let (_, path) = path.split_once("src/").unwrap();
+    let path = match path {
+        "lib.rs" | "main.rs" => "",
+        _ => path.trim_end_matches("/mod.rs").trim_end_matches(".rs"),
+    };
+    path.split_terminator('/').map(str::to_owned).collect()
+}
+
+/// Collects the paths that begin with `crate` or `super` in the code of a module, each from the root of the crate.
+fn find_paths(code: TokenStream, module: &[String], paths: &mut BTreeSet<Vec<String>>) {
     let tokens: Vec<TokenTree> = code.into_iter().collect();
     for (at, token) in tokens.iter().enumerate() {
         if let TokenTree::Group(group) = token {
-            let is_module = at >= 2 && is(&tokens[at - 2], "mod");
-            find_paths(group.stream(), depth + usize::from(is_module), names);
+            let mut module = module.to_vec();
+            if at >= 2 && is(&tokens[at - 2], "mod") {
+                module.push(tokens[at - 1].to_string());
+            }
+            find_paths(group.stream(), &module, paths);
         } else if is(token, "crate") || is(token, "super") {
-            follow_path(&tokens[at..], depth, names);
+            follow_path(&tokens[at..], module.to_vec(), paths);
         }
     }
 }
 
-/// Follows a path from a module at `depth`. If it passes the root of the crate, collects the next name.
-fn follow_path(path: &[TokenTree], depth: usize, names: &mut BTreeSet<String>) {
-    let depth = match path.first() {
+/// Follows the rest of a path from the module `at`, and collects where it leads.
+fn follow_path(path: &[TokenTree], mut at: Vec<String>, paths: &mut BTreeSet<Vec<String>>) {
+    match path.first() {
         Some(TokenTree::Group(list)) if list.delimiter() == Delimiter::Brace => {
             let list: Vec<TokenTree> = list.stream().into_iter().collect();
             for path in list.split(|token| is(token, ",")) {
-                follow_path(path, depth, names);
+                follow_path(path, at.clone(), paths);
             }
             return;
         }
-        Some(first) if is(first, "crate") => 0,
-        Some(first) if is(first, "super") => depth.saturating_sub(1),
-        Some(first) if is(first, "self") => depth,
-        Some(TokenTree::Ident(name)) if depth == 0 => {
-            names.insert(name.to_string());
-            return;
-        }
-        Some(first) if depth == 0 && is(first, "*") => {
-            names.insert(WHOLE_CRATE.to_owned());
-            return;
-        }
+        Some(first) if is(first, "crate") => at.clear(),
+        Some(first) if is(first, "super") => drop(at.pop()),
+        Some(first) if is(first, "self") => {}
+        Some(TokenTree::Ident(name)) => at.push(name.to_string()),
+        Some(first) if is(first, "*") => at.push(EVERYTHING.to_owned()),
         _ => return,
-    };
+    }
     match &path[1..] {
-        [one, two, rest @ ..] if is(one, ":") && is(two, ":") => follow_path(rest, depth, names),
-        [next, ..] if depth == 0 && is(next, "as") => {
-            names.insert(WHOLE_CRATE.to_owned());
+        [one, two, rest @ ..] if is(one, ":") && is(two, ":") => {
+            return follow_path(rest, at, paths);
         }
+        [next, ..] if is(next, "as") => at.push(EVERYTHING.to_owned()),
         _ => {}
     }
+    paths.insert(at);
 }
 
 fn is(token: &TokenTree, text: &str) -> bool {
@@ -155,13 +173,34 @@ fn a_use_of_a_later_folder_is_found_in_any_spelling() {
 }
 
 #[test]
+fn the_agent_and_the_executor_do_not_use_each_other() {
+    let wrong = check("worker/src/agent/slot.rs", "use crate::executor::trial;");
+    assert_one(&wrong, &["agent must not use executor"]);
+    let wrong = check("worker/src/executor/trial.rs", "use crate::agent::link;");
+    assert_one(&wrong, &["executor must not use agent"]);
+}
+
+#[test]
+fn inner_folders_have_an_order_too() {
+    for (text, used) in [
+        ("use crate::agent::load::Loader;", "load"),
+        ("use super::super::{link, load};", "load"),
+        ("use crate::agent::Agent;", "Agent"),
+        ("use super::super::*;", EVERYTHING),
+    ] {
+        let wrong = check("worker/src/agent/blobs/cache.rs", text);
+        assert_one(&wrong, &[&format!("blobs must not use {used}")]);
+    }
+}
+
+#[test]
 fn the_root_of_a_crate_hides_nothing() {
     for (text, used) in [
         ("use crate::Context;", "Context"),
         ("super::super::start()", "start"),
-        ("use crate::*;", WHOLE_CRATE),
-        ("use crate as root;", WHOLE_CRATE),
-        ("use super::super::{self as root};", WHOLE_CRATE),
+        ("use crate::*;", EVERYTHING),
+        ("use crate as root;", EVERYTHING),
+        ("use super::super::{self as root};", EVERYTHING),
     ] {
         let wrong = check("coordinator/src/blobs/janitor.rs", text);
         assert_one(&wrong, &[&format!("blobs must not use {used}")]);

@@ -44,7 +44,11 @@ const CONFINED: &[Confined] = &[
     Confined {
         words: &["pb::"],
         within: &[],
-        homes: &["proto/", "coordinator/src/api/grpc", "worker/src/link.rs"],
+        homes: &[
+            "proto/",
+            "coordinator/src/api/grpc",
+            "worker/src/agent/link.rs",
+        ],
         reason: "generated types stop at the door",
     },
     Confined {
@@ -54,7 +58,7 @@ const CONFINED: &[Confined] = &[
             "coordinator/src/api/grpc",
             "coordinator/src/api/auth.rs",
             "coordinator/src/api/http/mod.rs",
-            "worker/src/link.rs",
+            "worker/src/agent/link.rs",
         ],
         reason: "the wire stops at the door",
     },
@@ -206,7 +210,7 @@ fn a_word_outside_its_room_is_found() {
     check("proto/src/wire/a.rs", "use crate::pb::Trial;", &[]);
     check("coordinator/src/api/grpc/a.rs", "pb::Trial", &[]);
     check("coordinator/src/act.rs", "use tonic::Status;", &["tonic::"]);
-    check("worker/src/link.rs", "use tonic::Status;", &[]);
+    check("worker/src/agent/link.rs", "use tonic::Status;", &[]);
     check(
         "crates/domain/src/a.rs",
         "let x: HashMap<u8, u8>;",

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
 
-use super::WorkerError;
-use crate::executor::kill_leftovers;
+use super::error::WorkerError;
+use crate::protocol::leftovers::kill_leftovers;
 
 /// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
 pub(super) const LOCK_FILE: &str = "lock";

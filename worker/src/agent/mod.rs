@@ -3,11 +3,18 @@
 //!
 //! The loop never waits for a disk, a process or a coordinator.
 
-mod attempt;
+mod blobs;
+mod error;
 mod folder;
+mod greeting;
+mod keep;
+mod link;
+mod load;
+mod proxy;
+mod python;
+mod slot;
 mod supervisor;
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,21 +29,26 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::address::AddressFinder;
-use crate::cache::{Cache, Pin};
-use crate::clock::Clock;
+use self::blobs::cache::{Cache, Pin};
+use self::blobs::fetcher::BlobFetcher;
+use self::blobs::watch::watch_disk;
+use self::folder::{LOCK_FILE, clear_spool, lock_folder, make_private, replace_owner};
+use self::link::event_queue::EventQueue;
+use self::link::{Link, LinkEvent, SharedReports};
+use self::load::{Host, Loader, LoaderRequest};
+use self::proxy::Proxy;
+use self::supervisor::{SlotSupervisors, TaskResult};
 use crate::config::WorkerConfig;
-use crate::disk::{self, watch_disk};
-use crate::event_queue::EventQueue;
-use crate::executor::{SlotEvents, Spawner, install_module, run_slot};
-use crate::fetcher::BlobFetcher;
 use crate::gpus::{self, Gpu, GpuMonitor};
-use crate::link::{Link, LinkEvent, SharedReports};
-use crate::load::{Host, Loader, LoaderRequest};
 use crate::machine;
-use crate::mlflow::MlflowProxy;
-use folder::{LOCK_FILE, clear_spool, lock_folder, make_private, replace_owner};
-use supervisor::{SlotSupervisors, TaskResult};
+use crate::machine::address::AddressFinder;
+use crate::machine::clock::Clock;
+
+pub use self::error::WorkerError;
+pub use self::python::install_module;
+pub use self::slot::{
+    Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, Usage, run_slot,
+};
 
 /// Time between two ticks of the state machine.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -58,19 +70,6 @@ pub enum WorkerEnd {
     DrainTimeout,
     /// It has given up on its coordinator: it has never reached it, or has results that it could not report.
     CoordinatorAway,
-}
-
-/// Why a worker cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum WorkerError {
-    #[error("{}", disk::explain(path, source))]
-    Disk { path: PathBuf, source: io::Error },
-    #[error("{}: another worker uses this folder; each worker needs its own", path.display())]
-    Taken { path: PathBuf },
-    #[error("cannot start: {0}")]
-    Start(io::Error),
-    #[error("{0}")]
-    Refused(String),
 }
 
 /// Runs a worker until `shutdown` is cancelled and everything is saved, reported and acknowledged.
@@ -153,7 +152,7 @@ impl Agent {
         gpus: Vec<Gpu>,
     ) -> Result<(Agent, Inputs), WorkerError> {
         let seed = worker.0;
-        let info = machine::worker_info(config, worker, &gpus);
+        let info = greeting::worker_info(config, worker, &gpus);
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
         let count = u16::try_from(slots.len()).unwrap_or(u16::MAX);
         tracing::info!(worker = %worker, name = info.name, slots = count, numerics = info.numerics, "worker starts");
@@ -204,10 +203,8 @@ impl Agent {
                 coordinators: config.coordinators.clone(),
             },
             ports: config.ports,
-            mlflow: match config.programs {
-                true => {
-                    Some(MlflowProxy::start(link.upstream.clone()).map_err(WorkerError::Start)?)
-                }
+            proxy: match config.programs {
+                true => Some(Proxy::start(link.upstream.clone()).map_err(WorkerError::Start)?),
                 false => None,
             },
         };
@@ -217,7 +214,7 @@ impl Agent {
         let spawner =
             Spawner::start(tokio::runtime::Handle::current()).map_err(WorkerError::Start)?;
         let threads = machine::threads(cores, &slots, &slots[..1]);
-        let slot_config = config.slot_config(threads);
+        let slot_config = SlotConfig::new(&config.executor, threads);
         let (mut order_senders, mut slot_tasks) = (Vec::new(), Vec::new());
         for slot in 0..count {
             let (order_sender, orders) = mpsc::channel(SLOT_QUEUE_MAX);

@@ -1,6 +1,7 @@
 //! Supervises the attempt of each slot while it loads, runs, and uploads its checkpoints. Turns events of slots into inputs of the worker's
 //! state machine.
 
+mod attempt;
 mod events;
 mod keep;
 mod reupload;
@@ -16,18 +17,18 @@ use bonfire_domain::{AttemptId, Digest, Slot};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::cache::Pin;
-use crate::executor::frame::{Begin, ExecutorOrder};
-use crate::executor::{Limits, SlotOrder, secrets_of};
-use crate::fetcher::FetchError;
+use self::attempt::{ActiveAttempt, NO_CHECKPOINTS, event_input, limits};
+use super::blobs::cache::Pin;
+use super::blobs::fetcher::FetchError;
+use super::blobs::{publish, remove};
+use super::keep::{FilesToKeep, KeptFiles, LargeFiles};
+use super::link::SharedReports;
+use super::load::{Loaded, Loader, LoaderRequest};
+use super::slot::{Limits, SlotOrder};
 use crate::gpus::GpuMonitor;
-use crate::keep::{KeepJob, KeptFiles, LargeFiles};
-use crate::link::SharedReports;
-use crate::load::{Loaded, Loader, LoaderRequest, remove};
-use crate::publish;
-use crate::specs::SpecCache;
-
-use super::attempt::{ActiveAttempt, NO_CHECKPOINTS, event_input, limits};
+use crate::protocol::frames::{Begin, ExecutorOrder};
+use crate::protocol::secrets::secrets_of;
+use crate::protocol::specs::SpecCache;
 
 /// The result of a background task.
 pub(super) enum TaskResult {
@@ -147,7 +148,7 @@ impl SlotSupervisors {
         };
         attempt.limits = limits(&spec);
         attempt.devices = self.loader.gpus_of(&order, &spec);
-        attempt.keep = spec.program.as_ref().map(|program| KeepJob {
+        attempt.keep = spec.program.as_ref().map(|program| FilesToKeep {
             spool: self.loader.spool_of(&order),
             patterns: program.keep.clone(),
             large: LargeFiles::new(spec.objective.goal, order.large_files_from),

@@ -11,8 +11,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Exit status of an executor that got no memory: `ENOMEM`.
-pub(super) const NO_MEMORY: i32 = libc::ENOMEM;
+use crate::protocol::ends::NO_MEMORY;
 
 /// The alignment that `malloc` gives to each block.
 const SYSTEM_ALIGN: usize = 16;

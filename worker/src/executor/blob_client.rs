@@ -10,10 +10,7 @@ use bonfire_data::{BlobReader, Output, Sink};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
-use super::frame::{BlobRequest, BlobResponse, BlobSocket, encode};
-
-/// Maximum size of a part of an upload.
-pub const PART_BYTES_MAX: usize = 1 << 20;
+use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
 
 impl BlobSocket {
     /// Downloads a blob, or a range of it.
@@ -34,7 +31,7 @@ impl BlobSocket {
         }
     }
 
-    /// Uploads each blob of a job as soon as it is complete.
+    /// Uploads each blob of a preparation as soon as it is complete.
     pub(super) fn output(&self) -> Output {
         let socket = self.clone();
         Output::Sinks(Arc::new(move || {

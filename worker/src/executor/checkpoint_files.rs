@@ -15,8 +15,10 @@ use bonfire_domain::dataset::BlobRef;
 use bonfire_engine::{SavedPart, Sink, Snapshot};
 use bonfire_proto::wire::CHUNKS_MAX;
 
-use super::frame::LocalCheckpoint;
-use super::program::FILES_PART;
+use crate::protocol::frames::LocalCheckpoint;
+
+/// Name of the part of a checkpoint that contains an archive of a program's files.
+pub const FILES_PART: &str = "files";
 
 /// Names of the parts. With several models, those of the second have names such as `weights.2`.
 const WEIGHTS: &str = "weights";
@@ -284,8 +286,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use bonfire_engine::Saved;
 
-    use super::super::frame::LocalBlob;
     use super::*;
+    use crate::protocol::frames::LocalBlob;
 
     fn manifest() -> CheckpointManifest {
         CheckpointManifest {

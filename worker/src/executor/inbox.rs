@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bonfire_domain::order::Peer;
 
-use super::frame::{Decoder, ExecutorOrder};
 use super::sigterm;
+use crate::protocol::frames::{Decoder, ExecutorOrder};
 
 /// Maximum number of bytes that are read at once.
 const READ_BYTES: usize = 64 << 10;

@@ -14,26 +14,23 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{dup2_stdout, getpgrp};
 
 use super::allocator::exit_if_out_of_memory;
-use super::frame::{Begin, ExecutorMessage, ExecutorOrder, PrepareJob};
+use super::builtin::{noop, prepare, train};
 use super::inbox::Inbox;
-use super::memory;
-use super::noop;
 use super::outbox::Outbox;
-use super::prepare;
-use super::program;
-use super::sigterm;
-use super::train;
 use super::trial::Trial;
+use super::{program, sigterm};
 use crate::gpus;
-use crate::specs::{SpecCache, with_parameters};
+use crate::machine::process::{lower_priority, memory, panic_text, tree};
+use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, PrepareOrder};
+use crate::protocol::specs::{SpecCache, with_parameters};
 
 /// Runs an executor until its agent ends it or is gone.
 pub fn executor_main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(2).collect();
-    if let [word, job] = &arguments[..]
-        && word == gpus::JOB_ARGUMENT
+    if let [word, task] = &arguments[..]
+        && word == gpus::TASK_ARGUMENT
     {
-        return gpus::job_main(job);
+        return gpus::task_main(task);
     }
     // Otherwise `top` and others would show "exe", the name of the file by which it was started.
     let _ = nix::sys::prctl::set_name(c"bonfire");
@@ -82,7 +79,7 @@ fn take_stdout() -> std::io::Result<File> {
 /// Kills this process and everything that it has started, because the agent is gone.
 fn kill_group() {
     // Programs may have process groups of their own.
-    program::kill_all();
+    tree::kill_all();
     // Each executor has its own process group, so this kills this process, too.
     let _ = killpg(getpgrp(), Signal::SIGKILL);
     std::process::exit(1);
@@ -114,7 +111,7 @@ impl Executor {
                     let end = catch_panic(|| self.train(*begin));
                     self.outbox.send(&ExecutorMessage::Ended(end));
                 }
-                ExecutorOrder::Prepare(job) => self.prepare(&job),
+                ExecutorOrder::Prepare(order) => self.prepare(&order),
                 // The inbox handles these itself.
                 ExecutorOrder::End { .. } | ExecutorOrder::Meet(_) => {}
             }
@@ -154,13 +151,13 @@ impl Executor {
         }
     }
 
-    fn prepare(&mut self, job: &PrepareJob) {
+    fn prepare(&mut self, order: &PrepareOrder) {
         self.preloader = None;
-        let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(job, &self.outbox)));
+        let prepared = catch_unwind(AssertUnwindSafe(|| prepare::run(order, &self.outbox)));
         let manifest = prepared.unwrap_or_else(|panic| Err(from_panic(panic.as_ref())));
         memory::return_freed();
         self.outbox.send(&ExecutorMessage::Prepared {
-            key: job.key,
+            key: order.key,
             manifest,
         });
     }
@@ -176,19 +173,6 @@ fn from_panic(panic: &(dyn std::any::Any + Send)) -> AttemptEnd {
         TrainError::Backend(text) => failed(Failure::Panicked, text),
         full_gpu => train::from_train_error(full_gpu),
     }
-}
-
-pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
-    let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("no message")
-}
-
-/// Increases the niceness of this thread and of those that it starts.
-#[allow(unsafe_code)]
-pub(super) fn lower_priority(by: i32) {
-    // SAFETY: the call has no pointers and only changes the niceness of this thread.
-    unsafe { libc::nice(by) };
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::frame::{ExecutorMessage, encode};
+use crate::protocol::frames::{ExecutorMessage, encode};
 
 /// The buffer is sent when it reaches this size.
 const BUFFER_BYTES: usize = 64 << 10;

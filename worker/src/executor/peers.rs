@@ -8,9 +8,9 @@ use bonfire_collective::{Group, GroupError, Identity, Member};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::Peer;
 
-use super::frame::{ExecutorMessage, MemberInfo};
 use super::trial::Trial;
-use crate::{ports, remedy};
+use crate::machine::{ports, remedy};
+use crate::protocol::frames::{ExecutorMessage, MemberInfo};
 
 /// How long other members may be silent, for example during an evaluation or a checkpoint.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);

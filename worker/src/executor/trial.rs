@@ -10,9 +10,9 @@ use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::{Point, TEST_PREFIX};
 use bonfire_domain::spec::{Period, Spec};
 
-use super::frame::{Begin, ExecutorMessage};
 use super::inbox::Inbox;
 use super::outbox::Outbox;
+use crate::protocol::frames::{Begin, ExecutorMessage};
 
 /// Minimum time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);

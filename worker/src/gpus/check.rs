@@ -10,9 +10,9 @@ use std::path::Path;
 use bonfire_domain::spec::{DeviceSpec, Precision};
 use serde::Serialize;
 
-use super::job::{Job, JobError};
+use super::task::{GpuTask, GpuTaskError};
 use super::{Gpu, Gpus, find};
-use crate::executor::frame::LocalGpu;
+use crate::protocol::frames::LocalGpu;
 use compare::Differences;
 pub(crate) use compare::relative_difference;
 use models::{CASES, Model};
@@ -164,9 +164,9 @@ async fn check_model(
     gpu: &LocalGpu,
     folder: &Path,
     report: &mut ModelReport,
-) -> Result<(), JobError> {
-    let job = |precision, device: &DeviceSpec, part| {
-        Job::Train(Training {
+) -> Result<(), GpuTaskError> {
+    let task = |precision, device: &DeviceSpec, part| {
+        GpuTask::Train(Training {
             model,
             precision,
             device: device.clone(),
@@ -174,8 +174,8 @@ async fn check_model(
         })
     };
     let train = async |part| {
-        let job = job(precision, &gpu.device, part);
-        job.run::<Trained>(&gpu.variables).await
+        let task = task(precision, &gpu.device, part);
+        task.run::<Trained>(&gpu.variables).await
     };
     let is_resumed = model.is_resumed(precision);
     let compared = Part::Compared {
@@ -183,9 +183,10 @@ async fn check_model(
     };
     let on_gpu = train(compared.clone()).await?;
     report.samples_per_second = on_gpu.samples_per_second;
-    let on_cpu = job(Precision::F32, &DeviceSpec::Cpu, compared);
+    let on_cpu = task(Precision::F32, &DeviceSpec::Cpu, compared);
     let on_cpu = on_cpu.run::<Trained>(&[]).await;
-    let on_cpu = on_cpu.map_err(|error| JobError::new(&format!("on the CPU: {}", error.text)))?;
+    let on_cpu =
+        on_cpu.map_err(|error| GpuTaskError::new(&format!("on the CPU: {}", error.text)))?;
     report.cpu_samples_per_second = on_cpu.samples_per_second;
     let differences = Differences::between(&on_gpu, &on_cpu);
     report.loss_difference = Some(differences.loss);
@@ -197,11 +198,11 @@ async fn check_model(
         report.exact_resume = Some(whole.weights == resumed.weights);
     }
     if let Some(problem) = differences.problem(precision, 1.0) {
-        return Err(JobError::new(&problem));
+        return Err(GpuTaskError::new(&problem));
     }
     if report.exact_resume == Some(false) {
         let problem = "after a resume, the weights differ from those of an uninterrupted run";
-        return Err(JobError::new(problem));
+        return Err(GpuTaskError::new(problem));
     }
     Ok(())
 }
@@ -217,14 +218,14 @@ async fn measure_networks(gpu: &LocalGpu, progress: &impl Fn(&str, &str)) -> Vec
                 ..SpeedReport::default()
             };
             progress(model, report.precision);
-            let job = Job::Speed(Box::new(SpeedTest {
+            let task = GpuTask::Speed(Box::new(SpeedTest {
                 architecture: architecture.clone(),
                 input: input.clone(),
                 rows: report.batch,
                 precision,
                 device: gpu.device.clone(),
             }));
-            match job.run::<Speed>(&gpu.variables).await {
+            match task.run::<Speed>(&gpu.variables).await {
                 Ok(speed) => {
                     report.parameters = Some(speed.parameters);
                     report.samples_per_second = Some(speed.samples_per_second);

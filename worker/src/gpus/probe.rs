@@ -9,10 +9,10 @@ use bonfire_engine::{CudaGpu, DeviceError, HAS_GPU, VulkanGpu};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 
-use super::job::Job;
+use super::task::GpuTask;
 use super::toolkit::{self, Toolkit};
 use super::{Gpu, variables};
-use crate::executor::frame::LocalGpu;
+use crate::protocol::frames::LocalGpu;
 
 /// How built-in models use a GPU, and whether it computes in bf16; or why they cannot.
 type Tested = Result<(LocalGpu, bool), String>;
@@ -37,7 +37,7 @@ impl Probe {
     pub async fn vulkan(&self) -> &[VulkanGpu] {
         let list = || async {
             match HAS_GPU {
-                true => Job::ListVulkan.run(&[]).await.unwrap_or_default(),
+                true => GpuTask::ListVulkan.run(&[]).await.unwrap_or_default(),
                 false => Vec::new(),
             }
         };
@@ -80,7 +80,7 @@ impl Probe {
     /// Tries the toolkits that fit the driver, until one works. The next one may know an older or newer GPU.
     async fn with_cuda(&self, position: usize, gpu: &Gpu) -> Tested {
         let selection = variables(&[&gpu.device], std::slice::from_ref(gpu));
-        let described = Job::DescribeCuda.run::<CudaGpu>(&selection).await;
+        let described = GpuTask::DescribeCuda.run::<CudaGpu>(&selection).await;
         let cuda = described.map_err(|error| error.text)?;
         let find = || async {
             let found = tokio::task::spawn_blocking(toolkit::find_all);
@@ -141,7 +141,7 @@ impl Probe {
 
 /// `has_bf16`: the answer if the GPU is too full for the test. It is offered then, since its memory may be free later.
 async fn run_test(gpu: LocalGpu, has_bf16: bool) -> Tested {
-    match Job::Test(gpu.device.clone()).run(&gpu.variables).await {
+    match GpuTask::Test(gpu.device.clone()).run(&gpu.variables).await {
         Ok(has_bf16) => Ok((gpu, has_bf16)),
         Err(error) if error.is_out_of_memory => Ok((gpu, has_bf16)),
         Err(error) => Err(format!(

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 
-use bonfire_worker::executor::frame::{Decoder, ExecutorMessage};
-use bonfire_worker::executor::{Limits, SlotOrder};
+use bonfire_worker::protocol::frames::{Decoder, ExecutorMessage};
+use bonfire_worker::{Limits, SlotOrder};
 
 use crate::rig::{Rig, is_running, published, start_order};
 

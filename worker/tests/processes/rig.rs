@@ -11,10 +11,9 @@ use bonfire_domain::metric::Point;
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec;
 use bonfire_domain::{Attempt, AttemptId, Slot, SweepId, TrialId};
-use bonfire_worker::executor::frame::{Begin, ExecutorMessage, ExecutorOrder, WrittenCheckpoint};
-use bonfire_worker::executor::{
-    Launch, Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, run_slot,
-};
+use bonfire_worker::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, WrittenCheckpoint};
+use bonfire_worker::protocol::launch::Launch;
+use bonfire_worker::{Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, run_slot};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;

@@ -10,10 +10,10 @@ use bonfire_domain::dataset::{DatasetFile, Preparation};
 use bonfire_domain::metric::{Point, ROWS_COMPLETE, measures_time};
 use bonfire_domain::order::StartOrder;
 use bonfire_domain::spec::Spec;
-use bonfire_worker::executor::frame::{
+use bonfire_worker::protocol::frames::{
     Begin, LocalBlob, LocalCheckpoint, LocalData, WrittenCheckpoint,
 };
-use bonfire_worker::executor::{Limits, SlotOrder};
+use bonfire_worker::{Limits, SlotOrder};
 
 use crate::rig::{AttemptEvents, Rig, published, start_order};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::Program;
-use bonfire_worker::executor::has_secret;
+use bonfire_worker::protocol::secrets::has_secret;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -7,10 +7,10 @@ use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 
 use super::SlotSupervisors;
-use crate::agent::attempt::event_input;
-use crate::executor::SlotEvent;
-use crate::executor::frame::ExecutorMessage;
-use crate::load::remove;
+use super::attempt::event_input;
+use crate::agent::blobs::remove;
+use crate::agent::slot::SlotEvent;
+use crate::protocol::frames::ExecutorMessage;
 
 impl SlotSupervisors {
     pub(in crate::agent) fn handle_event(

@@ -6,10 +6,10 @@ use bonfire_domain::session::SessionInput;
 use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::attempt::event_input;
 use super::{SlotSupervisors, TaskResult};
-use crate::agent::attempt::event_input;
-use crate::clock;
-use crate::keep::KeptFiles;
+use crate::agent::keep::KeptFiles;
+use crate::machine::clock;
 
 impl SlotSupervisors {
     /// Starts the upload if the slot's attempt has ended, and its checkpoints are uploaded.
@@ -20,7 +20,7 @@ impl SlotSupervisors {
         };
         let is_due =
             attempt.end.is_some() && attempt.uploading.is_none() && attempt.uploads.is_empty();
-        let Some(job) = attempt.keep.take_if(|_| is_due) else {
+        let Some(files) = attempt.keep.take_if(|_| is_due) else {
             return;
         };
         let (id, fetcher, results) = (
@@ -29,7 +29,7 @@ impl SlotSupervisors {
             self.results.clone(),
         );
         let task = tokio::spawn(async move {
-            let kept = job.run(&fetcher).await;
+            let kept = files.upload(&fetcher).await;
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
         });

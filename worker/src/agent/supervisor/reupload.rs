@@ -4,8 +4,8 @@ use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::{AttemptId, Digest, Slot};
 
 use super::{SlotSupervisors, TaskResult};
-use crate::fetcher::FetchError;
-use crate::publish;
+use crate::agent::blobs::fetcher::FetchError;
+use crate::agent::blobs::publish;
 
 impl SlotSupervisors {
     /// Uploads blobs again that the coordinator was deleting when it got the checkpoint that refers to them. Then reports the checkpoint

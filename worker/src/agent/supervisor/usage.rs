@@ -7,9 +7,9 @@ use bonfire_domain::{AttemptId, Slot};
 use tokio::sync::oneshot;
 
 use super::{SlotSupervisors, send_order};
-use crate::clock;
-use crate::executor::{SlotOrder, Usage};
+use crate::agent::slot::{SlotOrder, Usage};
 use crate::gpus::Reading;
+use crate::machine::clock;
 
 impl SlotSupervisors {
     pub(super) fn report_usage(&mut self, slot: Slot, id: AttemptId, usage: Usage) {

@@ -9,10 +9,9 @@ use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::CheckpointPart;
 use serde::{Deserialize, Serialize};
 
-use super::super::frame::{LocalBlob, LocalCheckpoint};
-
-/// Name of the part of a checkpoint that contains an archive of a program's files.
-pub const FILES_PART: &str = "files";
+use crate::executor::checkpoint_files::FILES_PART;
+use crate::protocol::frames::{LocalBlob, LocalCheckpoint};
+use crate::protocol::spool::{metrics_file, work_folder};
 
 /// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
 /// to the same paths in the working directory.
@@ -72,16 +71,6 @@ pub(super) struct Folder {
     /// The home folder in a container.
     pub home: PathBuf,
     resume: PathBuf,
-}
-
-/// The file to which the program writes its metrics.
-pub fn metrics_file(spool: &Path) -> PathBuf {
-    spool.join("metrics.jsonl")
-}
-
-/// The working directory of the program.
-pub fn work_folder(spool: &Path) -> PathBuf {
-    spool.join("work")
 }
 
 impl Folder {

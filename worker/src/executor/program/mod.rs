@@ -1,38 +1,14 @@
 //! Trials that are users' programs. They run as child processes and communicate through files in the attempt's folder.
 
-mod advice;
-mod affinity;
-mod arguments;
-mod checkpoint;
-mod child;
-mod container;
-mod environment;
-mod evaluations;
-mod exception;
 mod folder;
-mod group;
-mod log;
-mod metrics;
-mod module;
-mod objective;
-mod objective_values;
-mod position;
-mod preloader;
-mod printed;
-mod reported;
-mod shards;
-mod stacks;
+mod report;
+mod save;
 mod start;
-mod torchrun;
-mod tree;
-mod variables;
-mod watch;
-mod watched;
 
 use std::error::Error;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
@@ -42,31 +18,28 @@ use bonfire_domain::spec::{Program, Spec};
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
-use self::checkpoint::PendingCheckpoint;
-use self::child::{decide_end, signal_delay};
-use self::evaluations::Evaluations;
-use self::log::redact;
-use self::metrics::{MetricsFile, MetricsLine, Shard};
-use self::objective_values::ObjectiveValues;
-use self::position::ReportedPosition;
-use self::reported::Reported;
-use self::shards::delete;
-use self::start::Started;
-use self::tree::kill_descendants;
-use super::frame::{LocalProgram, Runtime};
+use self::report::evaluations::Evaluations;
+use self::report::metrics::{MetricsFile, MetricsLine, Shard};
+use self::report::objective_values::ObjectiveValues;
+use self::report::position::ReportedPosition;
+use self::report::reported::Reported;
+use self::report::{advice, objective};
+use self::save::checkpoint::PendingCheckpoint;
+use self::save::shards::delete;
+use self::start::child::{decide_end, signal_delay};
+use self::start::{Started, group};
 use super::sigterm;
 use super::trial::{Position, Trial};
-use crate::{clock, keep};
+use crate::machine::clock;
+use crate::machine::process::tree::{self, descendants, kill_descendants};
+use crate::protocol::frames::LocalProgram;
+use crate::protocol::leftovers::kill_leftovers;
+use crate::protocol::runtime::Runtime;
+use crate::protocol::secrets::redact;
+use crate::protocol::spool::note_saved;
 
-pub use self::folder::{FILES_PART, metrics_file, work_folder};
-pub use self::log::has_secret;
-pub use self::preloader::{IDLE_MAX, Preloader, remove_preloader};
-pub use self::stacks::collect as collect_stacks;
-pub use self::tree::{descendants, kill_all, kill_leftovers, marked};
-pub use self::variables::secrets_of;
+pub use self::start::preloader::{IDLE_MAX, Preloader};
 
-/// Environment variable with the path of the metrics file. All processes of a program have it, so they can be found by it.
-const METRICS: &str = "BONFIRE_METRICS";
 /// Time between two reads of the metrics file.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for a program to end before it is killed, without and with saving a checkpoint. The agent kills this process a little later.
@@ -98,17 +71,6 @@ pub(super) fn run(
     let reason = end.to_string();
     eprintln!("{}", reason.lines().next().unwrap_or_default());
     end
-}
-
-/// Writes the Python modules once for all programs of a worker.
-pub fn install(worker_dir: &Path) -> io::Result<()> {
-    module::install(worker_dir)?;
-    stacks::install(worker_dir)
-}
-
-/// The folder from which programs import them.
-fn python_dir(worker_dir: &Path) -> PathBuf {
-    worker_dir.join("python")
 }
 
 fn io_failed(what: &'static str) -> impl Fn(io::Error) -> AttemptEnd {
@@ -431,7 +393,7 @@ impl<'a> Run<'a> {
         epoch: Option<f64>,
     ) -> io::Result<()> {
         let path = self.started.folder.work.join(path);
-        keep::note_saved(&self.trial.begin.spool, &path);
+        note_saved(&self.trial.begin.spool, &path);
         // Copies in `BONFIRE_SAVES` are deleted after use. `bonfire.save` makes a folder for each.
         let mut copies = path.ancestors().take(2);
         let copy = copies.find(|path| path.parent() == Some(&self.started.folder.saves));

@@ -1,4 +1,14 @@
-//! Prepares the files, variables and cores of a program, and starts it.
+//! Starts a program: prepares its files, variables, cores and container, and connects to the other workers.
+
+mod affinity;
+mod arguments;
+pub(super) mod child;
+mod container;
+mod environment;
+pub(super) mod group;
+pub(super) mod preloader;
+mod torchrun;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,25 +23,29 @@ use bonfire_domain::view::{parameters_json, value_json};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::affinity::Cores;
-use super::arguments::command_of;
-use super::child::{Child, decide_end};
-use super::container::{Container, ImageSource, Images, named_paths};
-use super::environment::Environment;
+use self::affinity::Cores;
+use self::arguments::command_of;
+use self::child::{Child, decide_end};
+use self::container::{Container, ImageSource, Images, named_paths};
+use self::environment::Environment;
+use self::preloader::Preloader;
+use self::variables::Variables;
 use super::folder::{self, Folder, Origin};
-use super::preloader::Preloader;
-use super::printed::Printed;
-use super::shards::Shards;
-use super::tree::kill_descendants;
-use super::variables::{Variables, secrets_of, worker_variables};
-use super::watch::Watcher;
-use super::watched::Watched;
-use super::{METRICS, READ_INTERVAL, group, io_failed, module, python_dir, root_cause};
-use crate::executor::frame::{ExecutorMessage, LocalProgram, Runtime};
-use crate::executor::spawn::SAME_BINARY;
+use super::report::printed::Printed;
+use super::save::shards::Shards;
+use super::save::watch::Watcher;
+use super::save::watched::Watched;
+use super::{READ_INTERVAL, io_failed, root_cause};
 use crate::executor::trial::Trial;
-use crate::keep::note_sent;
-use crate::ports::PortClaim;
+use crate::machine::ports::PortClaim;
+use crate::machine::process::tree::kill_descendants;
+use crate::machine::process::worker_variables;
+use crate::protocol::frames::{ExecutorMessage, LocalProgram};
+use crate::protocol::launch::SAME_BINARY;
+use crate::protocol::leftovers::METRICS;
+use crate::protocol::runtime::Runtime;
+use crate::protocol::secrets::secrets_of;
+use crate::protocol::spool::{note_sent, python_dir};
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
@@ -165,7 +179,7 @@ impl<'a> Launch<'a> {
         set(&mut variables, "BONFIRE_STOP", &folder.stop);
         set(&mut variables, "BONFIRE_SAVES", &folder.saves);
         if program.image.is_none() {
-            module::add_import_path(&local.worker_dir, &mut variables);
+            variables.add_import_path(&local.worker_dir);
         }
         Ok(Launch {
             trial,

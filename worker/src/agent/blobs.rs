@@ -1,0 +1,29 @@
+//! Blobs on this machine: their cache, downloads and uploads, also for executors.
+
+pub mod cache;
+pub mod fetcher;
+pub mod publish;
+pub mod server;
+pub mod watch;
+
+use std::path::Path;
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+
+use self::cache::Cache;
+use self::fetcher::FetchError;
+
+/// Runs a call of the cache on another thread, because it may read the disk.
+pub async fn on_cache<T: Send + 'static>(
+    cache: &Cache,
+    call: impl FnOnce(&Cache) -> T + Send + 'static,
+) -> Result<T, AttemptEnd> {
+    let cache = cache.clone();
+    let result = tokio::task::spawn_blocking(move || call(&cache)).await;
+    result.map_err(|_| failed(Failure::Io, FetchError::ShuttingDown))
+}
+
+/// Deletes a folder, if it exists. Errors are ignored, because the next start of the worker deletes what is left.
+pub async fn remove(dir: &Path) {
+    let _ = tokio::fs::remove_dir_all(dir).await;
+}

@@ -1,0 +1,106 @@
+//! Shares the space of the cache among attempts, so that their rows fill neither the cache nor the disk.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+
+use super::{Cache, Pin, State};
+use crate::machine::disk::free_bytes;
+
+/// The bytes that rows may use of those that are available on a disk. The rest is left for checkpoints.
+pub fn share_for_rows(available: u64) -> u64 {
+    available / 4 * 3
+}
+
+impl State {
+    fn used(&self) -> u64 {
+        self.reserved + self.claimed.values().sum::<u64>()
+    }
+}
+
+impl Cache {
+    /// The free space of the disk if the cache were empty.
+    pub fn available(&self) -> u64 {
+        let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
+        let sizes = entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
+        free_bytes(&self.inner.dir).saturating_add(sizes.sum())
+    }
+
+    /// The bytes that the rows of all attempts may use.
+    pub fn capacity(&self) -> u64 {
+        share_for_rows(self.available()).min(self.inner.bytes_max)
+    }
+
+    /// Pins blobs and makes room for them, if they fit beside those of other attempts.
+    pub fn claim(&self, blobs: &[BlobRef]) -> Option<Pin> {
+        let sizes: BTreeMap<Digest, u64> = blobs.iter().map(|b| (b.digest, b.bytes)).collect();
+        let pin = self.pin(sizes.keys().copied());
+        let is_missing = |(digest, _): &(&Digest, &u64)| !self.path(**digest).exists();
+        let missing: u64 = sizes.iter().filter(is_missing).map(|(_, size)| size).sum();
+        // Usually there is plenty of space, and the folder need not be read.
+        let for_rows = share_for_rows(free_bytes(&self.inner.dir));
+        let is_tight = missing > 0 && for_rows < self.lock().used().saturating_add(missing);
+        let capacity = match is_tight {
+            true => self.capacity(),
+            false => self.inner.bytes_max,
+        };
+        let mut state = self.lock();
+        let is_new = |(digest, _): &(&Digest, &u64)| !state.claimed.contains_key(digest);
+        let new: u64 = sizes.iter().filter(is_new).map(|(_, size)| size).sum();
+        if new > 0 && state.used().saturating_add(new) > capacity {
+            drop(state); // the pin needs the lock
+            return None;
+        }
+        state.claimed.extend(sizes);
+        let left = capacity.saturating_sub(state.reserved + missing);
+        drop(state);
+        if is_tight {
+            let _ = self.shrink_to(left); // if this fails, a full disk causes another attempt
+        }
+        Some(pin)
+    }
+
+    /// Makes room for temporary files: `wanted` bytes, but at most half of the space that no attempt uses. Returns their number.
+    pub fn reserve(&self, wanted: u64) -> (u64, Pin) {
+        let (capacity, mut pin) = (self.capacity(), self.pin([]));
+        let mut state = self.lock();
+        pin.reserved = wanted.min(capacity.saturating_sub(state.used()) / 2);
+        state.reserved += pin.reserved;
+        let left = capacity.saturating_sub(state.reserved);
+        drop(state);
+        let _ = self.shrink_to(left); // if this fails, the attempt uses memory instead
+        (pin.reserved, pin)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attempts_together_stay_within_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = Cache::open(dir.path(), 100).unwrap();
+        let blob = |name: &[u8], bytes| BlobRef {
+            digest: Digest::of(name),
+            bytes,
+        };
+        let (a, b) = (blob(b"a", 60), blob(b"b", 50));
+        assert!(cache.claim(&[a, b]).is_none());
+        let first = cache.claim(&[a, a]).unwrap();
+        let second = cache.claim(&[a]).expect("attempts share their blobs");
+        drop(first);
+        assert!(cache.claim(&[b]).is_none());
+        drop(second);
+        let _third = cache.claim(&[b]).unwrap();
+        fs::write(cache.path(a.digest), [0; 90]).unwrap();
+        let (bytes, reservation) = cache.reserve(1_000);
+        assert_eq!(bytes, 25);
+        assert!(!cache.path(a.digest).exists(), "it makes room");
+        assert!(cache.claim(&[blob(b"c", 30)]).is_none());
+        drop(reservation);
+        assert!(cache.claim(&[blob(b"c", 30)]).is_some());
+    }
+}

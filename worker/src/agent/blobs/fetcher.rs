@@ -1,0 +1,258 @@
+//! Downloads and uploads blobs. While the coordinator cannot be reached, calls are repeated until the caller gives up.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_proto::backoff::Backoff;
+use bonfire_proto::client::ClientError;
+use bonfire_proto::wire::UNUSED_QUERY_BLOBS_MAX;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::cache::Cache;
+use crate::agent::link::{Upstream, current_coordinator};
+use crate::machine::remedy;
+
+/// Time between two deletions of cached blobs that the coordinator no longer uses.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
+/// Blobs that were used within this time are not deleted, because their checkpoint may not be in the coordinator's log yet.
+const IDLE_MIN: Duration = Duration::from_secs(20);
+/// A call that cannot connect is logged after this time. `link.rs` warns at once if the coordinator is gone, but it may also refuse only
+/// new connections.
+const UNREACHABLE_LOGGED_AFTER: Duration = Duration::from_secs(10);
+
+/// Why a blob could not be transferred, after all retries.
+#[derive(Debug, thiserror::Error)]
+pub enum FetchError {
+    /// The coordinator has no intact copy of this blob.
+    #[error("blob {}: {reason}", digest.short())]
+    Gone { digest: Digest, reason: String },
+    #[error("cannot store blob {}: {source}", digest.short())]
+    Disk { digest: Digest, source: io::Error },
+    #[error("{0}")]
+    Call(ClientError),
+    #[error("the worker is shutting down")]
+    ShuttingDown,
+}
+
+/// The cache, with a connection to the coordinator.
+#[derive(Clone)]
+pub struct BlobFetcher {
+    pub cache: Cache,
+    upstream: watch::Receiver<Option<Upstream>>,
+    seed: u64,
+}
+
+impl BlobFetcher {
+    pub fn new(
+        cache: Cache,
+        upstream: watch::Receiver<Option<Upstream>>,
+        seed: u64,
+    ) -> BlobFetcher {
+        BlobFetcher {
+            cache,
+            upstream,
+            seed,
+        }
+    }
+
+    /// Repeats a call until it is answered.
+    ///
+    /// # Errors
+    /// [`FetchError::Call`] for errors that a retry cannot solve.
+    pub async fn call<T, F>(&self, mut request: impl FnMut(Upstream) -> F) -> Result<T, FetchError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut upstream = self.upstream.clone();
+        let mut backoff = Backoff::for_network(self.seed);
+        let (started, mut is_logged) = (Instant::now(), false);
+        loop {
+            let coordinator = current_coordinator(&mut upstream)
+                .await
+                .ok_or(FetchError::ShuttingDown)?;
+            match request(coordinator).await {
+                Err(error) if error.is_temporary() => {
+                    if let ClientError::Full { is_local, .. } = error {
+                        self.make_room(is_local).await;
+                    }
+                    let error = match &error {
+                        ClientError::Full { is_local: true, .. } => None, // `disk.rs` warns of that
+                        ClientError::Unreachable { .. } => {
+                            let is_due = started.elapsed() >= UNREACHABLE_LOGGED_AFTER;
+                            is_due.then(|| remedy::for_coordinator(&error.to_string()))
+                        }
+                        _ => Some(error.to_string()),
+                    };
+                    if let Some(error) = error.filter(|_| !is_logged) {
+                        tracing::warn!(%error, "a call to the coordinator failed; trying again");
+                        is_logged = true;
+                    }
+                    tokio::time::sleep(backoff.pause()).await;
+                }
+                other => return other.map_err(FetchError::Call),
+            }
+        }
+    }
+
+    /// Reads and checks a small blob of at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// [`FetchError::Gone`] if there is no intact copy.
+    pub async fn read(&self, digest: Digest, bytes_max: u64) -> Result<bytes::Bytes, FetchError> {
+        let result = self
+            .call(|coordinator| async move { coordinator.blobs.get(digest, bytes_max).await })
+            .await;
+        result.map_err(|error| blob_error(digest, error))
+    }
+
+    /// Downloads a blob into the cache, unless it is already there.
+    ///
+    /// `recheck`: checks the digest of a cached file even if that was done before. So the file need not be synced to disk when it is
+    /// downloaded. For blobs of up to some megabytes.
+    ///
+    /// # Errors
+    /// [`FetchError::Gone`] if there is no intact copy; [`FetchError::Disk`].
+    pub async fn fetch(&self, blob: BlobRef, recheck: bool) -> Result<(), FetchError> {
+        let lock = self.cache.transfer_lock(blob.digest);
+        let _guard = lock.lock().await;
+        if self.has_intact(blob, recheck).await {
+            return Ok(());
+        }
+        let path = &self.cache.path(blob.digest);
+        let result = self.call(|coordinator| async move {
+            if !recheck {
+                return coordinator.blobs.get_file(blob.digest, path).await;
+            }
+            let bytes = coordinator.blobs.get(blob.digest, blob.bytes).await?;
+            let part = path.with_extension("part");
+            let stored = match tokio::fs::write(&part, &bytes).await {
+                Ok(()) => tokio::fs::rename(&part, path).await,
+                error => error,
+            };
+            stored.map_err(|e| ClientError::local(path, &e))
+        });
+        result
+            .await
+            .map_err(|error| blob_error(blob.digest, error))?;
+        self.cache.register(blob);
+        Ok(())
+    }
+
+    /// Calls [`Cache::has_intact`] on another thread, because it may have to compute the digest.
+    pub async fn has_intact(&self, blob: BlobRef, recheck: bool) -> bool {
+        let cache = self.cache.clone();
+        tokio::task::spawn_blocking(move || cache.has_intact(blob, recheck))
+            .await
+            .unwrap_or(false)
+    }
+
+    /// Deletes cached blobs, because a disk is full. `is_local`: the disk of this machine, not that of the coordinator.
+    pub async fn make_room(&self, is_local: bool) {
+        let cache = self.cache.clone();
+        // Fails only while the worker is shutting down.
+        let _ = tokio::task::spawn_blocking(move || cache.make_room(is_local)).await;
+    }
+
+    /// Regularly deletes cached blobs that the coordinator does not use any more. Also shrinks the cache if it is too large, because
+    /// attempts that have ended no longer need their blobs. Returns when the worker is shutting down.
+    pub async fn delete_unused(self) {
+        let mut upstream = self.upstream.clone();
+        loop {
+            tokio::time::sleep(CLEANUP_INTERVAL).await;
+            let cache = self.cache.clone();
+            let clean = move || cache.shrink().and_then(|_| cache.idle(IDLE_MIN));
+            let idle = tokio::task::spawn_blocking(clean).await;
+            let idle = idle.ok().and_then(Result::ok).unwrap_or_default();
+            for blobs in idle.chunks(UNUSED_QUERY_BLOBS_MAX) {
+                let Some(coordinator) = current_coordinator(&mut upstream).await else {
+                    return;
+                };
+                // Old coordinators do not support this call. The cache is then only limited by its size.
+                let unused = coordinator.fleet.find_unused(blobs.to_vec()).await;
+                let Ok(unused) = unused else { break };
+                let cache = self.cache.clone();
+                let _ = tokio::task::spawn_blocking(move || cache.delete(&unused)).await;
+            }
+        }
+    }
+
+    /// Calls `transfer` for each blob, several at a time if the fleet has an object store. Ends at the first error.
+    pub async fn transfer_all<F>(
+        &self,
+        blobs: Vec<BlobRef>,
+        transfer: impl Fn(BlobFetcher, BlobRef) -> F,
+    ) -> Result<(), FetchError>
+    where
+        F: Future<Output = Result<(), FetchError>> + Send + 'static,
+    {
+        let (mut blobs, mut running) = (blobs.into_iter(), JoinSet::new());
+        loop {
+            let limit = self
+                .upstream
+                .borrow()
+                .as_ref()
+                .map_or(1, |c| c.blobs.transfers_max());
+            for blob in blobs.by_ref().take(limit.saturating_sub(running.len())) {
+                running.spawn(transfer(self.clone(), blob));
+            }
+            match running.join_next().await {
+                Some(result) => result.unwrap_or(Err(FetchError::ShuttingDown))?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Uploads a file, unless the coordinator already has it.
+    ///
+    /// # Errors
+    /// [`FetchError::Call`]: the file does not match its digest, or cannot be read.
+    pub async fn upload(&self, digest: Digest, path: &Path) -> Result<(), FetchError> {
+        self.call(|coordinator| async move { coordinator.blobs.put_file(digest, path).await })
+            .await
+    }
+}
+
+/// Turns an error of a call into an error of the blob or the disk.
+fn blob_error(digest: Digest, error: FetchError) -> FetchError {
+    match error {
+        // The disk of this machine has failed, not the blob.
+        FetchError::Call(ClientError::Local(reason)) => FetchError::Disk {
+            digest,
+            source: io::Error::other(reason),
+        },
+        FetchError::Call(error @ (ClientError::NotFound(_) | ClientError::Damaged(_))) => {
+            FetchError::Gone {
+                digest,
+                reason: error.to_string(),
+            }
+        }
+        // After other errors, for example because the token was revoked, the blob may be intact.
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blob_is_not_gone_if_the_coordinator_cannot_send_it() {
+        let digest = Digest::of(b"rows");
+        let found = |error| blob_error(digest, FetchError::Call(error));
+        let refused = found(ClientError::InvalidRequest("refused".into()));
+        assert!(matches!(refused, FetchError::Call(_)));
+        let failed = found(ClientError::Failed {
+            reason: "too many open files".into(),
+            retry: false,
+        });
+        assert!(matches!(failed, FetchError::Call(_)));
+        let damaged = found(ClientError::Damaged("arrived damaged".into()));
+        assert!(matches!(damaged, FetchError::Gone { .. }));
+        let missing = found(ClientError::NotFound("no such blob".into()));
+        assert!(matches!(missing, FetchError::Gone { .. }));
+    }
+}

@@ -1,0 +1,261 @@
+//! Downloads and uploads blobs for an executor, which has no connection to the fleet. See [`BlobSocket`].
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, SocketAddr};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_proto::client::ClientError;
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::cache::Pin;
+use super::fetcher::{BlobFetcher, FetchError};
+use super::on_cache;
+use crate::machine;
+use crate::machine::disk::free_bytes;
+use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
+
+/// Maximum number of connections that are served at a time. An executor has four for each fold.
+const CONNECTIONS_MAX: usize = 128;
+const REQUEST_BYTES_MAX: usize = 256;
+/// Maximum time until a connection has sent its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause after a connection could not be accepted, for example because too many files are open.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time between two rounds of [`Transfers::keep_uploads`]. Coordinators delete unused blobs after an hour.
+const KEEP_PAUSE: Duration = Duration::from_secs(600);
+/// If the disk has less free space in bytes, blobs wait for their upload in memory.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// Serves until it is dropped.
+pub struct BlobServer {
+    pub socket: BlobSocket,
+    _task: AbortOnDropHandle<()>,
+}
+
+struct Transfers {
+    fetcher: BlobFetcher,
+    secret: u128,
+    spool: PathBuf,
+    gone: Arc<Mutex<BTreeSet<Digest>>>,
+    /// Each with its pin, if it is also in the cache.
+    uploaded: Mutex<Vec<(Digest, Option<Pin>)>>,
+}
+
+impl BlobServer {
+    /// - `spool`: a folder for temporary files.
+    /// - `gone`: gets the blobs of which the fleet has no intact copy.
+    ///
+    /// # Errors
+    /// The socket cannot be opened.
+    pub fn start(
+        fetcher: BlobFetcher,
+        spool: PathBuf,
+        gone: Arc<Mutex<BTreeSet<Digest>>>,
+    ) -> io::Result<BlobServer> {
+        let name = format!("bonfire-blobs-{:016x}", machine::random()?);
+        let secret = (u128::from(machine::random()?) << 64) | u128::from(machine::random()?);
+        let listener = net::UnixListener::bind_addr(&SocketAddr::from_abstract_name(&name)?)?;
+        listener.set_nonblocking(true)?;
+        let transfers = Transfers {
+            fetcher,
+            secret,
+            spool,
+            gone,
+            uploaded: Mutex::default(),
+        };
+        let task = tokio::spawn(serve(
+            UnixListener::from_std(listener)?,
+            Arc::new(transfers),
+        ));
+        Ok(BlobServer {
+            socket: BlobSocket { name, secret },
+            _task: AbortOnDropHandle::new(task),
+        })
+    }
+}
+
+async fn serve(listener: UnixListener, transfers: Arc<Transfers>) {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Arc::clone(&transfers).keep_uploads());
+    loop {
+        tokio::select! {
+            _ = tasks.join_next() => {}
+            accepted = listener.accept(), if tasks.len() <= CONNECTIONS_MAX => match accepted {
+                Ok((stream, _)) => {
+                    tasks.spawn(Arc::clone(&transfers).answer(stream));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Reads a length, and that many bytes.
+async fn read_part(stream: &mut UnixStream, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let length = stream.read_u32_le().await? as usize;
+    if length > bytes_max {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut part = vec![0; length];
+    stream.read_exact(&mut part).await?;
+    Ok(part)
+}
+
+impl Transfers {
+    /// After an error, the connection is closed, which the executor notices.
+    async fn answer(self: Arc<Self>, mut stream: UnixStream) -> io::Result<()> {
+        let frame = read_part(&mut stream, REQUEST_BYTES_MAX);
+        let frame = tokio::time::timeout(REQUEST_TIMEOUT, frame).await??;
+        let request = postcard::from_bytes::<(u128, BlobRequest)>(&frame).ok();
+        let result = match request.filter(|(secret, _)| *secret == self.secret) {
+            Some((_, BlobRequest::Read { blob, range })) => self.download(blob, range).await,
+            Some((_, request @ (BlobRequest::Write | BlobRequest::WriteChunk))) => {
+                let received = self.receive(&mut stream).await?;
+                self.upload(received, request == BlobRequest::Write)
+                    .await
+                    .map(|()| Bytes::new())
+            }
+            None => return Err(io::ErrorKind::InvalidData.into()),
+        };
+        let response = match &result {
+            Ok(bytes) => BlobResponse::Done(bytes.len() as u64),
+            Err(error @ FetchError::Gone { digest, .. }) => {
+                lock(&self.gone).insert(*digest);
+                BlobResponse::Gone(error.to_string())
+            }
+            Err(error) => BlobResponse::Failed(error.to_string()),
+        };
+        let mut frame = Vec::new();
+        encode(&response, &mut frame).map_err(io::Error::other)?;
+        stream.write_all(&frame).await?;
+        stream.write_all(&result.unwrap_or_default()).await
+    }
+
+    async fn download(
+        &self,
+        blob: BlobRef,
+        range: Option<Range<u64>>,
+    ) -> Result<Bytes, FetchError> {
+        let Some(range) = &range else {
+            return self.fetcher.read(blob.digest, blob.bytes).await;
+        };
+        let read = self.fetcher.call(|coordinator| async move {
+            // The executor checks the bytes, and reads the whole blob if they are wrong.
+            match coordinator
+                .blobs
+                .get_range(blob.digest, range.clone())
+                .await
+            {
+                Err(ClientError::NotFound(_) | ClientError::Damaged(_)) => Ok(Bytes::new()),
+                other => other,
+            }
+        });
+        read.await
+    }
+
+    /// Receives a blob into a file, or into memory if the disk is nearly full.
+    async fn receive(&self, stream: &mut UnixStream) -> io::Result<Received> {
+        let path = TemporaryPath(
+            self.spool
+                .join(format!("upload-{:016x}", machine::random()?)),
+        );
+        let mut file = tokio::fs::File::create(&path.0).await.ok();
+        let (mut hash, mut memory) = (blake3::Hasher::new(), Vec::new());
+        loop {
+            let part = read_part(stream, PART_BYTES_MAX).await?;
+            if part.is_empty() {
+                break;
+            }
+            hash.update(&part);
+            if file
+                .take_if(|_| free_bytes(&self.spool) < FREE_BYTES_MIN)
+                .is_some()
+            {
+                memory = tokio::fs::read(&path.0).await?;
+                tokio::fs::remove_file(&path.0).await?;
+            }
+            match &mut file {
+                Some(file) => {
+                    file.write_all(&part).await?;
+                    file.flush().await?;
+                }
+                None => memory.extend_from_slice(&part),
+            }
+        }
+        let (digest, bytes) = (Digest(*hash.finalize().as_bytes()), hash.count());
+        Ok(match file {
+            Some(_) => Received::File(BlobRef { digest, bytes }, path),
+            None => Received::Memory(memory.into()),
+        })
+    }
+
+    /// `is_kept`: whether the attempt needs it up to its end.
+    async fn upload(&self, received: Received, is_kept: bool) -> Result<(), FetchError> {
+        let uploaded = match &received {
+            Received::Memory(bytes) => {
+                let put = self
+                    .fetcher
+                    .call(|coordinator| async move { coordinator.blobs.put(bytes.clone()).await });
+                (put.await?, None)
+            }
+            Received::File(blob, path) => {
+                self.fetcher.upload(blob.digest, &path.0).await?;
+                // The attempt needs it next. If it does not fit into the cache, it is downloaded then.
+                let (blob, path) = (*blob, path.0.clone());
+                let pin = on_cache(&self.fetcher.cache, move |cache| {
+                    let pin = cache.claim(&[blob])?;
+                    cache.insert(blob, &path).ok().map(|()| pin)
+                });
+                (blob.digest, pin.await.ok().flatten())
+            }
+        };
+        if is_kept {
+            lock(&self.uploaded).push(uploaded);
+        }
+        Ok(())
+    }
+
+    /// Regularly asks for the uploaded blobs, so that they are not deleted as unused during a long preparation. Never returns.
+    async fn keep_uploads(self: Arc<Self>) -> io::Result<()> {
+        loop {
+            tokio::time::sleep(KEEP_PAUSE).await;
+            let digests: Vec<Digest> = lock(&self.uploaded).iter().map(|blob| blob.0).collect();
+            for digest in digests {
+                let size = self
+                    .fetcher
+                    .call(|coordinator| async move { coordinator.blobs.size(digest).await });
+                // If a blob is deleted, the coordinator does not accept the data, and it is prepared again.
+                let _ = size.await;
+            }
+        }
+    }
+}
+
+enum Received {
+    File(BlobRef, TemporaryPath),
+    Memory(Bytes),
+}
+
+/// Deletes its file when it is dropped.
+struct TemporaryPath(PathBuf);
+
+impl Drop for TemporaryPath {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0); // it may have been moved into the cache
+    }
+}

@@ -1,0 +1,104 @@
+//! Keeps the files that a program has written, as artifacts of its trial. The agent does this, so it also works after the executor was killed.
+
+mod choose;
+
+use std::fs;
+use std::path::PathBuf;
+
+use bonfire_domain::dataset::BlobRef;
+
+pub use self::choose::LargeFiles;
+use self::choose::{Choice, Rules, WrittenFile};
+use super::blobs::fetcher::BlobFetcher;
+use crate::machine::disk::blob_of;
+use crate::protocol::secrets::has_secret;
+use crate::protocol::spool::{saved_names, work_folder, written_files};
+
+/// Larger files are not searched for secrets.
+const SEARCHED_BYTES_MAX: u64 = 16 << 20;
+
+/// The files of an attempt.
+pub struct FilesToKeep {
+    pub spool: PathBuf,
+    /// `keep` in the spec.
+    pub patterns: Option<Vec<String>>,
+    pub large: LargeFiles,
+    /// The start of the names of its artifacts.
+    pub prefix: String,
+    pub secrets: Vec<String>,
+}
+
+/// Uploaded files by name, and lines for the trial's log.
+#[derive(Default)]
+pub struct KeptFiles {
+    pub files: Vec<(String, BlobRef)>,
+    /// The names of those that are beyond the usual limit.
+    pub large: Vec<String>,
+    pub messages: Vec<String>,
+    /// The messages about files that the user has not chosen to leave out.
+    pub lost: Vec<String>,
+}
+
+impl FilesToKeep {
+    /// Chooses the files and uploads them. The program must have ended.
+    pub async fn upload(self, fetcher: &BlobFetcher) -> KeptFiles {
+        let (work, prefix) = (work_folder(&self.spool), self.prefix.clone());
+        let read = tokio::task::spawn_blocking(move || self.read()).await;
+        let Ok(Some((blobs, mut choice))) = read else {
+            return KeptFiles::default();
+        };
+        let mut files = Vec::new();
+        for (name, blob) in blobs {
+            match fetcher.upload(blob.digest, &work.join(&name)).await {
+                Ok(()) => files.push((format!("{prefix}{name}"), blob)),
+                Err(error) => choice.lose(name, &format!("the upload failed: {error}")),
+            }
+        }
+        KeptFiles {
+            files,
+            large: choice
+                .large
+                .iter()
+                .map(|name| format!("{prefix}{name}"))
+                .collect(),
+            lost: choice.losses(),
+            messages: choice.messages(),
+        }
+    }
+
+    /// The chosen files with their digests. `None` if the program has not started.
+    fn read(&self) -> Option<(Vec<(String, BlobRef)>, Choice)> {
+        let work = work_folder(&self.spool);
+        let written = written_files(&self.spool)?.into_iter();
+        let written = written.map(|(name, (bytes, changed))| WrittenFile {
+            name,
+            bytes,
+            changed,
+        });
+        let saved = saved_names(&self.spool);
+        let rules = Rules {
+            patterns: self.patterns.as_deref(),
+            saved: saved.lines().collect(),
+            prefix: &self.prefix,
+            large: self.large,
+        };
+        let (chosen, mut choice) = rules.choose(written.collect());
+        let mut blobs = Vec::new();
+        for file in chosen {
+            let path = work.join(&file.name);
+            let is_searched = !self.secrets.is_empty() && file.bytes <= SEARCHED_BYTES_MAX;
+            let bytes = is_searched.then(|| fs::read(&path).ok()).flatten();
+            if bytes
+                .is_some_and(|bytes| has_secret(&String::from_utf8_lossy(&bytes), &self.secrets))
+            {
+                choice.lose(file.name, "contains a secret");
+                continue;
+            }
+            match blob_of(&path) {
+                Ok(blob) => blobs.push((file.name, blob)),
+                Err(error) => choice.lose(file.name, &format!("cannot be read: {error}")),
+            }
+        }
+        Some((blobs, choice))
+    }
+}

@@ -1,0 +1,82 @@
+//! Downloads what pretrained models need: the files of their network, and the features that it has computed.
+
+use bonfire_data::feature_piece_keys;
+use bonfire_domain::Slot;
+use bonfire_domain::dataset::{BlobRef, Preparation};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+
+use super::rows::Download;
+use super::{Loader, read_manifest};
+use crate::agent::blobs::cache::Pin;
+use crate::agent::blobs::fetcher::FetchError;
+use crate::protocol::frames::LocalBlob;
+
+/// Whether features continue after the pieces that the fleet has recorded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoredPieces {
+    Use,
+    /// Their files may be lost.
+    Ignore,
+}
+
+impl Loader {
+    /// The manifests of the first pieces of features, as far as the fleet has them. `rows`: those of the dataset.
+    pub(super) async fn stored_pieces(
+        &self,
+        preparation: &Preparation,
+        rows: u64,
+    ) -> Result<Vec<String>, AttemptEnd> {
+        let mut manifests = Vec::new();
+        for key in feature_piece_keys(preparation, rows) {
+            let Some(manifest) = self.fetch_accepted(key).await? else {
+                break;
+            };
+            manifests.push(manifest);
+        }
+        Ok(manifests)
+    }
+
+    /// Adds the files that a preparation reads besides its datasets to `files`. Returns the manifests of its features, which are computed
+    /// first if no worker has done so yet.
+    pub(super) async fn load_network(
+        &self,
+        preparation: &Preparation,
+        slot: Slot,
+        files: &mut Vec<LocalBlob>,
+        pins: &mut Vec<Pin>,
+    ) -> Result<Vec<String>, AttemptEnd> {
+        if let Some(network) = &preparation.network {
+            let weights = preparation.computes_features().then_some(network.weights);
+            for blob in weights.into_iter().chain(network.tokenizer) {
+                files.push(self.fetch_network_file(blob, pins).await?);
+            }
+        }
+        let mut manifests = Vec::new();
+        for source in preparation.sources_of_features() {
+            let json = Box::pin(self.prepared_manifest(&source, slot)).await?;
+            let manifest = read_manifest(&json)?;
+            let fetched = self.fetch_fold(&source, &manifest, Download::All, slot, pins);
+            files.extend(Box::pin(fetched).await?);
+            manifests.push(json.as_ref().clone());
+        }
+        Ok(manifests)
+    }
+
+    pub(super) async fn fetch_network_file(
+        &self,
+        blob: BlobRef,
+        pins: &mut Vec<Pin>,
+    ) -> Result<LocalBlob, AttemptEnd> {
+        pins.push(self.fetcher.cache.pin([blob.digest]));
+        match self.fetcher.fetch(blob, false).await {
+            Ok(_) => Ok(self.local_blob(blob)),
+            Err(error @ FetchError::Gone { .. }) => {
+                let text = format!(
+                    "{error}; it is a file of the pretrained network: submit the spec again to upload it, and resume"
+                );
+                Err(failed(Failure::DamagedData, text))
+            }
+            Err(error) => Err(failed(Failure::Io, error)),
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Downloads what a user's program needs.
+
+use std::path::Path;
+
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::StartOrder;
+use bonfire_domain::retraining::is_job;
+use bonfire_domain::spec::{Program, Spec};
+
+use super::{Loader, from_data_error, total_bytes};
+use crate::agent::blobs::cache::{Cache, Pin};
+use crate::agent::blobs::on_cache;
+use crate::agent::proxy::Proxy;
+use crate::protocol::frames::{LocalBlob, LocalProgram};
+use crate::protocol::runtime::Runtime;
+use crate::protocol::spool::metrics_file;
+
+/// With less space in bytes, a disk counts as full for the time being, and attempts wait for it.
+const AVAILABLE_MIN: u64 = 256 << 10;
+
+impl Loader {
+    /// Downloads the files of a program and of its dataset.
+    pub(super) async fn load_program(
+        &self,
+        order: &StartOrder,
+        program: &Program,
+        pins: &mut Vec<Pin>,
+    ) -> Result<LocalProgram, AttemptEnd> {
+        if !self.host.runs_programs {
+            let text = "this worker runs only built-in models: it was started with --no-programs or `programs = false`";
+            return Err(failed(Failure::Unusable, text));
+        }
+        let archive = self.fetch_optional(program.archive, pins).await?;
+        let image = self.fetch_optional(program.image_file, pins).await?;
+        let data = match order.dataset {
+            Some(version) => {
+                let (_, files) = self.dataset(version).await?;
+                if !self.claim(&files, pins).await? {
+                    self.check_disk(total_bytes(&files)).await?;
+                }
+                self.fetch_files(files, pins)
+                    .await
+                    .map_err(from_data_error)?
+            }
+            None => Vec::new(),
+        };
+        let metrics_file = metrics_file(&self.spool_of(order));
+        let from = order.from.as_ref();
+        let add = |proxy: &Proxy| {
+            proxy.add_trial(
+                &order.label,
+                (self.host.worker, order.id),
+                from,
+                metrics_file,
+                Spec::from_canonical(&order.spec).is_ok_and(|spec| is_job(&spec)),
+            )
+        };
+        let variables = self.host.proxy.as_ref().map(add).transpose();
+        let mut mlflow_variables = variables
+            .map_err(|e| failed(Failure::Io, e))?
+            .unwrap_or_default();
+        let host = self.host.address.for_coordinator().await;
+        mlflow_variables.push(("BONFIRE_HOST".to_owned(), host));
+        let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
+        Ok(LocalProgram {
+            archive,
+            data,
+            worker_dir,
+            mlflow_variables,
+            secrets: program.secrets.clone(),
+            runtime: program.image.as_ref().and_then(|_| Runtime::find()),
+            image,
+            ..LocalProgram::default()
+        })
+    }
+
+    /// Refuses a dataset that would fill the disk. It may exceed the limit of the cache.
+    async fn check_disk(&self, bytes: u64) -> Result<(), AttemptEnd> {
+        let available = on_cache(&self.fetcher.cache, Cache::available).await?;
+        if bytes <= available || available < AVAILABLE_MIN {
+            return Ok(());
+        }
+        let (needed, available) = (bytes.div_ceil(1 << 20), available >> 20);
+        let text = format!(
+            "a program gets its whole dataset as files, but the dataset has {needed} MiB, and this worker's disk has room for {available} MiB; \
+             use a worker with a larger disk (resources.labels), or let the program read its data from where it is stored"
+        );
+        Err(failed(Failure::Unusable, text))
+    }
+
+    async fn fetch_optional(
+        &self,
+        blob: Option<BlobRef>,
+        pins: &mut Vec<Pin>,
+    ) -> Result<Option<LocalBlob>, AttemptEnd> {
+        let Some(blob) = blob else {
+            return Ok(None);
+        };
+        pins.push(self.fetcher.cache.pin([blob.digest]));
+        let fetched = self.fetcher.fetch(blob, false).await;
+        fetched.map_err(|e| failed(Failure::Io, e))?;
+        Ok(Some(self.local_blob(blob)))
+    }
+}

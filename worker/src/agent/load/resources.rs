@@ -1,0 +1,137 @@
+//! Assigns cores and GPUs of this machine to attempts, and finds the rank of each member of an attempt.
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::{Member, SlotInfo, StartOrder};
+use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu};
+use bonfire_domain::spec::{Spec, Torchrun};
+use bonfire_domain::{Slot, WorkerId};
+
+use super::Loader;
+use crate::protocol::frames::{LocalGpu, LocalProgram, MemberInfo};
+use crate::protocol::launch::THREADS_VARIABLE;
+use crate::{gpus, machine};
+
+impl Loader {
+    /// The GPU on which a built-in model trains. `None` for a program, and for a model that has not asked for a GPU.
+    ///
+    /// # Errors
+    /// The model cannot use the GPU of its slot. It must not train on the CPU instead.
+    pub(super) fn gpu_of(
+        &self,
+        order: &StartOrder,
+        spec: &Spec,
+    ) -> Result<Option<LocalGpu>, AttemptEnd> {
+        if !trains_on_gpu(spec) {
+            return Ok(None);
+        }
+        if let Some(local) = self.gpu_at(order.slot) {
+            return Ok(Some(local));
+        }
+        let device = self.device_of(order.slot).to_owned();
+        let gpu = self.host.gpus.iter().find(|gpu| gpu.device == device);
+        let problem = gpu.and_then(|gpu| gpu.support.problem.clone());
+        let problem = problem.unwrap_or_default();
+        Err(failed(
+            Failure::Unusable,
+            Skip::UnusableGpu { device, problem },
+        ))
+    }
+
+    /// The GPU of a slot, if built-in models can use it. Only attempts that ask for a GPU get such a slot. They take the whole GPU, and its
+    /// share of the cores.
+    pub(super) fn gpu_at(&self, slot: Slot) -> Option<LocalGpu> {
+        let (host, device) = (&self.host, self.device_of(slot));
+        let gpu = host.gpus.iter().find(|gpu| gpu.device == device)?;
+        let mut local = gpu.for_models.clone()?;
+        let mut used = host.slots.to_vec();
+        used.retain(|slot| slot.device == device);
+        let threads = machine::threads(host.cores, &host.slots, &used);
+        let threads = (THREADS_VARIABLE.to_owned(), threads.to_string());
+        local.variables.push(threads);
+        Some(local)
+    }
+
+    fn device_of(&self, slot: Slot) -> &str {
+        let slot = self.host.slots.get(usize::from(slot.0));
+        slot.map_or("", |slot| &slot.device)
+    }
+
+    /// The members of an attempt on this machine that see each other's GPUs, including this one. A process with a MIG slice sees no other
+    /// GPU, so if one of them has a slice, each is alone.
+    fn local_members<'a>(&self, order: &'a StartOrder) -> Vec<&'a Member> {
+        let members = order.members.iter();
+        let mut local: Vec<&Member> = members
+            .filter(|m| m.slot.worker == self.host.worker)
+            .collect();
+        if local
+            .iter()
+            .any(|m| is_mig_slice(self.device_of(m.slot.slot)))
+        {
+            local.retain(|member| member.slot.slot == order.slot);
+        }
+        local
+    }
+
+    /// An attempt gets adjacent slots. The order only contains the first one.
+    fn slots_from(&self, slot: Slot, spec: &Spec) -> &[SlotInfo] {
+        let (slots, first) = (&self.host.slots, usize::from(slot.0));
+        let count = slots_needed(spec, slots, first).unwrap_or(1);
+        slots.get(first..first + count).unwrap_or_default()
+    }
+
+    /// The GPUs of an attempt, or of one of its members, such as `cuda:0`.
+    pub fn gpus_of(&self, order: &StartOrder, spec: &Spec) -> Vec<String> {
+        let slots = self.slots_from(order.slot, spec).iter();
+        let mut devices: Vec<String> = slots.map(|slot| slot.device.clone()).collect();
+        devices.retain(|device| self.host.gpus.iter().any(|gpu| gpu.device == *device));
+        devices.dedup();
+        devices
+    }
+
+    /// Assigns cores and GPUs to a program.
+    pub(super) fn assign_resources(
+        &self,
+        order: &StartOrder,
+        spec: &Spec,
+        local: &mut LocalProgram,
+    ) {
+        let host = &self.host;
+        let slots_from = |slot: Slot| self.slots_from(slot, spec);
+        local.gpus = self.gpus_of(order, spec);
+        local.threads = machine::threads(host.cores, &host.slots, slots_from(order.slot));
+        // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
+        let members = self.local_members(order).into_iter();
+        let mut slots: Vec<&SlotInfo> = members.flat_map(|m| slots_from(m.slot.slot)).collect();
+        // But each torchrun counts the local ranks of its processes from 0.
+        let program = spec.program.as_ref();
+        let is_torchrun = program.is_some_and(|program| Torchrun::find(&program.command).is_some());
+        if slots.is_empty() || is_torchrun {
+            slots = slots_from(order.slot).iter().collect();
+        }
+        let mut devices: Vec<&str> = slots.into_iter().map(|slot| &*slot.device).collect();
+        devices.dedup();
+        local.gpu_variables = gpus::variables(&devices, &host.gpus);
+    }
+
+    /// The rank of this member in an attempt on several workers. `None` if the attempt runs on one.
+    pub(super) async fn member_info(&self, order: &StartOrder) -> Option<MemberInfo> {
+        let (host, worker) = (&self.host, self.host.worker);
+        let to_u16 = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
+        let mut machines: Vec<WorkerId> = order.members.iter().map(|m| m.slot.worker).collect();
+        machines.dedup(); // members on the same machine follow each other
+        let local = self.local_members(order).into_iter();
+        let local: Vec<u16> = local.map(|member| member.number).collect();
+        let id = order.id.attempt.member();
+        Some(MemberInfo {
+            id,
+            members: to_u16(order.members.len()),
+            local_rank: to_u16(local.iter().position(|other| *other == id)?),
+            local_members: to_u16(local.len()),
+            machine: to_u16(machines.iter().position(|other| *other == worker)?),
+            machines: to_u16(machines.len()),
+            host: host.address.find().await,
+            ports: host.ports,
+            encrypts: host.encrypts,
+        })
+    }
+}

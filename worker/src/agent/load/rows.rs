@@ -1,0 +1,234 @@
+//! Decides which prepared rows of an attempt are downloaded whole, and how the others are read in pieces.
+
+use std::sync::PoisonError;
+
+use bonfire_data::window_blocks;
+use bonfire_domain::dataset::{
+    BLOCK_ROWS, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
+};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::StartOrder;
+use bonfire_domain::spec::{Shuffle, Spec};
+use bonfire_domain::{Digest, Slot};
+
+use super::pretrained::StoredPieces;
+use super::{Loader, from_data_error, read_manifest, total_bytes};
+use crate::agent::blobs::cache::{Cache, Pin, share_for_rows};
+use crate::agent::blobs::fetcher::FetchError;
+use crate::agent::blobs::on_cache;
+use crate::agent::blobs::server::BlobServer;
+use crate::machine;
+use crate::protocol::frames::{LocalBlob, LocalData, RemoteData};
+use crate::protocol::specs::with_parameters;
+
+/// Maximum size of a piece in memory, for all folds together. An attempt has two pieces at a time.
+const PIECE_MEMORY_MAX: u64 = 64 << 20;
+
+/// Which files are downloaded before the attempt begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Download {
+    All,
+    /// Those with validation and test rows.
+    Evaluated,
+    None,
+}
+
+impl Download {
+    fn files<'a>(
+        self,
+        manifests: impl IntoIterator<Item = &'a PreparedManifest>,
+    ) -> Vec<DatasetFile> {
+        let files = manifests.into_iter().flat_map(|manifest| {
+            manifest.files().skip(match self {
+                Download::All => 0,
+                Download::Evaluated => manifest.train.files.len(),
+                Download::None => usize::MAX,
+            })
+        });
+        files.copied().collect()
+    }
+}
+
+impl Loader {
+    /// The rows of each fold, and the server from which the executor gets those that are not downloaded yet.
+    pub(super) async fn load_rows(
+        &self,
+        order: &StartOrder,
+        spec: &Spec,
+        version: Digest,
+        pins: &mut Vec<Pin>,
+    ) -> Result<(Vec<LocalData>, Option<BlobServer>), AttemptEnd> {
+        let spec = with_parameters(spec, order).map_err(|e| failed(Failure::Unusable, e))?;
+        let preparation = Preparation::of(&spec, version);
+        let preparation =
+            preparation.ok_or_else(|| failed(Failure::Unusable, "the spec has no data"))?;
+        let (folds, mut texts, mut manifests) = (preparation.folds(), Vec::new(), Vec::new());
+        for fold in &folds {
+            let json = self.prepared_manifest(fold, order.slot).await?;
+            manifests.push(read_manifest(&json)?);
+            texts.push(json);
+        }
+        if spec.model.is_trees() {
+            check_memory(&manifests, machine::memory())?;
+        }
+        let pretrained = match spec.model.network().filter(|_| spec.model.trains_body()) {
+            Some(network) => Some(self.fetch_network_file(network.weights, pins).await?.path),
+            None => None,
+        };
+        let download = self.decide_download(&manifests, pins).await?;
+        let (mut server, mut remote) = (None, None);
+        if download != Download::All {
+            let (memory_bytes, disk_bytes) = self.piece_limits(&spec, &manifests, pins).await?;
+            remote = Some(RemoteData {
+                socket: server.insert(self.start_blob_server()?).socket.clone(),
+                memory_bytes,
+                disk_bytes,
+                folder: self.host.spool.clone(),
+            });
+        }
+        let mut data = Vec::new();
+        for ((fold, manifest), json) in folds.iter().zip(&manifests).zip(texts) {
+            data.push(LocalData {
+                manifest: json.as_ref().clone(),
+                files: self
+                    .fetch_fold(fold, manifest, download, order.slot, pins)
+                    .await?,
+                remote: remote.clone(),
+                pretrained: pretrained.clone(),
+            });
+        }
+        Ok((data, server))
+    }
+
+    async fn decide_download(
+        &self,
+        manifests: &[PreparedManifest],
+        pins: &mut Vec<Pin>,
+    ) -> Result<Download, AttemptEnd> {
+        let (cache, all) = (&self.fetcher.cache, Download::All.files(manifests));
+        if self.claim(&all, pins).await? {
+            return Ok(Download::All);
+        }
+        // Without checksums, a piece needs whole files. That is so slow that the data may rather exceed the limit of the cache.
+        if manifests
+            .iter()
+            .any(|manifest| manifest.checksums.is_empty())
+            && total_bytes(&all) <= share_for_rows(on_cache(cache, Cache::available).await?)
+        {
+            return Ok(Download::All);
+        }
+        // Each evaluation reads these rows again. Most of the space is left for the pieces.
+        let evaluated = Download::Evaluated.files(manifests);
+        let is_small = total_bytes(&evaluated) <= on_cache(cache, Cache::capacity).await? / 4;
+        match is_small && self.claim(&evaluated, pins).await? {
+            true => Ok(Download::Evaluated),
+            false => Ok(Download::None),
+        }
+    }
+
+    /// The maximum size of a piece of each fold in memory, and on the disk. The disk is only used if a shuffle window does not fit into
+    /// memory.
+    async fn piece_limits(
+        &self,
+        spec: &Spec,
+        manifests: &[PreparedManifest],
+        pins: &mut Vec<Pin>,
+    ) -> Result<(u64, u64), AttemptEnd> {
+        let folds = manifests.len().max(1) as u64;
+        let allowed = spec.resources.memory.map_or(u64::MAX, |bytes| bytes / 8);
+        let memory = PIECE_MEMORY_MAX.min(allowed) / folds;
+        let shuffle = spec
+            .data
+            .as_ref()
+            .map_or(Shuffle::Auto, |data| data.shuffle);
+        let windows = manifests.iter().map(|manifest| {
+            let (rows, row_bytes) = (manifest.train.rows, u64::from(manifest.row_bytes));
+            let blocks = window_blocks(shuffle, rows * row_bytes, rows.div_ceil(BLOCK_ROWS));
+            blocks * BLOCK_ROWS * row_bytes
+        });
+        let window = windows.max().unwrap_or(0);
+        // A piece in memory also has the numbers of its rows.
+        if window <= memory / 2 || spec.model.is_trees() {
+            return Ok((memory, 0));
+        }
+        let reserve = move |cache: &Cache| cache.reserve(2 * folds * window);
+        let (reserved, pin) = on_cache(&self.fetcher.cache, reserve).await?;
+        pins.push(pin);
+        Ok((memory, reserved / (2 * folds)))
+    }
+
+    /// Downloads files of a fold. If the fleet has lost some, the data is prepared again, which gives the same files.
+    pub(super) async fn fetch_fold(
+        &self,
+        fold: &Preparation,
+        manifest: &PreparedManifest,
+        download: Download,
+        slot: Slot,
+        pins: &mut Vec<Pin>,
+    ) -> Result<Vec<LocalBlob>, AttemptEnd> {
+        let gone = || self.gone.lock().unwrap_or_else(PoisonError::into_inner);
+        let files = download.files([manifest]);
+        if !manifest.blobs().any(|blob| gone().contains(&blob.digest)) {
+            match self.fetch_files(files.clone(), pins).await {
+                Err(FetchError::Gone { .. }) => {}
+                fetched => return fetched.map_err(from_data_error),
+            }
+        }
+        self.prepare(fold, slot, StoredPieces::Ignore).await?;
+        for blob in manifest.blobs() {
+            gone().remove(&blob.digest);
+        }
+        let fetched = self.fetch_files(files, pins).await;
+        fetched.map_err(|error| match error {
+            FetchError::Gone { .. } if fold.computes_features() => {
+                let text = format!(
+                    "{error}; it has features that another kind of processor or GPU computed: resume on such a worker, \
+                     or delete the dataset and submit the spec again"
+                );
+                failed(Failure::DamagedData, text)
+            }
+            error => from_data_error(error),
+        })
+    }
+}
+
+/// Refuses trees whose rows cannot fit into `memory` bytes, which is 0 if it is not known. They need at least 4 bytes for each value.
+fn check_memory(manifests: &[PreparedManifest], memory: u64) -> Result<(), AttemptEnd> {
+    let width = |encoding: &Encoding| encoding.embedded().map_or(1, Embedded::width) as u64;
+    let values = manifests
+        .iter()
+        .map(|m| m.train.rows * m.encodings.iter().map(width).sum::<u64>());
+    let bytes = 4 * values.sum::<u64>();
+    if bytes <= memory || memory == 0 {
+        return Ok(());
+    }
+    let (needed, memory) = (bytes.div_ceil(1 << 20), memory >> 20);
+    let text = format!(
+        "trees keep all training rows in memory, which needs at least {needed} MiB, but this worker has {memory} MiB; \
+         use fewer rows or columns, or a network such as model.kind: mlp"
+    );
+    Err(failed(Failure::OutOfMemory, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn trees_are_refused_if_their_rows_exceed_the_memory() {
+        let (digest, column) = (Digest::of(b""), json!({ "kind": "bytes", "column": "a" }));
+        let manifest = json!({
+            "key": digest, "version": digest, "input": { "features": 2 }, "output": "next_byte", "row_bytes": 12,
+            "train": { "rows": 1 << 20, "files": [] }, "valid": { "rows": 1, "files": [] }, "encodings": [column, column],
+        });
+        let manifests = [serde_json::from_value(manifest).unwrap()];
+        assert_eq!(check_memory(&manifests, 8 << 20), Ok(()));
+        let text = check_memory(&manifests, 7 << 20).unwrap_err().to_string();
+        assert!(
+            text.contains("at least 8 MiB, but this worker has 7 MiB"),
+            "{text}"
+        );
+    }
+}

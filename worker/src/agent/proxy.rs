@@ -1,0 +1,349 @@
+//! A proxy that lets programs call the coordinator without a token of the fleet, mostly with MLflow's client.
+//!
+//! Each program gets an address on this machine that contains a secret. Calls to it are forwarded to the coordinator, with the trial as the
+//! run, and have the permissions of the attempt. Metrics are also written to the trial's metrics file, so that the search can use them.
+//!
+//! The jobs of retrainings use the fleet's own client, which sends the secret as its token. All their calls are forwarded, also those of gRPC.
+
+mod steps;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::view::run_id;
+use bonfire_domain::{AttemptId, WorkerId};
+use bonfire_proto::forwarded_for;
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::steps::StepNumbers;
+use super::link::{Upstream, current_coordinator};
+use crate::machine;
+
+/// Maximum size of a call that logs metrics.
+const BODY_BYTES_MAX: usize = 32 << 20;
+/// How long a call waits for a coordinator. Clients try again later.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// An attempt must start within this time after its address was created.
+const START_TIMEOUT: Duration = Duration::from_secs(3_600);
+const GET_EXPERIMENT: &str = "/api/2.0/mlflow/experiments/get-by-name?";
+const GET_RUN: &str = "/api/2.0/mlflow/runs/get?";
+
+type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// A program that may log.
+struct Client {
+    run: String,
+    /// Tells the coordinator for which attempt a call is made.
+    attempt: HeaderValue,
+    is_job: bool,
+    metrics_file: PathBuf,
+    steps: StepNumbers,
+    created: Instant,
+    /// The experiment that the program has set, as a query; empty if there is none. `None` after the program has started its run.
+    experiment: Option<String>,
+}
+
+impl Client {
+    /// MLflow's client refuses to start the run of the trial if the program has set another experiment. So the run is first moved to that
+    /// experiment. Returns the path of the call that moves it.
+    fn move_run(&mut self, path: &str) -> Option<String> {
+        let experiment = self.experiment.as_mut()?;
+        if let Some(query) = path.strip_prefix(GET_EXPERIMENT) {
+            query.clone_into(experiment);
+        }
+        let run = &self.run;
+        if !path.starts_with(GET_RUN) || !path.ends_with(&format!("={run}")) {
+            return None;
+        }
+        let experiment = self.experiment.take().filter(|query| !query.is_empty())?;
+        Some(format!(
+            "/api/2.0/mlflow/runs/update?run_id={run}&{experiment}"
+        ))
+    }
+}
+
+#[derive(Clone)]
+pub struct Proxy {
+    port: u16,
+    /// By the secret in the address.
+    clients: Arc<Clients>,
+    _task: Arc<AbortOnDropHandle<()>>,
+}
+
+impl Proxy {
+    /// Starts the proxy on the loopback interface.
+    ///
+    /// # Errors
+    /// There is no free port.
+    pub fn start(upstream: watch::Receiver<Option<Upstream>>) -> io::Result<Proxy> {
+        let listener = std::net::TcpListener::bind(("127.0.0.1", 0))?;
+        listener.set_nonblocking(true)?;
+        let port = listener.local_addr()?.port();
+        let listener = TcpListener::from_std(listener)?;
+        let clients = Arc::default();
+        let task = tokio::spawn(serve(listener, Arc::clone(&clients), upstream));
+        Ok(Proxy {
+            port,
+            clients,
+            _task: Arc::new(AbortOnDropHandle::new(task)),
+        })
+    }
+
+    /// Creates an address for a trial, and returns the environment variables for MLflow's client.
+    ///
+    /// - `from`: the checkpoint from which the trial continues.
+    /// - `is_job`: whether it is the job of a retraining.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn add_trial(
+        &self,
+        trial: &str,
+        (worker, id): (WorkerId, AttemptId),
+        from: Option<&Checkpoint>,
+        metrics_file: PathBuf,
+        is_job: bool,
+    ) -> io::Result<Vec<(String, String)>> {
+        let secret = format!("{:016x}{:016x}", machine::random()?, machine::random()?);
+        let run = run_id(trial);
+        let variables = [
+            (
+                "MLFLOW_TRACKING_URI",
+                format!("http://127.0.0.1:{}/{secret}", self.port),
+            ),
+            ("MLFLOW_RUN_ID", run.clone()),
+        ];
+        let mut clients = lock(&self.clients);
+        // The folder of an attempt exists from its start to its end.
+        clients.retain(|_, client| {
+            client.created.elapsed() < START_TIMEOUT
+                || client.metrics_file.parent().is_some_and(Path::exists)
+        });
+        let client = Client {
+            run,
+            attempt: forwarded_for::write(worker, id),
+            is_job,
+            metrics_file,
+            steps: StepNumbers::after(from),
+            created: Instant::now(),
+            experiment: Some(String::new()),
+        };
+        clients.insert(secret, client);
+        Ok(variables
+            .map(|(name, value)| (name.to_owned(), value))
+            .into())
+    }
+}
+
+type Clients = Mutex<BTreeMap<String, Client>>;
+
+fn lock(clients: &Clients) -> MutexGuard<'_, BTreeMap<String, Client>> {
+    clients.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn serve(
+    listener: TcpListener,
+    clients: Arc<Clients>,
+    upstream: watch::Receiver<Option<Upstream>>,
+) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            // The usual reason is too many open files.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
+        let service = service_fn(move |request| {
+            let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
+            async move { Ok::<_, Infallible>(respond(request, &clients, upstream).await) }
+        });
+        // The client may disconnect at any time.
+        tokio::spawn(async move {
+            let builder = auto::Builder::new(TokioExecutor::new());
+            let _ = builder
+                .serve_connection(TokioIo::new(stream), service)
+                .await;
+        });
+    }
+}
+
+/// Whether a call is one of MLflow's client or of `bonfire serve`. The coordinator decides which of them an attempt may make.
+fn is_allowed(path: &str) -> bool {
+    let prefixes = ["/api/", "/v1/rollouts/", "/v1/monitoring/"];
+    prefixes.iter().any(|prefix| path.starts_with(prefix))
+        || path == "/v1/features"
+        || (path.starts_with("/v1/deployments/") && path.ends_with("/replicas"))
+}
+
+/// The secret of the job that has sent a request, if it is one. A token has twice the length, so it has the secret twice.
+fn job_secret(request: &Request<Incoming>, clients: &Clients) -> Option<String> {
+    let bearer = request.headers().get(header::AUTHORIZATION)?;
+    let token = bearer.to_str().ok()?.strip_prefix("Bearer ")?;
+    let secret = token.get(..token.len() / 2)?;
+    let is_job = lock(clients).get(secret)?.is_job;
+    is_job.then(|| secret.to_owned())
+}
+
+fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Body> {
+    let body = json!({ "error_code": code, "message": message }).to_string();
+    let body = Full::new(Bytes::from(body)).map_err(|never| match never {});
+    let mut response = Response::new(body.boxed_unsync());
+    *response.status_mut() = status;
+    response
+}
+
+async fn respond(
+    mut request: Request<Incoming>,
+    clients: &Clients,
+    mut upstream: watch::Receiver<Option<Upstream>>,
+) -> Response<Body> {
+    let path = request
+        .uri()
+        .path_and_query()
+        .map_or("", |path| path.as_str());
+    let job = job_secret(&request, clients);
+    let (secret, path) = match &job {
+        Some(secret) => (secret.clone(), path.to_owned()),
+        None => {
+            let parts = path.trim_start_matches('/').split_once('/');
+            let (secret, path) = parts.unwrap_or_default();
+            (secret.to_owned(), format!("/{path}"))
+        }
+    };
+    let identity = |client: &Client| (client.run.clone(), client.attempt.clone());
+    let client = lock(clients).get(&secret).map(identity);
+    let Some((run, attempt)) = client else {
+        let message = "the trial with this address has ended";
+        return error_response(StatusCode::FORBIDDEN, "PERMISSION_DENIED", message);
+    };
+    if job.is_none() && !is_allowed(&path) {
+        let message = "only calls of MLflow's client and of bonfire serve are forwarded";
+        return error_response(StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND", message);
+    }
+    let unavailable = || {
+        let message = "the coordinator cannot be reached; the worker keeps trying";
+        error_response(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "TEMPORARILY_UNAVAILABLE",
+            message,
+        )
+    };
+    let coordinator = current_coordinator(&mut upstream);
+    let coordinator = tokio::time::timeout(COORDINATOR_TIMEOUT, coordinator).await;
+    let Ok(Some(coordinator)) = coordinator else {
+        return unavailable();
+    };
+    let move_run = |client: &mut Client| client.move_run(&path);
+    let call = lock(clients).get_mut(&secret).and_then(move_run);
+    if let Some(call) = call {
+        let update = Request::post("/").header(forwarded_for::HEADER, attempt.clone());
+        if let Ok(update) = update.body(Full::<Bytes>::default()) {
+            // If this fails, the client reports that the experiments differ.
+            let _ = coordinator.blobs.forward(update, &call).await;
+        }
+    }
+    request.headers_mut().insert(forwarded_for::HEADER, attempt);
+    if job.is_some() && request.version() == Version::HTTP_2 {
+        return match coordinator.fleet.forward(request).await {
+            Some(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),
+            None => unavailable(),
+        };
+    }
+    let logs_metrics = request.method() == Method::POST
+        && (path.ends_with("/runs/log-metric") || path.ends_with("/runs/log-batch"));
+    let response = match logs_metrics {
+        false => coordinator.blobs.forward(request, &path).await,
+        true => {
+            let (parts, body) = request.into_parts();
+            let Ok(body) = Limited::new(body, BODY_BYTES_MAX).collect().await else {
+                let message =
+                    format!("the request is incomplete or has more than {BODY_BYTES_MAX} bytes");
+                return error_response(
+                    StatusCode::BAD_REQUEST,
+                    "INVALID_PARAMETER_VALUE",
+                    &message,
+                );
+            };
+            let body = body.to_bytes();
+            let request = Request::from_parts(parts, Full::new(body.clone()));
+            let response = coordinator.blobs.forward(request, &path).await;
+            if response
+                .as_ref()
+                .is_ok_and(|response| response.status().is_success())
+            {
+                copy_metrics(&body, &run, clients, &secret);
+            }
+            response
+        }
+    };
+    match response {
+        Ok(response) => response.map(|body| body.map_err(io::Error::other).boxed_unsync()),
+        Err(_) => unavailable(),
+    }
+}
+
+/// Copies the metrics of a call to the trial's metrics file.
+fn copy_metrics(body: &[u8], run: &str, clients: &Clients, secret: &str) {
+    let Ok(Value::Object(call)) = serde_json::from_slice(body) else {
+        return;
+    };
+    // Programs may also log to other runs.
+    if call.get("run_id").and_then(Value::as_str) != Some(run) {
+        return;
+    }
+    let mut clients = lock(clients);
+    let Some(client) = clients.get_mut(secret) else {
+        return;
+    };
+    let lines = client.steps.metrics_lines(&call);
+    let file = File::options().append(true).open(&client.metrics_file);
+    // This may fail after the end of the attempt, when the file is no longer needed.
+    let _ = file.and_then(|mut file| file.write_all(lines.as_bytes()));
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn the_run_is_moved_to_the_experiment_that_the_program_has_set() {
+        let mut client = Client {
+            run: "a-1".to_owned(),
+            attempt: HeaderValue::from_static(""),
+            is_job: false,
+            metrics_file: PathBuf::new(),
+            steps: StepNumbers::default(),
+            created: Instant::now(),
+            experiment: Some(String::new()),
+        };
+        let set = format!("{GET_EXPERIMENT}experiment_name=b+c");
+        let start = format!("{GET_RUN}run_uuid=a-1&run_id=a-1");
+        let moved = "/api/2.0/mlflow/runs/update?run_id=a-1&experiment_name=b+c";
+        for (path, expected) in [
+            (&set, None),
+            (&start, Some(moved)),
+            (&set, None),
+            (&start, None),
+        ] {
+            assert_eq!(client.move_run(path).as_deref(), expected);
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! The Python module `bonfire` for users' scripts. Programs always get the version that belongs to their worker.
+
+use std::io;
+use std::path::Path;
+
+use crate::protocol::spool::python_dir;
+
+/// Names and contents of the files in `python/bonfire`.
+const FILES: [(&str, &str); 14] = [
+    ("__init__.py", include_str!("module/__init__.py")),
+    ("_command.py", include_str!("module/_command.py")),
+    ("_fingerprint.py", include_str!("module/_fingerprint.py")),
+    ("_function.py", include_str!("module/_function.py")),
+    ("_optimizers.py", include_str!("module/_optimizers.py")),
+    ("_preload.py", include_str!("module/_preload.py")),
+    ("_progress.py", include_str!("module/_progress.py")),
+    ("_results.py", include_str!("module/_results.py")),
+    ("_space.py", include_str!("module/_space.py")),
+    ("_sweep.py", include_str!("module/_sweep.py")),
+    ("_trial.py", include_str!("module/_trial.py")),
+    ("_tune.py", include_str!("module/_tune.py")),
+    ("lightning.py", include_str!("module/lightning.py")),
+    ("transformers.py", include_str!("module/transformers.py")),
+];
+
+/// Writes the module once for all programs of a worker.
+pub fn install(worker_dir: &Path) -> io::Result<()> {
+    let package = python_dir(worker_dir).join("bonfire");
+    std::fs::create_dir_all(&package)?;
+    for (name, text) in FILES {
+        std::fs::write(package.join(name), text)?;
+    }
+    // `sitecustomize` imports this one.
+    std::fs::write(
+        python_dir(worker_dir).join("bonfire_restored_paths.py"),
+        include_str!("restored_paths.py"),
+    )
+}

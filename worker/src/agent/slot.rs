@@ -1,0 +1,476 @@
+//! Manages the executor process of a slot. The process is reused after an attempt that ended normally, and replaced otherwise. A model
+//! on a GPU gets a process of its own.
+//!
+//! Each slot has its own task, which also checks the limits of the running attempt, and finds out why a process ended.
+
+mod cause;
+mod lines;
+mod process;
+mod spawn;
+#[cfg(test)]
+mod tests;
+mod usage;
+mod watch;
+
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::metric::LogLine;
+use bonfire_domain::stacks::ProcessStack;
+use bonfire_domain::{AttemptId, Digest, Slot};
+use bonfire_proto::backoff::Pauses;
+use tokio::sync::{mpsc, oneshot};
+
+use self::cause::{Evidence, KillReason, decide_end};
+use self::process::{Process, ProcessOutput};
+use self::usage::UsageMeter;
+use self::watch::RunningProgram;
+use crate::config::ExecutorConfig;
+use crate::machine::clock;
+use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, LocalGpu};
+use crate::protocol::launch::Launch;
+use crate::protocol::leftovers::{kill_leftovers, remove_preloader};
+
+pub use self::spawn::Spawner;
+pub use self::usage::Usage;
+
+/// Time between two checks of memory and time limits.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause before a process is started again. It doubles each time a process cannot be started, up to the maximum.
+const RESTART_PAUSES: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(5));
+/// Maximum time for a killed process to release its GPU.
+const GPU_RELEASE_MAX: Duration = Duration::from_secs(10);
+
+/// Settings for the executors of a slot.
+#[derive(Clone, Debug)]
+pub struct SlotConfig {
+    pub launch: Launch,
+    /// Added to an executor's niceness.
+    pub nice: i32,
+    /// Number of attempts after which a process is replaced.
+    pub attempts_max: u32,
+    /// In bytes. A process that has more memory after an attempt is replaced.
+    pub idle_memory_max: u64,
+}
+
+impl SlotConfig {
+    /// `threads`: of each executor.
+    pub(crate) fn new(config: &ExecutorConfig, threads: usize) -> SlotConfig {
+        let launch = match &config.launch {
+            Some(launch) => Launch {
+                threads,
+                ..launch.clone()
+            },
+            None => Launch::of_this_binary(threads),
+        };
+        SlotConfig {
+            launch,
+            nice: config.nice,
+            attempts_max: config.trials_max,
+            idle_memory_max: config.resident_bytes_max,
+        }
+    }
+}
+
+/// Limits of an attempt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub time: Option<Duration>,
+    pub no_progress: Option<Duration>,
+    /// In bytes, without mapped files.
+    pub memory: Option<u64>,
+}
+
+/// Orders to a slot.
+#[derive(Debug)]
+pub enum SlotOrder {
+    Begin {
+        begin: Box<Begin>,
+        limits: Limits,
+    },
+    /// Kills the process of the attempt.
+    Kill,
+    /// Collects the stacks of the attempt's Python processes.
+    Stacks(oneshot::Sender<Vec<ProcessStack>>),
+    /// Any other order for the executor.
+    Executor(ExecutorOrder),
+}
+
+/// Events of a slot.
+#[derive(Debug)]
+pub enum SlotEvent {
+    Executor(ExecutorMessage),
+    /// A log line of the attempt.
+    Log(LogLine),
+    Usage(Usage),
+    /// The process has ended during the attempt. It is replaced.
+    Died(AttemptEnd),
+}
+
+/// Events that occurred together, each with the attempt that was running.
+pub type SlotEvents = (Slot, Vec<(Option<AttemptId>, SlotEvent)>);
+
+struct CurrentAttempt {
+    id: AttemptId,
+    limits: Limits,
+    started: Instant,
+    last_progress: Instant,
+    /// Set if the attempt was told to end: whether it may write a checkpoint first.
+    requested_end: Option<bool>,
+    /// When a member that need not print anything last used the processor.
+    last_busy: Instant,
+    /// Whether several workers run the attempt.
+    has_others: bool,
+    usage: UsageMeter,
+    program: Option<RunningProgram>,
+}
+
+struct SlotState {
+    slot: Slot,
+    config: SlotConfig,
+    process: Option<Process>,
+    current: Option<CurrentAttempt>,
+    /// Key of the data that the process prepares.
+    preparing: Option<Digest>,
+    /// Orders that wait for the next process.
+    waiting_orders: Vec<ExecutorOrder>,
+    /// Set if this task has killed the process.
+    kill_reason: Option<KillReason>,
+    /// Last measured memory use of the process in bytes.
+    memory: u64,
+    /// Events that the agent has not taken yet. Nothing more is read from the process while there are any.
+    unsent_events: Vec<(Option<AttemptId>, SlotEvent)>,
+    must_replace: bool,
+    /// Environment variables for the process of the attempt or preparation, if that uses a GPU.
+    gpu_variables: Option<Vec<(String, String)>>,
+    /// Whether the process was started for a model on a GPU.
+    has_gpu: bool,
+}
+
+/// Runs a slot until the channel for its orders is closed. Then ends its process.
+pub async fn run_slot(
+    slot: Slot,
+    config: SlotConfig,
+    spawner: Spawner,
+    mut orders: mpsc::Receiver<SlotOrder>,
+    events: mpsc::Sender<SlotEvents>,
+) {
+    let mut state = SlotState::new(slot, config);
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
+    check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut failed_starts: u32 = 0;
+    let mut start_at = tokio::time::Instant::now();
+    loop {
+        if !state.unsent_events.is_empty() {
+            state.try_send_events(&events);
+        }
+        let is_agent_busy = !state.unsent_events.is_empty();
+        let SlotState {
+            process,
+            unsent_events,
+            ..
+        } = &mut state;
+        let has_process = process.is_some();
+        let output = tokio::select! {
+            biased;
+            order = orders.recv() => match order {
+                Some(order) => {
+                    state.log_stacks_before(&order).await;
+                    state.handle_order(order);
+                    None
+                }
+                None => break,
+            },
+            permit = events.reserve(), if is_agent_busy => match permit {
+                Ok(permit) => { permit.send((slot, std::mem::take(unsent_events))); None }
+                Err(_) => break,
+            },
+            output = next_output(process), if has_process && !is_agent_busy => Some(output),
+            () = tokio::time::sleep_until(start_at), if !has_process => {
+                let started = Process::start(&spawner, &state.launch(), state.config.nice).await;
+                match started {
+                    Ok(process) => {
+                        state.set_process(process);
+                        failed_starts = 0;
+                    }
+                    Err(error) => {
+                        tracing::error!(slot = slot.0, %error, "cannot start an executor");
+                        state.fail_start(&error);
+                        failed_starts = failed_starts.saturating_add(1);
+                    }
+                }
+                // Avoids a tight loop if processes end at once.
+                start_at = tokio::time::Instant::now() + RESTART_PAUSES.nth(failed_starts);
+                None
+            }
+            _ = check.tick(), if has_process => { state.check_limits(is_agent_busy).await; None }
+        };
+        if let Some(output) = output {
+            state.handle_output(output);
+        }
+        if state.must_replace {
+            state.must_replace = false;
+            match state.process.take() {
+                // The GPU's memory must be free before the agent learns that the slot is.
+                Some(process) if state.has_gpu => {
+                    let _ = tokio::time::timeout(GPU_RELEASE_MAX, process.kill_and_wait()).await;
+                }
+                process => process.into_iter().for_each(Process::kill_in_background),
+            }
+            start_at = tokio::time::Instant::now();
+        }
+    }
+    if let Some(process) = state.process {
+        process.kill_and_wait().await;
+    }
+}
+
+async fn next_output(process: &mut Option<Process>) -> ProcessOutput {
+    match process {
+        Some(process) => process.next_output().await,
+        None => std::future::pending().await,
+    }
+}
+
+impl SlotState {
+    fn new(slot: Slot, config: SlotConfig) -> SlotState {
+        SlotState {
+            slot,
+            config,
+            process: None,
+            current: None,
+            preparing: None,
+            waiting_orders: Vec::new(),
+            kill_reason: None,
+            memory: 0,
+            unsent_events: Vec::new(),
+            must_replace: false,
+            gpu_variables: None,
+            has_gpu: false,
+        }
+    }
+
+    /// The variables of the attempt or preparation that waits for a process, if it uses a GPU.
+    fn gpu_variables(&self) -> Option<&[(String, String)]> {
+        let has_work = self.current.is_some() || self.preparing.is_some();
+        self.gpu_variables.as_deref().filter(|_| has_work)
+    }
+
+    /// Must be called before an attempt or a preparation begins. Work on a GPU shares its process with no other work.
+    fn select_gpu(&mut self, gpu: Option<&LocalGpu>) {
+        if gpu.is_some() || self.gpu_variables().is_some() {
+            self.must_replace = true;
+            self.end_attempt(AttemptEnd::Stopped); // ends a preparation for an earlier attempt
+        }
+        self.gpu_variables = gpu.map(|gpu| gpu.variables.clone());
+    }
+
+    fn launch(&self) -> Launch {
+        let variables = self.gpu_variables().unwrap_or_default();
+        self.config.launch.with_variables(variables)
+    }
+
+    /// Sends the events to the agent, if its queue is not full.
+    fn try_send_events(&mut self, events: &mpsc::Sender<SlotEvents>) {
+        if let Ok(permit) = events.try_reserve() {
+            permit.send((self.slot, std::mem::take(&mut self.unsent_events)));
+        }
+    }
+
+    fn set_process(&mut self, mut process: Process) {
+        for order in self.waiting_orders.drain(..) {
+            process.send_order(&order);
+        }
+        self.kill_reason = None;
+        self.memory = 0;
+        self.has_gpu = self.gpu_variables().is_some();
+        self.process = Some(process);
+    }
+
+    /// Must be called if no process can be started. Ends the attempt that waits for the process; the leader starts it again later.
+    fn fail_start(&mut self, error: &std::io::Error) {
+        if self.current.is_none() && self.preparing.is_none() {
+            return;
+        }
+        let detail = format!("cannot start an executor: {error}");
+        self.end_attempt(failed(Failure::Io, detail));
+    }
+
+    fn send_order(&mut self, order: ExecutorOrder) {
+        match &mut self.process {
+            Some(process) if !self.must_replace => process.send_order(&order),
+            _ => self.waiting_orders.push(order),
+        }
+    }
+
+    fn handle_order(&mut self, order: SlotOrder) {
+        let order = match order {
+            SlotOrder::Begin { begin, limits } => {
+                self.select_gpu(begin.gpu.as_ref());
+                let now = Instant::now();
+                self.current = Some(CurrentAttempt {
+                    id: begin.order.id,
+                    limits,
+                    started: now,
+                    last_progress: now,
+                    requested_end: None,
+                    last_busy: now,
+                    has_others: begin.order.members.len() > 1,
+                    usage: UsageMeter::default(),
+                    program: RunningProgram::of(&begin),
+                });
+                if let Some(process) = &mut self.process {
+                    process.lines.clear();
+                }
+                ExecutorOrder::Begin(begin)
+            }
+            SlotOrder::Kill => {
+                if let Some(current) = &self.current {
+                    let save = current.requested_end.unwrap_or(false);
+                    self.kill(KillReason::DidNotEnd { save });
+                }
+                return;
+            }
+            SlotOrder::Stacks(reply) => {
+                let stacks = self.stacks();
+                tokio::spawn(async move { reply.send(stacks.await) });
+                return;
+            }
+            SlotOrder::Executor(order) => order,
+        };
+        match (&order, &mut self.current) {
+            (ExecutorOrder::Prepare(job), _) => {
+                self.select_gpu(job.gpu.as_ref());
+                self.preparing = Some(job.key);
+            }
+            (ExecutorOrder::End { save }, Some(current)) => {
+                current.requested_end = Some(current.requested_end.unwrap_or(true) && *save);
+            }
+            _ => {}
+        }
+        self.send_order(order);
+    }
+
+    /// Kills the process. Only the first reason counts.
+    fn kill(&mut self, reason: KillReason) {
+        self.kill_reason.get_or_insert(reason);
+        match &mut self.process {
+            Some(process) => process.kill(),
+            // The process has not started yet. The attempt that waits for it ends in the same way.
+            None => {
+                let end = self.decide_end(None, false, &[]);
+                self.end_attempt(end);
+            }
+        }
+    }
+
+    fn handle_output(&mut self, output: ProcessOutput) {
+        if let Some(current) = &mut self.current {
+            if !output.messages.is_empty() {
+                current.last_progress = Instant::now();
+            }
+            let (id, logs) = (Some(current.id), output.logs.into_iter());
+            self.unsent_events
+                .extend(logs.map(|line| (id, SlotEvent::Log(line))));
+        } else {
+            for line in output.logs {
+                tracing::info!(slot = self.slot.0, "executor: {}", line.text);
+            }
+        }
+        for message in output.messages {
+            self.handle_message(message);
+        }
+        if let Some(error) = output.error {
+            tracing::error!(slot = self.slot.0, %error, "invalid message from an executor");
+            self.kill(KillReason::InvalidMessage);
+        }
+        if let Some(status) = output.exited
+            && let Some(process) = self.process.take()
+        {
+            let attempt = self.current.as_ref();
+            if let Some(program) = attempt.and_then(|attempt| attempt.program.as_ref()) {
+                kill_leftovers(&program.spool);
+                remove_preloader(&program.spool, process.pid);
+            }
+            let end = self.decide_end(status, process.kernel_oom(), &process.lines.last());
+            tracing::warn!(slot = self.slot.0, ?status, %end, "an executor has ended");
+            if let Some(current) = &self.current {
+                let text = match &end {
+                    // The detail may repeat the last lines of the log.
+                    AttemptEnd::Failed { failure, .. } => failure.to_string(),
+                    end => end.to_string(),
+                };
+                let time = clock::wall();
+                let log = SlotEvent::Log(LogLine { time, text });
+                self.unsent_events.push((Some(current.id), log));
+            }
+            self.end_attempt(end);
+        }
+    }
+
+    fn handle_message(&mut self, message: ExecutorMessage) {
+        let id = self.current.as_ref().map(|current| current.id);
+        match &message {
+            ExecutorMessage::Ended(end) => {
+                let Some(current) = self.current.take() else {
+                    return;
+                };
+                let is_program = current.program.is_some();
+                let is_normal = matches!(
+                    end,
+                    AttemptEnd::Reached | AttemptEnd::Yielded | AttemptEnd::Stopped
+                );
+                // If the process was killed after it had sent this message, the next attempt needs a new one.
+                self.must_replace |= self.kill_reason.take().is_some();
+                if let Some(process) = &mut self.process {
+                    process.attempts += 1;
+                    let is_worn = process.attempts >= self.config.attempts_max
+                        || (self.memory > self.config.idle_memory_max && !is_program);
+                    // The failure of a program does not affect its executor.
+                    self.must_replace |= (!is_normal && !is_program) || is_worn || self.has_gpu;
+                }
+            }
+            // If an attempt ends before its data is prepared, the next one may already wait for other data.
+            ExecutorMessage::Prepared { key, .. } if self.preparing == Some(*key) => {
+                self.preparing = None;
+                self.must_replace |= self.has_gpu;
+            }
+            ExecutorMessage::Progress => return,
+            _ => {}
+        }
+        self.unsent_events.push((id, SlotEvent::Executor(message)));
+    }
+
+    fn decide_end(
+        &mut self,
+        status: Option<ExitStatus>,
+        kernel_oom: bool,
+        lines: &[String],
+    ) -> AttemptEnd {
+        let current = self.current.as_ref();
+        decide_end(Evidence {
+            kill_reason: self.kill_reason.take(),
+            status,
+            memory: self.memory,
+            memory_max: current.and_then(|c| c.limits.memory),
+            kernel_oom,
+            lines,
+        })
+    }
+
+    /// Reports the end of the attempt, and of the preparation, whose process has ended.
+    fn end_attempt(&mut self, end: AttemptEnd) {
+        self.waiting_orders.clear();
+        if let Some(key) = self.preparing.take() {
+            let manifest = Err(end.clone());
+            let message = ExecutorMessage::Prepared { key, manifest };
+            self.unsent_events
+                .push((None, SlotEvent::Executor(message)));
+        }
+        if let Some(current) = self.current.take() {
+            self.unsent_events
+                .push((Some(current.id), SlotEvent::Died(end)));
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Starts executor processes from a single thread that lives as long as the agent.
+//!
+//! The system kills an executor when the thread that has started it ends. So this thread cannot be one of tokio's, because tokio may end
+//! threads that are idle.
+
+use std::io;
+use std::sync::mpsc;
+
+use tokio::process::Child;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use crate::protocol::launch::Launch;
+
+type ChildSender = oneshot::Sender<io::Result<Child>>;
+
+/// A handle to the thread. The thread ends when all handles are dropped.
+#[derive(Clone, Debug)]
+pub struct Spawner {
+    requests: mpsc::Sender<(Launch, ChildSender)>,
+}
+
+impl Spawner {
+    /// Starts the thread. `handle`: the runtime that watches the processes.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(handle: Handle) -> io::Result<Spawner> {
+        let (requests, received) = mpsc::channel::<(Launch, ChildSender)>();
+        std::thread::Builder::new()
+            .name("spawner".into())
+            .spawn(move || {
+                let _runtime = handle.enter();
+                for (launch, child_sender) in received {
+                    // If the caller is gone, the child is dropped and thereby killed.
+                    let _ = child_sender.send(launch.command().spawn());
+                }
+            })?;
+        Ok(Spawner { requests })
+    }
+
+    /// Starts a process with its own process group and three pipes.
+    ///
+    /// # Errors
+    /// Errors of the system, or the thread has ended.
+    pub async fn spawn(&self, launch: &Launch) -> io::Result<Child> {
+        let (child_sender, child) = oneshot::channel();
+        let ended = || {
+            let text = "the thread that starts executors has ended, which is a bug in bonfire; restart the worker";
+            io::Error::other(text)
+        };
+        self.requests
+            .send((launch.clone(), child_sender))
+            .map_err(|_| ended())?;
+        child.await.map_err(|_| ended())?
+    }
+}

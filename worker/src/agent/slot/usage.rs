@@ -1,0 +1,73 @@
+//! Measures how much processor time and memory the processes of an attempt use.
+
+use std::time::{Duration, Instant};
+
+use nix::unistd::{SysconfVar, sysconf};
+
+use crate::machine::process::memory;
+
+/// Time between two points of the metrics `system.*`.
+const INTERVAL: Duration = Duration::from_secs(15);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Usage {
+    /// The mean since the last measurement; 100 is one core.
+    pub cpu_percent: f64,
+    pub memory_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct UsageMeter {
+    /// The time of the last measurement, and the processor time until then in clock ticks.
+    last: Option<(Instant, u64)>,
+}
+
+impl UsageMeter {
+    /// The usage, if the interval has passed. The first call starts it.
+    pub fn measure(&mut self, now: Instant, pids: impl FnOnce() -> Vec<u32>) -> Option<Usage> {
+        if self.last.is_some_and(|(time, _)| now - time < INTERVAL) {
+            return None;
+        }
+        let pids = pids();
+        let stat = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
+        let ticks: u64 = pids.iter().filter_map(|pid| parse_ticks(&stat(pid)?)).sum();
+        let (time, earlier_ticks) = self.last.replace((now, ticks))?;
+        let ticks_per_second = sysconf(SysconfVar::CLK_TCK).ok()??;
+        let seconds = ticks.saturating_sub(earlier_ticks) as f64 / ticks_per_second as f64;
+        Some(Usage {
+            cpu_percent: (1e3 * seconds / (now - time).as_secs_f64()).round() / 10.0,
+            memory_bytes: pids.into_iter().filter_map(memory::used).sum(),
+        })
+    }
+}
+
+/// The processor time of a process and of its children that have ended, from `/proc/PID/stat`.
+fn parse_ticks(stat: &str) -> Option<u64> {
+    // The name, in parentheses, may contain anything.
+    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    fields
+        .skip(11)
+        .take(4)
+        .map(|ticks| ticks.parse::<u64>().ok())
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_of_ended_children_counts() {
+        let stat = "7 (a) 1 b) S 1 7 7 0 -1 4194560 90 0 0 0 1 20 300 4000 20 0 1 0 55";
+        assert_eq!(parse_ticks(stat), Some(4_321));
+    }
+
+    #[test]
+    fn usage_is_measured_once_in_each_interval() {
+        let (mut meter, start) = (UsageMeter::default(), Instant::now());
+        let times = [0, 14, 15, 29, 31].map(|seconds| start + Duration::from_secs(seconds));
+        let found = times.map(|now| meter.measure(now, || vec![std::process::id()]));
+        let has_memory = found.map(|usage| usage.is_some_and(|usage| usage.memory_bytes > 0));
+        assert_eq!(has_memory, [false, false, true, false, true]);
+    }
+}

@@ -1,0 +1,164 @@
+//! Watches the running attempt of a slot: its limits, what it uses, and where it hangs.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::metric::LogLine;
+use bonfire_domain::stacks::{ProcessStack, describe};
+
+use super::cause::KillReason;
+use super::{SlotEvent, SlotOrder, SlotState};
+use crate::agent::python::stacks::collect_stacks;
+use crate::machine::clock;
+use crate::machine::process::memory;
+use crate::machine::process::tree::descendants;
+use crate::protocol::frames::{Begin, ExecutorOrder};
+use crate::protocol::leftovers::marked;
+use crate::protocol::runtime::Runtime;
+use crate::protocol::secrets::secrets_of;
+use crate::protocol::spool::work_folder;
+
+/// A process that uses less of a core is waiting.
+const BUSY_PERCENT_MIN: f64 = 10.0;
+
+/// The program that an attempt runs.
+#[derive(Clone)]
+pub(super) struct RunningProgram {
+    pub spool: PathBuf,
+    /// Whether its processes may not be descendants of the executor, because Docker or Podman starts them.
+    is_detached: bool,
+    /// Names of the variables with secrets.
+    secrets: Vec<String>,
+}
+
+impl RunningProgram {
+    pub fn of(begin: &Begin) -> Option<RunningProgram> {
+        let local = begin.program.as_ref()?;
+        Some(RunningProgram {
+            spool: begin.spool.clone(),
+            is_detached: local.runtime.is_some_and(Runtime::is_detached),
+            secrets: local.secrets.clone(),
+        })
+    }
+
+    fn processes(&self, executor: u32) -> Vec<u32> {
+        match self.is_detached {
+            true => marked(&self.spool),
+            false => descendants(executor),
+        }
+    }
+}
+
+impl SlotState {
+    /// Measures what the attempt uses, and kills the process if the attempt has reached a limit.
+    pub(super) async fn check_limits(&mut self, is_agent_busy: bool) {
+        let Some(pid) = self.process.as_ref().map(|process| process.pid) else {
+            return;
+        };
+        let Some(bytes) = memory::used(pid) else {
+            return;
+        };
+        self.memory = bytes;
+        let now = Instant::now();
+        let Some(current) = &mut self.current else {
+            return;
+        };
+        if let (Some(_), Some(limit)) = (&current.program, current.limits.memory) {
+            self.memory += memory::used_by_descendants(pid, limit);
+        }
+        if is_agent_busy {
+            current.last_progress = now; // its reports of progress are not read at the moment
+        }
+        let program = current.program.iter();
+        let pids = || {
+            program
+                .flat_map(|program| program.processes(pid))
+                .chain([pid])
+                .collect()
+        };
+        if let Some(usage) = current.usage.measure(now, pids) {
+            // In most programs only the first process prints. If the others wait for each other, it stops printing.
+            let is_silent_by_design = current.program.is_some() && current.id.attempt.member() > 0;
+            if is_silent_by_design && usage.cpu_percent >= BUSY_PERCENT_MIN {
+                current.last_busy = now;
+            }
+            if !is_agent_busy {
+                self.unsent_events
+                    .push((Some(current.id), SlotEvent::Usage(usage)));
+            }
+        }
+        let is_over =
+            |limit: Option<Duration>, since: Instant| limit.is_some_and(|l| now - since > l);
+        let reason = if current
+            .limits
+            .memory
+            .is_some_and(|limit| self.memory > limit)
+        {
+            KillReason::Memory
+        } else if is_over(current.limits.time, current.started) {
+            KillReason::TimeLimit
+        } else if is_over(
+            current.limits.no_progress,
+            current.last_progress.max(current.last_busy),
+        ) {
+            self.log_stacks().await;
+            KillReason::NoProgress
+        } else {
+            return;
+        };
+        self.kill(reason);
+    }
+
+    /// If one member reaches `limits.no_progress`, the others are stopped, perhaps just before they reach it. Their stacks are needed, too.
+    pub(super) async fn log_stacks_before(&mut self, order: &SlotOrder) {
+        let is_stop = matches!(
+            order,
+            SlotOrder::Executor(ExecutorOrder::End { save: false })
+        );
+        let hangs = self.current.as_ref().is_some_and(|current| {
+            let is_silent = |limit: Duration| current.last_progress.elapsed() > limit / 2;
+            current.has_others && current.limits.no_progress.is_some_and(is_silent)
+        });
+        if is_stop && hangs {
+            self.log_stacks().await;
+        }
+    }
+
+    /// The stacks of the program's Python processes; none if no program runs.
+    pub(super) fn stacks(&self) -> impl Future<Output = Vec<ProcessStack>> + use<> {
+        let program = self
+            .current
+            .as_ref()
+            .and_then(|current| current.program.clone());
+        let running = program.zip(self.process.as_ref().map(|process| process.pid));
+        async move {
+            let Some((program, executor)) = running else {
+                return Vec::new();
+            };
+            let (work, secrets) = (work_folder(&program.spool), secrets_of(&program.secrets));
+            collect_stacks(program.processes(executor), &work, &secrets).await
+        }
+    }
+
+    async fn log_stacks(&mut self) {
+        if self.kill_reason.is_some() {
+            return;
+        }
+        let stacks = self.stacks().await;
+        let Some(current) = self.current.as_ref().filter(|_| !stacks.is_empty()) else {
+            return;
+        };
+        let seconds = current.last_progress.elapsed().as_secs();
+        let stacks: Vec<_> = stacks.iter().map(|stack| ("", stack)).collect();
+        let text = format!(
+            "stacks after {seconds} s without output:\n{}",
+            describe(&stacks)
+        );
+        let time = clock::wall();
+        for line in text.lines().filter(|line| !line.is_empty()) {
+            let text = line.to_owned();
+            self.unsent_events
+                .push((Some(current.id), SlotEvent::Log(LogLine { time, text })));
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The state of an attempt on its slot, from the first download to the last upload.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::checkpoint::{Checkpoint, decide_superseded};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::{Listening, Preparing, Unreachable, WorkerEvent};
+use bonfire_domain::search::Goal;
+use bonfire_domain::session::{ExecutorEvent, SessionInput};
+use bonfire_domain::spec::{CheckpointSpec, Millis, Period, Spec};
+use bonfire_domain::{AttemptId, Slot};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::agent::blobs::cache::Pin;
+use crate::agent::blobs::fetcher::FetchError;
+use crate::agent::blobs::server::BlobServer;
+use crate::agent::keep::FilesToKeep;
+use crate::agent::slot::Limits;
+use crate::protocol::frames::WrittenCheckpoint;
+
+/// An executor that waits for space repeats that more often.
+const NO_SPACE_VALID: Duration = Duration::from_secs(3);
+
+/// Retention for an attempt without a valid spec, which writes no checkpoints.
+pub(super) const NO_CHECKPOINTS: (CheckpointSpec, Goal) = (
+    CheckpointSpec {
+        every: Period::Never,
+        keep_last: 0,
+        keep_best: 0,
+    },
+    Goal::Minimize,
+);
+
+/// An attempt on its slot.
+pub(super) struct ActiveAttempt {
+    pub(super) id: AttemptId,
+    pub(super) limits: Limits,
+    /// The folder for its temporary files. `None` if it writes none.
+    pub(super) spool: Option<PathBuf>,
+    /// The task that downloads its files. Set until the executor gets the order to begin.
+    pub(super) loading: Option<AbortOnDropHandle<()>>,
+    /// While its data is being prepared: the number of rows that were read, and of rows to read.
+    pub(super) preparing: Option<(u64, u64)>,
+    /// Keep its files in the cache.
+    pub(super) pins: Vec<Pin>,
+    /// Downloads its rows, if they are read in pieces.
+    pub(super) blob_server: Option<BlobServer>,
+    /// Checkpoints that wait for their upload.
+    pub(super) uploads: VecDeque<WrittenCheckpoint>,
+    pub(super) uploading: Option<AbortOnDropHandle<()>>,
+    /// The files that its program writes. Set until their upload starts.
+    pub(super) keep: Option<FilesToKeep>,
+    /// The task that uploads them.
+    pub(super) keeping: Option<AbortOnDropHandle<()>>,
+    /// Its GPUs, such as `cuda:0`.
+    pub(super) devices: Vec<String>,
+    /// The epoch of its last metric.
+    pub(super) epoch: f64,
+    /// Checkpoints that were uploaded.
+    pub(super) published: Vec<Checkpoint>,
+    /// Values of the objective that a program has reported only after it saved the checkpoint, by the step of the checkpoint.
+    pub(super) late_values: BTreeMap<u64, f64>,
+    /// With several workers: the address of this member, and the ids in the last member list that its executor got.
+    pub(super) listening: Option<(String, Vec<u16>)>,
+    /// With several workers: the member to which this one cannot connect.
+    pub(super) unreachable: Option<Unreachable>,
+    /// When its executor last said that it waits for space.
+    pub(super) no_space_at: Option<Instant>,
+    /// With several workers: the member's id, as a prefix of log lines.
+    pub(super) log_prefix: String,
+    /// Set when the executor has finished. Reported after the last upload.
+    pub(super) end: Option<AttemptEnd>,
+    /// How many checkpoints the sweep keeps, and whether a lower or a higher objective is better.
+    pub(super) retention: (CheckpointSpec, Goal),
+}
+
+impl ActiveAttempt {
+    pub(super) fn preparing(&self) -> Option<Preparing> {
+        let id = self.id;
+        let preparing = |(rows, total)| Preparing { id, rows, total };
+        self.preparing.map(preparing)
+    }
+
+    /// Whether it cannot go on while the disk cannot be written.
+    pub(super) fn needs_disk(&self) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < NO_SPACE_VALID;
+        self.loading.is_some() || self.no_space_at.is_some_and(is_recent)
+    }
+
+    pub(super) fn listening(&self) -> Option<Listening> {
+        let (address, known_members) = self.listening.clone()?;
+        Some(Listening {
+            id: self.id,
+            address,
+            known_members,
+        })
+    }
+
+    /// Queues a checkpoint for upload. Drops waiting checkpoints that would be deleted as soon as this one is uploaded, so that the queue
+    /// does not grow if training is faster than uploads. Returns the folders of the dropped checkpoints.
+    pub(super) fn queue_upload(&mut self, written: WrittenCheckpoint) -> Vec<PathBuf> {
+        self.uploads.push_back(written);
+        let (keep, goal) = self.retention;
+        let waiting: Vec<_> = self.uploads.iter().map(|w| (w.step, w.value)).collect();
+        let superseded = decide_superseded(&waiting, keep.keep_last, keep.keep_best, |a, b| {
+            goal.order(a, b)
+        });
+        let (dropped, kept) = self
+            .uploads
+            .drain(..)
+            .partition(|w| superseded.contains(&w.step));
+        self.uploads = kept;
+        let dropped: VecDeque<WrittenCheckpoint> = dropped;
+        dropped.into_iter().map(|written| written.dir).collect()
+    }
+
+    /// Adds the value of a checkpoint that was saved before. If the checkpoint is already published, returns the event that publishes it
+    /// again, with the value.
+    pub(super) fn add_value(&mut self, slot: Slot, step: u64, value: f64) -> Option<SessionInput> {
+        self.late_values.insert(step, value);
+        for waiting in self.uploads.iter_mut().filter(|w| w.step == step) {
+            waiting.value = Some(value);
+        }
+        let index = self.published.iter().position(|c| c.step == step)?;
+        let checkpoint = self.published.remove(index);
+        Some(self.publish(slot, checkpoint))
+    }
+
+    /// Returns the event for an uploaded checkpoint.
+    pub(super) fn publish(&mut self, slot: Slot, mut checkpoint: Checkpoint) -> SessionInput {
+        let late_value = self.late_values.get(&checkpoint.step).copied();
+        checkpoint.value = checkpoint.value.or(late_value);
+        self.published.push(checkpoint.clone());
+        let (id, checkpoint) = (self.id, Box::new(checkpoint));
+        event_input(slot, WorkerEvent::Checkpointed { id, checkpoint })
+    }
+
+    /// Handles a failed upload. If it was the last one of an attempt that has ended, the attempt counts as failed.
+    pub(super) fn fail_upload(&mut self, error: FetchError) {
+        tracing::error!(trial = ?self.id.trial, %error, "cannot upload a checkpoint");
+        if self.uploads.is_empty()
+            && matches!(self.end, Some(AttemptEnd::Reached | AttemptEnd::Yielded))
+        {
+            self.end = Some(failed(Failure::Io, error));
+        }
+    }
+}
+
+/// The input for the worker's state machine that reports an event.
+pub(super) fn event_input(slot: Slot, event: WorkerEvent) -> SessionInput {
+    let event = ExecutorEvent::Report(event);
+    SessionInput::Executor { slot, event }
+}
+
+pub(super) fn limits(spec: &Spec) -> Limits {
+    let duration = |millis: Millis| Duration::from_millis(millis.0);
+    Limits {
+        time: spec.limits.time.map(duration),
+        no_progress: spec.limits.no_progress.map(duration),
+        memory: spec.resources.memory,
+    }
+}

@@ -1,0 +1,11 @@
+//! Trials that train in the executor itself: built-in and custom models, and the preparation of their data.
+
+mod batches;
+mod epoch_totals;
+mod hold;
+mod model_data;
+mod models;
+pub mod noop;
+pub mod prepare;
+pub mod train;
+mod training_group;

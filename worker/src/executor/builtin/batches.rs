@@ -1,0 +1,50 @@
+//! Takes batches from a loader. While they have not been downloaded, the attempt waits, but can still be told to end.
+
+use std::time::Duration;
+
+use bonfire_data::Loader;
+use bonfire_domain::batch::Batch;
+use bonfire_domain::fault::AttemptEnd;
+
+use super::model_data::from_data_error;
+use crate::executor::trial::Trial;
+
+/// Time between two checks whether the attempt must end.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A wait is logged after this many checks.
+const CHECKS_BEFORE_LOG: u32 = 50;
+
+/// Waits until the loader has a batch, or no more.
+///
+/// # Errors
+/// The rows cannot be read, or the error of `check`, which is called regularly.
+pub(super) fn wait(
+    loader: &mut Loader,
+    check: impl Fn() -> Result<(), AttemptEnd>,
+) -> Result<(), AttemptEnd> {
+    let mut checks = 0;
+    while !loader.wait(CHECK_INTERVAL).map_err(from_data_error)? {
+        check()?;
+        checks += 1;
+        if checks == CHECKS_BEFORE_LOG {
+            eprintln!("waiting for the download of the next rows");
+        }
+    }
+    Ok(())
+}
+
+/// The next `count` batches with their virtual shards. If they end early, `result` says how the attempt ends; the model must not be saved
+/// then, since the step is incomplete.
+pub(super) fn of_step<'a>(
+    loader: &'a mut Option<Loader>,
+    trial: &'a Trial<'a>,
+    count: usize,
+    result: &'a mut Result<(), AttemptEnd>,
+) -> impl Iterator<Item = (u32, Batch)> {
+    (0..count).map_while(move |_| {
+        let loader = loader.as_mut().filter(|_| result.is_ok())?;
+        *result = wait(loader, || trial.continue_evaluation());
+        result.as_ref().ok()?;
+        loader.next().map(|(request, batch)| (request.shard, batch))
+    })
+}

@@ -1,0 +1,430 @@
+//! The models of a trial with their data: one, or one for each fold. In each epoch of the trial, all models train for an epoch, one after
+//! the other. Metrics are their mean.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use bonfire_collective::GroupError;
+use bonfire_data::Loader;
+use bonfire_domain::Digest;
+use bonfire_domain::batch::{Batch, mark};
+use bonfire_domain::dataset::PreparedManifest;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::{Codec, DeviceSpec, LocalUpdates, Spec};
+use bonfire_engine::step::{add_shards, each_shard, train_step};
+use bonfire_engine::{
+    AnyTrainer, GradientTrainer, MetricName, Snapshot, StepReport, TrainError, TrainerConfig, build,
+};
+
+use super::batches;
+use super::model_data::{EvalSplit, ModelData, from_data_error};
+use super::train::from_train_error;
+use super::training_group::TrainingGroup;
+use crate::executor::trial::Trial;
+use crate::protocol::frames::LocalData;
+
+pub(super) struct Models {
+    models: Vec<Model>,
+    virtual_shards: u32,
+    /// Set if workers exchange changes that are quantised to int8.
+    quantised: Option<LocalUpdates>,
+    /// The number of virtual shards of this worker.
+    own_shards: usize,
+}
+
+struct Model {
+    data: ModelData,
+    trainer: AnyTrainer,
+    /// The first step of this model in an epoch of the trial.
+    first_step: u64,
+    loader: Option<Loader>,
+}
+
+impl Models {
+    /// Opens the data and builds the models.
+    ///
+    /// # Errors
+    /// How the attempt ends if that is not possible.
+    pub(super) fn open(
+        spec: &Spec,
+        device: &DeviceSpec,
+        data: &[LocalData],
+    ) -> Result<Models, AttemptEnd> {
+        let (mut models, mut first_step) = (Vec::new(), 0);
+        for files in data {
+            let data = ModelData::open(spec, files).map_err(from_data_error)?;
+            let batches = data.batches_per_epoch();
+            let pretrained = files.pretrained.as_ref().map(std::fs::read).transpose();
+            let pretrained = pretrained.map_err(|e| {
+                failed(
+                    Failure::Io,
+                    format!("cannot read the pretrained weights: {e}"),
+                )
+            })?;
+            let trainer = build(&TrainerConfig {
+                spec,
+                input: &data.manifest.input,
+                output: &data.manifest.output,
+                total_steps: batches.saturating_mul(spec.budget()),
+                steps_per_epoch: batches,
+                device: device.clone(),
+                pretrained: &pretrained.unwrap_or_default(),
+            });
+            let steps = data.steps_per_epoch();
+            models.push(Model {
+                data,
+                trainer: trainer.map_err(from_train_error)?,
+                first_step,
+                loader: None,
+            });
+            first_step += steps;
+        }
+        match models.is_empty() {
+            true => Err(failed(Failure::Unusable, "the trial needs data")),
+            false => Ok(Models {
+                models,
+                virtual_shards: spec.virtual_shards(),
+                quantised: (spec.train.strategy).filter(|strategy| strategy.codec == Codec::Int8),
+                own_shards: spec.virtual_shards() as usize,
+            }),
+        }
+    }
+
+    /// Steps of all models in one epoch.
+    pub(super) fn steps_per_epoch(&self) -> u64 {
+        let steps = self.models.iter().map(|model| model.data.steps_per_epoch());
+        steps.sum()
+    }
+
+    /// Number of trainable parameters of one model.
+    pub(super) fn parameters(&self) -> usize {
+        self.models[0].trainer.parameters()
+    }
+
+    /// The prepared data of the first model.
+    pub(super) fn manifest(&self) -> &PreparedManifest {
+        &self.models[0].data.manifest
+    }
+
+    /// Number of rows in an epoch, and the sum of their marks ([`mark`]) if each row is used once.
+    pub(super) fn rows_per_epoch(&self) -> (u64, u64) {
+        let rows = self
+            .models
+            .iter()
+            .map(|model| model.data.manifest.train.rows);
+        let marks = |rows: u64| (0..rows).map(mark).sum::<u64>();
+        rows.fold((0, 0), |(total, sum), rows| {
+            (total + rows, sum + marks(rows))
+        })
+    }
+
+    /// The digest of all prepared data.
+    pub(super) fn data_digest(&self) -> Digest {
+        let digests: Vec<Digest> = self.models.iter().map(|model| model.data.digest).collect();
+        match digests.as_slice() {
+            [only] => *only,
+            all => Digest::of(all.iter().map(Digest::hex).collect::<String>().as_bytes()),
+        }
+    }
+
+    /// Starts to create the batches of the steps `from..until`, for all virtual shards or those of this worker. Trees read all
+    /// rows at once.
+    ///
+    /// # Errors
+    /// How the attempt ends if that is not possible.
+    pub(super) fn load(
+        &mut self,
+        trial: &Trial<'_>,
+        from: u64,
+        until: u64,
+        training_group: Option<&TrainingGroup>,
+    ) -> Result<(), AttemptEnd> {
+        let (steps, shards) = (self.steps_per_epoch(), self.virtual_shards);
+        let shards =
+            training_group.map_or_else(|| (0..shards).collect(), TrainingGroup::own_shards);
+        self.own_shards = shards.len();
+        for model in &mut self.models {
+            if let AnyTrainer::Rounds(trainer) = &mut model.trainer {
+                let (data, mut downloaded) = (&model.data, Ok(()));
+                let batches = data.read(trial, EvalSplit::Train, 0..data.rows(EvalSplit::Train))?;
+                let mut batches =
+                    batches.map_while(|batch| batch.map_err(|end| downloaded = Err(end)).ok());
+                let read = trainer.read_rows(&data.manifest.encodings, &mut batches);
+                drop(batches);
+                downloaded?;
+                read.map_err(from_train_error)?;
+                continue;
+            }
+            let (from, until) = (model.own_step(from, steps), model.own_step(until, steps));
+            model.loader = None; // frees its memory before the next one is started
+            model.loader = Some(model.data.load(from, until, shards.clone())?);
+        }
+        Ok(())
+    }
+
+    /// Whether this step completes an epoch of its model.
+    pub(super) fn ends_epoch(&self, step: u64) -> bool {
+        let next = (step + 1) % self.steps_per_epoch();
+        self.models.iter().any(|model| model.first_step == next)
+    }
+
+    /// Waits for the first batch of a step. Returns false if the attempt is told to end meanwhile.
+    ///
+    /// # Errors
+    /// How the attempt ends if the rows cannot be read.
+    pub(super) fn wait_for_rows(
+        &mut self,
+        trial: &Trial<'_>,
+        step: u64,
+    ) -> Result<bool, AttemptEnd> {
+        let Some(loader) = &mut self.model_of(step).0.loader else {
+            return Ok(true);
+        };
+        let waited = batches::wait(loader, || {
+            trial.report_progress();
+            trial
+                .requested_end()
+                .map_or(Ok(()), |_| Err(AttemptEnd::Stopped))
+        });
+        match waited {
+            Err(AttemptEnd::Stopped) => Ok(false),
+            waited => waited.map(|()| true),
+        }
+    }
+
+    /// Trains step `step` of the trial, on the model to which it belongs. [`Models::load`] must be called before.
+    ///
+    /// # Errors
+    /// How the attempt ends.
+    pub(super) fn step(
+        &mut self,
+        trial: &Trial<'_>,
+        step: u64,
+        report: bool,
+    ) -> Result<StepReport, AttemptEnd> {
+        let shards = self.virtual_shards;
+        let (model, own_step) = self.model_of(step);
+        let trainer = match &mut model.trainer {
+            AnyTrainer::Rounds(trainer) => {
+                return trainer.round(own_step).map_err(from_train_error);
+            }
+            AnyTrainer::Gradients(trainer) => trainer.as_mut(),
+        };
+        let count = shards as usize * model.data.batches_in_step(own_step);
+        let mut downloaded = Ok(());
+        let batches = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
+        let step_report = train_step(trainer, own_step, batches, shards, report);
+        downloaded?;
+        step_report.map_err(from_train_error)
+    }
+
+    /// Trains a step together with the other workers.
+    ///
+    /// # Errors
+    /// How the attempt ends. The inner error: the connection to another worker has failed.
+    pub(super) fn step_with(
+        &mut self,
+        trial: &Trial<'_>,
+        training_group: &mut TrainingGroup,
+        step: u64,
+        report: bool,
+    ) -> Result<Result<StepReport, GroupError>, AttemptEnd> {
+        let (shards, own_shards) = (self.virtual_shards, self.own_shards);
+        let quantised = self.quantised;
+        let sizes = self.sizes(step);
+        let (model, own_step) = self.model_of(step);
+        let count = own_shards * model.data.batches_in_step(own_step);
+        let mut downloaded = Ok(());
+        let mut of_step = batches::of_step(&mut model.loader, trial, count, &mut downloaded);
+        let (started, mut for_data) = (Instant::now(), Duration::ZERO);
+        let data_time = &mut for_data;
+        let batches = std::iter::from_fn(move || {
+            let asked = Instant::now();
+            of_step.next().inspect(|_| *data_time += asked.elapsed())
+        });
+        let trainer = in_group(&mut model.trainer).map_err(from_train_error)?;
+        let sum = if let Some(strategy) = quantised {
+            let mut gradients = Vec::new();
+            let added = each_shard(trainer, own_step, batches, report, |shard, gradient| {
+                gradients.extend(gradient.map(|sum| (shard, sum.into_int8_sums())));
+                Ok(())
+            });
+            downloaded?;
+            added.map_err(from_train_error)?;
+            training_group.count_work(started.elapsed(), for_data);
+            training_group.reduce_quantised(step, sizes, gradients, strategy.rounds_sum)
+        } else {
+            let gradients = add_shards(trainer, own_step, batches, shards, report);
+            downloaded?;
+            let gradients = gradients.map_err(from_train_error)?;
+            training_group.count_work(started.elapsed(), for_data);
+            let sum = training_group.reduce(step, sizes, gradients);
+            sum.map_err(from_train_error)?
+        };
+        let sum = match sum {
+            Ok(sum) => sum.ok_or(TrainError::EmptyStep { step }),
+            Err(error) => return Ok(Err(error)),
+        };
+        let sum = sum.map_err(from_train_error)?;
+        let step_report = trainer.apply(own_step, &sum, report);
+        let step_report = step_report.map_err(from_train_error)?;
+        training_group.keep_report(Some(step_report.clone()));
+        training_group.check_weights(step + 1, || trainer.checksum())?;
+        Ok(Ok(step_report))
+    }
+
+    /// Number of trainable parameters of the model of step `step`, and of all values in its gradient sums, including batch statistics.
+    fn sizes(&mut self, step: u64) -> (usize, usize) {
+        let trainer = &self.model_of(step).0.trainer;
+        (
+            trainer.parameters(),
+            trainer.parameters() + trainer.statistics(),
+        )
+    }
+
+    /// The model that is trained in a step of the trial, and the number of this step for the model.
+    fn model_of(&mut self, step: u64) -> (&mut Model, u64) {
+        let steps = self.steps_per_epoch();
+        let has_started = |model: &Model| model.first_step <= step % steps;
+        let index = self.models.partition_point(has_started) - 1;
+        let model = &mut self.models[index];
+        let own_step = model.own_step(step, steps);
+        (model, own_step)
+    }
+
+    /// The metrics on a split of the data, as the mean over all models. Other workers evaluate some of the rows
+    /// ([`Models::help_evaluate`]). If another worker fails, its rows are evaluated here.
+    ///
+    /// # Errors
+    /// How the attempt ends, because of an error or because it was told to.
+    pub(super) fn evaluate(
+        &mut self,
+        trial: &Trial<'_>,
+        split: EvalSplit,
+        step: u64,
+        mut training_group: Option<&mut TrainingGroup>,
+    ) -> Result<Vec<(MetricName, f64)>, AttemptEnd> {
+        if !trial.spec.has_validation() {
+            return Ok(Vec::new());
+        }
+        let mut sums: Vec<(MetricName, f64, f64)> = Vec::new();
+        for Model { data, trainer, .. } in &mut self.models {
+            let workers = training_group.as_ref().map_or(1, |group| group.size());
+            let (shares, per_row) = (data.divide(split, workers), trainer.predictions_per_row());
+            // This worker evaluates the first share. The other workers send their predictions for the rest.
+            let (mut row, mut received) = (0, Vec::new().into_iter());
+            let mut batches = data.read(trial, split, 0..data.rows(split))?;
+            let mut continued = Ok(());
+            let mut next_batch = |batch: &mut Batch| {
+                match trial
+                    .continue_evaluation()
+                    .and_then(|()| batches.next().transpose())
+                {
+                    Ok(Some(next)) => *batch = next,
+                    end => {
+                        continued = end.map(drop);
+                        return false;
+                    }
+                }
+                let start = row;
+                row += batch.rows as u64;
+                if start == shares[0].end
+                    && let Some(training_group) = &mut training_group
+                {
+                    let predictions = training_group.receive_predictions(step, per_row, &shares);
+                    received = predictions.into_iter();
+                }
+                if start >= shares[0].end {
+                    let predictions = received.by_ref().take(batch.rows * per_row);
+                    batch.predictions = Some(predictions.collect());
+                }
+                true
+            };
+            let metrics = trainer.evaluate(&mut next_batch);
+            continued?;
+            for (name, value) in metrics.map_err(from_train_error)? {
+                match sums.iter_mut().find(|(other, ..)| *other == name) {
+                    Some((_, sum, count)) => (*sum, *count) = (*sum + value, *count + 1.0),
+                    None => sums.push((name, value, 1.0)),
+                }
+            }
+        }
+        let mean = |(name, sum, count)| (name, sum / count);
+        Ok(sums.into_iter().map(mean).collect())
+    }
+
+    /// Evaluates this worker's share of the rows, and sends the predictions to the first worker.
+    ///
+    /// # Errors
+    /// As [`Models::evaluate`].
+    pub(super) fn help_evaluate(
+        &mut self,
+        trial: &Trial<'_>,
+        split: EvalSplit,
+        step: u64,
+        training_group: &mut TrainingGroup,
+    ) -> Result<(), AttemptEnd> {
+        if !trial.spec.has_validation() {
+            return Ok(());
+        }
+        for Model { data, trainer, .. } in &mut self.models {
+            let share = training_group.own_share(&data.divide(split, training_group.size()));
+            let mut predictions = Vec::new();
+            for batch in data.read(trial, split, share)? {
+                trial.continue_evaluation()?;
+                let answers = trainer.predict(&mut batch?);
+                predictions.append(&mut answers.map_err(from_train_error)?);
+            }
+            training_group.send_predictions(step, &predictions);
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_test(&self) -> bool {
+        self.models[0].data.rows(EvalSplit::Test) > 0
+    }
+
+    /// Computes metrics from the counts of all models.
+    pub(super) fn metrics_of(&self, tally: &[f64]) -> Vec<(MetricName, f64)> {
+        self.models[0].trainer.metrics_of(tally)
+    }
+
+    /// The state of each model.
+    ///
+    /// # Errors
+    /// Those of the trainers.
+    pub(super) fn snapshots(&mut self) -> Result<Vec<Snapshot>, TrainError> {
+        let models = self.models.iter_mut();
+        models.map(|model| model.trainer.snapshot()).collect()
+    }
+
+    /// The trainer of each model, to load a state into it.
+    pub(super) fn trainers(&mut self) -> impl Iterator<Item = &mut AnyTrainer> {
+        self.models.iter_mut().map(|model| &mut model.trainer)
+    }
+}
+
+impl Model {
+    /// Number of steps of this model after `step` steps of the trial. `steps`: steps in an epoch of the trial.
+    fn own_step(&self, step: u64, steps: u64) -> u64 {
+        let own_steps = self.data.steps_per_epoch();
+        step / steps * own_steps
+            + (step % steps)
+                .saturating_sub(self.first_step)
+                .min(own_steps)
+    }
+}
+
+/// The trainer of a trial on several workers, which exchange gradients.
+fn in_group(trainer: &mut AnyTrainer) -> Result<&mut dyn GradientTrainer, TrainError> {
+    match trainer {
+        AnyTrainer::Gradients(trainer) => Ok(trainer.as_mut()),
+        // The check of the spec has refused this.
+        AnyTrainer::Rounds(_) => Err(TrainError::Unsupported {
+            model: "trees",
+            problem: "it is trained in rounds, not with gradients of parameters".to_owned(),
+        }),
+    }
+}

@@ -1,0 +1,130 @@
+//! Prepares a dataset version in an executor, and uploads the results.
+
+mod features;
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bonfire_data::{DataError, FeatureJob, Progress, prepare_from_features};
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+
+use super::model_data::{by_digest, from_data_error, path_of};
+use crate::executor::outbox::Outbox;
+use crate::protocol::ends::damaged_dataset;
+use crate::protocol::frames::{ExecutorMessage, PrepareOrder};
+
+/// Time between two reports of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the prepared manifest as JSON.
+///
+/// # Errors
+/// How the attempt that needs the data ends.
+pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> {
+    let json_error = |e: serde_json::Error| failed(Failure::Io, e);
+    let features = order.features.iter().map(|text| serde_json::from_str(text));
+    let task = Task {
+        preparation: serde_json::from_str(&order.preparation).map_err(json_error)?,
+        dataset: serde_json::from_str(&order.dataset).map_err(json_error)?,
+        valid: order
+            .valid
+            .as_deref()
+            .map(serde_json::from_str)
+            .transpose()
+            .map_err(json_error)?,
+        features: features.collect::<Result<_, _>>().map_err(json_error)?,
+    };
+    let mut last_report = Instant::now();
+    let mut progress = |progress: Progress| {
+        if let Progress::Rows {
+            done: rows,
+            total: Some(total),
+        } = progress
+            && last_report.elapsed() >= PROGRESS_INTERVAL
+        {
+            last_report = Instant::now();
+            outbox.send(&ExecutorMessage::Preparing { rows, total });
+        }
+        true
+    };
+    let prepared = match task.preparation.fixed_encoding() {
+        None => task.run(order, outbox, &mut progress),
+        Some(_) => {
+            let pool = rayon::ThreadPoolBuilder::new()
+                .num_threads(order.threads)
+                .build();
+            let pool =
+                pool.map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
+            pool.install(|| task.run(order, outbox, &mut progress))
+        }
+    };
+    serde_json::to_string(&prepared?).map_err(json_error)
+}
+
+/// The JSON documents of a [`PrepareOrder`].
+struct Task {
+    preparation: Preparation,
+    dataset: DatasetManifest,
+    valid: Option<DatasetManifest>,
+    features: Vec<PreparedManifest>,
+}
+
+impl Task {
+    /// Of the files that are not on this machine, one at a time is in memory.
+    fn run(
+        &self,
+        order: &PrepareOrder,
+        outbox: &Outbox,
+        progress: &mut dyn FnMut(Progress) -> bool,
+    ) -> Result<PreparedManifest, AttemptEnd> {
+        let (dataset, valid) = (&self.dataset, self.valid.as_ref());
+        let local = by_digest(&order.files);
+        let downloaded: RefCell<io::Result<Option<(Digest, File)>>> = RefCell::new(Ok(None));
+        let path = |digest: &Digest| {
+            let mut files = valid.into_iter().chain([dataset]).flat_map(|d| &d.files);
+            let file = files.find(|file| file.blob.digest == *digest);
+            let Some(file) = file.filter(|_| !local.contains_key(digest)) else {
+                return path_of(&local, digest);
+            };
+            let mut downloaded = downloaded.borrow_mut();
+            if !matches!(&*downloaded, Ok(Some((current, _))) if current == digest) {
+                *downloaded = Ok(None); // frees the memory of the previous file
+                let memory = memfd_create("rows", MFdFlags::MFD_CLOEXEC).map(File::from);
+                *downloaded = memory.map_err(io::Error::from).and_then(|mut memory| {
+                    order.socket.download(file.blob, None, &mut memory)?;
+                    Ok(Some((*digest, memory)))
+                });
+            }
+            match &*downloaded {
+                Ok(Some((_, memory))) => format!("/proc/self/fd/{}", memory.as_raw_fd()).into(),
+                _ => PathBuf::new(), // cannot be opened, which ends the preparation
+            }
+        };
+        let (preparation, features) = (&self.preparation, &self.features[..]);
+        let prepared = if preparation.computes_features() {
+            let wanted = FeatureJob {
+                dataset,
+                preparation,
+                blob: &path,
+                stored: features,
+            };
+            features::compute(order, wanted, outbox, progress)
+        } else {
+            let out = order.socket.output();
+            prepare_from_features(dataset, valid, preparation, features, &path, out, progress)
+                .map_err(from_data_error)
+        };
+        match downloaded.into_inner() {
+            Ok(_) => prepared,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged_dataset(error)),
+            Err(error) => Err(from_data_error(DataError::Download(error))),
+        }
+    }
+}

@@ -1,0 +1,431 @@
+//! An attempt that trains a built-in model.
+
+mod failure;
+mod objective;
+mod save;
+mod together;
+
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use bonfire_domain::Digest;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::metric::{Point, ROWS_COMPLETE, ROWS_COUNTED, TEST_PREFIX};
+use bonfire_domain::numerics::{self, is_repeatable, is_same};
+use bonfire_domain::spec::{DeviceSpec, MODEL_PARAMETERS};
+use bonfire_engine::{StepReport, TrainError};
+
+use super::epoch_totals::EpochTotals;
+use super::hold::wait_while_held;
+use super::model_data::EvalSplit;
+use super::models::Models;
+use super::training_group::TrainingGroup;
+use crate::executor::checkpoint_files::{self, LoadError};
+use crate::executor::trial::{Position, Trial};
+use crate::machine::clock;
+pub(in crate::executor) use failure::from_train_error;
+use objective::explain_missing;
+
+/// At the end of an epoch, the weighted mean over the steps whose results were read.
+const TRAIN_LOSS: &str = "train.loss";
+
+/// Trains from the checkpoint or the start to `order.target_epoch` epochs.
+pub fn run(trial: Trial<'_>, numerics: &str) -> AttemptEnd {
+    match Training::start(trial, numerics.to_owned()) {
+        Ok(mut training) => {
+            training.log_start();
+            let end = training.run();
+            // A checkpoint that is being written belongs to this attempt, so it is reported before the end.
+            let written = training.finish_writing();
+            let end = match (end, written) {
+                (Ok(AttemptEnd::Reached | AttemptEnd::Yielded), Err(end)) | (Err(end), _) => end,
+                (Ok(end), _) => end,
+            };
+            eprintln!("at step {}: {end}", training.step);
+            end
+        }
+        Err(end) => {
+            eprintln!("before the first step: {end}");
+            end
+        }
+    }
+}
+
+struct Training<'a> {
+    trial: Trial<'a>,
+    models: Models,
+    /// Number of rows in an epoch, and the sum of their marks if each row is used once.
+    rows_per_epoch: (u64, u64),
+    /// Set if several workers train the model.
+    training_group: Option<TrainingGroup>,
+    /// Whether the other workers were one step ahead, so that they have already evaluated and saved after this step.
+    caught_up: bool,
+    steps_per_epoch: u64,
+    /// Number of completed steps.
+    step: u64,
+    /// Step of the last checkpoint, or 0.
+    saved_step: u64,
+    /// Best value of the objective.
+    best: Option<f64>,
+    /// The same since this attempt began. It does not know the values of a fork's parent.
+    best_of_attempt: Option<f64>,
+    /// Whether the state is bit-identical to that of a trial that was never interrupted.
+    exact: bool,
+    numerics: String,
+    spec: Digest,
+    totals: EpochTotals,
+    /// Writes a checkpoint while training continues.
+    writer: Option<JoinHandle<std::io::Result<()>>>,
+    /// When metrics were last reported, and the number of samples since then.
+    last_report: Instant,
+    samples: u64,
+}
+
+/// The results of an evaluation.
+#[derive(Default)]
+struct Evaluation {
+    metrics: Vec<(String, f64)>,
+    value: Option<f64>,
+    /// Whether this may be the value that is shown for the trial.
+    may_be_best: bool,
+}
+
+impl<'a> Training<'a> {
+    fn start(trial: Trial<'a>, numerics: String) -> Result<Training<'a>, AttemptEnd> {
+        let (device, numerics) = match &trial.begin.gpu {
+            Some(gpu) => (
+                gpu.device.clone(),
+                numerics::on_gpu(&numerics, &gpu.numerics),
+            ),
+            None => (DeviceSpec::Cpu, numerics),
+        };
+        let models = Models::open(&trial.spec, &device, &trial.begin.data)?;
+        let mut training = Training {
+            steps_per_epoch: models.steps_per_epoch(),
+            rows_per_epoch: models.rows_per_epoch(),
+            models,
+            training_group: None,
+            caught_up: false,
+            spec: Digest::of(trial.spec.canonical().as_bytes()),
+            numerics,
+            trial,
+            step: 0,
+            saved_step: 0,
+            best: None,
+            best_of_attempt: None,
+            exact: true,
+            totals: EpochTotals::default(),
+            writer: None,
+            last_report: Instant::now(),
+            samples: 0,
+        };
+        training.resume()?;
+        Ok(training)
+    }
+
+    /// Logs a description of the trial.
+    fn log_start(&self) {
+        let manifest = self.models.manifest();
+        let from = match self.step {
+            0 => String::new(),
+            step => format!("; from step {step}"),
+        };
+        let gpu = self.trial.begin.gpu.as_ref();
+        let on = gpu.map_or(String::new(), |gpu| format!(" on {}", gpu.numerics));
+        eprintln!(
+            "{} with {} weights{on}; {} rows of train and {} of valid, {} steps an epoch{from}",
+            self.trial.spec.model.kind(),
+            self.models.parameters(),
+            manifest.train.rows,
+            manifest.valid.rows,
+            self.steps_per_epoch,
+        );
+        if let Some(note) = numerics::precision_note(&self.trial.spec, &[&self.numerics]) {
+            eprintln!("{note}");
+        }
+        if self
+            .trial
+            .begin
+            .data
+            .iter()
+            .any(|data| data.remote.is_some())
+        {
+            eprintln!("the rows do not fit into this worker's cache, and are read in pieces");
+        }
+    }
+
+    /// Continues from the checkpoint in the order.
+    fn resume(&mut self) -> Result<(), AttemptEnd> {
+        let Some(from) = &self.trial.begin.order.from else {
+            return Ok(());
+        };
+        let damaged =
+            |detail: String| failed(Failure::DamagedCheckpoint { step: from.step }, detail);
+        let Some(checkpoint) = &self.trial.begin.resume else {
+            return Err(damaged("it has no manifest".into()));
+        };
+        let manifest = &checkpoint.manifest;
+        if manifest
+            .prepared
+            .is_some_and(|prepared| prepared != self.models.data_digest())
+        {
+            let detail = format!(
+                "the checkpoint at step {} was trained on other data",
+                from.step
+            );
+            return Err(failed(Failure::Unusable, detail));
+        }
+        let is_same_spec = manifest.spec == self.spec;
+        for (model, trainer) in self.models.trainers().enumerate() {
+            let loaded = checkpoint_files::read(checkpoint, model, |weights, state| {
+                trainer.load_from(weights, state)
+            });
+            let loaded = loaded.map_err(|error| match error {
+                // The disk of this machine has failed. The checkpoint may be intact.
+                LoadError::Read { .. } => failed(Failure::Io, error),
+                error => damaged(error.to_string()),
+            })?;
+            loaded.map_err(|error| match error {
+                TrainError::Saved(error) if is_same_spec => damaged(error.to_string()),
+                error => failed(Failure::Unusable, error),
+            })?;
+        }
+        // The spec differs if the trial is a fork or trains longer than planned. The data and the batch size are always the same.
+        self.step = manifest.step;
+        self.saved_step = self.step;
+        self.totals = EpochTotals::from_manifest(&manifest.metrics);
+        // The best value of its parent does not count for a fork.
+        self.best = manifest.best.filter(|_| is_same_spec);
+        self.exact = manifest.exact
+            && is_repeatable(&self.trial.spec)
+            && is_same(&manifest.numerics, &self.numerics);
+        Ok(())
+    }
+
+    fn run(&mut self) -> Result<AttemptEnd, AttemptEnd> {
+        self.trial.report_started(self.step);
+        self.trial.outbox.flush();
+        let until = self
+            .trial
+            .begin
+            .order
+            .target_epoch
+            .saturating_mul(self.steps_per_epoch);
+        match &self.trial.begin.member {
+            Some(member) => {
+                self.training_group = Some(TrainingGroup::new(&self.trial, member)?);
+                let report = self.is_reported();
+                if let Some(step_report) = self.connect(None, until)?
+                    && self.complete_step(&step_report, report, until).epoch_ends
+                {
+                    self.totals = EpochTotals::default();
+                }
+            }
+            None => self.load(until)?,
+        }
+        // The previous attempt may have had no time to evaluate after its last step.
+        let from = self.trial.begin.order.from.as_ref();
+        if from.is_some_and(|from| from.step == self.step && from.value.is_none()) {
+            self.repeat_evaluation(until)?;
+        }
+        self.last_report = Instant::now();
+        while self.step < until {
+            wait_while_held(self.step, || {
+                self.trial.inbox.has_interrupt() || self.trial.requested_end().is_some()
+            });
+            if let Some(save) = self.trial.requested_end() {
+                if save && self.step > self.saved_step {
+                    self.write_checkpoint(Evaluation::default())?;
+                }
+                return Ok(AttemptEnd::on_order(save));
+            }
+            let Some(at) = self.step_once(until)? else {
+                continue;
+            };
+            let evaluation = match self.trial.evaluates_at(at) {
+                true if self.trial.is_reporter() => self.evaluate(at),
+                true if !self.caught_up => self.help_evaluate(at),
+                _ => Ok(Evaluation::default()),
+            };
+            if let Err(AttemptEnd::Yielded) = evaluation {
+                self.write_checkpoint(Evaluation::default())?;
+            }
+            let evaluation = evaluation?;
+            if at.epoch_ends {
+                self.totals = EpochTotals::default();
+            }
+            let checkpoint = self.trial.spec.checkpoint;
+            let keeps_as_best = evaluation.may_be_best && checkpoint.keep_best > 0;
+            if at.last || at.completes(checkpoint.every) || keeps_as_best {
+                self.write_checkpoint(evaluation)?;
+            }
+            self.trial.report_progress();
+        }
+        Ok(AttemptEnd::Reached)
+    }
+
+    /// Trains one step. Returns the position after it, or `None` if there was no step because the workers had to connect again,
+    /// or the attempt must end.
+    fn step_once(&mut self, until: u64) -> Result<Option<Position>, AttemptEnd> {
+        self.balance(until)?;
+        let asked = Instant::now();
+        if !self.models.wait_for_rows(&self.trial, self.step)? {
+            return Ok(None);
+        }
+        if let Some(training_group) = &mut self.training_group {
+            let waited = asked.elapsed();
+            training_group.count_work(waited, waited);
+        }
+        self.caught_up = false;
+        let report = self.is_reported();
+        let step_report = match self.training_group {
+            Some(_) => match self.step_together(report, until)? {
+                Some(step_report) => step_report,
+                None => return Ok(None),
+            },
+            None => self.models.step(&self.trial, self.step, report)?,
+        };
+        Ok(Some(self.complete_step(&step_report, report, until)))
+    }
+
+    /// Whether the metrics of the current step are read and reported.
+    fn is_reported(&self) -> bool {
+        let every = u64::from(self.trial.spec.train.log_every.max(1));
+        self.models.ends_epoch(self.step) || (self.step + 1).is_multiple_of(every)
+    }
+
+    /// Counts the current step as completed, and reports its metrics if they were read.
+    fn complete_step(&mut self, step_report: &StepReport, report: bool, until: u64) -> Position {
+        self.step += 1;
+        let at = self.position(until);
+        self.samples += step_report.samples;
+        self.totals.add_rows(step_report.samples, step_report.marks);
+        if report {
+            self.report_step(at, step_report);
+        }
+        at
+    }
+
+    /// Starts to create batches from the current step on.
+    fn load(&mut self, until: u64) -> Result<(), AttemptEnd> {
+        self.models
+            .load(&self.trial, self.step, until, self.training_group.as_ref())
+    }
+
+    fn report_step(&mut self, at: Position, step_report: &StepReport) {
+        let seconds = self.last_report.elapsed().as_secs_f64().max(1e-9);
+        let mut values = vec![
+            ("lr".to_owned(), step_report.lr),
+            ("grad_norm".to_owned(), step_report.grad_norm),
+            (
+                "samples_per_second".to_owned(),
+                self.samples as f64 / seconds,
+            ),
+        ];
+        // At the end of an epoch, metrics are those of the epoch. In between, they are those of the last batch.
+        if let Some(loss) = step_report.loss {
+            self.totals.add(TRAIN_LOSS, loss, step_report.samples);
+            let mean = self.totals.mean(TRAIN_LOSS).filter(|_| at.epoch_ends);
+            values.push((TRAIN_LOSS.to_owned(), mean.unwrap_or(loss)));
+        }
+        self.totals.add_tally(&step_report.tally);
+        let metrics = match at.epoch_ends {
+            true => self.models.metrics_of(self.totals.tally()),
+            false => step_report.metrics.clone(),
+        };
+        if at.epoch_ends
+            && let Some(rows) = self.totals.rows()
+        {
+            values.push((ROWS_COUNTED.to_owned(), rows.0 as f64));
+            let is_complete = f64::from(rows == self.rows_per_epoch);
+            values.push((ROWS_COMPLETE.to_owned(), is_complete));
+        }
+        let metrics = metrics.into_iter();
+        values.extend(metrics.map(|(name, value)| (format!("train.{name}"), value)));
+        self.last_report = Instant::now();
+        self.samples = 0;
+        self.report_metrics(at, values);
+        self.trial.outbox.flush();
+    }
+
+    fn report_metrics(&self, at: Position, values: Vec<(String, f64)>) {
+        let time = clock::wall();
+        let epoch = at.step as f64 / self.steps_per_epoch as f64;
+        let point = |(key, value)| Point {
+            key,
+            step: at.step,
+            epoch,
+            value,
+            time,
+        };
+        self.trial
+            .report_points(values.into_iter().map(point).collect());
+    }
+
+    /// Evaluates a share of the rows for the worker that reports the results.
+    fn help_evaluate(&mut self, at: Position) -> Result<Evaluation, AttemptEnd> {
+        if let Some(training_group) = &mut self.training_group {
+            self.models
+                .help_evaluate(&self.trial, EvalSplit::Valid, at.step, training_group)?;
+        }
+        Ok(Evaluation::default())
+    }
+
+    fn evaluate(&mut self, at: Position) -> Result<Evaluation, AttemptEnd> {
+        let training_group = self.training_group.as_mut().filter(|_| !self.caught_up);
+        let split = EvalSplit::Valid;
+        let metrics = self
+            .models
+            .evaluate(&self.trial, split, at.step, training_group)?;
+        let metrics: Vec<(String, f64)> = metrics
+            .into_iter()
+            .map(|(name, value)| (format!("valid.{name}"), value))
+            .collect();
+        self.report_metrics(at, metrics.clone());
+        let objective = &self.trial.spec.objective;
+        let mut judged = metrics.clone();
+        judged.push((MODEL_PARAMETERS.to_owned(), self.models.parameters() as f64));
+        let value = judged.iter().find(|(key, _)| *key == objective.metric);
+        let value = value.map(|(_, value)| *value);
+        let value = value.or_else(|| self.train_metric(&objective.metric));
+        // Within an epoch, training metrics may not be known yet.
+        let is_known = objective.metric.starts_with("valid.")
+            || (at.epoch_ends && self.totals.mean(TRAIN_LOSS).is_some());
+        if value.is_none() && is_known {
+            let detail = explain_missing(&objective.metric, &judged);
+            return Err(failed(Failure::Unusable, detail));
+        }
+        let mut may_be_best = false;
+        if let Some(value) = value {
+            if !value.is_finite() {
+                let detail = format!("{} is {value}", objective.metric);
+                return Err(failed(Failure::NonFinite { step: at.step }, detail));
+            }
+            may_be_best = self.record_value(value);
+            if may_be_best && self.models.has_test() {
+                judged.extend(self.evaluate_test()?);
+            }
+            self.trial.report_evaluation(at, value, judged);
+        }
+        self.trial.outbox.flush();
+        // The number of samples per second does not include the time for evaluations.
+        self.last_report = Instant::now();
+        self.samples = 0;
+        Ok(Evaluation {
+            metrics,
+            value,
+            may_be_best,
+        })
+    }
+
+    /// Metrics on the test rows. They are only stored with the best value of the trial, so that nobody optimizes for them.
+    fn evaluate_test(&mut self) -> Result<Vec<(String, f64)>, AttemptEnd> {
+        let metrics = self
+            .models
+            .evaluate(&self.trial, EvalSplit::Test, self.step, None)?;
+        Ok(metrics
+            .into_iter()
+            .map(|(name, value)| (format!("{TEST_PREFIX}{name}"), value))
+            .collect())
+    }
+}

@@ -1,0 +1,96 @@
+//! Writes the checkpoints of a built-in model.
+
+use std::thread::JoinHandle;
+
+use bonfire_domain::checkpoint::{CHECKPOINT_FORMAT, CheckpointManifest};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+
+use super::{Evaluation, Training, from_train_error};
+use crate::executor::checkpoint_files;
+use crate::machine::process::lower_priority;
+use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+
+/// Added to the niceness of the thread that writes checkpoints.
+const WRITER_NICE: i32 = 9;
+
+impl Training<'_> {
+    /// Takes a snapshot and writes it in the background, after the previous checkpoint. Training continues meanwhile, unless that would need
+    /// too much memory.
+    pub(super) fn write_checkpoint(&mut self, evaluation: Evaluation) -> Result<(), AttemptEnd> {
+        if !self.trial.is_reporter() {
+            self.saved_step = self.step;
+            return Ok(());
+        }
+        self.finish_writing()?;
+        let snapshots = self.models.snapshots().map_err(from_train_error)?;
+        let id = self.trial.id();
+        let (step, epoch) = (self.step, self.step / self.steps_per_epoch);
+        let mut metrics = evaluation.metrics;
+        metrics.extend(self.totals.to_manifest());
+        let manifest = CheckpointManifest {
+            format: CHECKPOINT_FORMAT,
+            step,
+            epoch,
+            best: self.best,
+            spec: self.spec,
+            prepared: Some(self.models.data_digest()),
+            numerics: self.numerics.clone(),
+            exact: self.exact,
+            threads: Some(bonfire_engine::threads()),
+            metrics,
+            parts: Vec::new(),
+        };
+        let dir = self.trial.begin.spool.join(step.to_string());
+        let outbox = self.trial.outbox.clone();
+        let mut on_full_disk = self.trial.full_disk_handler(step);
+        let value = evaluation.value;
+        let waits = (self.trial.spec).waits_for_checkpoints(self.models.parameters() as u64);
+        let writer = std::thread::Builder::new()
+            .name("checkpoint".into())
+            .spawn(move || {
+                if !waits {
+                    lower_priority(WRITER_NICE); // writing must not slow down the training
+                }
+                let (manifest, chunks) =
+                    checkpoint_files::write(&dir, manifest, snapshots, &mut on_full_disk)?;
+                let manifest = Some(manifest);
+                let written = WrittenCheckpoint {
+                    id,
+                    step,
+                    epoch,
+                    value,
+                    dir,
+                    manifest,
+                    chunks,
+                    are_chunks_uploaded: false,
+                };
+                outbox.send(&ExecutorMessage::Checkpoint(Box::new(written)));
+                Ok(())
+            });
+        self.writer = Some(writer.map_err(|e| failed(Failure::Io, e))?);
+        self.saved_step = step;
+        if waits {
+            self.finish_writing()?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the checkpoint that is being written.
+    ///
+    /// # Errors
+    /// If it could not be written, the attempt ends, since it could not be resumed later.
+    pub(super) fn finish_writing(&mut self) -> Result<(), AttemptEnd> {
+        match self.writer.take().map(JoinHandle::join) {
+            None | Some(Ok(Ok(()))) => Ok(()),
+            // The order to stop ends the wait for space.
+            Some(Ok(Err(_))) if self.trial.requested_end() == Some(false) => {
+                Err(AttemptEnd::Stopped)
+            }
+            Some(Ok(Err(error))) => Err(failed(
+                Failure::Io,
+                format!("cannot write a checkpoint: {error}"),
+            )),
+            Some(Err(_)) => Err(failed(Failure::Panicked, "while writing a checkpoint")),
+        }
+    }
+}

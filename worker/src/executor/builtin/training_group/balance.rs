@@ -1,0 +1,98 @@
+//! Measures how a member spends its steps. The members compare their times regularly, and all derive the same division from them.
+
+use std::time::Duration;
+
+use bonfire_collective::StepTimes;
+use bonfire_domain::pace::Pace;
+
+use super::{TIMES_TAG, TrainingGroup};
+use crate::executor::trial::Trial;
+use crate::protocol::frames::ExecutorMessage;
+
+/// The first measurement takes this many steps, and no other one takes fewer.
+const STEPS_MIN: u64 = 3;
+/// Each further measurement takes twice as long as the one before, within these limits.
+const SECONDS_MIN: f64 = 1.0;
+const SECONDS_MAX: f64 = 15.0;
+
+#[derive(Default)]
+pub(super) struct Measurement {
+    times: StepTimes,
+    steps: u64,
+    /// After how many steps it ends, which is the same on all members. 0 for the first one, which includes warming up and does not count.
+    planned_steps: u64,
+}
+
+impl TrainingGroup {
+    /// Counts time that this member has spent on its shards, of which it has waited `for_data`.
+    pub fn count_work(&mut self, time: Duration, for_data: Duration) {
+        let times = &mut self.measurement.times;
+        times.data += for_data.as_secs_f64();
+        times.computing += time.saturating_sub(for_data).as_secs_f64();
+    }
+
+    /// Counts the exchange of a step.
+    pub(super) fn count_waiting(&mut self, time: Duration) {
+        self.measurement.times.waiting += time.as_secs_f64();
+        self.measurement.steps += 1;
+    }
+
+    /// All members must call this before each step. Returns whether the shards were divided anew.
+    ///
+    /// `saves_memory`: see [`bonfire_collective::Division::improved`].
+    pub fn balance(&mut self, trial: &Trial<'_>, saves_memory: bool) -> bool {
+        let Measurement {
+            times,
+            steps,
+            planned_steps,
+        } = self.measurement;
+        let is_due = steps >= planned_steps.max(STEPS_MIN) && self.size() > 1;
+        let Some(group) = self.group.as_mut().filter(|_| is_due) else {
+            return false;
+        };
+        let rank = group.rank();
+        let all = match group.all_gather(TIMES_TAG, &[times.data, times.computing, times.waiting]) {
+            Ok(all) => all,
+            Err(error) => {
+                eprintln!("{error}");
+                self.group = None; // the step fails, and the members connect again
+                return false;
+            }
+        };
+        let all = all.iter().map(|times| match times[..] {
+            [data, computing, waiting] => StepTimes {
+                data,
+                computing,
+                waiting,
+            },
+            _ => StepTimes::default(),
+        });
+        let all: Vec<StepTimes> = all.collect();
+        let seconds = all.iter().map(StepTimes::total).fold(1e-6, f64::max);
+        let next_seconds = (2.0 * seconds).clamp(SECONDS_MIN, SECONDS_MAX);
+        self.measurement = Measurement {
+            planned_steps: (steps as f64 * next_seconds / seconds).ceil() as u64,
+            ..Measurement::default()
+        };
+        if planned_steps == 0 {
+            return false;
+        }
+        let step_ms = |seconds: f64| 1e3 * seconds / steps as f64;
+        trial.outbox.send(&ExecutorMessage::Pace(Pace {
+            data_ms: step_ms(times.data),
+            computing_ms: step_ms(times.computing),
+            waiting_ms: step_ms(times.waiting),
+            shards: self.division.counts()[rank].into(),
+        }));
+        let Some(division) = self.division.improved(&all, saves_memory) else {
+            return false;
+        };
+        if rank == 0 {
+            let counts = division.counts().iter().map(u32::to_string);
+            let counts = Vec::from_iter(counts).join(", ");
+            eprintln!("by their speed, the workers now compute {counts} virtual shards");
+        }
+        self.division = division;
+        true
+    }
+}

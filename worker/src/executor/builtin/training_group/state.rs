@@ -1,0 +1,122 @@
+//! Sends the state of the most advanced member to the others, one chunk at a time. The sender needs no copy of it.
+
+use std::io;
+
+use bonfire_collective::{Group, GroupError};
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_engine::{SavedPart, Sink, Snapshot, TrainError};
+
+use super::{ANNOUNCEMENT_TAG, CHUNK_TAG, Steps, TrainingGroup};
+use crate::executor::builtin::train::from_train_error;
+
+const CHUNK_BYTES: usize = 4 << 20;
+/// Messages consist of 32-bit words.
+const WORD_BYTES: usize = size_of::<f32>();
+
+/// The bytes of a part of a state.
+pub(in crate::executor) type Chunks = Vec<Vec<u8>>;
+
+impl TrainingGroup {
+    /// Whether this member is the one that sends its state. All others must receive it.
+    pub fn is_source(&self, steps: &Steps) -> bool {
+        self.group.as_ref().map(Group::rank) == Some(steps.source)
+    }
+
+    /// Sends `first_part`, and then the parts of each snapshot.
+    ///
+    /// # Errors
+    /// The device cannot be read. The inner error: the connection to another member has failed.
+    pub fn send_state(
+        &mut self,
+        first_part: &[u8],
+        snapshots: Vec<Snapshot>,
+    ) -> Result<Result<(), GroupError>, AttemptEnd> {
+        let mut sender = match self.group() {
+            Ok(group) => Sender {
+                group,
+                words: vec![0.0; CHUNK_BYTES / WORD_BYTES],
+                filled: 0,
+                error: None,
+            },
+            Err(error) => return Ok(Err(error)),
+        };
+        let sent = sender.write(first_part).and_then(|()| {
+            let mut snapshots = snapshots.into_iter();
+            snapshots.try_for_each(|snapshot| snapshot(&mut sender))?;
+            sender.send(true)
+        });
+        match (sender.error, sent) {
+            (Some(error), _) => Ok(Err(error)),
+            (None, Err(error)) => Err(from_train_error(TrainError::Backend(error.to_string()))),
+            (None, Ok(())) => Ok(sender.group.barrier(ANNOUNCEMENT_TAG)),
+        }
+    }
+
+    /// Receives the parts from [`TrainingGroup::send_state`]. They are empty unless this member `needs` them.
+    ///
+    /// # Errors
+    /// The connection to another member has failed.
+    pub fn receive_state(&mut self, steps: &Steps, needs: bool) -> Result<Vec<Chunks>, GroupError> {
+        let group = self.group()?;
+        let mut words = vec![0f32; CHUNK_BYTES / WORD_BYTES];
+        let (mut parts, mut chunks) = (Vec::new(), Vec::new());
+        loop {
+            let announced = group.all_gather(ANNOUNCEMENT_TAG, &[])?;
+            let [bytes, ends_part] = announced[steps.source][..] else {
+                return Ok(parts);
+            };
+            let bytes = CHUNK_BYTES.min(bytes as usize);
+            let chunk = &mut words[..bytes.div_ceil(WORD_BYTES)];
+            group.broadcast(CHUNK_TAG, steps.source, chunk)?;
+            if needs {
+                chunks.push(bytemuck::cast_slice::<f32, u8>(chunk)[..bytes].to_vec());
+            }
+            if ends_part != 0.0 {
+                parts.push(std::mem::take(&mut chunks));
+            }
+        }
+    }
+}
+
+struct Sender<'a> {
+    group: &'a mut Group,
+    /// The next chunk, and the number of its bytes.
+    words: Vec<f32>,
+    filled: usize,
+    /// Why a write has failed.
+    error: Option<GroupError>,
+}
+
+impl Sender<'_> {
+    fn send(&mut self, ends_part: bool) -> io::Result<()> {
+        let (bytes, rank) = (std::mem::take(&mut self.filled), self.group.rank());
+        let announcement = [bytes as f64, f64::from(ends_part)];
+        let chunk = &mut self.words[..bytes.div_ceil(WORD_BYTES)];
+        let announced = self.group.all_gather(ANNOUNCEMENT_TAG, &announcement);
+        let sent = announced.and_then(|_| self.group.broadcast(CHUNK_TAG, rank, chunk));
+        sent.map_err(|error| {
+            self.error = Some(error);
+            io::ErrorKind::BrokenPipe.into()
+        })
+    }
+}
+
+impl Sink for Sender<'_> {
+    fn begin(&mut self, _part: SavedPart) -> io::Result<()> {
+        self.send(true)
+    }
+
+    fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let (fitting, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.filled));
+            let chunk: &mut [u8] = bytemuck::cast_slice_mut(&mut self.words);
+            chunk[self.filled..][..fitting.len()].copy_from_slice(fitting);
+            self.filled += fitting.len();
+            bytes = rest;
+            if self.filled == CHUNK_BYTES {
+                self.send(false)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Finds the exception with which a Python program has failed. Launchers and libraries print more after it. No I/O.
+
+/// Number of lines at the end of the output in which it is looked for.
+const SEARCHED_LINES: usize = 400;
+/// If more lines follow before the end or a launcher's report, the program has handled the exception.
+const LATER_LINES_MAX: usize = 30;
+const TRACEBACK: &str = "Traceback (most recent call last):";
+/// Parts of the exceptions with which torchrun and accelerate report that a process has failed.
+const OF_LAUNCHERS: [&str; 3] = ["ChildFailedError", "SignalException", "CalledProcessError"];
+/// Parts of the exceptions of processes that have only lost the one that failed.
+const OF_PEERS: [&str; 2] = ["closed by peer", "reset by peer"];
+/// Hydra prints this after each error.
+const HYDRA_HINT: &str = "Set the environment variable HYDRA_FULL_ERROR=1";
+
+/// The index of the line that says best why a program has failed: its own exception, or else the last line.
+pub fn reason_line(output: &[String]) -> Option<usize> {
+    let last = output.iter().rposition(|line| !line.contains(HYDRA_HINT))?;
+    let mut end = output.len();
+    let mut second_choice = None;
+    for start in (end.saturating_sub(SEARCHED_LINES)..end).rev() {
+        let Some(prefix) = output[start].strip_suffix(TRACEBACK) else {
+            continue;
+        };
+        // Frames are indented. With several processes, each line begins with the same rank.
+        let is_exception = |line: &String| {
+            let text = line.strip_prefix(prefix);
+            text.is_some_and(|text| {
+                text.starts_with(|c: char| c.is_alphabetic() || c == '_') && text != TRACEBACK
+            })
+        };
+        let Some(offset) = output[start..].iter().position(is_exception) else {
+            continue;
+        };
+        let at = start + offset;
+        let has = |parts: &[&str]| parts.iter().any(|part| output[at].contains(part));
+        // Python prints these at its end.
+        let is_ignored = output[..start]
+            .last()
+            .is_some_and(|line| line.contains("Exception ignored"));
+        let is_launcher = has(&OF_LAUNCHERS);
+        if !is_launcher && end.saturating_sub(at) > LATER_LINES_MAX {
+            break;
+        }
+        if !(is_launcher || is_ignored || has(&OF_PEERS)) {
+            return Some(at);
+        }
+        second_choice = second_choice.or(Some(at).filter(|_| !is_ignored));
+        end = start;
+    }
+    second_choice.or(Some(last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(parts: &[&str], expected: &str) {
+        let output: Vec<String> = parts.join("\n").lines().map(str::to_owned).collect();
+        assert_eq!(reason_line(&output).map_or("", |at| &output[at]), expected);
+    }
+
+    fn traceback(prefix: &str, exception: &str) -> String {
+        format!(
+            "{prefix}{TRACEBACK}\n{prefix}  File \"a.py\", line 1\n{prefix}    f()\n{prefix}{exception}"
+        )
+    }
+
+    #[test]
+    fn the_exception_of_the_program_is_the_reason() {
+        let own = traceback("", "ValueError: odd");
+        let launcher = traceback(
+            "",
+            "torch.errors.ChildFailedError:\n=====\ntrain.py FAILED\n=====",
+        );
+        check(&[&own, "see the manual", HYDRA_HINT], "ValueError: odd");
+        check(
+            &[&traceback("", "KeyError: 1"), "During handling:", &own],
+            "ValueError: odd",
+        );
+        check(
+            &[&own, "Exception ignored in: f", &traceback("", "OSError")],
+            "ValueError: odd",
+        );
+        let peer = traceback("[rank0]: ", "RuntimeError: Connection closed by peer");
+        let first = traceback("[rank1]: ", "ValueError: odd");
+        check(
+            &[&first, &peer, "E0101 failed", &launcher],
+            "[rank1]: ValueError: odd",
+        );
+        check(
+            &["Segmentation fault", &launcher],
+            "torch.errors.ChildFailedError:",
+        );
+    }
+
+    #[test]
+    fn otherwise_the_last_line_is() {
+        check(&[], "");
+        check(
+            &["Key 'a' is not in struct", HYDRA_HINT],
+            "Key 'a' is not in struct",
+        );
+        check(
+            &[&traceback("", "OSError"), &"epoch\n".repeat(50), "no rows"],
+            "no rows",
+        );
+    }
+}

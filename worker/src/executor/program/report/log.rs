@@ -1,0 +1,161 @@
+//! Writes a program's output to the trial's log, without secrets. Also returns the last lines, for the description of a failure.
+
+use std::collections::VecDeque;
+use std::io::{BufRead, BufReader, PipeReader, Write};
+use std::thread::JoinHandle;
+
+use crate::protocol::secrets::redact;
+
+/// Longer lines are split.
+const LINE_BYTES_MAX: usize = 64 << 10;
+/// Output up to this size is logged at once. Of the rest, only the last lines are logged, at the end.
+const LIVE_BYTES_MAX: u64 = 16 << 20;
+/// Maximum number of lines that are logged at the end.
+const TAIL_LINES: usize = 1_000;
+
+pub struct Log {
+    thread: JoinHandle<Vec<String>>,
+}
+
+impl Log {
+    /// Logs the output of a pipe until all writers have closed it. Calls `on_output` whenever there is some, and `on_line` with each line.
+    ///
+    /// # Errors
+    /// No thread can be started.
+    pub fn start(
+        pipe: PipeReader,
+        secrets: Vec<String>,
+        on_output: impl Fn() + Send + 'static,
+        mut on_line: impl FnMut(&str) + Send + 'static,
+    ) -> std::io::Result<Log> {
+        let thread = std::thread::Builder::new().name("log".into());
+        let thread = thread.spawn(move || {
+            let mut pipe = BufReader::new(pipe);
+            let mut lines = Lines::default();
+            let mut line = Vec::new();
+            let secret_bytes_max = secrets.iter().map(String::len).max().unwrap_or(0);
+            loop {
+                // Progress bars may print for a long time without a line break.
+                let bytes = pipe.fill_buf().unwrap_or_default();
+                let line_end = bytes.iter().position(|byte| *byte == b'\n');
+                let count = line_end.map_or(bytes.len(), |end| end + 1);
+                line.extend_from_slice(&bytes[..count]);
+                pipe.consume(count);
+                on_output();
+                let is_incomplete = count > 0 && line_end.is_none();
+                if is_incomplete && line.len() < LINE_BYTES_MAX {
+                    continue;
+                }
+                let mut text = redact(&String::from_utf8_lossy(&line), &secrets);
+                line.clear();
+                if is_incomplete {
+                    // The end may be the start of a secret.
+                    let end = text.len().saturating_sub(secret_bytes_max);
+                    line = text.split_off(text.floor_char_boundary(end)).into();
+                }
+                if !text.is_empty() {
+                    on_line(last_shown(&text));
+                    lines.add(last_shown(&text).to_owned());
+                }
+                if count == 0 {
+                    return lines.finish();
+                }
+            }
+        })?;
+        Ok(Log { thread })
+    }
+
+    /// Waits for the end of the output, and returns the last lines.
+    pub fn finish(self) -> Vec<String> {
+        // If the thread has panicked, only log lines are lost.
+        self.thread.join().unwrap_or_default()
+    }
+}
+
+#[derive(Default)]
+struct Lines {
+    /// Size of the lines that were logged at once.
+    logged_bytes: u64,
+    /// Number of lines that were not logged, because the log is too long.
+    unlogged: u64,
+    /// The latest lines, logged or not.
+    tail: VecDeque<String>,
+}
+
+impl Lines {
+    fn add(&mut self, line: String) {
+        if self.logged_bytes < LIVE_BYTES_MAX {
+            self.logged_bytes += line.len() as u64;
+            print(&line);
+        } else {
+            self.unlogged += 1;
+        }
+        if self.tail.len() == TAIL_LINES {
+            self.tail.pop_front();
+        }
+        self.tail.push_back(line);
+    }
+
+    fn finish(self) -> Vec<String> {
+        let unlogged = usize::try_from(self.unlogged).unwrap_or(usize::MAX);
+        let logged_now = unlogged.min(self.tail.len());
+        if unlogged > logged_now {
+            print(&format!("[{} lines left out]\n", unlogged - logged_now));
+        }
+        let from = self.tail.len() - logged_now;
+        self.tail.range(from..).for_each(|line| print(line));
+        if self.tail.back().is_some_and(|line| !line.ends_with('\n')) {
+            print("\n"); // so that the next message of the executor begins a new line
+        }
+        let last = self.tail.iter().map(|line| line.trim_end().to_owned());
+        last.filter(|line| !line.is_empty()).collect()
+    }
+}
+
+fn print(line: &str) {
+    // Fails only if the agent is gone.
+    let _ = std::io::stderr().write_all(line.as_bytes());
+}
+
+/// What a terminal shows of a line in the end. Progress bars overwrite what they have printed before, and the log cuts long lines.
+fn last_shown(line: &str) -> &str {
+    let start = line.trim_end().rfind('\r').map_or(0, |at| at + 1);
+    &line[start..]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_without_a_line_break_is_noticed() {
+        let (pipe, mut writer) = std::io::pipe().unwrap();
+        let (sender, noticed) = std::sync::mpsc::channel();
+        let on_output = move || sender.send(()).unwrap_or_default();
+        let log = Log::start(pipe, Vec::new(), on_output, |_| {}).unwrap();
+        writer.write_all(b"\r10 %").unwrap();
+        noticed.recv().unwrap();
+        drop(writer);
+        assert_eq!(log.finish(), ["10 %"]);
+    }
+
+    #[test]
+    fn lines_after_a_progress_bar_are_kept() {
+        assert_eq!(
+            last_shown("\r10 %\r20 %\r    \rloss 0.5\r\n"),
+            "loss 0.5\r\n"
+        );
+        assert_eq!(last_shown("loss 0.5\n"), "loss 0.5\n");
+    }
+
+    #[test]
+    fn secrets_in_long_lines_are_redacted() {
+        let (pipe, mut writer) = std::io::pipe().unwrap();
+        let log = Log::start(pipe, vec!["hunter2".to_owned()], || {}, |_| {}).unwrap();
+        let start = "x".repeat(LINE_BYTES_MAX - 3);
+        writer.write_all(start.as_bytes()).unwrap();
+        writer.write_all(b"hunter2 y").unwrap();
+        drop(writer);
+        assert_eq!(log.finish().concat(), format!("{start}*** y"));
+    }
+}

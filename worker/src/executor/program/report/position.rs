@@ -1,0 +1,203 @@
+//! The position of a program in its training, from the lines of its metrics file. Lines need neither a step nor an epoch.
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::checkpoint::Checkpoint;
+
+use super::metrics::MetricsLine;
+
+#[derive(Debug, Default)]
+pub struct ReportedPosition {
+    /// The last reported step. If the program reports none, steps are counted.
+    pub step: u64,
+    pub epoch: f64,
+    /// Whether any line had a step.
+    has_steps: bool,
+    /// Step of the last checkpoint.
+    pub saved_step: Option<u64>,
+    /// Names of the metrics that were reported at `step`.
+    reported: BTreeSet<String>,
+    /// What is added to the steps of a program that counts them anew in each epoch.
+    offset: u64,
+    /// The step and the epoch of the last value of the objective.
+    evaluated: Option<(u64, f64)>,
+}
+
+impl ReportedPosition {
+    /// The position of a program that continues from a checkpoint.
+    pub fn after(checkpoint: &Checkpoint) -> ReportedPosition {
+        ReportedPosition {
+            step: checkpoint.step,
+            epoch: checkpoint.epoch as f64,
+            saved_step: Some(checkpoint.step),
+            evaluated: Some((checkpoint.step, checkpoint.epoch as f64)),
+            ..ReportedPosition::default()
+        }
+    }
+
+    /// Makes the steps of the objective grow, if the program counts them anew in each epoch. Must be called before `advance`.
+    pub fn continue_steps(&mut self, line: &mut MetricsLine, objective: &str) {
+        let Some(step) = &mut line.step else {
+            return;
+        };
+        let has_value = line.metrics.iter().any(|(name, _)| name == objective);
+        if let Some((last_step, last_epoch)) = self.evaluated.filter(|_| has_value)
+            && step.saturating_add(self.offset) <= last_step
+            && line.epoch.is_some_and(|epoch| epoch >= last_epoch + 1.0)
+        {
+            self.offset = last_step + u64::from(*step == 0);
+        }
+        *step = step.saturating_add(self.offset);
+        if has_value {
+            self.evaluated = line.epoch.map(|epoch| (*step, epoch));
+        }
+    }
+
+    /// Moves to the position of a line. `objective`: the name of that metric, or empty.
+    pub fn advance(&mut self, line: &MetricsLine, objective: &str) {
+        let earlier_step = self.step;
+        let mut names = line.metrics.iter().map(|(name, _)| name);
+        let has_value = names.clone().any(|name| name == objective);
+        let reports_again = names.any(|name| self.reported.contains(name));
+        // If several processes save a checkpoint together, there is a line for each.
+        let is_checkpoint = line.checkpoint.is_some() && line.shard.is_none();
+        let saves_again = is_checkpoint && self.saved_step == Some(self.step);
+        match (line.step, line.epoch) {
+            (Some(step), epoch) => {
+                self.has_steps = true;
+                self.step = step;
+                self.epoch = epoch.unwrap_or(self.epoch);
+            }
+            (None, Some(epoch)) => {
+                if epoch > self.epoch {
+                    let next = self.step + u64::from(!self.has_steps);
+                    self.step = next.max(epoch as u64);
+                }
+                self.epoch = epoch;
+            }
+            (None, None) if has_value => {
+                self.step += 1;
+                self.epoch = self.epoch.floor() + 1.0;
+            }
+            (None, None) if objective.is_empty() && !line.metrics.is_empty() => self.step += 1,
+            // The coordinator keeps only the first checkpoint at each step.
+            (None, None) if saves_again => self.step += 1,
+            (None, None) => {}
+        }
+        // It also keeps only the first value of a metric. After the objective, the step must stay the same for its checkpoint.
+        let may_advance = has_value || !self.reported.contains(objective);
+        if reports_again && may_advance && line.step.is_none() && self.step == earlier_step {
+            self.step += 1;
+        }
+        if self.step != earlier_step {
+            self.reported.clear();
+        }
+        let names = line.metrics.iter().map(|(name, _)| name.clone());
+        self.reported.extend(names);
+        if line.checkpoint.is_some() {
+            self.saved_step = Some(self.step);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::metrics::Shard;
+    use super::*;
+
+    /// Checks the steps of some lines, each given by its step, its epoch and its metric. A line without a metric has a checkpoint.
+    #[track_caller]
+    fn check(objective: &str, lines: &[(Option<u64>, Option<f64>, &str)], expected: &[u64]) {
+        let mut position = ReportedPosition::default();
+        let mut found = Vec::new();
+        for (step, epoch, metric) in lines {
+            let mut line = MetricsLine {
+                step: *step,
+                epoch: *epoch,
+                ..MetricsLine::default()
+            };
+            match *metric {
+                "" => line.checkpoint = Some("model".to_owned()),
+                metric => line.metrics.push((metric.to_owned(), 0.5)),
+            }
+            position.advance(&line, objective);
+            found.push(position.step);
+        }
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn steps_are_counted_if_there_are_only_epochs() {
+        let at = |epoch| (None, Some(epoch), "loss");
+        check("loss", &[at(1.0), at(1.0), at(2.0), at(9.0)], &[1, 2, 3, 9]);
+        check("loss", &[at(0.0), at(1.0)], &[0, 1]);
+        check(
+            "loss",
+            &[at(0.25), at(0.5), at(1.0), at(2.0)],
+            &[1, 2, 3, 4],
+        );
+        let with_step = (Some(300), Some(0.5), "loss");
+        check("loss", &[with_step, at(1.0), at(2.0)], &[300, 301, 302]);
+        let other = (None, Some(1.0), "other");
+        check("loss", &[other, other, at(1.0), other], &[1, 2, 2, 2]);
+    }
+
+    #[test]
+    fn values_and_checkpoints_without_a_position_have_different_steps() {
+        let (loss, other, saved) = (
+            (None, None, "loss"),
+            (None, None, "other"),
+            (None, None, ""),
+        );
+        check("loss", &[other, loss, saved, loss, saved], &[0, 1, 1, 2, 2]);
+        check("loss", &[saved, saved, saved], &[0, 1, 2]);
+        check("", &[loss, loss, saved, other], &[1, 2, 2, 3]);
+    }
+
+    #[test]
+    fn steps_that_begin_anew_in_each_epoch_are_continued() {
+        let mut position = ReportedPosition::default();
+        let lines = [
+            (1.0, 50),
+            (1.0, 99),
+            (2.0, 50),
+            (2.0, 99),
+            (3.0, 99),
+            (3.0, 99),
+        ];
+        let steps = lines.map(|(epoch, step)| {
+            let mut line = MetricsLine {
+                epoch: Some(epoch),
+                step: Some(step),
+                metrics: vec![("loss".to_owned(), 0.5)],
+                ..MetricsLine::default()
+            };
+            position.continue_steps(&mut line, "loss");
+            line.step.unwrap()
+        });
+        assert_eq!(steps, [50, 99, 149, 198, 297, 297]);
+    }
+
+    #[test]
+    fn parts_of_a_checkpoint_have_the_same_step() {
+        let mut position = ReportedPosition::default();
+        let value = MetricsLine {
+            metrics: vec![("loss".to_owned(), 0.5)],
+            ..MetricsLine::default()
+        };
+        let part = |checkpoint_number| MetricsLine {
+            checkpoint: Some("model".to_owned()),
+            shard: Some(Shard {
+                checkpoint_number,
+                processes: 2,
+            }),
+            ..MetricsLine::default()
+        };
+        let lines = [&value, &part(1), &part(1), &value, &part(2), &part(2)];
+        let steps = lines.map(|line| {
+            position.advance(line, "loss");
+            position.step
+        });
+        assert_eq!(steps, [1, 1, 1, 2, 2, 2]);
+    }
+}

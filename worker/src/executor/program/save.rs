@@ -1,0 +1,6 @@
+//! Turns the files that a program saves into checkpoints.
+
+pub mod checkpoint;
+pub mod shards;
+pub mod watch;
+pub mod watched;

@@ -1,0 +1,286 @@
+//! Watches the files that `checkpoint.files` names, on a thread of its own, and hands over a copy of each complete checkpoint.
+
+mod copies;
+mod evaluations;
+mod listing;
+mod progress;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant, SystemTime};
+
+use bonfire_domain::search::Goal;
+use bonfire_domain::spec::Program;
+
+use self::copies::Copies;
+use self::listing::Listing;
+use self::progress::{Complete, Progress};
+use crate::executor::program::folder::{Folder, Origin};
+use crate::executor::trial::Trial;
+use crate::machine::process::tree::descendants;
+use crate::protocol::leftovers::marked;
+use crate::protocol::spool::note_saved;
+
+pub use self::evaluations::{Evaluation, Place};
+
+/// Minimum time between two looks at the files.
+const LOOK_INTERVAL: Duration = Duration::from_millis(25);
+/// With many files, the pause is this many times as long as it takes to list them, up to `LOOK_INTERVAL_MAX`.
+const PAUSE_FACTOR: u32 = 10;
+const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The copy of a complete checkpoint.
+pub struct Found {
+    /// In a folder of its own in `BONFIRE_SAVES`.
+    pub copy: PathBuf,
+    pub place: Place,
+    /// Whether the program has ended well, and left it behind.
+    pub is_last: bool,
+}
+
+enum Event {
+    Evaluated(Evaluation),
+    Moved(Duration),
+    Signalled,
+    Ended { is_success: bool },
+}
+
+pub struct Watcher {
+    events: Sender<Event>,
+    found: Receiver<Found>,
+    is_pending: Arc<AtomicBool>,
+}
+
+impl Watcher {
+    /// Must be called before the program starts.
+    ///
+    /// - `restored`: the checkpoint from which it continues.
+    /// - `is_detached`: whether its processes may not be descendants of this one.
+    ///
+    /// # Errors
+    /// Too many files match, or no thread can be started.
+    pub fn start(
+        trial: &Trial<'_>,
+        program: &Program,
+        folder: &Folder,
+        restored: Option<Origin>,
+        is_detached: bool,
+    ) -> io::Result<Watcher> {
+        let files = Listing::read(&folder.work, &program.checkpoint_files)?.files;
+        let path = restored.as_ref().map(|origin| origin.path.as_path());
+        let (events, received) = channel();
+        let (sender, found) = channel();
+        let watch = Watch {
+            patterns: program.checkpoint_files.clone(),
+            spool: trial.begin.spool.clone(),
+            work: folder.work.clone(),
+            saves: folder.saves.clone(),
+            goal: trial.spec.objective.goal,
+            is_detached,
+            progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty()),
+            copies: Copies::new(folder.work.clone(), trial.begin.spool.join("copies")),
+            best: restored.and_then(|origin| origin.best),
+            writers: BTreeSet::new(),
+            count: 0,
+            last_seen: None,
+            problem: String::new(),
+            found: sender,
+            is_pending: Arc::default(),
+        };
+        let is_pending = Arc::clone(&watch.is_pending);
+        std::thread::Builder::new()
+            .name("watch".to_owned())
+            .spawn(move || watch.run(&received))?;
+        Ok(Watcher {
+            events,
+            found,
+            is_pending,
+        })
+    }
+
+    pub fn add_evaluation(&self, evaluation: Evaluation) {
+        self.send(Event::Evaluated(evaluation));
+    }
+
+    /// The program has printed a new epoch or step. `time`: counted from 1970.
+    pub fn add_move(&self, time: Duration) {
+        self.send(Event::Moved(time));
+    }
+
+    /// Must be called before the program gets a signal.
+    pub fn interrupt(&self) {
+        self.send(Event::Signalled);
+    }
+
+    /// Whether the program has begun a checkpoint that is not known to be complete.
+    pub fn is_pending(&self) -> bool {
+        self.is_pending.load(Ordering::Relaxed)
+    }
+
+    pub fn take(&self) -> Vec<Found> {
+        self.found.try_iter().collect()
+    }
+
+    /// The remaining checkpoints of a program that has ended.
+    pub fn finish(&self, is_success: bool) -> Vec<Found> {
+        self.send(Event::Ended { is_success });
+        self.found.iter().collect()
+    }
+
+    fn send(&self, event: Event) {
+        // Fails only if the thread has panicked, which the log shows.
+        let _ = self.events.send(event);
+    }
+}
+
+struct Watch {
+    patterns: Vec<String>,
+    spool: PathBuf,
+    work: PathBuf,
+    saves: PathBuf,
+    goal: Goal,
+    is_detached: bool,
+    progress: Progress,
+    copies: Copies,
+    best: Option<(PathBuf, f64)>,
+    /// The processes that were seen writing the pending checkpoint.
+    writers: BTreeSet<u32>,
+    /// Number of complete checkpoints.
+    count: u64,
+    /// The last checkpoint that the program has begun.
+    last_seen: Option<PathBuf>,
+    /// The last error that was logged.
+    problem: String,
+    found: Sender<Found>,
+    is_pending: Arc<AtomicBool>,
+}
+
+impl Watch {
+    fn run(mut self, events: &Receiver<Event>) {
+        let mut next_look = Instant::now();
+        loop {
+            match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
+                Ok(Event::Evaluated(evaluation)) => self.progress.add_evaluation(evaluation),
+                Ok(Event::Moved(time)) => self.progress.add_move(time),
+                Ok(Event::Signalled) => self.progress.interrupt(),
+                Ok(Event::Ended { is_success }) => return self.finish(is_success),
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {
+                    let pause = self.look(true);
+                    next_look = Instant::now() + pause;
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, is_success: bool) {
+        // The first look may copy, and the second one checks the copy.
+        self.look(false);
+        self.look(false);
+        if is_success && let Some(complete) = self.progress.finish() {
+            self.hand_over(complete, true);
+        }
+        match (self.progress.pending(), &self.last_seen) {
+            (Some(path), _) => eprintln!(
+                "the last version of {} is not saved, because it may be incomplete",
+                path.display()
+            ),
+            (None, None) if is_success => eprintln!(
+                "warning: the program wrote nothing that matches checkpoint.files: {}",
+                self.patterns[0]
+            ),
+            (None, _) => {}
+        }
+    }
+
+    /// Returns the pause before the next look.
+    fn look(&mut self, is_running: bool) -> Duration {
+        self.try_look(is_running).unwrap_or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                return LOOK_INTERVAL; // the program has deleted a file, which the next look shows
+            }
+            self.log(&error);
+            LOOK_INTERVAL_MAX
+        })
+    }
+
+    fn try_look(&mut self, is_running: bool) -> io::Result<Duration> {
+        let since = Instant::now();
+        let listing = Listing::read(&self.work, &self.patterns)?;
+        let pause = (since.elapsed() * PAUSE_FACTOR).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX);
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
+        let may_wait = is_running && self.writers.iter().all(is_alive);
+        let copies = &self.copies;
+        if let Some(complete) =
+            self.progress
+                .look(&listing, now, |path| copies.is_prefix(path), may_wait)
+        {
+            self.hand_over(complete, false);
+        }
+        self.is_pending
+            .store(self.progress.pending().is_some(), Ordering::Relaxed);
+        let Some(path) = self.progress.to_copy() else {
+            return Ok(pause);
+        };
+        if self.last_seen.as_deref() != Some(path) {
+            note_saved(&self.spool, path);
+            self.last_seen = Some(path.to_owned());
+        }
+        let processes = if self.is_detached {
+            marked(&self.spool)
+        } else {
+            descendants(std::process::id())
+        };
+        let writers = listing.writers(&self.work, processes);
+        if !writers.is_empty() {
+            self.writers.extend(writers);
+            return Ok(pause);
+        }
+        let best = self.best.as_ref().map(|(path, _)| path.as_path());
+        self.copies.update(&listing, path, best)?;
+        self.progress.set_copied();
+        Ok(Duration::ZERO)
+    }
+
+    fn hand_over(&mut self, Complete { path, place }: Complete, is_last: bool) {
+        self.writers.clear();
+        self.count += 1;
+        if let Place::At(Evaluation {
+            value: Some(value), ..
+        }) = place
+            && self
+                .best
+                .as_ref()
+                .is_none_or(|(_, best)| self.goal.order(value, *best).is_lt())
+        {
+            self.best = Some((path.clone(), value));
+        }
+        let origin = Origin {
+            path,
+            best: self.best.clone(),
+        };
+        let folder = self.saves.join(format!("watched-{}", self.count));
+        match self.copies.arrange(&origin, &folder) {
+            // Fails only if the attempt has ended.
+            Ok(copy) => drop(self.found.send(Found {
+                copy,
+                place,
+                is_last,
+            })),
+            Err(error) => self.log(&error),
+        }
+    }
+
+    fn log(&mut self, error: &io::Error) {
+        let problem = format!("cannot save checkpoint.files: {error}");
+        if problem != self.problem {
+            eprintln!("{problem}");
+            self.problem = problem;
+        }
+    }
+}

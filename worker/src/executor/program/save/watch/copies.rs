@@ -1,0 +1,103 @@
+//! Keeps copies of a program's checkpoint files, which it may overwrite at any time. Each version of a file is copied once.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use super::listing::{Files, Listing};
+use crate::executor::program::folder::{BESIDE, Origin};
+
+/// Number of checkpoints that are saved together, besides the best. Programs refer to earlier ones, but some never delete any.
+const NEWEST_MAX: usize = 3;
+/// Number of bytes at the end of a copy that are compared with its file.
+const COMPARED_BYTES: u64 = 4096;
+
+pub(super) struct Copies {
+    work: PathBuf,
+    folder: PathBuf,
+    files: Files,
+}
+
+impl Copies {
+    pub fn new(work: PathBuf, folder: PathBuf) -> Copies {
+        Copies {
+            work,
+            folder,
+            files: Files::new(),
+        }
+    }
+
+    /// Copies a checkpoint and what is saved with it, and deletes all other copies.
+    ///
+    /// # Errors
+    /// A file has been deleted meanwhile, or the disk is full.
+    pub fn update(
+        &mut self,
+        listing: &Listing,
+        checkpoint: &Path,
+        best: Option<&Path>,
+    ) -> io::Result<()> {
+        let mut chosen = listing.by_age();
+        chosen.retain(|path| *path != checkpoint);
+        chosen.truncate(NEWEST_MAX - 1);
+        chosen.extend(best.into_iter().chain([checkpoint]));
+        chosen.extend(listing.others.iter().map(PathBuf::as_path));
+        let is_chosen = |path: &Path| chosen.iter().any(|chosen| path.starts_with(chosen));
+        for (path, stamp) in self.files.clone() {
+            if !is_chosen(&path) || listing.files.get(&path) != Some(&stamp) {
+                // Writing into it would change a checkpoint that has a link to it.
+                fs::remove_file(self.folder.join(&path))?;
+                self.files.remove(&path);
+            }
+        }
+        for (path, stamp) in &listing.files {
+            if is_chosen(path) && !self.files.contains_key(path) {
+                let copy = with_parent(self.folder.join(path))?;
+                fs::copy(self.work.join(path), &copy)?;
+                File::open(&copy)?.set_modified(SystemTime::UNIX_EPOCH + stamp.modified)?;
+                self.files.insert(path.clone(), *stamp);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a file seems to begin with its copy.
+    pub fn is_prefix(&self, path: &Path) -> bool {
+        let end = self.files.get(path).map_or(0, |stamp| stamp.bytes);
+        let start = end.saturating_sub(COMPARED_BYTES);
+        let read = |folder: &Path| {
+            let mut bytes = vec![0; (end - start) as usize];
+            File::open(folder.join(path))
+                .ok()?
+                .read_exact_at(&mut bytes, start)
+                .ok()?;
+            Some(bytes)
+        };
+        read(&self.folder) == read(&self.work)
+    }
+
+    /// Arranges the copies in a new folder, as `bonfire.save` does. Returns the path of the checkpoint in it.
+    ///
+    /// # Errors
+    /// The disk is full.
+    pub fn arrange(&self, origin: &Origin, folder: &Path) -> io::Result<PathBuf> {
+        let parent = origin.path.parent().unwrap_or(Path::new(""));
+        for path in self.files.keys() {
+            let link = with_parent(match path.strip_prefix(parent) {
+                Ok(name) if path.starts_with(&origin.path) => folder.join(name),
+                _ => folder.join(BESIDE).join(path),
+            })?;
+            let copy = self.folder.join(path);
+            fs::hard_link(&copy, &link).or_else(|_| fs::copy(&copy, &link).map(drop))?;
+        }
+        origin.write(&folder.join(BESIDE))?;
+        Ok(folder.join(origin.path.file_name().unwrap_or_default()))
+    }
+}
+
+fn with_parent(path: PathBuf) -> io::Result<PathBuf> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    Ok(path)
+}

@@ -1,0 +1,159 @@
+//! Finds the evaluation to which a checkpoint belongs: the nearest in time, unless the program has printed another epoch or step between
+//! them. Some programs save before they report a value, others after it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::executor::trial::Position;
+
+/// Maximum number of evaluations that are remembered.
+const EVALUATIONS_MAX: usize = 1_000;
+const MOVES_MAX: usize = 100_000;
+/// How late a printed value may arrive.
+const DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// A report of the objective.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Evaluation {
+    /// Counted from 1970.
+    pub time: Duration,
+    pub position: Position,
+    /// `None` if it is not finite.
+    pub value: Option<f64>,
+    pub is_at_rung: bool,
+    pub is_after_rung: bool,
+}
+
+/// Where a checkpoint is in the training.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Place {
+    /// Its value is removed if the checkpoint may also belong to another evaluation.
+    At(Evaluation),
+    /// Somewhere after the evaluation of this step, or before the first one.
+    After(Option<u64>),
+}
+
+#[derive(Default)]
+pub(super) struct Evaluations {
+    latest: VecDeque<Evaluation>,
+    /// The times of moves: printed lines that have a new epoch or step, and no metric.
+    moves: VecDeque<Duration>,
+    are_expected: bool,
+}
+
+impl Evaluations {
+    pub fn new(are_expected: bool) -> Evaluations {
+        Evaluations {
+            are_expected,
+            ..Evaluations::default()
+        }
+    }
+
+    pub fn add(&mut self, evaluation: Evaluation) {
+        if self.latest.len() == EVALUATIONS_MAX {
+            self.latest.pop_front();
+        }
+        self.latest.push_back(evaluation);
+    }
+
+    pub fn add_move(&mut self, time: Duration) {
+        if self.moves.len() == MOVES_MAX {
+            self.moves.pop_front();
+        }
+        // Lines that arrive together have the same time, but their order matters.
+        let earliest = self
+            .latest
+            .back()
+            .map(|last| last.time + Duration::from_nanos(1));
+        self.moves.push_back(time.max(earliest.unwrap_or_default()));
+    }
+
+    /// Whether there is a move after `after`, and not later than `until`.
+    fn has_move(&self, after: Duration, until: Duration) -> bool {
+        let first = self.moves.partition_point(|time| *time <= after);
+        self.moves.get(first).is_some_and(|time| *time <= until)
+    }
+
+    /// The place of a checkpoint that was written from `start` to `end`, and was the newest one at least up to `until`. `None` if that is
+    /// not known yet: a nearer evaluation may still come, or a nearer checkpoint.
+    pub fn place(&self, start: Duration, end: Duration, until: Duration) -> Option<Place> {
+        if !self.are_expected {
+            return Some(Place::After(None));
+        }
+        let previous = self.latest.iter().rfind(|other| other.time <= end);
+        let next = self.latest.iter().find(|other| other.time > end);
+        let wait = next.map_or(until, |next| next.time).saturating_sub(end);
+        let previous_time = previous.map_or(Duration::ZERO, |previous| previous.time);
+        let is_apart = start > previous_time + DELAY_MAX;
+        let has_trained = is_apart && self.has_move(previous_time, start);
+        let trains_on = self.has_move(
+            end + DELAY_MAX,
+            next.map_or(Duration::MAX, |next| next.time),
+        );
+        if has_trained && trains_on {
+            return Some(Place::After(
+                previous.map(|previous| previous.position.step),
+            ));
+        }
+        // The next checkpoint may be nearer to the next evaluation, and still belong to a later one.
+        let is_only_one = |next: &&Evaluation| {
+            until.saturating_sub(next.time) >= wait
+                || (has_trained && self.has_move(next.time, until))
+        };
+        let nearest = match previous
+            .filter(|_| !has_trained && start.saturating_sub(previous_time) <= wait)
+        {
+            Some(previous) => previous,
+            None => next.filter(is_only_one)?,
+        };
+        // Values that arrive together have the same time. The last one of a step counts.
+        let together = self
+            .latest
+            .iter()
+            .filter(|other| other.time == nearest.time);
+        let mut nearest = *together.clone().next_back()?;
+        let is_other = |other: &Evaluation| other.position.epoch != nearest.position.epoch;
+        let is_within =
+            |other: &Evaluation| other.time > start + DELAY_MAX && other.time + DELAY_MAX < end;
+        let is_during = |other: &Evaluation| (start..=end).contains(&other.time);
+        if together.into_iter().any(is_other)
+            || self
+                .latest
+                .iter()
+                .any(|other| is_within(other) || (is_during(other) && is_other(other)))
+        {
+            nearest.value = None;
+        }
+        // A move during the save may have been printed before it.
+        if is_apart && trains_on && self.has_move(start, end + DELAY_MAX) {
+            nearest.value = None;
+        }
+        // An evaluation that begins after the checkpoint may report a running mean first.
+        let mut later = self.latest.iter().filter(|other| other.time > nearest.time);
+        if nearest.time > end + DELAY_MAX
+            && later.any(|other| other.position.epoch == nearest.position.epoch)
+        {
+            nearest.value = None;
+        }
+        Some(Place::At(nearest))
+    }
+
+    /// Like [`Evaluations::place`], if nothing more will be known.
+    pub fn final_place(&self, start: Duration, end: Duration, until: Duration) -> Place {
+        let previous = self.latest.iter().rfind(|other| other.time <= end);
+        let after = Place::After(previous.map(|previous| previous.position.step));
+        self.place(start, end, until).unwrap_or(after)
+    }
+
+    /// Whether there is an evaluation after the end of a checkpoint, other than its own. If it has none, a move counts.
+    pub fn has_gone_on(&self, place: &Place, end: Duration) -> bool {
+        match place {
+            Place::At(own) => self.has_any_after(own.time.max(end)),
+            Place::After(_) => self.are_expected && self.has_move(end + DELAY_MAX, Duration::MAX),
+        }
+    }
+
+    pub fn has_any_after(&self, time: Duration) -> bool {
+        self.latest.back().is_some_and(|last| last.time > time)
+    }
+}

@@ -1,0 +1,164 @@
+//! Gives the checkpoints that a program writes by itself a step and a value, and saves them.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use super::checkpoint::PendingCheckpoint;
+use super::shards::delete;
+use super::watch::{Evaluation, Found, Place, Watcher};
+use crate::executor::program::Run;
+use crate::executor::trial::Position;
+
+/// How long SIGTERM may be held back, so that the checkpoint which a program has just written is not lost.
+const SIGNAL_DELAY_MAX: Duration = Duration::from_secs(15);
+
+pub struct Watched {
+    watcher: Watcher,
+    /// The positions of the last evaluation, and of the one before it.
+    evaluated: Option<Position>,
+    evaluated_before: Option<Position>,
+    /// The step of the last checkpoint. The coordinator keeps only one for each step.
+    saved_step: Option<u64>,
+    last_found: Option<Instant>,
+    is_interrupted: bool,
+}
+
+impl Watched {
+    /// `saved_step`: that of the checkpoint from which the program continues.
+    pub fn new(watcher: Watcher, saved_step: Option<u64>) -> Watched {
+        Watched {
+            watcher,
+            evaluated: None,
+            evaluated_before: None,
+            saved_step,
+            last_found: None,
+            is_interrupted: false,
+        }
+    }
+}
+
+/// Counted from 1970. This is nearer to the truth than the time at which the line is read, and comes from the same clock as that of the
+/// checkpoints.
+fn time_of_last_line(metrics: &Path) -> Duration {
+    let time = fs::metadata(metrics).and_then(|file| file.modified());
+    let time = time.unwrap_or_else(|_| SystemTime::now());
+    time.duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+}
+
+impl Run<'_> {
+    /// Must be called after a line with the objective was handled. `value`: `None` if it is not finite.
+    pub fn note_evaluation(&mut self, value: Option<f64>) {
+        let position = self.current_position();
+        let Some(watched) = &mut self.started.watched else {
+            return;
+        };
+        watched.evaluated_before = watched.evaluated.replace(position);
+        watched.watcher.add_evaluation(Evaluation {
+            time: time_of_last_line(&self.started.folder.metrics),
+            position,
+            value,
+            is_at_rung: self.is_at_rung,
+            is_after_rung: self.is_after_rung,
+        });
+    }
+
+    /// Must be called after the program has printed a new epoch or step without any metric.
+    pub fn note_move(&self) {
+        if let Some(watched) = &self.started.watched {
+            watched
+                .watcher
+                .add_move(time_of_last_line(&self.started.folder.metrics));
+        }
+    }
+
+    /// Whether a program that was told to save and end at `since` should not get SIGTERM yet.
+    pub fn waits_for_checkpoint(&self, since: Instant) -> bool {
+        self.started.watched.as_ref().is_some_and(|watched| {
+            let has_found = watched.last_found.is_some_and(|found| found >= since);
+            watched.watcher.is_pending() && !has_found && since.elapsed() < SIGNAL_DELAY_MAX
+        })
+    }
+
+    /// Must be called when the program gets SIGTERM, from here or from outside.
+    pub fn note_signal(&mut self) {
+        if let Some(watched) = &mut self.started.watched
+            && !std::mem::replace(&mut watched.is_interrupted, true)
+        {
+            watched.watcher.interrupt();
+        }
+    }
+
+    /// Saves the checkpoints that are complete. `is_success`: set if the program has ended.
+    pub fn save_watched(&mut self, is_success: Option<bool>) {
+        let Some(Watched { watcher, .. }) = &self.started.watched else {
+            return;
+        };
+        for found in
+            is_success.map_or_else(|| watcher.take(), |is_success| watcher.finish(is_success))
+        {
+            let folder = found.copy.parent().map(Path::to_owned);
+            let Some((at, value)) = self.place(&found) else {
+                folder.iter().for_each(|folder| delete(folder));
+                continue;
+            };
+            self.evaluations.release();
+            self.report_values();
+            self.checkpoints += 1;
+            let pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
+            self.started.shards.write(found.copy, folder, pending);
+        }
+    }
+
+    /// The position and the value of a checkpoint. `None` if it is not kept.
+    fn place(&mut self, found: &Found) -> Option<(Position, Option<f64>)> {
+        let watched = self.started.watched.as_mut()?;
+        watched.last_found = Some(Instant::now());
+        let after = match found.place {
+            // A trial that continued from a later state would skip evaluations which the scheduler has not seen.
+            Place::At(at) if at.is_after_rung || (self.is_at_rung && at.value.is_none()) => {
+                return None;
+            }
+            Place::At(at) if Some(at.position.step) > watched.saved_step => {
+                watched.saved_step = Some(at.position.step);
+                self.is_saved_at_rung |= at.is_at_rung;
+                return Some((at.position, at.value));
+            }
+            Place::At(at) => Some(at.position.step),
+            Place::After(step) => step,
+        };
+        if self.is_at_rung {
+            return None;
+        }
+        let evaluated_step = watched.evaluated.map(|at| at.step);
+        // If the program has been evaluated since, there may be no free step for it.
+        if after != evaluated_step && !found.is_last {
+            let before = watched
+                .evaluated_before
+                .filter(|at| Some(at.step) == after)?;
+            let step = before.step.max(watched.saved_step.unwrap_or(0)) + 1;
+            watched.saved_step = Some(Some(step).filter(|step| Some(*step) < evaluated_step)?);
+            return Some((Position { step, ..before }, None));
+        }
+        if let Some(used) = watched.saved_step.max(evaluated_step) {
+            self.position.step = self.position.step.max(used + 1);
+        }
+        watched.saved_step = Some(self.position.step);
+        Some((self.current_position(), None))
+    }
+
+    fn current_position(&self) -> Position {
+        let step = self.position.step;
+        Position {
+            step,
+            epoch: if self.program.by_steps {
+                step
+            } else {
+                self.position.epoch as u64
+            },
+            epoch_ends: true,
+            last: false,
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Fills in the placeholders in the arguments of a command.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bonfire_domain::search::{Assignment, Value};
+use bonfire_domain::spec::{
+    EPOCHS, Piece, Program, RESUME, SEED, Spec, Torchrun, parameter_names, pieces, prefix_of_all,
+};
+use bonfire_domain::view::value_json;
+
+/// The program and its arguments for a trial.
+///
+/// - `spec`: that of the sweep, with its search.
+/// - `resume`: the checkpoint from which the trial continues.
+pub fn command_of(
+    program: &Program,
+    spec: &Spec,
+    parameters: &Assignment,
+    resume: Option<&Path>,
+) -> Vec<String> {
+    let names = parameter_names(spec);
+    let mut values = parameters.clone();
+    let provided = [
+        (SEED, Some(spec.program_seed(parameters))),
+        (EPOCHS, Some(Value::Int(spec.train.epochs.into()))),
+        (
+            RESUME,
+            resume.map(|path| Value::Text(path.display().to_string())),
+        ),
+    ];
+    for (name, value) in provided {
+        if let Some(value) = value.filter(|_| !names.contains(name)) {
+            values.insert(name.to_owned(), value);
+        }
+    }
+    let mut command = fill_all(program, &names, &values);
+    let port = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.port_arguments());
+    if !port.is_empty() {
+        eprintln!("torchrun's --master-port is left out: each trial gets a port of its own");
+        command.drain(port);
+    }
+    if spec.resources.min_workers() < spec.resources.workers {
+        // With a range, torchrun would wait for more nodes by itself. It gets their number from a variable.
+        let nodes = Torchrun::find(&command).map_or(0..0, |torchrun| torchrun.nodes_arguments());
+        command.drain(nodes);
+    }
+    command
+}
+
+/// `names`: all parameters of the search. `values`: those that this trial has, and the other placeholders.
+fn fill_all(program: &Program, names: &BTreeSet<&str>, values: &Assignment) -> Vec<String> {
+    let mut others = names.clone();
+    for argument in &program.command {
+        for piece in pieces(argument, |name| names.contains(name)) {
+            if let Piece::Parameter(name) | Piece::Flag { name, .. } = piece {
+                others.remove(name);
+            }
+        }
+    }
+    let fill = |argument: &String| match prefix_of_all(argument) {
+        Some(prefix) => {
+            let pair =
+                |name: &&str| Some(format!("{prefix}{name}={}", text_of(values.get(*name)?)));
+            Some(others.iter().filter_map(pair).collect())
+        }
+        None => fill(argument, names, values).map(|argument| vec![argument]),
+    };
+    let items = program.items().into_iter();
+    let items = items.filter_map(|item| {
+        program.command[item]
+            .iter()
+            .map(&fill)
+            .collect::<Option<Vec<Vec<String>>>>()
+    });
+    items.flatten().flatten().collect()
+}
+
+/// `None` if the argument is left out: a value is missing, or it is only a flag that is off.
+fn fill(argument: &str, names: &BTreeSet<&str>, values: &Assignment) -> Option<String> {
+    let mut text = String::new();
+    let mut has_flag = false;
+    for piece in pieces(argument, |name| names.contains(name)) {
+        match piece {
+            Piece::Text(part) => text.push_str(part),
+            Piece::Parameter(name) => text.push_str(&text_of(values.get(name)?)),
+            Piece::Flag { name, on, off } => {
+                has_flag = true;
+                text.push_str(match values.get(name) {
+                    None if names.contains(name) => "",
+                    None | Some(Value::Bool(false)) => off,
+                    Some(_) => on,
+                });
+            }
+        }
+    }
+    (!has_flag || !text.is_empty()).then_some(text)
+}
+
+fn text_of(value: &Value) -> String {
+    match value {
+        Value::Text(text) => text.clone(),
+        value => value_json(value).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `parameters`: those of the search. The trial has the first value of each, unless its name is `absent`.
+    #[track_caller]
+    fn check(command: &str, parameters: &str, resume: Option<&str>, expected: &[&str]) {
+        let text = format!(
+            "kind: sweep\nversion: 1\nname: own\ncommand: [{command}]\ntrain: {{ epochs: 9 }}\nsearch:\n  objective: {{ metric: loss }}\n  \
+             limit: {{ trials: 2 }}\n  parameters: {{ absent: {{ values: [true, false] }}, {parameters} }}\n"
+        );
+        let spec = bonfire_domain::spec::check(text.as_bytes(), &[]).unwrap();
+        let mut values = Assignment::new();
+        for parameter in spec.search.as_ref().unwrap().space.parameters() {
+            if parameter.name != "absent" {
+                values.insert(
+                    parameter.name.clone(),
+                    parameter.range.values().unwrap()[0].clone(),
+                );
+            }
+        }
+        let program = spec.program.as_ref().unwrap();
+        assert_eq!(
+            command_of(program, &spec, &values, resume.map(Path::new)),
+            expected
+        );
+    }
+
+    #[test]
+    fn values_never_split_an_argument() {
+        let parameters = "lr: { values: [1e-5] }, name: { values: ['a b; rm'] }, layers: { values: [[1, 2]] }, batch size: { values: [8] }";
+        let command = "'-b={batch size}', '-d={absent}', '--lr={lr}', '{name}', '{layers}'";
+        check(
+            command,
+            parameters,
+            None,
+            &["-b=8", "--lr=0.00001", "a b; rm", "[1,2]"],
+        );
+    }
+
+    #[test]
+    fn groups_and_flags_are_left_out() {
+        let parameters = "a: { values: [true, false] }, b: { values: [false, true] }";
+        let command = "'{a?--a}', '{b?--b}', '{b?--b:--no-b}', '{absent?--c:--no-c}', [-d, '{absent}'], ['{b?-e}', 1], ['{a?-f}', 2]";
+        check(command, parameters, None, &["--a", "--no-b", "-f", "2"]);
+    }
+
+    #[test]
+    fn all_parameters_are_those_that_are_not_named_elsewhere() {
+        let parameters = "a: { values: [true] }, m.lr: { values: [0.5] }, z: { values: [x] }";
+        check(
+            "t, '--{*}', '{a?-a}'",
+            parameters,
+            None,
+            &["t", "--m.lr=0.5", "--z=x", "-a"],
+        );
+        check(
+            "'{*}', 'a {*}'",
+            parameters,
+            None,
+            &["a=true", "m.lr=0.5", "z=x", "a {*}"],
+        );
+    }
+
+    #[test]
+    fn epochs_and_resume_are_provided_unless_they_are_parameters() {
+        let command = "'{epochs}', [-r, '{resume}'], 'x{resume?y}'";
+        check(command, "", None, &["9", "x"]);
+        check(command, "", Some("/a"), &["9", "-r", "/a", "xy"]);
+        let parameters = "epochs: { values: [3] }, resume: { values: [false, true] }";
+        check(command, parameters, Some("/a"), &["3", "-r", "false", "x"]);
+    }
+}

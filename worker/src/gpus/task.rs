@@ -1,0 +1,122 @@
+//! Runs everything that loads a GPU's driver in a short-lived process. Drivers write to the log, keep memory, and may crash or hang.
+
+use std::io::Write;
+use std::panic::catch_unwind;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bonfire_domain::spec::DeviceSpec;
+use bonfire_engine::{DeviceError, TrainError};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::check::speed::SpeedTest;
+use super::check::training::Training;
+use crate::machine::process::panic_text;
+use crate::protocol::launch::Launch;
+
+/// With this argument and a [`GpuTask`] as JSON, an executor runs the task and prints its result.
+pub const TASK_ARGUMENT: &str = "gpu";
+/// Maximum length of an error. That of a compiler quotes the whole kernel.
+const ERROR_CHARS_MAX: usize = 200;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum GpuTask {
+    /// Returns a [`bonfire_engine::CudaGpu`].
+    DescribeCuda,
+    /// Returns a list of [`bonfire_engine::VulkanGpu`].
+    ListVulkan,
+    /// Returns whether the device computes in bf16.
+    Test(DeviceSpec),
+    /// Returns a [`super::check::training::Trained`].
+    Train(Training),
+    /// Returns a [`super::check::speed::Speed`].
+    Speed(Box<SpeedTest>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct GpuTaskError {
+    pub text: String,
+    pub is_out_of_memory: bool,
+    /// Whether the device cannot do what the task asks for.
+    pub is_unsupported: bool,
+}
+
+impl GpuTaskError {
+    pub fn new(text: &str) -> GpuTaskError {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        GpuTaskError {
+            text: words.join(" ").chars().take(ERROR_CHARS_MAX).collect(),
+            is_out_of_memory: false,
+            is_unsupported: false,
+        }
+    }
+}
+
+impl GpuTask {
+    /// Runs the task in a new process with additional environment variables.
+    ///
+    /// # Errors
+    /// The task has failed, or its process has crashed or did not end in time.
+    pub async fn run<T: DeserializeOwned>(
+        &self,
+        variables: &[(String, String)],
+    ) -> Result<T, GpuTaskError> {
+        let mut launch = Launch::of_this_binary(1).with_variables(variables);
+        let task = json!(self).to_string();
+        launch.args.extend([TASK_ARGUMENT.into(), task.into()]);
+        let seconds = if matches!(self, GpuTask::Train(_) | GpuTask::Speed(_)) {
+            1_800
+        } else {
+            120
+        };
+        let output = tokio::time::timeout(Duration::from_secs(seconds), launch.command().output());
+        let output = match output.await {
+            Ok(Ok(output)) => output,
+            Ok(Err(error)) => {
+                return Err(GpuTaskError::new(&format!(
+                    "cannot start a process: {error}"
+                )));
+            }
+            Err(_) => return Err(GpuTaskError::new(&format!("no answer within {seconds} s"))),
+        };
+        // A driver may have printed lines of its own.
+        let mut lines = output.stdout.split(|byte| *byte == b'\n');
+        let result = lines.find_map(|line| serde_json::from_slice(line).ok());
+        result.unwrap_or_else(|| {
+            let log = String::from_utf8_lossy(&output.stderr);
+            let last = log.lines().last().unwrap_or_default();
+            Err(GpuTaskError::new(&format!(
+                "the process ended with {}: {last}",
+                output.status
+            )))
+        })
+    }
+
+    fn execute(self) -> Result<Value, TrainError> {
+        Ok(match self {
+            GpuTask::DescribeCuda => json!(bonfire_engine::cuda_gpu(0)?),
+            GpuTask::ListVulkan => json!(bonfire_engine::vulkan_gpus()),
+            GpuTask::Test(device) => json!(bonfire_engine::test_device(&device)?),
+            GpuTask::Train(training) => json!(training.run()?),
+            GpuTask::Speed(test) => json!(test.run()?),
+        })
+    }
+}
+
+/// The main function of the process that [`GpuTask::run`] starts.
+pub fn task_main(task: &str) -> ExitCode {
+    let Ok(task) = serde_json::from_str::<GpuTask>(task) else {
+        return ExitCode::FAILURE;
+    };
+    let result = catch_unwind(|| task.execute());
+    let result = result.unwrap_or_else(|panic| Err(TrainError::from_backend(panic_text(&*panic))));
+    let result = result.map_err(|error| GpuTaskError {
+        is_out_of_memory: matches!(error, TrainError::Device(DeviceError::OutOfMemory { .. })),
+        is_unsupported: matches!(error, TrainError::Unsupported { .. }),
+        ..GpuTaskError::new(&error.to_string())
+    });
+    let written = writeln!(std::io::stdout(), "\n{}", json!(result));
+    written.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}

@@ -1,0 +1,63 @@
+//! Free space, digests of files, and what to do if a folder cannot be written.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::BlobRef;
+
+/// The space that users without privileges may still use on the file system of a path. `u64::MAX` if that is not known.
+pub fn free_bytes(path: &Path) -> u64 {
+    match nix::sys::statvfs::statvfs(path) {
+        Ok(found) if found.blocks() > 0 => (found.blocks_available() as u128
+            * found.fragment_size() as u128)
+            .try_into()
+            .unwrap_or(u64::MAX),
+        _ => u64::MAX,
+    }
+}
+
+pub fn blob_of(path: &Path) -> io::Result<BlobRef> {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update_reader(File::open(path)?)?;
+    Ok(BlobRef {
+        digest: Digest(*hasher.finalize().as_bytes()),
+        bytes: hasher.count(),
+    })
+}
+
+/// Says why `path` cannot be written, and what to do.
+pub fn explain(path: &Path, error: &io::Error) -> String {
+    let remedy = match error.kind() {
+        _ if is_full(error) => "the disk is full: free some space",
+        io::ErrorKind::ReadOnlyFilesystem => "check the disk and mount it for writing",
+        _ => "check the disk and the permissions of the folder",
+    };
+    let path = path.display();
+    format!("cannot write {path}: {error}; {remedy}, or start the worker with another --data")
+}
+
+pub fn is_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_error_has_its_remedy() {
+        for (code, remedy) in [
+            (libc::ENOSPC, "free some space"),
+            (libc::EDQUOT, "free some space"),
+            (libc::EROFS, "mount it for writing"),
+            (libc::EACCES, "permissions"),
+        ] {
+            let text = explain(Path::new("/data"), &io::Error::from_raw_os_error(code));
+            assert!(text.starts_with("cannot write /data: "), "{text}");
+            assert!(text.contains(remedy), "{text}");
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! This process and others: their memory, descendants, priority and environment.
+
+pub mod memory;
+pub mod tree;
+
+use std::collections::BTreeMap;
+
+/// The environment variables of this process.
+pub fn worker_variables() -> BTreeMap<String, String> {
+    let variables = std::env::vars_os();
+    let texts = variables
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    texts.collect()
+}
+
+pub fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+    let text = panic.downcast_ref::<&str>().copied();
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
+        .unwrap_or("no message")
+}
+
+/// Increases the niceness of this thread and of those that it starts.
+#[allow(unsafe_code)]
+pub fn lower_priority(by: i32) {
+    // SAFETY: the call has no pointers and only changes the niceness of this thread.
+    unsafe { libc::nice(by) };
+}

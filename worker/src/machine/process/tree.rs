@@ -1,0 +1,96 @@
+//! Finds and kills the descendants of this process. It is a subreaper, so orphaned descendants become its children.
+
+use std::fs;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
+
+/// Time between two checks whether killed processes are gone.
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The child that outlives attempts, or 0.
+static SPARED: AtomicU32 = AtomicU32::new(0);
+
+/// From now on, this child and its descendants do not count as processes of an attempt.
+pub fn spare(child: Option<u32>) {
+    SPARED.store(child.unwrap_or(0), Ordering::Release);
+}
+
+/// The children of a process, except the spared one.
+fn children(pid: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten();
+    let lists = threads.filter_map(|thread| {
+        let path = thread.ok()?.path().join("children");
+        fs::read_to_string(path).ok()
+    });
+    let numbers = lists.flat_map(|list| {
+        let numbers = list.split_whitespace().map(str::parse);
+        numbers.collect::<Vec<_>>()
+    });
+    let spared = SPARED.load(Ordering::Acquire);
+    let pids = numbers.filter_map(Result::ok);
+    pids.filter(|pid| *pid != spared).collect()
+}
+
+/// The children of a process, their children, and so on.
+pub fn descendants(pid: u32) -> Vec<u32> {
+    let mut found = children(pid);
+    let mut index = 0;
+    while let Some(next) = found.get(index).copied() {
+        found.extend(children(next));
+        index += 1;
+    }
+    found
+}
+
+/// Sends a signal to all direct children of this process.
+pub fn signal_children(signal: Signal) {
+    for pid in children(std::process::id()) {
+        send(pid, signal);
+    }
+}
+
+/// Kills all descendants, including those in other sessions, and waits until they have ended. No other thread may wait for the children.
+pub fn kill_descendants() {
+    loop {
+        let running = descendants(std::process::id());
+        if running.is_empty() {
+            return;
+        }
+        for pid in &running {
+            send(*pid, Signal::SIGKILL);
+        }
+        reap();
+        std::thread::sleep(CHECK_INTERVAL);
+    }
+}
+
+/// Like [`kill_descendants`], but spares none.
+pub fn kill_all() {
+    spare(None);
+    kill_descendants();
+}
+
+/// Collects the exit statuses of children.
+pub fn reap() {
+    loop {
+        match waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)) {
+            Ok(status) if status.pid().is_some() => {}
+            Err(Errno::EINTR) => {}
+            _ => return,
+        }
+    }
+}
+
+pub fn send(pid: u32, signal: Signal) {
+    if let Ok(pid) = i32::try_from(pid) {
+        // The process may already have ended.
+        let _ = kill(Pid::from_raw(pid), signal);
+    }
+}

@@ -1,0 +1,12 @@
+//! What the agent and its executors share: how an executor is started, the messages on its pipes, and the files of an attempt.
+//!
+//! Both are always the same binary, so none of this has to stay compatible with other versions.
+
+pub(crate) mod ends;
+pub mod frames;
+pub mod launch;
+pub(crate) mod leftovers;
+pub mod runtime;
+pub mod secrets;
+pub(crate) mod specs;
+pub(crate) mod spool;

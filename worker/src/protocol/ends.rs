@@ -1,0 +1,14 @@
+//! What the agent and the executors agree on about the end of an attempt.
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+
+/// Exit status of an executor that got no memory: `ENOMEM`.
+pub const NO_MEMORY: i32 = libc::ENOMEM;
+/// Number of log lines in the description of a failure.
+pub const LAST_LINES: usize = 10;
+
+/// How an attempt ends if the fleet has no intact copy of a file of its dataset.
+pub fn damaged_dataset(error: impl std::fmt::Display) -> AttemptEnd {
+    let text = format!("{error}; add the dataset again (bonfire dataset add) and resume");
+    failed(Failure::DamagedData, text)
+}

@@ -1,0 +1,425 @@
+//! The messages between the agent and an executor: postcard, each after its length.
+//!
+//! A frame is a `u32` length (little-endian) followed by the message. Orders are sent to the executor's standard input, events come from
+//! its standard output, and its standard error is the log.
+
+use std::ops::Range;
+use std::path::PathBuf;
+
+use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::metric::Point;
+use bonfire_domain::order::{Peer, StartOrder};
+use bonfire_domain::pace::Pace;
+use bonfire_domain::spec::DeviceSpec;
+use bonfire_domain::{AttemptId, Digest};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::runtime::Runtime;
+use crate::machine::ports::PortRange;
+
+/// Maximum size of a frame. A larger length means that the other side is broken.
+pub const FRAME_BYTES_MAX: usize = 64 << 20;
+/// Maximum size of a part of an upload.
+pub const PART_BYTES_MAX: usize = 1 << 20;
+
+/// A blob that is stored on this machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalBlob {
+    pub blob: BlobRef,
+    pub path: PathBuf,
+}
+
+/// From the agent to its executor. Orders do not name their attempt, because an executor runs only one at a time: the next one begins after
+/// the agent has read the end of the last one.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ExecutorOrder {
+    /// The first order to a process.
+    Setup {
+        /// Added to its niceness, so that training does not slow down a coordinator on the same machine.
+        nice: i32,
+    },
+    Begin(Box<Begin>),
+    Prepare(Box<PrepareOrder>),
+    /// Stop the attempt. `save`: write a checkpoint first.
+    End {
+        save: bool,
+    },
+    /// The addresses of the attempt's members. Comes when all are ready, and again when one is lost or joins.
+    Meet(Vec<Peer>),
+}
+
+/// Start an attempt. All files that it needs are on this machine, except for rows that are read in pieces.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Begin {
+    pub order: StartOrder,
+    /// One entry for each fold, or a single one. Empty for a trial without data.
+    pub data: Vec<LocalData>,
+    /// The checkpoint in `order.from`, if it has a manifest.
+    pub resume: Option<LocalCheckpoint>,
+    /// Folder for the checkpoints of this attempt. Created when needed.
+    pub spool: PathBuf,
+    /// Set if the trial is a user's program.
+    pub program: Option<LocalProgram>,
+    /// Set if several workers run the attempt.
+    pub member: Option<MemberInfo>,
+    /// Set if a built-in model trains on a GPU.
+    pub gpu: Option<LocalGpu>,
+}
+
+/// How a built-in model uses a GPU. Such an attempt gets a process of its own, whose end frees the GPU's memory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalGpu {
+    /// The GPU as a process with `variables` sees it.
+    pub device: DeviceSpec,
+    /// The model of the GPU and the compiler of its kernels.
+    pub numerics: String,
+    /// Environment variables that select the GPU, the compiler and the folder for compiled kernels.
+    pub variables: Vec<(String, String)>,
+}
+
+/// Files and settings of a program.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct LocalProgram {
+    pub archive: Option<LocalBlob>,
+    /// Files of the dataset, in order.
+    pub data: Vec<LocalBlob>,
+    /// Data folder of the worker, where the results of `setup` are kept.
+    pub worker_dir: PathBuf,
+    /// Number of cores for the program.
+    pub threads: usize,
+    /// Environment variables that select the program's GPUs.
+    pub gpu_variables: Vec<(String, String)>,
+    /// Environment variables for MLflow's client.
+    pub mlflow_variables: Vec<(String, String)>,
+    /// Its GPUs, such as `cuda:0`.
+    pub gpus: Vec<String>,
+    /// Names of the variables with secrets.
+    pub secrets: Vec<String>,
+    /// What runs its container, if it has an image.
+    pub runtime: Option<Runtime>,
+    /// The image, if it was uploaded.
+    pub image: Option<LocalBlob>,
+    /// Set if it runs on several workers, each of which uploads its part of a checkpoint.
+    pub blobs: Option<BlobSocket>,
+}
+
+/// Which of the attempt's members this one is. Ranks count from 0.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberInfo {
+    /// Its id. When the attempt starts, this is also its rank.
+    pub id: u16,
+    /// Number of members when the attempt starts.
+    pub members: u16,
+    /// Its rank among the members on this machine, and their number.
+    pub local_rank: u16,
+    pub local_members: u16,
+    /// The rank of this machine, and the number of machines.
+    pub machine: u16,
+    pub machines: u16,
+    /// Address of this machine for other machines.
+    pub host: String,
+    /// The ports on which it may listen; `None`: any.
+    pub ports: Option<PortRange>,
+    /// Whether the fleet encrypts its connections.
+    pub encrypts: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LocalData {
+    /// The prepared manifest as JSON, because postcard cannot decode some of its types.
+    pub manifest: String,
+    pub files: Vec<LocalBlob>,
+    /// Set if some of its files are not in `files`.
+    pub remote: Option<RemoteData>,
+    /// The published weights, if the body of a pretrained model is trained.
+    pub pretrained: Option<PathBuf>,
+}
+
+/// How to read rows that do not fit on this machine. See [`bonfire_data::PieceLimits`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RemoteData {
+    pub socket: BlobSocket,
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+    pub folder: PathBuf,
+}
+
+/// An abstract Unix socket through which the agent downloads and uploads blobs for an executor.
+///
+/// Each connection carries one frame with the secret and a [`BlobRequest`], and one with a [`BlobResponse`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlobSocket {
+    pub name: String,
+    /// Any process on this machine can connect, so each request must have this.
+    pub secret: u128,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BlobRequest {
+    /// The whole blob is verified, a range is not. The bytes follow the response.
+    Read {
+        blob: BlobRef,
+        range: Option<Range<u64>>,
+    },
+    /// Parts of the blob follow the request, each after its length as a `u32` (little-endian). An empty part ends the blob.
+    Write,
+    /// Like `Write`, for a chunk of a checkpoint. It is not kept for the rest of the attempt.
+    WriteChunk,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BlobResponse {
+    /// With the number of bytes that follow.
+    Done(u64),
+    /// The fleet has no intact copy.
+    Gone(String),
+    Failed(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LocalCheckpoint {
+    pub manifest: CheckpointManifest,
+    pub files: Vec<LocalBlob>,
+}
+
+/// Encode the rows of a dataset version as a spec needs them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PrepareOrder {
+    /// Differs for each preparation, also if an earlier one has prepared the same data.
+    pub key: Digest,
+    /// The [`bonfire_domain::dataset::Preparation`] as JSON.
+    pub preparation: String,
+    /// The dataset's manifest as JSON.
+    pub dataset: String,
+    /// Manifest of the version with separate validation rows, if there is one.
+    pub valid: Option<String>,
+    /// The manifests of the features that the rows need, as JSON. If features are computed, those of the pieces that are stored.
+    pub features: Vec<String>,
+    /// Computes the features. The preparation then gets a process of its own.
+    pub gpu: Option<LocalGpu>,
+    /// Files of the features, of the network, and of both versions unless these do not fit on this machine.
+    pub files: Vec<LocalBlob>,
+    /// The cores of this worker. Its other slots usually wait for the same data, so decoding and a network use all of them.
+    pub threads: usize,
+    /// Takes the prepared files, and has the files that are not in `files`.
+    pub socket: BlobSocket,
+}
+
+/// From an executor to its agent.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ExecutorMessage {
+    /// The executor is ready for orders.
+    Ready {
+        pid: u32,
+    },
+    /// The model is built, and training continues from `step`.
+    Started {
+        step: u64,
+    },
+    /// The attempt makes progress.
+    Progress,
+    /// This member of the attempt is ready. The others can connect to `address`: `HOST:PORT` and a key.
+    Listening {
+        address: String,
+    },
+    /// This member has had no connection to another one for some time.
+    Unconnected {
+        /// `HOST:PORT` of the other one.
+        address: String,
+        /// Why it cannot be reached. `None` if it is busy, or has to connect to this one.
+        error: Option<String>,
+        /// The cause and the remedy, for the log.
+        text: String,
+    },
+    /// After `Unconnected`: this member does not wait for the other one any more.
+    WaitEnded,
+    /// The attempt waits for space on this machine's disk and tries again by itself.
+    NoSpace,
+    Points(Vec<Point>),
+    /// How this member of a group has spent its last steps.
+    Pace(Pace),
+    /// The objective at an evaluation.
+    Observed {
+        step: u64,
+        epoch: u64,
+        value: f64,
+        /// Metrics of the same evaluation.
+        metrics: Vec<(String, f64)>,
+        /// The steps of earlier evaluations that no longer count.
+        replaces: Option<std::ops::RangeInclusive<u64>>,
+    },
+    /// A checkpoint is complete in `dir`. Chunks and manifest are files named by their digests.
+    Checkpoint(Box<WrittenCheckpoint>),
+    /// The value of an earlier checkpoint, which a program has reported only after it saved the checkpoint.
+    CheckpointValue {
+        step: u64,
+        value: f64,
+    },
+    /// The program starts in the image with this digest.
+    ImageResolved {
+        digest: String,
+    },
+    /// The attempt has ended, and the executor can run another one.
+    Ended(AttemptEnd),
+    /// Progress of preparing data. Rows that are read several times are counted each time.
+    Preparing {
+        rows: u64,
+        total: u64,
+    },
+    /// The prepared files are uploaded. `Err`: how the attempt that needs them ends.
+    Prepared {
+        key: Digest,
+        manifest: Result<String, AttemptEnd>,
+    },
+    /// The files of a piece of features are uploaded. The preparation goes on.
+    PreparedPiece {
+        key: Digest,
+        manifest: String,
+    },
+}
+
+/// A checkpoint that an executor has written.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WrittenCheckpoint {
+    pub id: AttemptId,
+    pub step: u64,
+    pub epoch: u64,
+    /// The objective, if the trial was evaluated at this step.
+    pub value: Option<f64>,
+    pub dir: PathBuf,
+    /// `None` for a trial without state.
+    pub manifest: Option<BlobRef>,
+    pub chunks: Vec<BlobRef>,
+    /// Whether only the manifest is in `dir`, because the workers of a program have uploaded their own files.
+    pub are_chunks_uploaded: bool,
+}
+
+/// Why a message cannot be encoded or decoded.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum FrameError {
+    #[error("frame of {found} bytes, at most {FRAME_BYTES_MAX} are allowed")]
+    TooLong { found: usize },
+    #[error("frame cannot be decoded: {0}")]
+    Postcard(String),
+}
+
+/// Appends a message as a frame.
+///
+/// # Errors
+/// [`FrameError::TooLong`]; `out` is unchanged then.
+pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) -> Result<(), FrameError> {
+    let start = out.len();
+    out.extend_from_slice(&[0; 4]);
+    let written = postcard::to_extend(message, std::mem::take(out));
+    *out = written.map_err(|e| FrameError::Postcard(e.to_string()))?;
+    let found = out.len() - start - 4;
+    match u32::try_from(found) {
+        Ok(length) if found <= FRAME_BYTES_MAX => {
+            out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+            Ok(())
+        }
+        _ => {
+            out.truncate(start);
+            Err(FrameError::TooLong { found })
+        }
+    }
+}
+
+/// Decodes the messages from a pipe, which are read in pieces of any size.
+#[derive(Debug, Default)]
+pub struct Decoder {
+    buffer: Vec<u8>,
+    /// Number of bytes at the start of `buffer` that have been decoded.
+    decoded: usize,
+}
+
+impl Decoder {
+    /// Adds bytes from the pipe.
+    pub fn push(&mut self, bytes: &[u8]) {
+        if self.decoded == self.buffer.len() {
+            self.buffer.clear();
+            self.decoded = 0;
+        }
+        self.buffer.extend_from_slice(bytes);
+    }
+
+    /// The next complete message; `None` if more bytes are needed.
+    ///
+    /// # Errors
+    /// [`FrameError`]: the pipe must not be read any further.
+    pub fn next_message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
+        let rest = &self.buffer[self.decoded..];
+        let Some((length, body)) = rest.split_first_chunk::<4>() else {
+            return Ok(None);
+        };
+        let length = u32::from_le_bytes(*length) as usize;
+        if length > FRAME_BYTES_MAX {
+            return Err(FrameError::TooLong { found: length });
+        }
+        if body.len() < length {
+            self.buffer.drain(..self.decoded);
+            self.decoded = 0;
+            return Ok(None);
+        }
+        let message = postcard::from_bytes(&body[..length])
+            .map_err(|e| FrameError::Postcard(e.to_string()))?;
+        self.decoded += 4 + length;
+        Ok(Some(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[track_caller]
+    fn check(piece: usize) {
+        let sent = vec![
+            ExecutorOrder::End { save: true },
+            ExecutorOrder::Setup { nice: 10 },
+            ExecutorOrder::End { save: false },
+            ExecutorOrder::Meet(Vec::new()),
+        ];
+        let mut bytes = Vec::new();
+        for order in &sent {
+            encode(order, &mut bytes).unwrap();
+        }
+        let mut decoder = Decoder::default();
+        let mut found: Vec<ExecutorOrder> = Vec::new();
+        for part in bytes.chunks(piece) {
+            decoder.push(part);
+            while let Some(order) = decoder.next_message().unwrap() {
+                found.push(order);
+            }
+        }
+        assert_eq!(found, sent, "in pieces of {piece}");
+    }
+
+    #[test]
+    fn messages_are_decoded_from_pieces_of_any_size() {
+        (1..40).for_each(check);
+    }
+
+    #[test]
+    fn too_long_and_invalid_messages_are_errors() {
+        let mut decoder = Decoder::default();
+        decoder.push(&u32::MAX.to_le_bytes());
+        let found = decoder.next_message::<ExecutorOrder>();
+        assert_eq!(
+            found,
+            Err(FrameError::TooLong {
+                found: u32::MAX as usize
+            })
+        );
+        let mut decoder = Decoder::default();
+        decoder.push(&[1, 0, 0, 0, 250]);
+        assert!(matches!(
+            decoder.next_message::<ExecutorOrder>(),
+            Err(FrameError::Postcard(_))
+        ));
+    }
+}

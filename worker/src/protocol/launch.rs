@@ -1,0 +1,71 @@
+//! The command that starts an executor.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use tokio::process::Command;
+
+/// The binary of the running process, even if its file was replaced by an upgrade. An executor of another version would not understand the
+/// agent.
+pub const SAME_BINARY: &str = "/proc/self/exe";
+
+/// Sets the number of threads with which an executor computes.
+pub const THREADS_VARIABLE: &str = "RAYON_NUM_THREADS";
+
+/// How to start an executor.
+#[derive(Clone, Debug)]
+pub struct Launch {
+    pub program: PathBuf,
+    pub args: Vec<OsString>,
+    /// Additional environment variables.
+    pub envs: Vec<(OsString, OsString)>,
+    /// Number of threads of an executor.
+    pub threads: usize,
+}
+
+impl Launch {
+    /// Runs `executor`, a hidden subcommand of this binary.
+    pub fn of_this_binary(threads: usize) -> Launch {
+        Launch {
+            program: SAME_BINARY.into(),
+            args: vec!["executor".into()],
+            envs: Vec::new(),
+            threads,
+        }
+    }
+
+    /// The same with further environment variables.
+    pub fn with_variables(&self, variables: &[(String, String)]) -> Launch {
+        let mut launch = self.clone();
+        let variables = variables.iter().map(|(name, v)| (name.into(), v.into()));
+        launch.envs.extend(variables);
+        launch
+    }
+
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command
+            .arg0("bonfire")
+            .args(&self.args)
+            // By default, glibc returns the memory of large tensors to the system and allocates it again in each step. With these settings
+            // it keeps the memory, and the executor returns it between trials. Also enables huge pages.
+            .env("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1")
+            .env("MALLOC_TRIM_THRESHOLD_", "1000000000000")
+            .env("MALLOC_MMAP_MAX_", "0")
+            .env(THREADS_VARIABLE, self.threads.to_string())
+            // The token of the worker is not for users' code.
+            .env_remove("BONFIRE_TOKEN")
+            .envs(self.envs.iter().cloned())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .kill_on_drop(true);
+        if bonfire_engine::HAS_GPU && std::env::var_os("XDG_RUNTIME_DIR").is_none() {
+            // If it is not set, graphics drivers print a warning for each trial.
+            command.env("XDG_RUNTIME_DIR", std::env::temp_dir());
+        }
+        command
+    }
+}
