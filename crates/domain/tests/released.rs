@@ -2,12 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use bonfire_domain::checkpoint::CheckpointManifest;
-use bonfire_domain::cluster::{SnapshotError, Sweep, SweepState, TrialState};
+use bonfire_domain::cluster::{ONLY_FOR_THE_BEST, SnapshotError, Sweep, SweepState, TrialState};
 use bonfire_domain::{Cluster, Digest};
 
 const FORMAT_6: &[u8] = include_bytes!("../../../tests/released/snapshot-6.bin");
 const FORMAT_7: &[u8] = include_bytes!("../../../tests/released/snapshot-7.bin");
 const FORMAT_8: &[u8] = include_bytes!("../../../tests/released/snapshot-8.bin");
+const FORMAT_9: &[u8] = include_bytes!("../../../tests/released/snapshot-9.bin");
 
 fn sweep<'a>(cluster: &'a Cluster, name: &str) -> &'a Sweep {
     cluster.sweep(cluster.sweep_named(name).unwrap()).unwrap()
@@ -33,6 +34,14 @@ fn snapshots_have_their_sweeps_and_trials() {
             0.979_167,
             TrialState::Completed,
         ),
+        (
+            FORMAT_9,
+            363,
+            13,
+            "sales-7hx",
+            0.855_956,
+            TrialState::Completed,
+        ),
     ] {
         let cluster = Cluster::decode(bytes).unwrap();
         assert_eq!(cluster.applied().0, applied);
@@ -49,10 +58,28 @@ fn snapshots_have_their_sweeps_and_trials() {
     }
 }
 
+/// Each trial of the sweep has written 102 small files, which is two more than the usual limit.
+#[test]
+fn the_sections_of_format_9_have_their_values() {
+    let cluster = Cluster::decode(FORMAT_9).unwrap();
+    let open = sweep(&cluster, "asked-9d3").trial(2).unwrap();
+    let started = open.history.last().unwrap().started;
+    assert_eq!(open.limit_start().unwrap().0 - started.0, 20_185_908);
+    let many = sweep(&cluster, "many-files-jy6");
+    let note = |names| vec![format!("not kept ({ONLY_FOR_THE_BEST}): {names}")];
+    assert!(many.not_kept(0).is_empty());
+    assert_eq!(many.not_kept(1), note("out/200.txt, out/201.txt"));
+    assert_eq!(many.not_kept(2), note("out/145.txt, out/146.txt"));
+    let files = |number| cluster.library().artifacts(many.id_of(number)).unwrap();
+    assert_eq!([0, 1, 2].map(|number| files(number).len()), [102, 100, 100]);
+    assert_eq!(files(0)["out/114.txt"].blob.digest, Digest::of(b"1\n"));
+}
+
 /// Postcard stores no names, so this fails if a stored type gains, loses or moves a field.
 #[test]
 fn snapshots_are_encoded_to_the_released_bytes() {
     let again = |bytes| Cluster::decode(bytes).unwrap().encode();
+    assert!(again(FORMAT_9) == FORMAT_9);
     assert!(again(FORMAT_8) == FORMAT_8);
     assert!(again(FORMAT_7) == FORMAT_7);
     // Format 7 ends with the list of what users did, which is empty here.
