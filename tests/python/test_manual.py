@@ -1,5 +1,6 @@
-"""The reference of commands and the table of environment variables agree with the program."""
+"""The references of commands, of the Python module and of environment variables agree with the program."""
 
+import ast
 import os
 import re
 import subprocess
@@ -39,12 +40,90 @@ def describe(path, explained):
     return page + "".join(describe([*path, name], explained) for name in commands)
 
 
-def test_the_reference_of_commands_is_their_help():
-    page, text = ROOT / "docs/reference/commands.md", HEAD + describe([], {})
-    assert "**`bonfire trial artifact get " in text and "  - `--resume`: " in text
+def check_generated(name, text):
+    page = ROOT / "docs/reference" / name
     if "UPDATE_GOLDEN" in os.environ:
         page.write_text(text)
-    assert page.read_text() == text, "docs/reference/commands.md is outdated: run this test with UPDATE_GOLDEN=1"
+    assert page.read_text() == text, f"docs/reference/{name} is outdated: run this test with UPDATE_GOLDEN=1"
+
+
+def test_the_reference_of_commands_is_their_help():
+    text = HEAD + describe([], {})
+    assert "**`bonfire trial artifact get " in text and "  - `--resume`: " in text
+    check_generated("commands.md", text)
+
+
+PYTHON_HEAD = """# The Python module
+
+This page is generated from the signatures and docstrings of the module `bonfire`. [reporting.md](reporting.md) has the
+rules for trials, and [python.md](python.md) those for `tune`.
+"""
+
+
+def definitions(body):
+    """The public functions, classes and documented variables among these statements: their nodes and texts, by name."""
+    found = {}
+    for node, following in zip(body, [*body[1:], None], strict=True):
+        if isinstance(node, ast.FunctionDef | ast.ClassDef):
+            found[node.name] = node, ast.get_docstring(node)
+        elif isinstance(node, ast.AnnAssign) and type(following) is ast.Expr and type(following.value) is ast.Constant:
+            found[ast.unparse(node.target).removeprefix("self.")] = node, following.value.value
+    return {name: entry for name, entry in found.items() if not name.startswith("_")}
+
+
+def declaration(name, node):
+    """A definition as in a stub file, with a line for each argument if they do not fit into one."""
+    if isinstance(node, ast.AnnAssign):
+        return f"{name}: {ast.unparse(node.annotation)}"
+    if isinstance(node, ast.ClassDef):
+        bases = ", ".join(map(ast.unparse, node.bases))
+        return f"class {name}({bases})" if bases else f"class {name}"
+    result = ast.unparse(node.returns)
+    if "property" in map(ast.unparse, node.decorator_list):
+        return f"{name}: {result}"
+    arguments = ast.unparse(node.args).removeprefix("self").removeprefix(", ").replace("=", " = ")
+    if len(name + arguments + result) > 100:
+        arguments = "".join(f"\n    {argument}," for argument in re.split(r", (?=\*|\w+:)", arguments)) + "\n"
+    return f"{name}({arguments}) -> {result}"
+
+
+def describe_python(name, node, text, has_members=True):
+    """The Markdown for a public name, and for the members of a class."""
+    assert text, f"{name} has no docstring"
+    code, members = declaration(name, node), {}
+    if isinstance(node, ast.ClassDef) and has_members:
+        for method in node.body:
+            if getattr(method, "name", None) == "__init__":
+                members |= definitions(method.body)
+        members |= definitions(node.body)
+        fields = [field for field in node.body if isinstance(field, ast.AnnAssign) and field.target.id not in members]
+        code += "".join(f"\n    {ast.unparse(field)}" for field in fields)
+    page = f"\n### {name}\n\n```python\n{code}\n```\n\n{text}\n" + "\n" * bool(members)
+    for member, (definition, meaning) in members.items():
+        assert meaning, f"{name}.{member} has no docstring"
+        page += f"- **`{declaration(member, definition)}`**: {' '.join(meaning.split())}\n"
+    return page
+
+
+def test_the_reference_of_the_python_module_is_its_docstrings():
+    # The files are read and not imported, since the callbacks need Lightning and transformers.
+    modules = {path.stem: ast.parse(path.read_text()).body for path in sorted(ROOT.glob("python/bonfire/*.py"))}
+    assigned = {ast.unparse(node.targets[0]): node.value for node in modules["__init__"] if type(node) is ast.Assign}
+    public = ast.literal_eval(assigned["__all__"])
+    in_trial = definitions(modules["__init__"])
+    imports = [node for top in modules["__init__"] for node in ast.walk(top) if isinstance(node, ast.ImportFrom)]
+    homes = {alias.name: node.module for node in imports for alias in node.names}
+    text = PYTHON_HEAD + "\n## In a trial\n"
+    text += "".join(describe_python(f"bonfire.{name}", *entry) for name, entry in in_trial.items() if name in public)
+    text += "\n## Running sweeps\n"
+    for name in sorted(set(public) - set(in_trial), key=str.swapcase):
+        text += describe_python(f"bonfire.{name}", *definitions(modules[homes[name]])[name])
+    text += "\n## Callbacks\n"
+    for module in ["lightning", "transformers"]:
+        callback = definitions(modules[module])["Callback"]
+        text += describe_python(f"bonfire.{module}.Callback", *callback, has_members=False)
+    assert "\n    trials: int | None = None,\n" in text and "- **`best: " in text
+    check_generated("python-api.md", text)
 
 
 def test_the_version_has_the_commit_of_a_checkout():
