@@ -48,13 +48,6 @@ for epoch in range(first, bonfire.epochs(default=27) + 1):
         loss = loss_of(model(points[train][batch]), side[train][batch])
         loss.backward()
         optimizer.step()
-    with torch.no_grad():
-        guess = model(points[valid])
-        accuracy = ((guess > 0) == (side[valid] > 0)).float().mean()
-        bonfire.log(
-            epoch=epoch,
-            **{"valid.loss": loss_of(guess, side[valid]), "valid.accuracy": accuracy},
-        )
     torch.save(
         {
             "epoch": epoch,
@@ -64,5 +57,12 @@ for epoch in range(first, bonfire.epochs(default=27) + 1):
         "model.pt",
     )
     bonfire.save("model.pt", epoch=epoch)
+    with torch.no_grad():
+        guess = model(points[valid])
+        accuracy = ((guess > 0) == (side[valid] > 0)).float().mean()
+        bonfire.log(
+            epoch=epoch,
+            **{"valid.loss": loss_of(guess, side[valid]), "valid.accuracy": accuracy},
+        )
     if bonfire.should_stop():
         break
