@@ -16,38 +16,46 @@ from waiting import wait_until
 
 GUIDES = ROOT / "docs/guides"
 
+
 @pytest.fixture
 def reader(tmp_path):
     with reading(tmp_path, Path(sys.executable).parent) as reader:
         yield reader
+
 
 @pytest.fixture
 def with_pytorch(tmp_path):
     with reading(tmp_path, needs.torch_python().parent) as reader:
         yield reader
 
+
 def document(reader, command, machine=""):
     return json.loads(reader.run(f"bonfire {command} -o json --quiet", machine))
+
 
 def stop(process, how=signal.SIGINT):
     process.send_signal(how)
     return process.wait(120)
+
 
 def holding(file, condition=""):
     """A line for the loop of a script. It waits after the third epoch, as long as this file exists."""
     exists = f"__import__('os').path.exists({str(file)!r})"
     return f"    while epoch == 3 and {exists}{condition}: __import__('time').sleep(0.05)\n"
 
+
 def saved_epochs(reader, sweep):
     """The latest epoch of each trial that has a checkpoint."""
     saved = sorted(document(reader, f"checkpoint list {sweep}"), key=lambda checkpoint: checkpoint["epoch"])
     return {checkpoint["trial"]: checkpoint["epoch"] for checkpoint in saved}
+
 
 def submitted(process):
     def name():
         return re.search(r"(\S+) is submitted", process.log.read_text())
 
     return wait_until(name, process=process, details=process.log.read_text)[1]
+
 
 def test_the_readme_tunes_a_script_here_and_on_a_fleet_that_loses_a_worker(with_pytorch, tmp_path):
     reader, hold = with_pytorch, tmp_path / "hold"
@@ -80,10 +88,12 @@ def test_the_readme_tunes_a_script_here_and_on_a_fleet_that_loses_a_worker(with_
     assert trials[0]["value"] == undisturbed["value"]
     assert reader.path("best.pt").stat().st_size > 1000
 
+
 def test_the_readme_tunes_a_function(reader):
     reader.open("README.md")
     reader.steps = reader.steps[-2:]
     assert abs(float(re.search(r"'x': ([\d.]+)", reader.follow())[1]) - 2) < 0.2
+
 
 def test_a_pytorch_script_is_paused_and_continued(with_pytorch, tmp_path):
     reader, hold = with_pytorch, tmp_path / "hold"
@@ -106,6 +116,7 @@ def test_a_pytorch_script_is_paused_and_continued(with_pytorch, tmp_path):
     trial = document(reader, "trial show best")
     assert ([attempt["from_step"] for attempt in trial["attempt_history"]], trial["epochs"]) == ([0, 3], 27)
 
+
 def test_two_processes_train_on_a_shared_file(with_pytorch):
     reader = with_pytorch
     shutil.copytree(ROOT / "examples/large-dataset", reader.path(), dirs_exist_ok=True)
@@ -113,6 +124,7 @@ def test_two_processes_train_on_a_shared_file(with_pytorch):
     reader.follow()
     # Predicting the mean gives 1.4.
     assert document(reader, "trial show best")["value"] < 0.3
+
 
 def test_the_notebook_loads_its_best_model(reader):
     reader.open("docs/guides/notebook.md", {"trials=24": "trials=3"})
@@ -125,6 +137,7 @@ def test_the_notebook_loads_its_best_model(reader):
     ]
     assert match_output(shown, printed) is not None, printed
 
+
 def customers(numbers):
     """Most of those who have not logged in for 55 days leave, and get a refund."""
     for i in numbers:
@@ -132,6 +145,7 @@ def customers(numbers):
         refund, label = (5 + i % 20, "yes") if days >= 55 and i % 5 else (0, "no")
         date, plan = f"2025-{1 + i // 125:02}-{1 + i % 125 // 5:02}", ["basic", "plus", "pro"][i % 3]
         yield f"C{10_000 + i},{date},{plan},{logins},{days},{refund},{label}"
+
 
 def test_a_table_with_a_leak_leads_to_predictions_and_to_a_deployment(reader):
     needs.program("curl")
@@ -157,6 +171,7 @@ def test_a_table_with_a_leak_leads_to_predictions_and_to_a_deployment(reader):
     reader.open("docs/guides/serve.md")
     reader.follow()
     assert re.search(r"^ +2 +production ", reader.run("bonfire model show churn"), re.M)
+
 
 def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     changes = {"submit digits.yaml": "submit digits.yaml --set search.limit.trials=6", " --name": " --slots 1 --name"}
@@ -194,11 +209,13 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     assert f"{sweep} completed" in reader.run("bonfire run waits.yaml --resume")
     assert document(reader, f"sweep show {digits['sweep']}")["trials"] == digits["trials"]
 
+
 def test_a_sweep_is_submitted_with_curl_and_from_standard_input(reader):
     needs.program("curl")
     reader.open("docs/guides/automation.md")
     result = json.loads(reader.follow().splitlines()[-1])
     assert (result["kind"], result["document"]["best"]["parameters"]) == ("result", {"x": 2})
+
 
 @pytest.mark.parametrize(
     ("page", "language", "file"),
@@ -216,6 +233,7 @@ def test_an_excerpt_has_lines_of_its_file_in_their_order(page, language, file):
     ]
     lines = iter((ROOT / file).read_text().splitlines())
     assert [line for line in excerpt.splitlines() if line.strip(" .") and line not in lines] == []
+
 
 def test_an_output_may_differ_only_in_what_varies():
     shown = ["wave-k2f completed (all 6 trials ended): 6 trials, 43 s", "1  wave-k2f/5  0.25  completed  …"]
