@@ -8,8 +8,8 @@ mod retrain;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::bodies::{Deployment, DeploymentDocument, Retrain};
 use bonfire_domain::spec::{DeploymentSpec, OnDrift};
+use bonfire_proto::bodies::{Deployment, DeploymentDocument, Retrain};
 use http::Method;
 use serde_json::json;
 

@@ -8,7 +8,7 @@ mod server;
 
 use std::path::Path;
 
-use bonfire_coordinator::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
+use bonfire_proto::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bytes::Bytes;
 use http::Method;
 use http_body_util::combinators::BoxBody;

@@ -31,7 +31,6 @@ pub use access::tokens::rotation::rotate_token;
 pub use access::tokens::{
     NamedToken, Role, TokensError, WORKER_TOKEN, create_token, list_tokens, revoke_token,
 };
-pub use api::bodies;
 pub use blobs::backup::{Backup, BackupGaps};
 pub use blobs::store::{RestoredStore, STORE_FILE, restore_store, store_of};
 pub use config::data_dir::{ADDRESS, RESTORING, discover};
@@ -39,7 +38,6 @@ pub use config::error::{RunError, StartError};
 pub use config::pools::{PoolConfig, read_pool_file};
 pub use config::store::{StoreFault, parse_store_address};
 pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
-pub use observe::metrics::escape_label;
 pub use server::connections::raise_open_files_limit;
 pub use server::running::RunningCoordinator;
 

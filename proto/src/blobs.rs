@@ -32,7 +32,7 @@ use self::retry::Retries;
 use self::signed::{PROBLEM_CHARS_MAX, PROBLEM_HEADER, STORE_HEADER, SignedClient, SignedError};
 use crate::client::{ClientError, root_cause};
 use crate::tls::{Connector, base_url};
-use crate::{Token, WireError, web};
+use crate::{Token, WireError};
 
 /// Maximum time without progress in a download. An upload may take this time in total, and one more second for each MiB.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -367,7 +367,7 @@ fn blob_path(digest: Digest) -> String {
 }
 
 /// The signed address in a response.
-fn signed_address(response: &Response<Incoming>) -> Result<web::Url, ClientError> {
+fn signed_address(response: &Response<Incoming>) -> Result<bonfire_web::Url, ClientError> {
     let location = response.headers().get(header::LOCATION);
     let address = location.and_then(|text| text.to_str().ok()?.parse().ok());
     address.ok_or_else(|| WireError::missing("location").into())

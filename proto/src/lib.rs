@@ -5,15 +5,14 @@
 pub mod address;
 pub mod backoff;
 pub mod blobs;
-pub mod bucket;
+pub mod bodies;
 pub mod client;
 pub mod forwarded_for;
-pub mod ini;
+pub mod prometheus;
 pub mod tls;
 use tonic_prost as _; // only the generated code uses it
 
 mod token;
-pub mod web;
 pub mod wire;
 
 /// Generated messages, clients and servers. Only this crate, the coordinator's `grpc/` and the worker's `link.rs` may use them.

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bonfire_coordinator::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::Token;
 use bonfire_proto::blobs::HttpClient;
+use bonfire_proto::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::client::Fleet;
-use bonfire_proto::web::{Client, Problem, WebError};
+use bonfire_web::{Client, Problem, WebError};
 use bytes::{Bytes, BytesMut};
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full};
@@ -28,8 +28,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// The address of a proxy is invalid.
 pub fn client() -> Result<Client, Failure> {
-    let builder = bonfire_proto::web::builder()?.read_timeout(STALL_TIMEOUT);
-    Ok(bonfire_proto::web::build(builder)?)
+    let builder = bonfire_web::builder()?.read_timeout(STALL_TIMEOUT);
+    Ok(bonfire_web::build(builder)?)
 }
 
 impl From<WebError> for Failure {

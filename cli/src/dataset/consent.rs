@@ -8,8 +8,8 @@ mod record;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bonfire_coordinator::bodies::SourceConsent;
 use bonfire_domain::Digest;
+use bonfire_proto::bodies::SourceConsent;
 use serde_json::{Value, json};
 
 use self::record::Record;

@@ -8,9 +8,9 @@ mod newest;
 
 use std::collections::BTreeMap;
 
-use bonfire_coordinator::bodies::FeatureQuery;
 use bonfire_domain::Digest;
 use bonfire_domain::spec::BrokenRule;
+use bonfire_proto::bodies::FeatureQuery;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ use crate::output::errors::{Failure, Outcome};
 use crate::output::table::{self, Left};
 use crate::output::{print_result, text};
 
-pub use bonfire_coordinator::bodies::is_view;
+pub use bonfire_proto::bodies::is_view;
 pub use definition::{changed_view, check_unchanged, joined_definitions, replaced_definition};
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};

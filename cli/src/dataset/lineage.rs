@@ -5,7 +5,7 @@ use std::time::Duration;
 use bonfire_domain::WallMs;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::view::time_text;
-use bonfire_proto::web::reason;
+use bonfire_web::reason;
 use http::header;
 use serde_json::{Value, json};
 

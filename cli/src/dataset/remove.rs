@@ -1,7 +1,7 @@
 //! `dataset delete` and `feature delete`.
 
-use bonfire_coordinator::bodies::DeletedDataset;
 use bonfire_domain::view::DatasetDocument;
+use bonfire_proto::bodies::DeletedDataset;
 use http::Method;
 
 use super::name::derived_name;

@@ -7,8 +7,8 @@ mod unseen;
 
 use std::time::Duration;
 
-use bonfire_coordinator::bodies::{Deployment, DeploymentDocument};
 use bonfire_domain::retraining::{Job, JobResult, Retraining};
+use bonfire_proto::bodies::{Deployment, DeploymentDocument};
 use http::Method;
 
 use super::api_path;

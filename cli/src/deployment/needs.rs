@@ -3,9 +3,9 @@
 //! Servers get only the secrets in the stored file of their deployment, which only users can change. A program that registers a version
 //! cannot ask for more.
 
-use bonfire_coordinator::bodies::{DeploymentDocument, Retrain};
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::{DeploymentSpec, Spec};
+use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 use http::Method;
 
 use super::{api_path, watch};

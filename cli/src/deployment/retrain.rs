@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use bonfire_coordinator::bodies::{DeploymentDocument, Retrain};
 use bonfire_domain::retraining::{Retraining, State};
 use bonfire_domain::spec::DeploymentSpec;
+use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 use http::Method;
 use serde::Serialize;
 

@@ -1,6 +1,6 @@
 //! `gc`: permanently removes deleted runs, logged models and experiments.
 
-use bonfire_coordinator::bodies::Removed;
+use bonfire_proto::bodies::Removed;
 use http::Method;
 
 use crate::args::{Gc, Global};

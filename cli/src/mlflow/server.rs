@@ -1,7 +1,7 @@
 //! Reads runs from an MLflow server.
 
 use base64::Engine as _;
-use bonfire_proto::web::{Body, Client, Problem, Response, reason};
+use bonfire_web::{Body, Client, Problem, Response, reason};
 use bytes::Bytes;
 use http::{Method, header};
 use http_body_util::BodyExt;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bonfire_coordinator::bodies::{
+use bonfire_proto::bodies::{
     Check, CheckKind, FailedRequest, Rollout, RolloutChange, RolloutDocument, RolloutState,
 };
 

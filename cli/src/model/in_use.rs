@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use bonfire_coordinator::bodies::mlflow::ModelsPage;
-use bonfire_coordinator::bodies::{DeploymentDocument, Rollout};
 use bonfire_domain::description::ModelDescription;
+use bonfire_proto::bodies::mlflow::ModelsPage;
+use bonfire_proto::bodies::{DeploymentDocument, Rollout};
 
 use super::{deploy, find_description};
 use crate::connect::web::{Api, mlflow_path};

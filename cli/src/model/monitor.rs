@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use bonfire_coordinator::bodies::MonitorReport;
 use bonfire_domain::classes::with_class;
+use bonfire_proto::bodies::MonitorReport;
 
 use crate::args::{Global, MonitorModel};
 use crate::connect::documents::now;

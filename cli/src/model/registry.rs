@@ -1,12 +1,12 @@
 //! Registered models: `model register`, `list`, `show`, `alias`, `history` and `delete`.
 
-use bonfire_coordinator::bodies::mlflow::{
-    AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
-};
-use bonfire_coordinator::bodies::{AliasChange, RegisteredModel, Version};
 use bonfire_domain::retraining::Package;
 use bonfire_domain::view::{run_id, time_text};
 use bonfire_domain::{Digest, WallMs};
+use bonfire_proto::bodies::mlflow::{
+    AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
+};
+use bonfire_proto::bodies::{AliasChange, RegisteredModel, Version};
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;

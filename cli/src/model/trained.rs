@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bonfire_coordinator::bodies::Version;
 use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{Encoding, OutputShape};
@@ -12,6 +11,7 @@ use bonfire_domain::spec::{DataSpec, Reading, Spec};
 use bonfire_domain::view::TrialDocument;
 use bonfire_engine::Predictor;
 use bonfire_engine::pretrained::tokenizer_of;
+use bonfire_proto::bodies::Version;
 use bytes::Bytes;
 use tempfile::TempDir;
 

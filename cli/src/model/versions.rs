@@ -1,9 +1,9 @@
 //! Finds versions of registered models, and reads their files.
 
-use bonfire_coordinator::bodies::mlflow::{ModelResponse, VersionResponse};
-use bonfire_coordinator::bodies::{RegisteredModel, Version};
 use bonfire_domain::Digest;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
+use bonfire_proto::bodies::mlflow::{ModelResponse, VersionResponse};
+use bonfire_proto::bodies::{RegisteredModel, Version};
 use http::Method;
 
 use super::trained::{DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS};

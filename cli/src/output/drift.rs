@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use bonfire_coordinator::bodies::ColumnDrift;
+use bonfire_proto::bodies::ColumnDrift;
 use serde::Serialize;
 
 use super::{table, text};

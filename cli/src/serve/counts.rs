@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bonfire_coordinator::escape_label;
+use bonfire_proto::prometheus::escape_label;
 use http::StatusCode;
 use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::counter::Counter;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::bodies::FeatureQuery;
 use bonfire_domain::spec::DataSpec;
+use bonfire_proto::bodies::FeatureQuery;
 use serde_json::{Map, Value};
 use tokio::sync::watch;
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::bodies::{Announcement, RolloutChange, RolloutDocument, Version};
+use bonfire_proto::bodies::{Announcement, RolloutChange, RolloutDocument, Version};
 use http::Method;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -2,11 +2,11 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bonfire_coordinator::bodies::{Quality, Report};
 use bonfire_data::ModelColumns;
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::drift::{BaselineColumn, BinCounts, Bins, PREDICTIONS};
 use bonfire_domain::meaning::{Categories, beginning, canonical, truth};
+use bonfire_proto::bodies::{Quality, Report};
 use serde_json::{Map, Value};
 
 use crate::model::ClassRule;

@@ -3,10 +3,10 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bonfire_coordinator::bodies::Quality;
 use bonfire_domain::classes::ClassCounts;
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::meaning::beginning;
+use bonfire_proto::bodies::Quality;
 use serde_json::Value;
 
 use super::batches::ModelMetadata;

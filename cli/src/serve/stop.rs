@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use bonfire_proto::web;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -63,7 +62,7 @@ pub(super) async fn serve_until_signal(
 /// `--health-check`: succeeds if the server at `address` is ready.
 pub(super) async fn check_health(address: SocketAddr) -> Outcome {
     let failed = |why: String| Failure::failed(format!("{address} is not ready: {why}"));
-    let http = web::build(web::builder()?.no_proxy())?;
+    let http = bonfire_web::build(bonfire_web::builder()?.no_proxy())?;
     let request = http.get(format!("http://{address}/v2/health/ready"));
     match timeout(HEALTH_TIMEOUT, request.send()).await {
         Ok(Ok(response)) if response.status().is_success() => Ok(Exit::Done),

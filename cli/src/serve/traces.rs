@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use bonfire_proto::web::reason;
+use bonfire_web::reason;
 use http::{HeaderMap, StatusCode, header};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

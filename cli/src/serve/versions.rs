@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use bonfire_coordinator::bodies::{Counts, FailedRequest, Version};
 use bonfire_domain::dataset::OutputShape;
+use bonfire_proto::bodies::{Counts, FailedRequest, Version};
 use serde_json::{Map, Value};
 
 use super::Problem;

@@ -1,6 +1,6 @@
 //! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the edits that come with a resume or a fork.
 
-use bonfire_coordinator::bodies::{EditBody, Edited};
+use bonfire_proto::bodies::{EditBody, Edited};
 use bonfire_proto::wire::{Action, Change, Changed};
 use serde_json::json;
 

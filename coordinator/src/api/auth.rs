@@ -11,6 +11,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use bonfire_proto::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::forwarded_for;
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header};
@@ -20,7 +21,6 @@ use tonic::Status;
 use crate::access::caller::{CALLER, Caller, current};
 use crate::access::permissions::{self, Group, Party};
 use crate::access::tokens::{Holder, Role, Tokens};
-use crate::api::bodies::{ErrorBody, ErrorCode};
 use crate::api::grants;
 use crate::app::{App, AppError};
 

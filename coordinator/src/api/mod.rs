@@ -2,7 +2,6 @@
 
 pub(crate) mod asks;
 pub(crate) mod auth;
-pub mod bodies;
 pub(crate) mod changes;
 pub(crate) mod commands;
 pub(crate) mod context;

@@ -8,7 +8,7 @@ use bonfire_domain::cluster::{Revision, SweepState};
 use bonfire_domain::spec::Notify;
 use bonfire_domain::{SweepId, view};
 use bonfire_proto::backoff::Pauses;
-use bonfire_proto::web::{self, Client};
+use bonfire_web::Client;
 use bytes::Bytes;
 use http::{Uri, header};
 use ring::hmac;
@@ -46,7 +46,7 @@ struct Changes {
 
 /// Creates an HTTP client. Logs the error if that fails.
 pub(crate) fn client() -> Option<Client> {
-    web::client()
+    bonfire_web::client()
         .inspect_err(|error| tracing::warn!(%error, "cannot send notifications"))
         .ok()
 }
@@ -219,10 +219,10 @@ pub(crate) async fn send(http: Client, notify: Notify, body: Value) {
             Ok(response) if response.status().is_success() => return,
             Ok(response) => format!("the server responded with {}", response.status()),
             Err(error) if error.is_builder() => {
-                tracing::warn!(error = web::reason(&error), "notify.url is invalid");
+                tracing::warn!(error = bonfire_web::reason(&error), "notify.url is invalid");
                 return;
             }
-            Err(error) => web::reason(&error),
+            Err(error) => bonfire_web::reason(&error),
         };
     }
     let host = host(&notify.url);

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bonfire_proto::prometheus::escape_label;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -208,13 +209,6 @@ impl Metrics {
         let _ = prometheus_client::encoding::text::encode(&mut text, &self.registry);
         text
     }
-}
-
-/// A text as the value of a label. The library does not escape them, and one invalid line makes Prometheus refuse all metrics.
-pub fn escape_label(text: &str) -> String {
-    let text = text.replace('\\', "\\\\").replace('"', "\\\"");
-    // The format has no escape for a carriage return.
-    text.replace("\r\n", "\n").replace(['\n', '\r'], "\\n")
 }
 
 /// Creates a metric with its default value.

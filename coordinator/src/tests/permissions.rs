@@ -235,7 +235,7 @@ async fn a_server_reports_but_does_not_control_rollouts() {
         assert_eq!(server.post(&path, replica.clone()).await, expected);
     }
     let start = json!({ "alias": "production", "version": 1, "steps": [100], "differ": 0.1 });
-    let count = json!({ "version": 1, "counts": crate::bodies::Counts::default() });
+    let count = json!({ "version": 1, "counts": bonfire_proto::bodies::Counts::default() });
     for (change, is_refused) in [
         (json!({ "start": start }), true),
         (json!({ "act": "promote" }), true),

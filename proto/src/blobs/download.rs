@@ -15,7 +15,6 @@ use super::retry::Retries;
 use super::signed::{self, BYTES_HEADER, DETOUR_HEADER, DIRECT_HEADER, PIECE_BYTES, piece_range};
 use super::{HttpClient, READ_BYTES, blob_path, header_number, header_text, signed_address};
 use crate::client::ClientError;
-use crate::web;
 
 /// The end of a range that reaches to the end of the blob.
 const END: u64 = u64::MAX;
@@ -54,7 +53,7 @@ struct Download<'a> {
 /// The body of a response.
 enum Source {
     Coordinator(Incoming),
-    Store(web::Response),
+    Store(bonfire_web::Response),
 }
 
 impl HttpClient {
@@ -237,7 +236,7 @@ impl HttpClient {
     async fn download_piece(
         &self,
         download: &mut Download<'_>,
-        address: &web::Url,
+        address: &bonfire_web::Url,
         bytes: u64,
     ) -> Result<(), ClientError> {
         download.missing.end = download.missing.end.min(bytes);

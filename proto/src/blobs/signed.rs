@@ -6,13 +6,13 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
+use bonfire_web::bucket::{error_code, s3_trust};
+use bonfire_web::{RequestBuilder, Response, Url};
 use bytes::Bytes;
 use http::{StatusCode, header};
 use md5::{Digest as _, Md5};
 
 use super::STALL_TIMEOUT;
-use crate::bucket::s3_trust;
-use crate::web::{self, RequestBuilder, Response, Url};
 
 /// A store keeps a blob as objects of this size, its pieces. Only the last one is smaller.
 pub const PIECE_BYTES: u64 = 16 << 20;
@@ -72,7 +72,7 @@ impl From<String> for SignedError {
 #[derive(Default)]
 pub struct SignedClient {
     /// Created at its first use, because that reads the system's certificates.
-    http: OnceLock<Result<web::Client, String>>,
+    http: OnceLock<Result<bonfire_web::Client, String>>,
     /// The coordinator has said that it has a store.
     pub(super) is_offered: AtomicBool,
     logged: Mutex<Option<Instant>>,
@@ -123,16 +123,18 @@ impl SignedClient {
     }
 
     /// Trusts the same certificates as the reading of a dataset from this kind of store. A fleet has only one store.
-    fn http(&self, address: &Url) -> Result<&web::Client, String> {
+    fn http(&self, address: &Url) -> Result<&bonfire_web::Client, String> {
         let create = || {
             let is_s3 = address
                 .query_pairs()
                 .any(|(name, _)| name == "X-Amz-Signature");
             let builder = match is_s3 {
-                true => web::builder_with(s3_trust().map_err(|e| e.to_string())?),
-                false => web::builder(),
+                true => bonfire_web::builder_with(s3_trust().map_err(|e| e.to_string())?),
+                false => bonfire_web::builder(),
             };
-            builder.and_then(web::build).map_err(|e| e.to_string())
+            builder
+                .and_then(bonfire_web::build)
+                .map_err(|e| e.to_string())
         };
         self.http.get_or_init(create).as_ref().map_err(Clone::clone)
     }
@@ -152,7 +154,7 @@ impl SignedClient {
 pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>, SignedError> {
     let reason = match tokio::time::timeout(STALL_TIMEOUT, response.chunk()).await {
         Ok(Ok(chunk)) => return Ok(chunk),
-        Ok(Err(error)) => web::reason(&error),
+        Ok(Err(error)) => bonfire_web::reason(&error),
         Err(_) => format!("no data arrived for {} s", STALL_TIMEOUT.as_secs()),
     };
     Err(unreachable(response.url(), &reason).into())
@@ -165,7 +167,7 @@ async fn send(
 ) -> Result<Response, SignedError> {
     match tokio::time::timeout(timeout, request.send()).await {
         Ok(Ok(response)) => Ok(response),
-        Ok(Err(error)) => Err(unreachable(address, &web::reason(&error)).into()),
+        Ok(Err(error)) => Err(unreachable(address, &bonfire_web::reason(&error)).into()),
         // Connecting has a shorter timeout.
         Err(_) => {
             let reason = format!("the request took longer than {} s", timeout.as_secs());
@@ -194,13 +196,6 @@ async fn refusal(address: &Url, mut response: Response) -> SignedError {
         text: format!("the store at {host} responded with {status}{code}"),
         is_busy: is_own_fault || status == StatusCode::TOO_MANY_REQUESTS,
     }
-}
-
-/// The code in the XML of a store's error, such as `SlowDown`.
-pub fn error_code(body: &str) -> Option<&str> {
-    let code = body.split_once("<Code>")?.1.split_once('<')?.0;
-    let is_word = code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric());
-    is_word.then_some(code)
 }
 
 #[cfg(test)]

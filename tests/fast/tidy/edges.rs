@@ -14,7 +14,16 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("bonfire-consensus", &[]),
     ("bonfire-pinning", &[]),
-    ("bonfire-proto", &["bonfire-domain", "bonfire-pinning"]),
+    ("bonfire-web", &["bonfire-domain"]),
+    (
+        "bonfire-proto",
+        &[
+            "bonfire-domain",
+            "bonfire-pinning",
+            "bonfire-records",
+            "bonfire-web",
+        ],
+    ),
     ("bonfire-store", &["bonfire-domain"]),
     ("bonfire-data", &["bonfire-spec", "bonfire-store"]),
     ("bonfire-collective", &["bonfire-pinning"]),
@@ -30,6 +39,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-proto",
             "bonfire-store",
             "bonfire-records",
+            "bonfire-web",
         ],
     ),
     (
@@ -55,6 +65,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-data",
             "bonfire-sim",
             "bonfire-engine",
+            "bonfire-web",
         ],
     ),
     ("custom-model", &["bonfire"]),

@@ -85,7 +85,7 @@ const CONFINED: &[Confined] = &[
     Confined {
         words: &["tokio"],
         within: &["crates/"],
-        homes: &["crates/store/", "crates/collective/"],
+        homes: &["crates/store/", "crates/collective/", "crates/web/"],
         reason: "these rooms are synchronous",
     },
 ];

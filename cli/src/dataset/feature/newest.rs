@@ -5,11 +5,11 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use bonfire_coordinator::bodies::{FeatureQuery, FeatureRows, FeaturesWrite, NewestRow};
 use bonfire_data::Cell;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::meaning::{canonical, units_per_second};
+use bonfire_proto::bodies::{FeatureQuery, FeatureRows, FeaturesWrite, NewestRow};
 use http::Method;
 use serde_json::{Map, Value};
 

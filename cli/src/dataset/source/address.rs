@@ -17,7 +17,7 @@ pub(super) const CHECK_HOST: &str = "check the host and the port, and whether a 
 
 /// Prepares an address that the user has written, so that its secrets are recognised wherever it is shown or stored.
 pub(super) fn escape_secrets(url: &str) -> String {
-    match bonfire_proto::web::variable(NATS_PASSWORD) {
+    match bonfire_web::variable(NATS_PASSWORD) {
         Some(_) => password::escape(url),
         None => password::escape(&mark_token(url)),
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use bonfire_proto::bucket::{self, Bucket, BucketError};
+use bonfire_web::bucket::{self, Bucket, BucketError};
 use object_store::ObjectStoreExt;
 use object_store::path::Path as Key;
 use tokio_stream::StreamExt;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bonfire_proto::backoff::Pauses;
-use bonfire_proto::web::{Client, Problem, Response, proxy_login_hint, reason, variable};
+use bonfire_web::{Client, Problem, Response, proxy_login_hint, reason, variable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use url::Url;
 

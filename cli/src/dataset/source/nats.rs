@@ -8,7 +8,7 @@ use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, pull};
 use async_nats::jetstream::stream::{RetentionPolicy, Stream};
 use async_nats::jetstream::{self, Context};
 use bonfire_proto::backoff::Pauses;
-use bonfire_proto::web::{Trust, certificate_problem, variable};
+use bonfire_web::{Trust, certificate_problem, variable};
 use tokio_stream::StreamExt;
 
 use super::address::{CHECK_HOST, NATS_PASSWORD as PASSWORD};

@@ -1,11 +1,11 @@
 //! Chooses the rows and the columns with which a retraining searches.
 
-use bonfire_coordinator::bodies::{Deployment, Retrain};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::glob;
 use bonfire_domain::retraining::{Data, JobResult, NextSweep};
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy};
 use bonfire_domain::validate::{Rows, complete, feature_columns, validate};
+use bonfire_proto::bodies::{Deployment, Retrain};
 
 use super::held_out;
 use crate::connect::signals::Signals;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bonfire_proto::web::variable;
+use bonfire_web::variable;
 
 use crate::output::errors::Failure;
 

@@ -5,6 +5,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::effect::Refusal;
+use bonfire_proto::bodies::{EditBody, Edited, ErrorBody, ProblemBody};
 use bonfire_proto::wire::{self, Ask, ControlSweep, Tell};
 use bytes::Bytes;
 use http::{StatusCode, Uri};
@@ -12,14 +13,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::api::bodies::{EditBody, Edited, ErrorBody, ProblemBody};
+use super::error_response;
+use super::tell_body::{TellBody, ValidTell, quote_non_finite};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::{asks, changes};
 use crate::app::AppError;
-
-use super::error_response;
-use super::tell_body::{TellBody, ValidTell, quote_non_finite};
 
 /// Maximum size of a body.
 pub(super) const BODY_BYTES_MAX: usize = 64 << 10;

@@ -9,13 +9,13 @@ use axum::{Json, Router};
 use bonfire_domain::Digest;
 use bonfire_domain::command::Command;
 use bonfire_domain::select::{self, SelectError};
+use bonfire_proto::bodies::{DeletedDataset, ErrorBody};
 use bonfire_records::{self as runs, DataWrite, RunsError, Write};
 use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::asks::status_code;
 use super::{HttpError, document, error_response};
-use crate::api::bodies::{DeletedDataset, ErrorBody};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::app::AppError;

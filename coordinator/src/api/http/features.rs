@@ -3,12 +3,12 @@
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::routing::{get, put};
 use axum::{Json, Router};
+use bonfire_proto::bodies::{FeatureQuery, FeatureRows};
 use bonfire_records::{self as runs, Code, DataWrite, FeaturesWrite, Refusal, RunsError, Write};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::HttpError;
-use crate::api::bodies::{FeatureQuery, FeatureRows};
 use crate::api::context::Context;
 
 const BODY_BYTES_MAX: usize = 16 << 20;

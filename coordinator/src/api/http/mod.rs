@@ -22,6 +22,7 @@ use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use bonfire_proto::bodies::ErrorBody;
 use bonfire_proto::client::{Cause, NO_LEADER};
 use bonfire_records::{Code, RunsError};
 use bytes::Bytes;
@@ -30,7 +31,6 @@ use tokio_stream::StreamExt;
 use tonic::Status;
 
 use crate::api::auth::is_grpc;
-use crate::api::bodies::ErrorBody;
 use crate::api::context::Context;
 use crate::api::documents::{DocumentError, Pieces};
 use crate::app::AppError;

@@ -4,13 +4,13 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use bonfire_proto::bodies::{RolloutChange, RolloutDocument};
 use bonfire_records::{self as runs, RolloutWrite, Write};
 
 use super::HttpError;
 use crate::access::caller::caller;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
-use crate::api::bodies::{RolloutChange, RolloutDocument};
 use crate::api::context::Context;
 
 pub(super) fn routes() -> Router<Context> {

@@ -6,6 +6,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use bonfire_proto::bodies::Removed;
 use bonfire_records::{
     self as runs, ExperimentRow, Keys, LifecycleStage, LoggedFile, RunList, Search, Write,
 };
@@ -15,7 +16,6 @@ use serde::Deserialize;
 use super::{HttpError, document_error, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
-use crate::api::bodies::Removed;
 use crate::api::context::Context;
 use crate::api::documents::run_curves::{self, Wanted};
 

@@ -4,13 +4,13 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use bonfire_proto::bodies::SourceConsent;
 use bonfire_records::{self as runs, DataWrite, Write};
 use serde_json::Value;
 
 use super::HttpError;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
-use crate::api::bodies::SourceConsent;
 use crate::api::context::Context;
 
 pub(super) fn routes() -> Router<Context> {

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_proto::bucket::{self, Bucket};
+use bonfire_web::bucket::{self, Bucket};
 use bytes::Bytes;
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bonfire_domain::Digest;
-use serde::{Deserialize, Serialize};
+use bonfire_proto::bodies::BackupSpace;
 
 use super::client::Client;
 use super::objects::Copies;
@@ -38,17 +38,6 @@ pub(super) struct Kept {
     pub(super) lists: Lists,
     /// Names of the objects that no longer count.
     pub(super) expired: Vec<String>,
-}
-
-/// What `gc` says about backups.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct BackupSpace {
-    /// Number of backups whose blobs stay.
-    pub count: usize,
-    /// Size of the blobs that only these need.
-    pub bytes: u64,
-    /// Size of the blobs that only the backups need that are given up.
-    pub freed_bytes: u64,
 }
 
 /// A name for a new list.

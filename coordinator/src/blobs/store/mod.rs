@@ -20,8 +20,13 @@ use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_proto::web::Url;
+use bonfire_web::Url;
 use tokio::task::JoinSet;
+
+use crate::config::store::{FaultKind, StoreFault};
+use client::Client;
+use lease::Lease;
+use objects::Copies;
 
 pub(crate) use lease::LeaseParts;
 pub(crate) use objects::{Area, BlobCopy};
@@ -29,11 +34,6 @@ pub(crate) use owner::{Attachment, Record};
 pub use owner::{STORE_FILE, store_of};
 pub use restore::{RestoredStore, restore_store};
 pub(crate) use transfer::Reader;
-
-use crate::config::store::{FaultKind, StoreFault};
-use client::Client;
-use lease::Lease;
-use objects::Copies;
 
 /// How long the result of a listing is used. Only other programs can make it wrong.
 const FOUND_VALID: Duration = Duration::from_secs(15 * 60);

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bonfire_proto::web::{CERTIFICATES, variable};
+use bonfire_web::{CERTIFICATES, variable};
 use percent_encoding::percent_decode_str;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use bonfire_proto::web::{Check, Trust, certificate_problem, variable};
+use bonfire_web::{Check, Trust, certificate_problem, variable};
 use mysql::{Conn, DriverError, Error, Opts, OptsBuilder, SslOpts};
 use rustls::ClientConfig;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bonfire_proto::ini::ini_section;
-use bonfire_proto::web::{certificate_problem, variable};
+use bonfire_web::ini::ini_section;
+use bonfire_web::{certificate_problem, variable};
 use rustls::ClientConfig;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config};

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bonfire_proto::web::{Check, Trust};
+use bonfire_web::{Check, Trust};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 

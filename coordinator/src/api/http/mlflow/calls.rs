@@ -1,6 +1,8 @@
 //! MLflow's calls for experiments and runs.
 
 use bonfire_domain::metric::Point;
+use bonfire_proto::bodies::ErrorCode;
+use bonfire_proto::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bonfire_records::{
     self as runs, Code, LoggedWrite, Metric, NewRun, Page, RunsError, Search, Write, WriteResult,
 };
@@ -9,8 +11,6 @@ use serde_json::{Value, json};
 
 use super::Failure;
 use super::arguments::{Arguments, shorten};
-use crate::api::bodies::ErrorCode;
-use crate::api::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use crate::api::context::Context;
 use crate::api::documents;
 use crate::tracking::runs::Runs;

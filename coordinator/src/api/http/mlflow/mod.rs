@@ -15,11 +15,11 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
+use bonfire_proto::bodies::{ErrorBody, ErrorCode};
 use bonfire_records::{Code, RunsError, Write};
 use http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
 
-use crate::api::bodies::{ErrorBody, ErrorCode};
 use crate::api::context::Context;
 use arguments::{Arguments, MetricsBatch};
 use calls::Call;

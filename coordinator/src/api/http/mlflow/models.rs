@@ -1,5 +1,8 @@
 //! MLflow's calls for logged and registered models.
 
+use bonfire_proto::bodies::mlflow::{
+    AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
+};
 use bonfire_records::{
     self as runs, DatasetFilter, LoggedWrite, ModelWrite, Version, Write, WriteResult,
 };
@@ -9,9 +12,6 @@ use super::Failure;
 use super::calls::{Call, CallResult, new_id, page, respond};
 use crate::access::caller::caller;
 use crate::access::paths::decode;
-use crate::api::bodies::mlflow::{
-    AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
-};
 
 /// The dataset that an argument of a search for logged models names.
 fn dataset(item: &Value) -> Option<DatasetFilter> {

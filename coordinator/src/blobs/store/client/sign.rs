@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bonfire_proto::backoff::Pauses;
 use bonfire_proto::blobs::signed::{CONTENT_MD5, SignedClient, checksum};
-use bonfire_proto::bucket::CLOCK_DIFFERENCE_MAX;
-use bonfire_proto::web::Url;
+use bonfire_web::Url;
+use bonfire_web::bucket::CLOCK_DIFFERENCE_MAX;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method};
 use object_store::Error;

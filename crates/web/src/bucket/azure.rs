@@ -10,7 +10,7 @@ use object_store::azure::{AzureConfigKey as Key, AzureCredential, MicrosoftAzure
 
 use self::sign::AzureSigner;
 use super::{Bucket, BucketError, Requests, check_endpoint, explain, is_on, settings};
-use crate::web::{Trust, Url, variable};
+use crate::{Trust, Url, variable};
 
 const HINT: &str = "set AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT with AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN, \
                     or with an identity, for example by az login";

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::read_certificates;
-use crate::web::{Problem, variable};
+use crate::{Problem, variable};
 
 /// Begins the text of a refusal. The libraries for HTTP, databases and streams pass on little more than texts.
 const MARK: &str = "invalid peer certificate: ";

@@ -13,7 +13,7 @@ use serde_json::Value;
 use self::login::Login;
 use super::renewal::Renewed;
 use super::{Bucket, BucketError, Requests, check_endpoint, is_on, settings};
-use crate::web::{self, Trust, variable};
+use crate::{Trust, variable};
 
 const HINT: &str = "set GOOGLE_APPLICATION_CREDENTIALS to a key file, or run gcloud auth application-default login; \
                     for a public bucket, set GOOGLE_SKIP_SIGNATURE=true";
@@ -67,7 +67,7 @@ fn with_default_credentials(
         let builder = builder.with_application_credentials(file.to_string_lossy());
         return Ok((builder, None));
     }
-    let login = Login::parse(&json, web::client()?).map_err(invalid)?;
+    let login = Login::parse(&json, crate::client()?).map_err(invalid)?;
     let email = login.service_account();
     let builder = builder.with_credentials(Arc::new(Renewed::new(login)));
     let Some(email) = email else {

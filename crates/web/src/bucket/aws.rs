@@ -13,7 +13,7 @@ use self::profile::Profile;
 use self::temporary::{Container, Program};
 use super::renewal::Renewed;
 use super::{Bucket, BucketError, Requests, check_endpoint, explain, is_on, settings};
-use crate::web::{Trust, variable};
+use crate::{Trust, variable};
 
 const HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; for a public bucket, set AWS_SKIP_SIGNATURE=true";
 const KEYS: [Key; 3] = [Key::AccessKeyId, Key::SecretAccessKey, Key::Token];
@@ -35,7 +35,7 @@ enum Credentials {
 }
 
 /// The certificates that are trusted for S3.
-pub(crate) fn s3_trust() -> Result<Trust, BucketError> {
+pub fn s3_trust() -> Result<Trust, BucketError> {
     match variable("AWS_CA_BUNDLE").or_else(|| Profile::read().get("ca_bundle")) {
         Some(file) => Trust::file(file.as_ref())
             .map_err(|e| BucketError::new(e.to_string(), "correct AWS_CA_BUNDLE or ca_bundle")),

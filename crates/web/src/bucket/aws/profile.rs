@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::bucket::BucketError;
 use crate::ini::{ini_section, ini_section_with_nested};
-use crate::web::variable;
+use crate::variable;
 
 pub(super) struct Profile {
     pub(super) name: String,

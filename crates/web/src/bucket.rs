@@ -16,9 +16,9 @@ use object_store::multipart::MultipartStore;
 use object_store::signer::Signer;
 use object_store::{ObjectStore, RetryConfig};
 
-pub(crate) use self::aws::s3_trust;
+pub use self::aws::s3_trust;
 use self::requests::Requests;
-use crate::web::{Problem, Url, WebError};
+use crate::{Problem, Url, WebError};
 
 /// Interrupted downloads continue until this time, so that it must be enough for large files.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
@@ -204,6 +204,13 @@ fn settings<Key: FromStr>(prefix: &str) -> Vec<(Key, String)> {
         Some((name.to_ascii_lowercase().parse().ok()?, value))
     };
     std::env::vars_os().filter_map(setting).collect()
+}
+
+/// The code in the XML of a store's error, such as `SlowDown`.
+pub fn error_code(body: &str) -> Option<&str> {
+    let code = body.split_once("<Code>")?.1.split_once('<')?.0;
+    let is_word = code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric());
+    is_word.then_some(code)
 }
 
 #[cfg(test)]

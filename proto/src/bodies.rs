@@ -9,7 +9,6 @@ use bonfire_domain::spec::Problem;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use crate::blobs::store::kept::BackupSpace;
 pub use bonfire_records::{
     AliasChange, Check, CheckKind, ColumnDrift, Counts, Deployment, Experiment, FailedRequest,
     FeaturesWrite, Garbage, MonitorReport, NewestRow, Quality, RegisteredModel, Report, Retrain,
@@ -68,7 +67,7 @@ impl From<&Problem> for ProblemBody {
 }
 
 impl ErrorBody {
-    pub(crate) fn new(message: String) -> ErrorBody {
+    pub fn new(message: String) -> ErrorBody {
         ErrorBody {
             error: Some(message.clone()),
             message,
@@ -76,7 +75,7 @@ impl ErrorBody {
         }
     }
 
-    pub(crate) fn mlflow(code: ErrorCode, message: String) -> ErrorBody {
+    pub fn mlflow(code: ErrorCode, message: String) -> ErrorBody {
         ErrorBody {
             error_code: Some(code),
             message,
@@ -236,6 +235,17 @@ pub struct Announcement {
     /// The server is about to end, and must get no more requests.
     #[serde(default)]
     pub leaves: bool,
+}
+
+/// What `gc` says about backups.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct BackupSpace {
+    /// Number of backups whose blobs stay.
+    pub count: usize,
+    /// Size of the blobs that only these need.
+    pub bytes: u64,
+    /// Size of the blobs that only the backups need that are given up.
+    pub freed_bytes: u64,
 }
 
 /// Responses of MLflow's API. Its requests have no types, because MLflow's clients send the same arguments in several forms.

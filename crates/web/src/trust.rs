@@ -53,7 +53,7 @@ pub struct Trust {
     own: Option<Arc<(PathBuf, Authorities)>>,
     check: Check,
     needs_root: bool,
-    lists: Arc<[Revocations]>,
+    crls: Arc<[Revocations]>,
     versions: Vec<&'static SupportedProtocolVersion>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -65,7 +65,7 @@ impl Trust {
             own: None,
             check: Check::IssuerAndName,
             needs_root: false,
-            lists: Arc::default(),
+            crls: Arc::default(),
             versions: rustls::DEFAULT_VERSIONS.to_vec(),
             algorithms: crypto::ring::default_provider().signature_verification_algorithms,
         }
@@ -106,7 +106,7 @@ impl Trust {
     /// # Errors
     /// A file cannot be read, or has no lists that can be used.
     pub fn without_revoked(self, files: &[PathBuf]) -> Result<Trust, WebError> {
-        let mut lists = Vec::new();
+        let mut crls = Vec::new();
         for path in files {
             for der in
                 read_pem::<CertificateRevocationListDer<'_>>(path, "lists of revoked certificates")?
@@ -114,7 +114,7 @@ impl Trust {
                 let list = Revocations::parse(&der).ok();
                 let list = list
                     .filter(|list| OwnedCertRevocationList::from_der(&list.restated.der).is_ok());
-                lists.push(list.ok_or_else(|| {
+                crls.push(list.ok_or_else(|| {
                     let file = path.display();
                     WebError(format!(
                         "{file} has a list that is malformed, indirect, or only a list of changes"
@@ -122,9 +122,9 @@ impl Trust {
                 })?);
             }
         }
-        lists.sort_by_key(|list| Reverse(list.fields.this_update.to_unix_duration()));
-        let lists = lists.into();
-        Ok(Trust { lists, ..self })
+        crls.sort_by_key(|list| Reverse(list.fields.this_update.to_unix_duration()));
+        let crls = crls.into();
+        Ok(Trust { crls, ..self })
     }
 
     /// Uses only these versions of TLS.
@@ -177,7 +177,7 @@ impl Trust {
         let rules = Rules {
             trusted: self.own.as_ref().map_or_else(|| &*SYSTEM, |own| &own.1),
             needs_root: self.needs_root,
-            lists: &self.lists,
+            crls: &self.crls,
             algorithms: self.algorithms.all,
             now,
         };

@@ -16,7 +16,7 @@ use ring::hmac;
 
 use crate::bucket::renewal::{Expiring, Renewed, Source, ask};
 use crate::bucket::{BucketError, CLOCK_DIFFERENCE_MAX, explain};
-use crate::web::{self, Client, Problem, Url};
+use crate::{Client, Problem, Url};
 
 /// The version of the service, which decides what is signed.
 const VERSION: &str = "2023-11-03";
@@ -74,7 +74,7 @@ impl AzureSigner {
             None => Renewed::new(Delegation {
                 service: service.clone(),
                 credentials,
-                http: web::client()?,
+                http: crate::client()?,
             }),
         };
         Ok(AzureSigner {

@@ -8,7 +8,7 @@ use object_store::CredentialProvider;
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 
-use crate::web::{self, Problem, RequestBuilder};
+use crate::{Problem, RequestBuilder};
 
 /// Credentials are renewed this long before they expire, or after half of their time if that is later.
 const RENEWAL: Duration = Duration::from_secs(15 * 60);
@@ -155,7 +155,7 @@ pub(super) async fn ask(request: impl Fn() -> RequestBuilder) -> Result<String, 
     loop {
         let answer = async {
             let response = request().timeout(REQUEST_TIMEOUT).send().await?;
-            Ok::<_, web::Error>((response.status(), response.text().await?))
+            Ok::<_, crate::Error>((response.status(), response.text().await?))
         };
         let (problem, is_temporary) = match answer.await {
             Ok((status, body)) if status.is_success() => return Ok(body),
@@ -164,7 +164,7 @@ pub(super) async fn ask(request: impl Fn() -> RequestBuilder) -> Result<String, 
                 let problem = format!("it answered {status}{}", code.unwrap_or_default());
                 (problem, status.is_server_error() || status.as_u16() == 429)
             }
-            Err(error) => (web::reason(&error), !error.is_builder()),
+            Err(error) => (crate::reason(&error), !error.is_builder()),
         };
         if !is_temporary || attempts == REQUEST_ATTEMPTS {
             return Err(problem);
@@ -178,7 +178,7 @@ pub(super) async fn ask(request: impl Fn() -> RequestBuilder) -> Result<String, 
 fn error_code(body: &str) -> Option<String> {
     let json: Value = serde_json::from_str(body).unwrap_or_default();
     let code = json["error"].as_str().or(json["error"]["status"].as_str());
-    let code = code.or_else(|| crate::blobs::signed::error_code(body))?;
+    let code = code.or_else(|| super::error_code(body))?;
     let is_word = code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
     is_word.then(|| code.to_owned())
 }

@@ -12,7 +12,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 
-use crate::web::{self, Client, Problem, Trust, WebError};
+use crate::{Client, Problem, Trust, WebError};
 
 /// Timeout for a response, and for each further part of it. The library then continues where it stopped.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,20 +40,23 @@ pub(super) struct Requests {
 
 impl Requests {
     pub fn new(trust: &Trust) -> Result<Requests, WebError> {
-        let builder = || web::builder_with(trust.clone());
+        let builder = || crate::builder_with(trust.clone());
         let metadata = builder()?
             .no_proxy()
             .connect_timeout(METADATA_CONNECT_TIMEOUT);
         Ok(Requests {
-            downloads: web::build(builder()?.read_timeout(STALL_TIMEOUT))?,
-            uploads: web::build(builder()?.read_timeout(UPLOAD_TIMEOUT))?,
-            metadata: web::build(metadata.timeout(METADATA_TIMEOUT))?,
+            downloads: crate::build(builder()?.read_timeout(STALL_TIMEOUT))?,
+            uploads: crate::build(builder()?.read_timeout(UPLOAD_TIMEOUT))?,
+            metadata: crate::build(metadata.timeout(METADATA_TIMEOUT))?,
             has_answered: Arc::default(),
         })
     }
 
     fn explain(&self, error: HttpError, url: &str, is_metadata: bool) -> HttpError {
-        let Some(cause) = error.source().and_then(|e| e.downcast_ref::<web::Error>()) else {
+        let Some(cause) = error
+            .source()
+            .and_then(|e| e.downcast_ref::<crate::Error>())
+        else {
             return error;
         };
         let mut problem = Problem::of(cause, url);

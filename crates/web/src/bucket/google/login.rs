@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::bucket::renewal::{Expiring, Source, ask, text_at, time_at};
 use crate::bucket::{Requests, explain};
-use crate::web::{Client, Problem, Trust, Url};
+use crate::{Client, Problem, Trust, Url};
 
 const SCOPE: &str = "https://www.googleapis.com/auth/cloud-platform";
 const TOKEN_ADDRESS: &str = "https://oauth2.googleapis.com/token";

@@ -1,7 +1,9 @@
 //! The HTTP client for addresses outside the fleet: sources of datasets, buckets, webhooks and so on. It uses the proxies and certificates
 //! that the environment names. Calls inside the fleet have their own clients, which never use a proxy.
 
+pub mod bucket;
 mod certificate;
+pub mod ini;
 mod trust;
 
 use std::error::Error as _;

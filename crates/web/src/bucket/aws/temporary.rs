@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use crate::bucket::BucketError;
 use crate::bucket::renewal::{Expiring, Source, ask, text_at, time_at};
-use crate::web::{self, Client, Problem, Trust, Url, variable};
+use crate::{Client, Problem, Trust, Url, variable};
 
 /// Timeout for a program that prints credentials.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,7 +104,7 @@ impl Container {
                 "set AWS_CONTAINER_CREDENTIALS_FULL_URI to an address with https, of this machine, or of the service of ECS or EKS",
             )
         })?;
-        let http = web::build(web::builder_with(trust.clone())?.no_proxy())?;
+        let http = crate::build(crate::builder_with(trust.clone())?.no_proxy())?;
         Ok(Some(Container { address, http }))
     }
 

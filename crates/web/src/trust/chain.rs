@@ -19,7 +19,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage};
 
 use super::refusal::Refusal;
-use crate::web::certificate::{Certificate, OnOriginals, Restated, Revocations};
+use crate::certificate::{Certificate, OnOriginals, Restated, Revocations};
 
 const NETSCAPE_TYPE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.113730.1.1");
 /// Bits of `nsCertType`.
@@ -72,7 +72,7 @@ pub(super) struct Rules<'a> {
     /// Whether the chain must end in a root. Otherwise, any trusted certificate ends it.
     pub needs_root: bool,
     /// The newest first. If there are any, each authority of the chain needs one.
-    pub lists: &'a [Revocations],
+    pub crls: &'a [Revocations],
     pub algorithms: &'a [&'a dyn SignatureVerificationAlgorithm],
     pub now: UnixTime,
 }
@@ -87,7 +87,7 @@ impl Rules<'_> {
         if server.is_root() && !is_trusted {
             return Err(Refusal::UNTRUSTED);
         }
-        if !is_trusted || !self.lists.is_empty() || (self.needs_root && !server.is_root()) {
+        if !is_trusted || !self.crls.is_empty() || (self.needs_root && !server.is_root()) {
             self.find_chain(server, sent)?;
         }
         self.check_common(server)?;
@@ -98,7 +98,7 @@ impl Rules<'_> {
 
     fn find_chain(&self, server: &Certificate, sent: &[CertificateDer<'_>]) -> Result<(), Refusal> {
         let restated = server.restated(server.constrained_names()?)?;
-        let mut copies: Vec<&Restated> = self.lists.iter().map(|list| &list.restated).collect();
+        let mut copies: Vec<&Restated> = self.crls.iter().map(|list| &list.restated).collect();
         copies.push(&restated);
         let on_originals = self.algorithms.iter().map(|&algorithm| OnOriginals {
             algorithm,
@@ -108,23 +108,23 @@ impl Rules<'_> {
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             on_originals.iter().map(|one| one as _).collect();
 
-        let mut lists: Vec<CertRevocationList<'_>> = Vec::new();
-        for list in self.lists {
+        let mut crls: Vec<CertRevocationList<'_>> = Vec::new();
+        for list in self.crls {
             if list.fields.this_update.to_unix_duration().as_secs() <= self.now.as_secs() {
-                lists.push(OwnedCertRevocationList::from_der(&list.restated.der)?.into());
+                crls.push(OwnedCertRevocationList::from_der(&list.restated.der)?.into());
             }
         }
-        let lists: Vec<_> = lists.iter().collect();
-        let revocation = RevocationOptionsBuilder::new(&lists).ok();
+        let crls: Vec<_> = crls.iter().collect();
+        let revocation = RevocationOptionsBuilder::new(&crls).ok();
         let revocation =
             revocation.map(|r| r.with_expiration_policy(ExpirationPolicy::Enforce).build());
-        if revocation.is_none() && !self.lists.is_empty() {
+        if revocation.is_none() && !self.crls.is_empty() {
             return Err(webpki::Error::UnknownRevocationStatus.into());
         }
 
-        let mut between = sent.to_vec();
+        let mut intermediates = sent.to_vec();
         let trusted = self.trusted.certificates.iter();
-        between.extend(
+        intermediates.extend(
             trusted
                 .filter(|c| self.needs_root && !c.is_root())
                 .map(|c| c.der.clone()),
@@ -142,7 +142,7 @@ impl Rules<'_> {
         let found = end.verify_for_usage(
             &algorithms,
             &self.trusted.anchors,
-            &between,
+            &intermediates,
             self.now,
             webpki::KeyUsage::server_auth(),
             revocation,
@@ -165,11 +165,11 @@ impl Rules<'_> {
         if last.is_some_and(|last| last.der == server.der) {
             return Ok(());
         }
-        let between = path.intermediate_certificates();
-        let between = between.map(|certificate| Certificate::parse(&certificate.der()));
-        let between = between.collect::<Result<Vec<_>, _>>()?;
+        let intermediates = path.intermediate_certificates();
+        let intermediates = intermediates.map(|certificate| Certificate::parse(&certificate.der()));
+        let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
         let (mut signed, mut below) = (server, 0);
-        for authority in between.iter().chain(last) {
+        for authority in intermediates.iter().chain(last) {
             require(signed.names_as_issuer(authority), Refusal::UNTRUSTED)?;
             self.check_authority(authority, below)?;
             below += usize::from(authority.fields.subject != authority.fields.issuer);
@@ -204,12 +204,12 @@ impl Rules<'_> {
         )?;
         let signs_lists = has_bit(authority, rfc5280::ID_CE_KEY_USAGE, SIGNS_LISTS)? != Some(false);
         require(
-            self.lists.is_empty() || signs_lists,
+            self.crls.is_empty() || signs_lists,
             webpki::Error::IssuerNotCrlSigner.into(),
         )?;
         // webpki does not look for the trusted certificate in the lists.
-        let mut lists = self.lists.iter().map(|list| &list.fields);
-        let list = lists.find(|list| list.issuer == authority.fields.issuer);
+        let mut crls = self.crls.iter().map(|list| &list.fields);
+        let list = crls.find(|list| list.issuer == authority.fields.issuer);
         let mut revoked = list
             .iter()
             .flat_map(|list| list.revoked_certificates.iter().flatten());
