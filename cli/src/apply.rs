@@ -4,17 +4,16 @@ mod dataset_file;
 
 use std::path::Path;
 
+use bonfire_client::Error;
+use bonfire_client::dataset::feature::View;
 use bonfire_domain::spec::{BrokenRule, DeploymentSpec, FileKind, check_file, json_schema};
 use serde::Serialize;
 
 use self::dataset_file::DatasetFile;
 use crate::args::{Apply, Global, LocalArgs, Schema, SchemaKind, SpecArgs, Validate};
 use crate::connect::{IfMissing, Link};
-use crate::dataset;
-use crate::dataset::feature::{self, View};
-use crate::deployment;
 use crate::model::in_use;
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
 use crate::sweep::spec_file::{SpecFile, problems_failure, read_text};
@@ -31,7 +30,7 @@ enum File {
 
 impl File {
     /// Reads and checks a file, without asking a fleet or a source.
-    fn read(args: &SpecArgs) -> Result<File, Failure> {
+    fn read(args: &SpecArgs) -> Result<File, Error> {
         let path = args.path();
         let text = read_text(args)?;
         let failure = |problems: Vec<_>| problems_failure(&problems, path, &text);
@@ -40,7 +39,7 @@ impl File {
             FileKind::Sweep => return Ok(File::Sweep(Box::new(SpecFile::of_text(args, text)?))),
             _ if !args.overrides.is_empty() => {
                 let text = format!("--set is only for sweeps, and this is a {}", kind.name());
-                let failure = Failure::invalid(text).context(path.display());
+                let failure = Error::invalid(text).context(path.display());
                 return Err(failure.hint("change the setting in the file"));
             }
             FileKind::Dataset => {
@@ -87,7 +86,7 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
         File::FeatureView(view) => {
             let link = Link::open(global, IfMissing::Create).await?;
             in_use::check_view_change(&link.api(), &view).await?;
-            feature::apply(&link, &view).await
+            dataset::feature::apply(&link, &view).await
         }
         File::Sweep(file) => submit_once(global, &file).await,
         File::Deployment(spec) => deployment::deploy(global, path, &spec).await,

@@ -18,6 +18,7 @@ mod trial;
 
 use std::path::PathBuf;
 
+use bonfire_client::text::parse_duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
@@ -30,7 +31,7 @@ pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};
 pub use model::{
     Deploy, Evaluate, Explain, ModelCommand, MonitorModel, Package, Predict, Register,
-    RolloutCommand, Serve, Threshold,
+    RolloutCommand, Serve,
 };
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
 pub use sim::Sim;
@@ -340,24 +341,6 @@ pub enum SchemaKind {
     FeatureView,
     Sweep,
     Deployment,
-}
-
-/// Parses a duration such as `90m`, `12h` or `7d`.
-pub fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
-    let (number, unit) = text.split_at(text.len() - text.chars().last().map_or(0, char::len_utf8));
-    let unit_seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        "w" => 604_800,
-        _ => 0,
-    };
-    let number: Option<u64> = number.parse().ok().filter(|_| unit_seconds > 0);
-    let seconds = number.and_then(|number: u64| number.checked_mul(unit_seconds));
-    let seconds =
-        seconds.ok_or_else(|| format!("{text:?} is not a duration such as 90m, 12h or 7d"))?;
-    Ok(std::time::Duration::from_secs(seconds))
 }
 
 /// Splits `path=value` at the first `=`.

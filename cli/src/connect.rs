@@ -1,22 +1,23 @@
 //! Connects a command to its fleet: the one at a given address, or that of the data directory. If no coordinator is running there, the
 //! command starts one in its own process.
 
-pub mod documents;
 pub mod local;
 mod pools;
-pub mod scratch;
 pub mod signals;
 mod store;
-pub mod web;
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::ops::Deref;
+use std::path::Path;
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use bonfire_client::{
+    Client, Connection, Error, ErrorKind, Location, START_MORE, connect, documents,
+    has_too_many_connections, text,
+};
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::Token;
-use bonfire_proto::client::{self, Cause, ClientError, Fleet};
-use tempfile::TempDir;
+use bonfire_proto::client::{self, Fleet};
 use tokio::runtime::Handle;
 
 use crate::args::{DATA, Global};
@@ -24,9 +25,7 @@ use crate::connect::local::{
     LocalCoordinator, Owner, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers, has_workers,
     is_listening, is_sweep_locked,
 };
-use crate::connect::web::Api;
-use crate::output::errors::{Exit, Failure, START_MORE};
-use crate::output::{error, note, text};
+use crate::output::{REPORTER, error, note};
 
 /// Environment variable for the address of a fleet.
 const COORDINATOR: &str = "BONFIRE_COORDINATOR";
@@ -34,13 +33,9 @@ const COORDINATOR: &str = "BONFIRE_COORDINATOR";
 pub const TOKEN: &str = "BONFIRE_TOKEN";
 const TOKEN_FILE: &str = "BONFIRE_TOKEN_FILE";
 
-/// Time for several coordinators to elect a leader.
-const TAKEOVER_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for a lost coordinator.
 const RECONNECT_MAX: Duration = Duration::from_secs(120);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
-/// Note before [`Link::wait_for_coordinator`].
-pub const RECONNECTING: &str = "the coordinator does not answer; trying to reconnect";
 
 /// What a command does if the data directory does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,22 +44,11 @@ pub enum IfMissing {
     Create,
 }
 
-/// Where the fleet was found.
-#[derive(Clone, Debug)]
-enum Origin {
-    Remote {
-        addresses: Vec<String>,
-        token: Token,
-    },
-    Directory(PathBuf),
-}
-
 /// A connection to a fleet, and its coordinator if this process has started it.
 pub struct Link {
-    pub fleet: Fleet,
-    /// Declared after `fleet`, so that the connections are closed before the coordinator stops.
+    client: Client,
+    /// Declared after `client`, so that the connections are closed before the coordinator stops.
     local: Local,
-    origin: Origin,
     /// To whom the coordinator belonged when this command connected.
     owner: Owner,
     flags: String,
@@ -85,21 +69,60 @@ impl Drop for Local {
     }
 }
 
+impl Deref for Link {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Connection for Link {
+    fn client(&self) -> &Client {
+        &self.client
+    }
+
+    fn renew(&mut self) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + '_>> {
+        Box::pin(async {
+            self.reconnect(true).await?;
+            self.share();
+            Ok(())
+        })
+    }
+}
+
 impl Link {
+    fn new(global: &Global, fleet: Fleet, local: Local, location: Location) -> Link {
+        Link {
+            owner: match &location {
+                Location::Remote { .. } => Owner::Fleet,
+                Location::Directory(data) => Owner::of(data),
+            },
+            client: Client {
+                fleet,
+                location,
+                reporter: REPORTER,
+                stop: signals::stop_token(),
+            },
+            local,
+            flags: flags(global),
+        }
+    }
+
     /// Connects to the fleet.
     ///
     /// # Errors
     /// Exit 4 if it cannot be reached, 3 if there is no such data directory, 2 for a missing or wrong token.
-    pub async fn open(global: &Global, if_missing: IfMissing) -> Result<Link, Failure> {
+    pub async fn open(global: &Global, if_missing: IfMissing) -> Result<Link, Error> {
         let (addresses, data) = (global.addresses(), global.data_dir());
-        let (fleet, local, origin);
+        let (fleet, local, location);
         if addresses.is_empty() {
             if if_missing == IfMissing::Fail && !data.join("format").exists() {
                 let text = format!("no fleet was ever started in {}", data.display());
-                return Err(Failure::not_found(text).hint("run a sweep first (bonfire run SPEC), or name another fleet with --data DIR or --coordinator ADDR"));
+                return Err(Error::not_found(text).hint("run a sweep first (bonfire run SPEC), or name another fleet with --data DIR or --coordinator ADDR"));
             }
             (fleet, local) = connect_or_start(&data).await?;
-            origin = Origin::Directory(data);
+            location = Location::Directory(data);
         } else {
             let token = find_token(global)?;
             if global.data.is_some()
@@ -112,35 +135,10 @@ impl Link {
                     data.display()
                 ));
             }
-            (fleet, local) = (retry_connect(&addresses, &token).await?, Local(None));
-            origin = Origin::Remote { addresses, token };
+            (fleet, local) = (connect(&addresses, &token).await?, Local(None));
+            location = Location::Remote { addresses, token };
         }
-        Ok(Link {
-            fleet,
-            local,
-            owner: match &origin {
-                Origin::Remote { .. } => Owner::Fleet,
-                Origin::Directory(data) => Owner::of(data),
-            },
-            origin,
-            flags: flags(global),
-        })
-    }
-
-    /// The fleet as the job of a retraining reaches it: through its worker. `None` if this process is not part of a trial.
-    pub fn of_job() -> Option<Link> {
-        let (address, secret) = web::worker_proxy()?;
-        let token = Token::parse(&secret.trim_start_matches('/').repeat(2)).ok()?;
-        Some(Link {
-            fleet: Fleet::at(&address, &token).ok()?,
-            local: Local(None),
-            origin: Origin::Remote {
-                addresses: vec![address],
-                token,
-            },
-            owner: Owner::Fleet,
-            flags: String::new(),
-        })
+        Ok(Link::new(global, fleet, local, location))
     }
 
     /// Reconnects after the coordinator has ended. `may_open`: this process may open the data directory itself if nobody else uses it,
@@ -148,22 +146,22 @@ impl Link {
     ///
     /// # Errors
     /// As [`Link::open`].
-    pub async fn reconnect(&mut self, may_open: bool) -> Result<(), Failure> {
-        match &self.origin {
-            Origin::Remote { addresses, token } => {
-                self.fleet = retry_connect(addresses, token).await?;
+    pub async fn reconnect(&mut self, may_open: bool) -> Result<(), Error> {
+        match &self.client.location {
+            Location::Remote { addresses, token } => {
+                self.client.fleet = connect(addresses, token).await?;
             }
-            Origin::Directory(_) if self.local().is_some() => {
-                return Err(Failure::failed("the coordinator in this process ended"));
+            Location::Directory(_) if self.local().is_some() => {
+                return Err(Error::failed("the coordinator in this process ended"));
             }
-            Origin::Directory(data) if may_open && Owner::of(data) != Owner::Fleet => {
-                (self.fleet, self.local) = connect_or_start(data).await?;
+            Location::Directory(data) if may_open && Owner::of(data) != Owner::Fleet => {
+                (self.client.fleet, self.local) = connect_or_start(data).await?;
             }
-            Origin::Directory(data) => {
+            Location::Directory(data) => {
                 let unreachable =
                     || format!("the coordinator of {} cannot be reached", data.display());
                 let fleet = connect_to_running(data).await?;
-                self.fleet = fleet.ok_or_else(|| Failure::unreachable(unreachable()))?;
+                self.client.fleet = fleet.ok_or_else(|| Error::unreachable(unreachable()))?;
             }
         }
         Ok(())
@@ -181,23 +179,19 @@ impl Link {
         &mut self,
         sweep: &str,
         runs_sweep: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let began = Instant::now();
         loop {
             let may_open = runs_sweep || !self.runs_elsewhere(sweep);
             match self.reconnect(may_open).await {
                 Err(failure)
-                    if failure.exit == Exit::Unreachable && began.elapsed() < RECONNECT_MAX => {}
+                    if failure.kind == ErrorKind::Unreachable
+                        && began.elapsed() < RECONNECT_MAX => {}
                 connected => return connected,
             }
             // Another process starts the coordinator, and does not report that to this one.
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
-    }
-
-    /// A client with its own connections.
-    pub fn api(&self) -> Api {
-        Api::of(&self.fleet)
     }
 
     /// The coordinator in this process, if there is one.
@@ -217,10 +211,10 @@ impl Link {
     ///
     /// # Errors
     /// The coordinator does not answer.
-    pub async fn lacks_workers(&self) -> Result<bool, Failure> {
-        match &self.origin {
+    pub async fn lacks_workers(&self) -> Result<bool, Error> {
+        match &self.location {
             _ if self.local().is_some() => Ok(true),
-            Origin::Directory(data) if !has_workers(data) => {
+            Location::Directory(data) if !has_workers(data) => {
                 let fleet: FleetDocument = documents::get(&self.fleet, documents::FLEET).await?;
                 Ok(!fleet.workers.iter().any(|worker| worker.state == "ready"))
             }
@@ -230,23 +224,23 @@ impl Link {
 
     /// Reserves the data directory for workers of this command. `None`: another command has workers there.
     pub fn reserve_workers(&self) -> Option<Workers> {
-        match &self.origin {
-            Origin::Remote { .. } => None,
-            Origin::Directory(data) => Workers::reserve(data),
+        match &self.location {
+            Location::Remote { .. } => None,
+            Location::Directory(data) => Workers::reserve(data),
         }
     }
 
     /// Shows other commands that this one runs a sweep, until the result is dropped.
     pub fn lock_sweep(&self, sweep: &str) -> Option<SweepLock> {
-        match &self.origin {
-            Origin::Remote { .. } => None,
-            Origin::Directory(data) => SweepLock::new(data, sweep),
+        match &self.location {
+            Location::Remote { .. } => None,
+            Location::Directory(data) => SweepLock::new(data, sweep),
         }
     }
 
     /// Whether a command such as `run` currently runs a sweep of this data directory.
     pub fn is_sweep_locked(&self, sweep: &str) -> bool {
-        matches!(&self.origin, Origin::Directory(data) if is_sweep_locked(data, sweep))
+        matches!(&self.location, Location::Directory(data) if is_sweep_locked(data, sweep))
     }
 
     pub fn owner(&self) -> Owner {
@@ -258,60 +252,15 @@ impl Link {
         self.owner == Owner::Fleet || self.is_sweep_locked(sweep)
     }
 
-    /// Whether the fleet was given by its address, and not by a data directory.
-    pub fn is_remote(&self) -> bool {
-        matches!(self.origin, Origin::Remote { .. })
-    }
-
     /// Flags with which another command finds this fleet.
     pub fn flags(&self) -> &str {
         &self.flags
-    }
-
-    /// Where results are stored, as text for users.
-    pub fn location(&self) -> String {
-        match &self.origin {
-            Origin::Remote { addresses, .. } => format!("the fleet at {}", addresses.join(",")),
-            Origin::Directory(data) => data.display().to_string(),
-        }
-    }
-
-    /// Creates a folder for temporary files and locks it, see [`scratch::create`]. With a data directory, the folder is on the same disk.
-    pub fn scratch(&self) -> Result<(TempDir, File), Failure> {
-        scratch::create(&match &self.origin {
-            Origin::Remote { .. } => std::env::temp_dir(),
-            Origin::Directory(data) => data.join("imports"),
-        })
-    }
-}
-
-/// Connects to a fleet. With several coordinators, waits for a new leader if necessary.
-async fn retry_connect(addresses: &[String], token: &Token) -> Result<Fleet, Failure> {
-    let began = Instant::now();
-    let patience = match addresses {
-        [_] => Duration::ZERO,
-        _ => TAKEOVER_MAX,
-    };
-    loop {
-        match client::connect(addresses, token).await {
-            Err(error) if is_unreachable(&error) && began.elapsed() < patience => {
-                tokio::time::sleep(RETRY_PAUSE).await;
-            }
-            Ok(fleet) => return Ok(fleet.retry_for(patience)),
-            Err(error) if has_too_many_connections(&error) => {
-                return Err(Failure::unreachable(error.to_string()));
-            }
-            Err(error) if is_unreachable(&error) && addresses.len() > 1 => {
-                return Err(Failure::unreachable(error.to_string()).hint(START_MORE));
-            }
-            Err(error) => return Err(error.into()),
-        }
     }
 }
 
 /// Connects to the running coordinator of a data directory, or starts one in this process. Waits if another short command is using the
 /// directory.
-async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Failure> {
+async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Error> {
     let began = Instant::now();
     loop {
         let is_patient = began.elapsed() < SHORT_COMMAND_MAX;
@@ -337,7 +286,7 @@ async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Failure> {
                 "{} is in use by a coordinator that does not answer",
                 data.display()
             );
-            return Err(Failure::unreachable(text).hint(hint));
+            return Err(Error::unreachable(text).hint(hint));
         }
         // The coordinator may be starting or ending.
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -348,28 +297,23 @@ async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Failure> {
 ///
 /// # Errors
 /// It runs, but has too many connections.
-async fn connect_to_running(data: &Path) -> Result<Option<Fleet>, Failure> {
+async fn connect_to_running(data: &Path) -> Result<Option<Fleet>, Error> {
     let Some((address, token)) = bonfire_coordinator::discover(data) else {
         return Ok(None);
     };
     match client::connect(&[address], &token).await {
         Err(error) if has_too_many_connections(&error) => {
-            Err(Failure::unreachable(error.to_string()))
+            Err(Error::unreachable(error.to_string()))
         }
         connected => Ok(connected.ok()),
     }
-}
-
-/// The text of such an error contains the remedy.
-fn has_too_many_connections(error: &ClientError) -> bool {
-    error.cause() == Some(Cause::TooManyConnections)
 }
 
 /// The token that a flag or else the environment gives, if there is one.
 ///
 /// # Errors
 /// It cannot be read.
-pub fn given_token(global: &Global) -> Result<Option<Token>, Failure> {
+pub fn given_token(global: &Global) -> Result<Option<Token>, Error> {
     if let Some(text) = &global.token {
         return Ok(Some(Token::parse(text)?));
     }
@@ -379,7 +323,7 @@ pub fn given_token(global: &Global) -> Result<Option<Token>, Failure> {
     match std::env::var(TOKEN) {
         Ok(text) if !text.is_empty() && !is_flag => match Token::parse(&text) {
             Ok(token) => Ok(Some(token)),
-            Err(error) => Err(Failure::from(error).context(TOKEN)),
+            Err(error) => Err(Error::from(error).context(TOKEN)),
         },
         _ => Ok(file.map(Token::read).transpose()?),
     }
@@ -389,7 +333,7 @@ pub fn given_token(global: &Global) -> Result<Option<Token>, Failure> {
 ///
 /// # Errors
 /// There is no token, or it cannot be read.
-pub fn find_token(global: &Global) -> Result<Token, Failure> {
+pub fn find_token(global: &Global) -> Result<Token, Error> {
     if let Some(token) = given_token(global)? {
         return Ok(token);
     }
@@ -397,7 +341,7 @@ pub fn find_token(global: &Global) -> Result<Token, Failure> {
     if file.exists() {
         return Ok(Token::read(&file)?);
     }
-    Err(Failure::invalid("no token for the fleet").hint(
+    Err(Error::invalid("no token for the fleet").hint(
         "name the file that the coordinator has created: --token-file FILE (or BONFIRE_TOKEN_FILE)",
     ))
 }
@@ -406,9 +350,9 @@ pub fn find_token(global: &Global) -> Result<Token, Failure> {
 ///
 /// # Errors
 /// It cannot be read.
-pub fn read_config(file: &Path) -> Result<String, Failure> {
+pub fn read_config(file: &Path) -> Result<String, Error> {
     std::fs::read_to_string(file)
-        .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))
+        .map_err(|e| Error::invalid(format!("cannot read {}: {e}", file.display())))
 }
 
 fn quoted_path(path: &Path) -> String {
@@ -437,9 +381,4 @@ fn token_flags(global: &Global) -> String {
         (None, Some(file), _) => format!(" --token-file {}", quoted_path(file)),
         (None, None, Some(data)) => format!(" --data {}", quoted_path(data)),
     }
-}
-
-/// Whether an error means that the coordinator has ended.
-pub fn is_unreachable(error: &ClientError) -> bool {
-    matches!(error, ClientError::Unreachable { .. })
 }

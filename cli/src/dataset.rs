@@ -1,53 +1,32 @@
 //! The `dataset` commands.
 
-mod checks;
-mod command;
-mod consent;
-pub mod copies;
-mod deletes;
 mod diff;
 mod export;
 pub mod feature;
-pub mod files;
-pub mod import;
-mod ingest;
-mod ingestion;
-pub mod lineage;
-mod merge;
-pub mod name;
-pub mod prepared;
 mod remove;
-pub mod source;
-pub mod sql;
-mod upload;
-
-pub use checks::Check;
-pub use diff::show as show_diff;
-pub use ingest::{DatasetSource, newest_version, store_source, stored_source};
-pub use merge::QUARANTINE_MAX;
-
-use checks::{CheckResult, Otherwise};
-use ingest::ingest;
-
-use std::collections::BTreeMap;
 use std::path::Path;
 
+use bonfire_client::dataset::feature::is_view;
+use bonfire_client::dataset::import::Import;
+use bonfire_client::dataset::lineage::{self, Job};
+use bonfire_client::dataset::name::{NAME_MAX, dataset_name};
+use bonfire_client::dataset::{files, manifest_of, newest_version, not_from_files, stored_source};
+use bonfire_client::{Error, documents, text};
 use bonfire_data::{ImportOptions, changes};
 use bonfire_domain::dataset::{Column, DatasetManifest};
-use bonfire_domain::spec::{ColumnKind, nearest};
 use bonfire_domain::view::DatasetDocument;
+use bonfire_sources::checks::{CheckResult, Otherwise};
+use bonfire_sources::consent::{self, Consent, Update};
+use bonfire_sources::remote::{self, Remote};
+use bonfire_sources::{DatasetSource, ingest, parse_types};
 use serde_json::json;
 
 use crate::args::{AddFiles, DatasetCommand, Global, UpdateDataset};
 use crate::connect::signals::Signals;
-use crate::connect::{IfMissing, Link, documents};
-use crate::dataset::import::Import;
-use crate::dataset::lineage::Job;
-use crate::dataset::name::{NAME_MAX, dataset_name};
-use crate::dataset::source::Remote;
-use crate::output::errors::{Failure, Outcome};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{print_result, text};
+use crate::output::{note, print_result, say_whole};
 
 /// Maximum number of changes that are shown.
 const CHANGES_MAX: usize = 20;
@@ -75,9 +54,9 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         ..ImportOptions::default()
     };
     let address = args.source.to_string_lossy();
-    if source::is_url(&address) {
+    if remote::is_url(&address) {
         let remote = Remote {
-            url: source::absolute(&address, Path::new("")),
+            url: remote::absolute(&address, Path::new("")),
             table: args.table.clone(),
             query: args.query.clone(),
             incremental: args.incremental,
@@ -96,7 +75,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
     if args.table.is_some() || args.query.is_some() || args.incremental {
         let text =
             format!("{address} is not a database: leave --table, --query and --incremental out");
-        return Err(Failure::invalid(text));
+        return Err(Error::invalid(text));
     }
     // Errors in the first rows are reported before anything else is done.
     bonfire_data::peek(&args.source, &options)?;
@@ -107,7 +86,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         .await?;
     if let Some(problem) = not_from_files(&link, &name).await? {
         let text = format!("{problem}, which these rows would replace");
-        return Err(Failure::invalid(text).hint("choose another name with --name"));
+        return Err(Error::invalid(text).hint("choose another name with --name"));
     }
     let before = newest_version(&link, &name).await?;
     let import = Import {
@@ -116,20 +95,8 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         options,
         name: &name,
     };
-    let after = import.run(&link, &mut signals, |_| Ok(())).await?;
+    let after = import.run(&link, |_| Ok(())).await?;
     show_added(&link, &name, before.as_ref(), &after).await
-}
-
-/// Describes what has this name if files must not add a version to it: a feature view, or a dataset with its own source.
-///
-/// # Errors
-/// The fleet does not answer.
-pub async fn not_from_files(link: &Link, name: &str) -> Result<Option<String>, Failure> {
-    let stored = stored_source(link, name).await?;
-    Ok(stored.map(|stored| match feature::is_view(&stored) {
-        true => format!("{name} is a feature view"),
-        false => format!("{name} is a dataset with its own source"),
-    }))
 }
 
 /// Adds the rows at an address, and stores the address.
@@ -149,13 +116,13 @@ pub async fn add_remote(
         .run_unless_stopped(Link::open(global, IfMissing::Create))
         .await?;
     let job = Job::begin(&name);
-    let ingested = ingest(&link, &name, source, all, &mut signals).await;
+    let ingested = ingest(&link, &name, source, all).await;
     let result = ingested.as_ref().map(|ingested| &ingested.after);
     let tables = ingested
         .as_ref()
         .map_or(&[][..], |ingested| &ingested.tables);
     let inputs = remote.catalog_names(tables, &lineage::variable);
-    job.end(inputs, result).await;
+    job.end(inputs, result, link.reporter).await;
     let ingested = ingested?;
     show_added(&link, &name, ingested.before.as_ref(), &ingested.after).await
 }
@@ -165,18 +132,35 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
     let name = args.name.as_str();
     let link = Link::open(global, IfMissing::Create).await?;
     let stored = stored_source(&link, name).await?;
-    if let Some(view) = stored.as_ref().filter(|stored| feature::is_view(stored)) {
+    if let Some(view) = stored.as_ref().filter(|stored| is_view(stored)) {
         return feature::update(&link, name, view).await;
     }
     if stored.is_none() && newest_version(&link, name).await?.is_none() {
         let text = format!("no dataset is named {name}");
-        return Err(Failure::not_found(text).hint_command("see bonfire dataset list"));
+        return Err(Error::not_found(text).hint_command("see bonfire dataset list"));
     }
     let Some(stored) = stored else {
         let text = format!("the source of the dataset {name} is not known");
-        return Err(Failure::not_found(text).hint(hint_without_source(&link, name).await?));
+        return Err(Error::not_found(text).hint(hint_without_source(&link, name).await?));
     };
-    let source = consent::accepted(&link, args, stored).await?;
+    let update = Update {
+        name,
+        accept: args.accept.as_deref(),
+        run_command: args.run_command,
+        all: args.all,
+    };
+    let source = match consent::check(&link, &update, stored).await? {
+        Consent::Given(source) => source,
+        Consent::Missing {
+            settings,
+            remark,
+            refusal,
+        } => {
+            say_whole(&format!("the source of {name} is:{settings}"));
+            remark.inspect(|remark| note(remark));
+            return Err(refusal);
+        }
+    };
     // `add_remote` opens the data directory again, which is not possible twice at a time.
     drop(link);
     add_remote(global, Some(name), &source, args.all).await
@@ -186,7 +170,7 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
 ///
 /// # Errors
 /// The fleet does not answer.
-async fn hint_without_source(link: &Link, name: &str) -> Result<String, Failure> {
+async fn hint_without_source(link: &Link, name: &str) -> Result<String, Error> {
     let add = |name: &str| format!("bonfire dataset add FILE --name {name}");
     Ok(match name.rsplit_once('.') {
         Some((origin, "quarantine" | "unreadable")) => {
@@ -244,10 +228,10 @@ fn choose_name(
     given: Option<&str>,
     from_source: Option<String>,
     source: &str,
-) -> Result<String, Failure> {
+) -> Result<String, Error> {
     let Some(name) = given else {
         return from_source.ok_or_else(|| {
-            Failure::invalid(format!("{source} gives no name for the dataset"))
+            Error::invalid(format!("{source} gives no name for the dataset"))
                 .hint("set one with --name")
         });
     };
@@ -256,25 +240,9 @@ fn choose_name(
     if has_valid_start && name.len() <= NAME_MAX && name.chars().all(is_allowed) {
         return Ok(name.to_owned());
     }
-    Err(Failure::invalid(format!(
+    Err(Error::invalid(format!(
         "{name:?} is not a valid name for a dataset: use at most {NAME_MAX} letters, digits and -_., and begin with a letter or digit"
     )))
-}
-
-fn parse_types(types: &[(String, String)]) -> Result<BTreeMap<String, ColumnKind>, Failure> {
-    const KINDS: [&str; 4] = ["numeric", "categorical", "text", "image"];
-    let parse = |(column, kind): &(String, String)| {
-        let parsed = serde_json::from_value::<ColumnKind>(json!(kind));
-        parsed.map(|kind| (column.clone(), kind)).map_err(|_| {
-            let suggestion =
-                nearest(kind, KINDS).map_or_else(String::new, |k| format!(", did you mean {k}?"));
-            Failure::invalid(format!(
-                "{kind:?} is not a kind of column; there are {}{suggestion}",
-                KINDS.join(", ")
-            ))
-        })
-    };
-    types.iter().map(parse).collect()
 }
 
 async fn list(global: &Global) -> Outcome {
@@ -368,8 +336,8 @@ async fn verify(global: &Global, name: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let manifest = manifest_of(&link, name).await?;
     let scratch = tempfile::tempdir();
-    let scratch = scratch.map_err(|e| Failure::failed(format!("no temporary folder: {e}")))?;
-    files::each_file(&manifest, "reading", async |digest| {
+    let scratch = scratch.map_err(|e| Error::failed(format!("no temporary folder: {e}")))?;
+    files::each_file(&link, &manifest, "reading", async |digest| {
         let path = files::path(scratch.path(), &digest);
         let fetched = files::fetch_file(&link, digest, &path).await;
         // Each file is deleted before the next one is downloaded, to save disk space.
@@ -390,15 +358,4 @@ async fn verify(global: &Global, name: &str) -> Outcome {
             )
         },
     )
-}
-
-/// The manifest of NAME or NAME@VERSION.
-///
-/// # Errors
-/// It does not exist.
-pub async fn manifest_of(link: &Link, name: &str) -> Result<DatasetManifest, Failure> {
-    let (name, version) = name
-        .split_once('@')
-        .map_or((name, None), |(name, version)| (name, Some(version)));
-    documents::version_manifest(&link.fleet, name, version).await
 }

@@ -8,19 +8,20 @@ mod retrain;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bonfire_client::api::{Api, escape};
+use bonfire_client::{Error, ErrorKind, text};
 use bonfire_domain::spec::{DeploymentSpec, OnDrift};
 use bonfire_proto::bodies::{Deployment, DeploymentDocument, Retrain};
+use bonfire_serving::model::registered;
 use http::Method;
 use serde_json::json;
 
 use crate::args::{DeploymentCommand, Global};
 use crate::connect::local::Owner;
-use crate::connect::web::{Api, escape};
 use crate::connect::{IfMissing, Link};
-use crate::model;
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, text};
+use crate::output::{note, print_result};
 
 pub use self::needs::prepare_for;
 pub use self::retrain::sweep_file;
@@ -42,7 +43,7 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
     }
     let retrain = retrain::prepare(&link, path, new).await?;
     // A model that cannot be served is refused before anything changes.
-    let trained = model::registered(&link.api(), &new.model).await?;
+    let trained = registered(&link.api(), &new.model).await?;
     let new = &needs::complete(&link.api(), new, &trained, retrain.as_ref()).await?;
     let stored = store(&link.api(), new, retrain).await?;
     let document = watch(&link, new, stored).await?;
@@ -64,7 +65,7 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
 ///
 /// # Errors
 /// No fleet is running.
-fn check_running(link: &Link, what: &str) -> Result<(), Failure> {
+fn check_running(link: &Link, what: &str) -> Result<(), Error> {
     if link.local().is_none() && link.owner() == Owner::Fleet {
         return Ok(());
     }
@@ -73,7 +74,7 @@ fn check_running(link: &Link, what: &str) -> Result<(), Failure> {
         "start one with bonfire up{}, or name one with --coordinator ADDR",
         link.flags()
     );
-    Err(Failure::unreachable(text).hint(hint))
+    Err(Error::unreachable(text).hint(hint))
 }
 
 /// Tells the fleet what is wanted. Returns the document of the deployment.
@@ -81,7 +82,7 @@ async fn store(
     api: &Api,
     new: &DeploymentSpec,
     retrain: Option<Retrain>,
-) -> Result<DeploymentDocument, Failure> {
+) -> Result<DeploymentDocument, Error> {
     let path = api_path(&new.name);
     let model = new.model.split('@').next().unwrap_or_default();
     let mut body = Deployment::new(new.name.clone(), model.to_owned(), new.clone().into());
@@ -118,7 +119,7 @@ async fn watch(
     link: &Link,
     new: &DeploymentSpec,
     mut document: DeploymentDocument,
-) -> Result<DeploymentDocument, Failure> {
+) -> Result<DeploymentDocument, Error> {
     let name = &new.name;
     let spec = document.deployment.spec.clone();
     let first = document.status.clone();
@@ -127,7 +128,7 @@ async fn watch(
     loop {
         let status = &document.status;
         if document.deployment.spec != spec {
-            return Err(Failure::failed(format!("another apply has changed {name}")));
+            return Err(Error::failed(format!("another apply has changed {name}")));
         }
         if status.done || link.local().is_some() {
             return Ok(document);
@@ -139,7 +140,7 @@ async fn watch(
         }
         if status.failures >= first.failures + FAILURES_MAX || changed.elapsed() > PROGRESS_TIMEOUT
         {
-            let failure = Failure::failed(text).context(name);
+            let failure = Error::failed(text).context(name);
             let hint = "the fleet keeps trying until you apply a corrected or earlier file, or delete the deployment";
             return Err(match &status.next {
                 Some(trial) => {
@@ -153,11 +154,13 @@ async fn watch(
         document = loop {
             match api.get(&api_path(name)).await {
                 // The next leader goes on.
-                Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Failed) => {
+                Err(failure)
+                    if matches!(failure.kind, ErrorKind::Unreachable | ErrorKind::Failed) =>
+                {
                     if changed.elapsed() > PROGRESS_TIMEOUT {
                         let hint =
                             "the deployment is stored, and continues when the coordinator is back";
-                        return Err(Failure::failed(failure.text).context(name).hint(hint));
+                        return Err(Error::failed(failure.text).context(name).hint(hint));
                     }
                     let text = format!("waiting for the coordinator: {}", failure.text);
                     show_if_new(text, &mut shown);

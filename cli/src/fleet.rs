@@ -10,6 +10,7 @@ pub mod worker_check;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bonfire_client::{Error, ErrorKind, api, cannot_write, documents, text};
 use bonfire_domain::command::Admission;
 use bonfire_domain::view::{FleetDocument, PoolDocument, WorkerDocument};
 use bonfire_proto::wire::SetAdmission;
@@ -17,10 +18,10 @@ use http::Method;
 use serde_json::json;
 
 use crate::args::{FleetCommand, Global};
-use crate::connect::{IfMissing, Link, documents, web};
-use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, Right};
-use crate::output::{is_json, note, print, print_result, text};
+use crate::output::{is_json, note, print, print_result};
 
 /// Time between two checks whether a drained worker still has trials.
 const DRAIN_PAUSE: Duration = Duration::from_millis(250);
@@ -49,7 +50,7 @@ pub async fn run(global: &Global, command: &FleetCommand) -> Outcome {
 fn export_certificate(global: &Global, file: Option<&Path>) -> Outcome {
     let path = global.data_dir().join(bonfire_coordinator::AUTHORITY);
     let certificate = std::fs::read_to_string(&path).map_err(|e| {
-        Failure::not_found(format!("cannot read {}: {e}", path.display()))
+        Error::not_found(format!("cannot read {}: {e}", path.display()))
             .hint("run this on the coordinator's machine, with its --data DIR; a fleet without encryption has no certificate")
     })?;
     match file {
@@ -136,13 +137,15 @@ async fn leave(global: &Global, address: &str) -> Outcome {
         match try_leave(global, address, was_requested).await {
             Ok(true) => break,
             Ok(false) => was_requested = true,
-            Err(failure) if !was_requested || failure.exit == Exit::Invalid => return Err(failure),
+            Err(failure) if !was_requested || failure.kind == ErrorKind::Invalid => {
+                return Err(failure);
+            }
             // There is no leader during an election.
             Err(_) => {}
         }
         if began.elapsed() > LEAVE_MAX {
             let text = format!("{address} is still one of the coordinators");
-            return Err(Failure::failed(text).hint_command("see bonfire fleet status"));
+            return Err(Error::failed(text).hint_command("see bonfire fleet status"));
         }
         tokio::time::sleep(LEAVE_PAUSE).await;
     }
@@ -152,15 +155,17 @@ async fn leave(global: &Global, address: &str) -> Outcome {
 }
 
 /// Returns whether the coordinator is removed. If not, requests it.
-async fn try_leave(global: &Global, address: &str, was_requested: bool) -> Result<bool, Failure> {
+async fn try_leave(global: &Global, address: &str, was_requested: bool) -> Result<bool, Error> {
     let link = Link::open(global, IfMissing::Fail).await?;
     let fleet = documents::get::<FleetDocument>(&link.fleet, documents::FLEET).await?;
     if was_requested && fleet.nodes.iter().all(|node| node.address != address) {
         return Ok(true);
     }
-    let path = format!("/v1/coordinators/{}", web::escape(address));
+    let path = format!("/v1/coordinators/{}", api::escape(address));
     match link.api().send(Method::DELETE, &path, "").await {
-        Err(failure) if matches!(failure.exit, Exit::Invalid | Exit::NotFound) => Err(failure),
+        Err(failure) if matches!(failure.kind, ErrorKind::Invalid | ErrorKind::NotFound) => {
+            Err(failure)
+        }
         // The response may be lost, because the other coordinators restart without this one.
         _ => Ok(false),
     }
@@ -173,7 +178,7 @@ async fn admit(global: &Global, worker: &str, admission: Admission, done: &str) 
 }
 
 /// Returns the full name of the worker.
-async fn set_admission(link: &Link, worker: &str, admission: Admission) -> Result<String, Failure> {
+async fn set_admission(link: &Link, worker: &str, admission: Admission) -> Result<String, Error> {
     let worker = worker.to_owned();
     let request = SetAdmission { worker, admission };
     Ok(link.fleet.set_admission(request).await?)
@@ -186,7 +191,7 @@ async fn drain_and_wait(global: &Global, worker: &str) -> Outcome {
     let mut is_noted = false;
     loop {
         let fleet: FleetDocument = match documents::get(&link.fleet, documents::FLEET).await {
-            Err(failure) if failure.exit == Exit::Unreachable => {
+            Err(failure) if failure.kind == ErrorKind::Unreachable => {
                 link.reconnect(false).await?;
                 continue;
             }
@@ -205,7 +210,7 @@ async fn drain_and_wait(global: &Global, worker: &str) -> Outcome {
         };
         let Some(busy) = busy else { break };
         if busy.state == "ready" {
-            return Err(Failure::failed(format!(
+            return Err(Error::failed(format!(
                 "{name} was resumed before it was drained"
             )));
         }

@@ -19,14 +19,14 @@ mod trial;
 pub use bonfire_worker::{
     About, InputShape, Model, NetInput, OwnMetric, Target, burn, kernels, register,
 };
-
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::CommandFactory;
 
 use args::{Cli, Command, CoordinatorCommand, ImportCommand, OutputForm, WorkerCommand};
-use output::errors::{Exit, Failure, Outcome};
+use bonfire_client::{Error, password};
+use output::errors::{Exit, Outcome};
 
 /// Time for background tasks to end after a command is done.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub fn main() -> ExitCode {
     match outcome {
         Ok(exit) => ExitCode::from(exit as u8),
         Err(failure) => {
-            let exit = failure.exit;
+            let exit = Exit::from(failure.kind);
             output::error(&failure.with_flags(&connect::flags(&cli.global)));
             ExitCode::from(exit as u8)
         }
@@ -62,8 +62,8 @@ fn report_arguments(error: &clap::Error) -> ExitCode {
     let text = error.to_string();
     if error.use_stderr() && args::asks_for_json_lines(std::env::args_os()) {
         output::configure(OutputForm::Jsonl, false);
-        output::error(&Failure::invalid(text.trim_start_matches("error: ")));
-    } else if error.use_stderr() && output::password::hide_in(&text) != text {
+        output::error(&Error::invalid(text.trim_start_matches("error: ")));
+    } else if error.use_stderr() && password::hide_in(&text) != text {
         output::say(text.trim_end());
     } else {
         let _ = error.print(); // with colours; a closed pipe is no error
@@ -76,7 +76,7 @@ fn report_arguments(error: &clap::Error) -> ExitCode {
 fn start_logging(command: &Command) {
     output::log::start(match command {
         Command::Up(_) | Command::Coordinator(_) | Command::Worker(_) => "warn,bonfire=info",
-        Command::Serve(_) => "error,bonfire::serve=info",
+        Command::Serve(_) => "error,bonfire_serving=info",
         _ => "error",
     });
 }
@@ -85,7 +85,7 @@ fn run_command(cli: &Cli) -> Outcome {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
-    let runtime = runtime.map_err(|e| Failure::failed(format!("cannot start: {e}")))?;
+    let runtime = runtime.map_err(|e| Error::failed(format!("cannot start: {e}")))?;
     let outcome = runtime.block_on(dispatch(cli));
     runtime.shutdown_timeout(SHUTDOWN_MAX);
     outcome
@@ -139,6 +139,6 @@ async fn dispatch(cli: &Cli) -> Outcome {
             output::print(&String::from_utf8_lossy(&script));
             Ok(Exit::Done)
         }
-        Command::Executor => Err(Failure::invalid("executor must be the first argument")),
+        Command::Executor => Err(Error::invalid("executor must be the first argument")),
     }
 }

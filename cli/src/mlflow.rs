@@ -8,6 +8,8 @@ mod server;
 
 use std::path::Path;
 
+use bonfire_client::api::{self, Api, artifact_path, mlflow_path};
+use bonfire_client::{Error, ErrorKind, password, text};
 use bonfire_proto::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bytes::Bytes;
 use http::Method;
@@ -18,11 +20,10 @@ use serde_json::{Value, json};
 use self::folder::Folder;
 use self::server::Server;
 use crate::args::{Global, ImportMlflow};
-use crate::connect::web::{self, Api, mlflow_path};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::progress::Transfer;
-use crate::output::{is_json, note, password, print_result, say, text};
+use crate::output::{is_json, note, print_result, say};
 
 /// Maximum number of points in a request.
 const POINTS_MAX: usize = 1_000;
@@ -44,7 +45,7 @@ pub struct Experiment {
 }
 
 impl RunStore {
-    fn open(source: &str) -> Result<RunStore, Failure> {
+    fn open(source: &str) -> Result<RunStore, Error> {
         if source.starts_with("http://") || source.starts_with("https://") {
             return Server::new(source).map(|server| RunStore::Server(Box::new(server)));
         }
@@ -55,7 +56,7 @@ impl RunStore {
         };
         if let Some(database) = database {
             let path = database.display();
-            let failure = Failure::invalid(format!(
+            let failure = Error::invalid(format!(
                 "{path} is a database, which only MLflow's server can read"
             ));
             return Err(failure.hint(format!(
@@ -65,7 +66,7 @@ impl RunStore {
         Folder::open(path).map(RunStore::Folder)
     }
 
-    async fn experiments(&self, counts: &mut Counts) -> Result<Vec<Experiment>, Failure> {
+    async fn experiments(&self, counts: &mut Counts) -> Result<Vec<Experiment>, Error> {
         match self {
             RunStore::Server(server) => server.experiments().await,
             RunStore::Folder(folder) => folder.experiments(counts),
@@ -76,7 +77,7 @@ impl RunStore {
         &self,
         experiment: &Experiment,
         counts: &mut Counts,
-    ) -> Result<Vec<Value>, Failure> {
+    ) -> Result<Vec<Value>, Error> {
         match self {
             RunStore::Server(server) => server.runs(experiment).await,
             RunStore::Folder(folder) => folder.runs(experiment, counts),
@@ -84,21 +85,21 @@ impl RunStore {
     }
 
     /// All points of a metric.
-    async fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Failure> {
+    async fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Error> {
         match self {
             RunStore::Server(server) => server.points(run, metric).await,
             RunStore::Folder(folder) => folder.points(run, metric),
         }
     }
 
-    async fn files(&self, run: &Value) -> Result<Vec<String>, Failure> {
+    async fn files(&self, run: &Value) -> Result<Vec<String>, Error> {
         match self {
             RunStore::Server(server) => server.files(run).await,
             RunStore::Folder(folder) => folder.files(run),
         }
     }
 
-    async fn read(&self, run: &Value, file: &str) -> Result<Content, Failure> {
+    async fn read(&self, run: &Value, file: &str) -> Result<Content, Error> {
         match self {
             RunStore::Server(server) => server.read(run, file).await,
             RunStore::Folder(folder) => folder.read(run, file).await,
@@ -123,10 +124,10 @@ impl Counts {
     ///
     /// # Errors
     /// The source does not answer.
-    fn accept<T>(&mut self, read: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    fn accept<T>(&mut self, read: Result<T, Error>) -> Result<Option<T>, Error> {
         match read {
             Ok(read) => Ok(Some(read)),
-            Err(failure) if failure.exit == Exit::Unreachable => Err(failure),
+            Err(failure) if failure.kind == ErrorKind::Unreachable => Err(failure),
             Err(failure) => {
                 say(&format!("left out: {}", failure.text));
                 self.left_out += 1;
@@ -146,7 +147,7 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
         .find(|name| !experiments.iter().any(|e| e.name == **name))
     {
         let source = password::shown(&args.source);
-        return Err(Failure::not_found(format!(
+        return Err(Error::not_found(format!(
             "{source} has no experiment {unknown:?}"
         )));
     }
@@ -166,7 +167,7 @@ pub async fn import(global: &Global, args: &ImportMlflow) -> Outcome {
     })?;
     if counts.left_out > 0 {
         let parts = text::count(counts.left_out, "part");
-        let failure = Failure::failed(format!("{parts} could not be imported, see above"));
+        let failure = Error::failed(format!("{parts} could not be imported, see above"));
         return Err(failure.hint("after you have removed the cause, repeat the command"));
     }
     if !is_json() {
@@ -180,7 +181,7 @@ async fn import_runs(
     source: &RunStore,
     experiments: &[Experiment],
     counts: &mut Counts,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     for experiment in experiments {
         let runs = source.runs(experiment, counts).await?;
         if runs.is_empty() {
@@ -195,7 +196,7 @@ async fn import_runs(
                 failure.context(format!("the run {} of {}", run_id(run), experiment.name))
             });
             let imported = match imported {
-                Err(failure) if failure.exit != Exit::Invalid => return Err(failure),
+                Err(failure) if failure.kind != ErrorKind::Invalid => return Err(failure),
                 // Only this run may be refused, for example because it was deleted after an earlier import.
                 imported => counts.accept(imported)?,
             };
@@ -206,25 +207,17 @@ async fn import_runs(
     Ok(())
 }
 
-/// The path of a stored file in MLflow's API.
-///
-/// - `file`: its path in the artifact store.
-pub fn artifact_path(file: &str) -> String {
-    let parts: Vec<String> = file.split('/').map(web::escape).collect();
-    format!("/api/2.0/mlflow-artifacts/artifacts/{}", parts.join("/"))
-}
-
 pub fn run_id(run: &Value) -> &str {
     run["info"]["run_id"].as_str().unwrap_or_default()
 }
 
-async fn find_or_create_experiment(api: &Api, name: &str) -> Result<String, Failure> {
+async fn find_or_create_experiment(api: &Api, name: &str) -> Result<String, Error> {
     let path = format!(
         "experiments/get-by-name?experiment_name={}",
-        web::escape(name)
+        api::escape(name)
     );
     match api.get::<ExperimentResponse>(&mlflow_path(&path)).await {
-        Err(failure) if failure.exit == Exit::NotFound => {
+        Err(failure) if failure.kind == ErrorKind::NotFound => {
             let new = json!({ "name": name });
             let created: CreatedExperiment =
                 api.post(&mlflow_path("experiments/create"), &new).await?;
@@ -240,7 +233,7 @@ async fn import_run(
     experiment: &str,
     run: &Value,
     counts: &mut Counts,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let (info, data) = (&run["info"], &run["data"]);
     let new = json!({
         "experiment_id": experiment,

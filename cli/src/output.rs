@@ -7,10 +7,9 @@ pub mod json;
 pub mod leaderboard;
 pub mod log;
 pub mod message;
-pub mod password;
 pub mod progress;
+mod reporter;
 pub mod table;
-pub mod text;
 pub mod usage;
 
 use std::io::{self, Write};
@@ -22,8 +21,10 @@ use bonfire_domain::spec::Problem;
 use serde::Serialize;
 
 use crate::args::OutputForm;
-use errors::{Exit, Failure, Outcome, cannot_write};
+use bonfire_client::{Error, cannot_write};
+use errors::{Exit, Outcome};
 use message::{Kind, Passwords, send, tell};
+pub use reporter::REPORTER;
 
 /// The form of the output, and whether notes are left out. Global, because stdout and stderr are.
 static FORM: OnceLock<OutputForm> = OnceLock::new();
@@ -34,10 +35,10 @@ static WRITE_ERROR: OnceLock<String> = OnceLock::new();
 
 /// # Errors
 /// A part of the result could not be written to stdout.
-pub fn check_written() -> Result<(), Failure> {
+pub fn check_written() -> Result<(), Error> {
     match WRITE_ERROR.get() {
         None => Ok(()),
-        Some(why) => Err(Failure::failed(format!("cannot write to stdout: {why}"))),
+        Some(why) => Err(Error::failed(format!("cannot write to stdout: {why}"))),
     }
 }
 
@@ -98,7 +99,7 @@ pub fn write(parts: &[&str]) -> bool {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn save_report(file: &Path, page: &str) -> Result<(), Failure> {
+pub fn save_report(file: &Path, page: &str) -> Result<(), Error> {
     std::fs::write(file, page).map_err(cannot_write(file))?;
     note(&format!("the report is in {}", file.display()));
     Ok(())
@@ -147,7 +148,7 @@ pub fn warn_always(text: &str) {
 }
 
 /// Prints an error with its details and its hint. Programs get these in fields of their own.
-pub fn error(failure: &Failure) {
+pub fn error(failure: &Error) {
     let text = match is_json_lines() {
         true => failure.text.trim_end().to_owned(),
         false => failure.to_string(),

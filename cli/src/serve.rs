@@ -1,213 +1,70 @@
-//! `serve`: serves a model over HTTP, with the Open Inference Protocol and with plain JSON rows.
+//! `serve`: serves a model until a signal.
 
-mod access;
-mod batches;
-mod body;
-mod counts;
-mod features;
-mod follow;
-mod grpc;
-mod limits;
-mod listen;
-mod monitor;
-mod program;
-mod recent;
-mod rows;
-mod stop;
-mod tensors;
-mod traces;
-mod versions;
+use std::time::Duration;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, RwLock};
-use std::time::{Duration, Instant};
+use bonfire_client::Error;
+use bonfire_client::api::Api;
+use bonfire_serving::model::{Threshold, TrainedModel, registered};
+use bonfire_serving::server::{self, BatchLimits, Ending, Listening, Registry, Settings};
 
-use axum::extract::{DefaultBodyLimit, FromRequestParts, Path, Request, State};
-use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router, middleware};
-use bonfire_proto::bodies::Announcement;
-use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
-use serde::Deserialize;
-use serde_json::{Value, json};
-use tokio::sync::{Semaphore, watch};
-
-use self::access::Access;
-use self::batches::{BatchLimits, PredictError, ServedModel};
-use self::body::{UNPACKING_MAX, Unpacked};
-use self::counts::Counts;
-use self::follow::Follower;
-pub use self::monitor::compares_requests;
-use self::recent::Recent;
-use self::traces::Traces;
-use self::versions::Versions;
-use crate::args::{Global, Serve, Threshold};
+use crate::args::{Global, Serve};
 use crate::connect::signals::Signals;
-use crate::connect::web::Api;
 use crate::connect::{IfMissing, Link};
-use crate::model::{TrainedModel, registered};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{note, notices, print, say, text};
-
-/// Maximum size of a request.
-const BODY_BYTES_MAX: usize = 64 << 20;
-/// Maximum length of an error. That of a program may quote a whole request.
-const PROBLEM_CHARS_MAX: usize = 2_000;
-/// Header with the length of the JSON part before binary tensors.
-const JSON_LENGTH: &str = "inference-header-content-length";
-
-#[derive(Clone)]
-struct Server {
-    versions: Arc<RwLock<Versions>>,
-    counts: Arc<Counts>,
-    recent: Arc<Recent>,
-    traces: Traces,
-    /// Prefix of the ids of requests, which is different after each start.
-    id_prefix: Arc<str>,
-    /// Number of ids that this server has created.
-    requests: Arc<AtomicU64>,
-    /// Name of the model for clients.
-    name: Arc<str>,
-    access: Access,
-    /// The fleet of the model, for features that requests lack. `None`: the model is not registered.
-    fleet: Option<watch::Receiver<Api>>,
-    /// Whether the server was told to end. It is then no longer ready, but still answers.
-    is_stopping: Arc<AtomicBool>,
-    /// Limits how many compressed bodies are unpacked at the same time.
-    unpacking: Arc<Semaphore>,
-}
-
-impl Server {
-    fn versions(&self) -> Versions {
-        versions::read(&self.versions)
-    }
-
-    fn is_ready(&self) -> bool {
-        !self.is_stopping.load(Ordering::Relaxed)
-    }
-}
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{REPORTER, note, notices, print, say};
 
 pub async fn serve(global: &Global, args: &Serve) -> Outcome {
     if args.health_check {
-        return stop::check_health(args.listen).await;
+        return server::check_health(args.listen).await.map(|()| Exit::Done);
     }
-    let signals = Signals::watch()?;
+    let mut signals = Signals::watch()?;
     let (trained, fleet) = find_model(global, &args.model, args.threshold).await?;
     notices(trained.threshold_note().as_slice());
-    let limits = BatchLimits {
-        rows: args.batch.max(1),
-        delay: Duration::from_millis(args.delay),
-    };
-    let (model, alias) = args.model.split_once('@').unwrap_or((&args.model, ""));
-    let (model, alias) = (model.to_owned(), alias.to_owned());
-    let name = match (&args.name, &fleet) {
-        (Some(name), _) => name.clone(),
-        (None, Some(_)) => model.clone(),
-        (None, None) => trained.name.split('/').next().unwrap_or("model").to_owned(),
-    };
     let description = describe(&trained);
-    let started = ServedModel::start(&trained, limits)?;
-    let example = match started.model.columns.encoded_images() {
-        Some(_) => "--data-binary @IMAGE.jpg",
-        None => r#"-d '{"rows": [{...}]}'"#,
-    };
-    drop(trained); // its weights have been copied
-    let versions = Arc::new(RwLock::new(Versions::only(started)));
-    // The address at which the coordinator reaches this server, if it belongs to a deployment.
-    let host = args
-        .deployment
-        .as_ref()
-        .map(|_| std::env::var("BONFIRE_HOST").unwrap_or_else(|_| "127.0.0.1".to_owned()));
-    let (listener, address) = listen::open(args.listen, host.as_deref()).await?;
-    let own_token = std::env::var("BONFIRE_SERVE_TOKEN").unwrap_or_default();
-    let token: Option<Arc<str>> = match address.ip().is_loopback() && host.is_none() {
-        _ if !own_token.is_empty() => Some(own_token.as_str().into()),
-        true => None,
-        false => Some(random_hex(32)?.into()),
-    };
-    let deployment = args.deployment.clone().zip(host).map(|(name, host)| {
-        let address = listen::host_and_port(&host, address.port());
-        let announcement = Announcement {
-            address,
-            token: token.as_deref().unwrap_or_default().to_owned(),
-            trial: current_trial(),
-            ..Announcement::default()
-        };
-        (name, announcement)
-    });
-    let shared_api = fleet.as_ref().map(|(api, _)| watch::channel(api.clone()));
-    let (shared_api, current_api) = shared_api.unzip();
-    let server = Server {
-        versions: versions.clone(),
-        counts: Arc::default(),
-        recent: Arc::default(),
-        traces: Traces::start(&model),
-        id_prefix: random_hex(4)?.into(),
-        requests: Arc::default(),
-        name: name.into(),
-        access: Access {
-            token: token.clone(),
-            port: address.port(),
+    let settings = Settings {
+        model: args.model.clone(),
+        name: args.name.clone(),
+        listen: args.listen,
+        limits: BatchLimits {
+            rows: args.batch.max(1),
+            delay: Duration::from_millis(args.delay),
         },
-        fleet: current_api,
-        is_stopping: Arc::default(),
-        unpacking: Arc::new(Semaphore::new(UNPACKING_MAX)),
+        threshold: args.threshold,
+        deployment: args.deployment.clone(),
     };
+    let listening = Listening::open(trained, fleet, &settings, REPORTER).await?;
+    let address = listening.address;
     print(&format!(
         "{} {description} is served at http://{address}",
         args.model
     ));
+    let example = match listening.takes_images {
+        true => "--data-binary @IMAGE.jpg",
+        false => r#"-d '{"rows": [{...}]}'"#,
+    };
     note(&format!("try: curl http://{address}/v1/predict {example}"));
-    if let Some(token) = token.filter(|_| deployment.is_none() && own_token.is_empty()) {
+    if let Some(token) = &listening.new_token {
         // Also with --quiet, because nothing else shows it.
         say(&format!(
             "requests need the header Authorization: Bearer {token}"
         ));
     }
-    let follower = fleet.zip(shared_api);
-    let follower = follower.map(|((api, link), shared_api)| Follower {
-        api,
-        shared_api,
-        link,
-        model,
-        alias,
-        models: vec![versions::read(&versions).current.model],
-        versions,
-        limits,
-        threshold: args.threshold,
-        deployment,
-        rejected: None,
-        may_report: true,
-        last_report: Instant::now(),
-    });
-    let outcome = stop::serve_until_signal(listener, server, follower, signals).await;
-    batches::wait_for_threads().await;
-    outcome
+    let end = async {
+        signals.next().await;
+        match signals.is_sigterm() {
+            true => Ending::Drain,
+            false => Ending::Now,
+        }
+    };
+    listening.serve(end).await.map(|()| Exit::Done)
 }
-
-/// The trial in which this process runs; empty if there is none.
-fn current_trial() -> String {
-    #[derive(serde::Deserialize)]
-    struct Plan {
-        trial: String,
-    }
-
-    let text = std::env::var_os("BONFIRE_PARAMS").and_then(|path| std::fs::read(path).ok());
-    let plan = text.and_then(|text| serde_json::from_slice::<Plan>(&text).ok());
-    plan.map(|plan| plan.trial).unwrap_or_default()
-}
-
-/// The fleet of a registered model, and the link for connecting to it again. A trial has no link, since its worker keeps the connection.
-type Registry = (Api, Option<Link>);
 
 /// Finds a model, and the fleet in which it is registered.
 async fn find_model(
     global: &Global,
     name: &str,
     threshold: Option<Threshold>,
-) -> Result<(TrainedModel, Option<Registry>), Failure> {
+) -> Result<(TrainedModel, Option<Registry>), Error> {
     if let Some(mut trained) = TrainedModel::from_files(name)? {
         trained.set_threshold(None, threshold).await?;
         return Ok((trained, None));
@@ -219,7 +76,13 @@ async fn find_model(
         trained.set_threshold(None, threshold).await?;
         trained.check_views(&api).await?;
         trained.fetch_image(&api, None).await?;
-        return Ok((trained, Some((api, None))));
+        return Ok((
+            trained,
+            Some(Registry {
+                api,
+                connection: None,
+            }),
+        ));
     }
     let link = Link::open(global, IfMissing::Fail).await?;
     let mut trained = TrainedModel::from_fleet(&link, name).await?;
@@ -231,7 +94,10 @@ async fn find_model(
     trained.fetch_image(&link.api(), Some(&link)).await?;
     let fleet = trained.version.is_some().then(|| {
         link.share();
-        (link.api(), Some(link))
+        Registry {
+            api: link.api(),
+            connection: Some(Box::new(link)),
+        }
     });
     Ok((trained, fleet))
 }
@@ -241,238 +107,4 @@ fn describe(trained: &TrainedModel) -> String {
         Some(version) => format!("(version {version})"),
         None => format!("({})", trained.name),
     }
-}
-
-/// Random bytes as hexadecimal digits.
-fn random_hex(length: usize) -> Result<String, Failure> {
-    let mut bytes = vec![0; length];
-    getrandom::fill(&mut bytes).map_err(|e| {
-        Failure::failed(format!(
-            "cannot get random bytes from the operating system: {e}"
-        ))
-    })?;
-    Ok(bonfire_domain::hex(&bytes))
-}
-
-fn router(server: Server) -> Router {
-    let model = get(metadata);
-    Router::new()
-        .route("/v2", get(about_server))
-        .route(
-            "/v2/health/live",
-            get(|| async { Json(json!({ "live": true })) }),
-        )
-        .route("/v2/health/ready", get(server_ready))
-        .route("/v2/models/{name}", model.clone())
-        .route("/v2/models/{name}/versions/{version}", model)
-        .route("/v2/models/{name}/ready", get(ready))
-        .route("/v2/models/{name}/versions/{version}/ready", get(ready))
-        .route("/v2/models/{name}/infer", post(infer))
-        .route("/v2/models/{name}/versions/{version}/infer", post(infer))
-        .route("/v1/predict", post(rows::predict))
-        .route("/v1/labels", post(rows::label))
-        .route_service(grpc::PATH, grpc::service(server.clone()))
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(wrong_method)
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::from_fn_with_state(
-            server.clone(),
-            check_and_count,
-        ))
-        .route("/metrics", get(metrics).fallback(wrong_method))
-        .with_state(server)
-}
-
-/// Checks whether a request is allowed, and counts it.
-async fn check_and_count(State(server): State<Server>, request: Request, next: Next) -> Response {
-    let start = Instant::now();
-    let checked = server.access.check(request.uri().path(), request.headers());
-    let (headers, name) = match server.traces.is_off() {
-        true => (HeaderMap::new(), String::new()),
-        false => {
-            let name = format!("{} {}", request.method(), request.uri().path());
-            (request.headers().clone(), name)
-        }
-    };
-    let is_http1 = request.version() < Version::HTTP_2;
-    let mut response = match checked {
-        Ok(()) => next.run(request).await,
-        Err(problem) => problem.into_response(),
-    };
-    if is_http1 && !server.is_ready() {
-        // A client that keeps its connection would not be sent to another server.
-        let close = HeaderValue::from_static("close");
-        response.headers_mut().insert(header::CONNECTION, close);
-    }
-    let (status, time) = (response.status(), start.elapsed());
-    server.counts.count(status, time);
-    server.traces.record(&headers, &name, status, time);
-    response
-}
-
-async fn unknown_path(uri: Uri) -> Problem {
-    let text = format!(
-        "there is no path {}; send rows to /v1/predict, or tensors to /v2/models/NAME/infer",
-        text::cut(uri.path(), 200)
-    );
-    Problem::new(StatusCode::NOT_FOUND, text)
-}
-
-async fn wrong_method(method: Method) -> Problem {
-    let text = format!("this path does not accept {method}; the header Allow lists its methods");
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, text)
-}
-
-async fn metrics(State(server): State<Server>) -> String {
-    server
-        .counts
-        .text(&server.name, &server.versions().current.model.version)
-}
-
-/// The response to a request that fails.
-#[derive(Debug)]
-struct Problem {
-    status: StatusCode,
-    text: String,
-}
-
-impl Problem {
-    fn new(status: StatusCode, text: impl Into<String>) -> Problem {
-        let text = text::cut(&text.into(), PROBLEM_CHARS_MAX);
-        Problem { status, text }
-    }
-
-    fn bad_request(text: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, text)
-    }
-}
-
-impl IntoResponse for Problem {
-    fn into_response(self) -> Response {
-        (self.status, Json(json!({ "error": self.text }))).into_response()
-    }
-}
-
-impl From<PredictError> for Problem {
-    fn from(error: PredictError) -> Problem {
-        match error {
-            PredictError::QueueFull => Problem::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "too many requests are waiting; try again soon",
-            ),
-            PredictError::Timeout => Problem::new(
-                StatusCode::GATEWAY_TIMEOUT,
-                "the prediction took too long: send fewer rows",
-            ),
-            PredictError::Failed(text) => Problem::new(StatusCode::INTERNAL_SERVER_ERROR, text),
-        }
-    }
-}
-
-/// The model that is named in the path of a request.
-#[derive(Deserialize)]
-struct ModelPath {
-    name: String,
-    /// If it is not empty, the request is only for this version.
-    #[serde(default)]
-    version: String,
-}
-
-impl FromRequestParts<Server> for ModelPath {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, server: &Server) -> Result<ModelPath, Problem> {
-        match Path::<ModelPath>::from_request_parts(parts, server).await {
-            Ok(Path(path)) => Ok(path),
-            Err(refused) => Err(Problem::new(refused.status(), refused.body_text())),
-        }
-    }
-}
-
-/// The versions that may answer a request.
-fn requested_versions(server: &Server, path: &ModelPath) -> Result<Versions, Problem> {
-    let versions = server.versions();
-    let version = &versions.current.model.version;
-    match *path.name == *server.name {
-        true if path.version.is_empty() => Ok(versions),
-        true if path.version == *version => Ok(Versions::only(versions.current)),
-        _ => Err(Problem::new(
-            StatusCode::NOT_FOUND,
-            format!(
-                "there is no such model; {} is served, version {version}",
-                server.name
-            ),
-        )),
-    }
-}
-
-async fn about_server() -> Json<Value> {
-    Json(json!({
-        "name": "bonfire",
-        "version": env!("CARGO_PKG_VERSION"),
-        "extensions": ["binary_tensor_data"],
-    }))
-}
-
-async fn metadata(State(server): State<Server>, path: ModelPath) -> Result<Json<Value>, Problem> {
-    let versions = requested_versions(&server, &path)?;
-    Ok(Json(tensors::metadata(
-        &server.name,
-        &versions.current.model,
-    )))
-}
-
-async fn server_ready(State(server): State<Server>) -> Response {
-    readiness(&server, json!({}))
-}
-
-async fn ready(State(server): State<Server>, path: ModelPath) -> Result<Response, Problem> {
-    requested_versions(&server, &path)?;
-    Ok(readiness(&server, json!({ "name": &*server.name })))
-}
-
-/// Responds with `document`, and whether the server is ready.
-fn readiness(server: &Server, mut document: Value) -> Response {
-    let is_ready = server.is_ready();
-    document["ready"] = json!(is_ready);
-    if is_ready {
-        return Json(document).into_response();
-    }
-    document["error"] = json!("the server is stopping");
-    (StatusCode::SERVICE_UNAVAILABLE, Json(document)).into_response()
-}
-
-async fn infer(
-    State(server): State<Server>,
-    path: ModelPath,
-    headers: HeaderMap,
-    Unpacked(body): Unpacked,
-) -> Result<Response, Problem> {
-    let versions = requested_versions(&server, &path)?;
-    let length = headers
-        .get(JSON_LENGTH)
-        .and_then(|v| v.to_str().ok()?.parse().ok());
-    let current = &versions.current.model;
-    let request = tensors::read::read(&body, length, &current.columns);
-    let request = request.map_err(Problem::bad_request)?;
-    let rows = request.rows(current).map_err(Problem::bad_request)?;
-    let prediction = versions.predict(rows).await?;
-    if let Some(id) = request.id.as_ref().filter(|id| !id.is_empty()) {
-        server.recent.put(id, &prediction.model, &prediction.values);
-    }
-    let (body, length) = request
-        .write(&server.name, &prediction)
-        .map_err(Problem::bad_request)?;
-    let mut response = body.into_response();
-    let kind = match length {
-        Some(length) => {
-            response.headers_mut().insert(JSON_LENGTH, length.into());
-            "application/octet-stream"
-        }
-        None => "application/json",
-    };
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    Ok(response)
 }

@@ -29,6 +29,7 @@ pub mod validate;
 
 use std::time::Duration;
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::origin::GitRevision;
@@ -37,12 +38,10 @@ use bonfire_domain::view::{SweepDocument, SweepRow, TrialRow};
 use serde_json::json;
 
 use crate::args::{Cancel, Global, ListSweeps, LocalArgs, SortSweeps, SweepCommand, Top};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept, rank, summary, test_metrics};
-use crate::output::{
-    confirmation, hint, is_json, json, note, print, print_result, table, text, usage,
-};
+use crate::output::{confirmation, hint, is_json, json, note, print, print_result, table, usage};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 
 /// Maximum number of trials in `sweep show`.
@@ -71,18 +70,6 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
         SweepCommand::Export(args) => export::sweep(global, args).await,
         SweepCommand::Plot(args) => plot::sweep(global, args).await,
     }
-}
-
-/// Finds a sweep by its selector.
-///
-/// # Errors
-/// Exit 3 if there is none, 2 if there are several.
-pub async fn find(link: &Link, selector: &str) -> Result<SweepRow, Failure> {
-    let found = documents::get(&link.fleet, &documents::summary_path(selector)).await;
-    found.map_err(|failure| match failure.exit {
-        Exit::Invalid | Exit::NotFound => failure.hint_command("see bonfire sweep list"),
-        _ => failure,
-    })
 }
 
 /// Whether the trials of a sweep run a program with files. The sweep keeps the files that were submitted with it.
@@ -263,7 +250,7 @@ async fn top(global: &Global, args: &Top) -> Outcome {
             "{} has only one objective, so it has no Pareto front",
             document.sweep
         );
-        return Err(Failure::invalid(message).hint("remove --pareto"));
+        return Err(Error::invalid(message).hint("remove --pareto"));
     }
     let number = args.number.unwrap_or(match args.pareto {
         true => usize::MAX,
@@ -287,7 +274,7 @@ async fn watch(global: &Global, selector: &str) -> Outcome {
         slots: None,
     };
     Foreground::with(global, IfMissing::Fail, local, async |front| {
-        let row = find(&front.link, selector).await?;
+        let row = documents::find_sweep(&front.link.fleet, selector).await?;
         let resume = format!("bonfire sweep resume {}{}", row.sweep, front.link.flags());
         let ending = match row.external && row.state == "running" && front.is_local() {
             true => Ending {
@@ -318,11 +305,11 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let cancels = matches!(action, SweepAction::Cancel { .. });
     let link = Link::open(global, IfMissing::Fail).await?;
     let is_local = link.local().is_some();
-    let row = find(&link, selector).await?;
+    let row = documents::find_sweep(&link.fleet, selector).await?;
     let (sweep, deployment) = (&row.sweep, row.tags.get(DEPLOYMENT));
     let name = documents::control(&link.fleet, sweep, action).await;
     let name = name.map_err(|error| {
-        let failure = Failure::from(error).context(sweep);
+        let failure = Error::from(error).context(sweep);
         let command = match deployment {
             Some(deployment) => format!("bonfire deployment delete {deployment}"),
             None => format!("bonfire sweep cancel {sweep}"),
@@ -372,7 +359,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
 }
 
 /// Returns when a sweep has ended, or if trials are running on workers that are not connected.
-async fn wait_for_end(link: &Link, name: &str) -> Result<(), Failure> {
+async fn wait_for_end(link: &Link, name: &str) -> Result<(), Error> {
     let mut watch = link.fleet.watch(&documents::summary_path(name)).await?;
     while let Some(document) = watch.next().await? {
         let row: SweepRow = documents::read(&document.json)?;
@@ -387,7 +374,7 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Failure> {
 /// Resumes a sweep: in the foreground, unless a fleet or another command runs it.
 async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
     Foreground::with(global, IfMissing::Fail, local, async |front| {
-        let mut row = find(&front.link, selector).await?;
+        let mut row = documents::find_sweep(&front.link.fleet, selector).await?;
         if !matches!(row.state.as_str(), "completed" | "cancelled") {
             front.use_pools_of(&row.sweep).await?;
         }
@@ -396,8 +383,8 @@ async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
             // The sweep is reopened before any worker starts.
             documents::control(&front.link.fleet, &row.sweep, SweepAction::Resume)
                 .await
-                .map_err(|error| Failure::from(error).context(&row.sweep))?;
-            row = find(&front.link, &row.sweep).await?;
+                .map_err(|error| Error::from(error).context(&row.sweep))?;
+            row = documents::find_sweep(&front.link.fleet, &row.sweep).await?;
         }
         let has_ended = matches!(row.state.as_str(), "completed" | "cancelled");
         if !has_ended && has_files(&front.link, &row.sweep).await {

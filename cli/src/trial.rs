@@ -7,6 +7,8 @@ mod placement;
 pub mod stacks;
 pub mod tensorboard;
 
+use bonfire_client::documents::{self, MetricPoint};
+use bonfire_client::{Error, text};
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
@@ -14,12 +16,11 @@ use bonfire_proto::wire::{Action, ControlTrial, Fork};
 use serde::Serialize;
 
 use crate::args::{ForkTrial, Global, Metrics, ResumeTrial, TrialCommand};
-use crate::connect::documents::{self, MetricPoint};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, LongTable, Right};
 use crate::output::usage::{self, SystemUsage};
-use crate::output::{is_json, json, note, print, print_result, text, write};
+use crate::output::{is_json, json, note, print, print_result, write};
 use crate::sweep::foreground::{Foreground, Interrupt};
 use crate::sweep::{self, logs, plot};
 
@@ -265,7 +266,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
     if let Some((path, _)) = others.first() {
         let text =
             format!("{path}: only the workers, the device and the virtual shards can change here");
-        return Err(Failure::invalid(text).hint("bonfire trial fork changes parameters"));
+        return Err(Error::invalid(text).hint("bonfire trial fork changes parameters"));
     }
     let epochs = args.epochs;
     let before = documents::trial(&front.link.fleet, &args.trial).await?;
@@ -279,14 +280,14 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
             return follow_to_end(front, before, "continues").await;
         }
         "pending" | "running" | "paused" => {
-            let failure = Failure::failed(format!(
+            let failure = Error::failed(format!(
                 "{} is {} and continues with its sweep",
                 before.row.trial, before.row.state
             ));
             return Err(failure.hint(format!("bonfire sweep resume {}{flags}", sweep.sweep)));
         }
         "completed" if epochs.is_none() => {
-            let failure = Failure::failed(format!(
+            let failure = Error::failed(format!(
                 "{} is completed, after {} epochs",
                 before.row.trial, before.row.epochs
             ));
@@ -300,7 +301,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
             "{} has trained {trained} epochs: give a higher number",
             before.row.trial
         );
-        return Err(Failure::invalid(text));
+        return Err(Error::invalid(text));
     }
     let action = match epochs {
         Some(epochs) => TrialAction::TrainTo { epochs },
@@ -326,7 +327,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         Some((trial, step)) => {
             let step = step
                 .parse()
-                .map_err(|_| Failure::invalid(format!("{step:?} is not a step")))?;
+                .map_err(|_| Error::invalid(format!("{step:?} is not a step")))?;
             (trial, Some(step))
         }
         None => (args.trial.as_str(), None),
@@ -346,7 +347,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
             }
             false => "set checkpoint.every in the spec, or submit a new sweep",
         };
-        return Err(Failure::not_found(text).hint(hint));
+        return Err(Error::not_found(text).hint(hint));
     }
     let sweep = find_sweep(front, &parent).await?;
     let fork = Fork {
@@ -372,11 +373,11 @@ fn sweep_of(document: &TrialDocument) -> &str {
 
 /// The sweep of a trial that should train. A paused one is refused, because the trial would wait forever. Its pools are
 /// used from now on.
-async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<SweepRow, Failure> {
-    let row = sweep::find(&front.link, sweep_of(document)).await?;
+async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<SweepRow, Error> {
+    let row = documents::find_sweep(&front.link.fleet, sweep_of(document)).await?;
     if row.state == "paused" {
         let flags = front.link.flags();
-        let failure = Failure::failed(format!(
+        let failure = Error::failed(format!(
             "the sweep {} is paused and starts no trials",
             row.sweep
         ));
@@ -388,7 +389,7 @@ async fn find_sweep(front: &mut Foreground, document: &TrialDocument) -> Result<
 
 /// Starts local workers if the trials need them. This may pause other sweeps, so call it only after the coordinator has accepted the
 /// request.
-async fn start_workers(front: &mut Foreground, sweep: &SweepRow) -> Result<(), Failure> {
+async fn start_workers(front: &mut Foreground, sweep: &SweepRow) -> Result<(), Error> {
     match sweep.external {
         true => Ok(()),
         false => front.start_workers(Some(&sweep.sweep)).await,
@@ -399,7 +400,7 @@ async fn start_workers(front: &mut Foreground, sweep: &SweepRow) -> Result<(), F
 ///
 /// - `done`: what was done with the trial.
 async fn follow_to_end(front: &mut Foreground, document: TrialDocument, done: &str) -> Outcome {
-    let row = sweep::find(&front.link, sweep_of(&document)).await?;
+    let row = documents::find_sweep(&front.link.fleet, sweep_of(&document)).await?;
     if row.external || front.link.runs_elsewhere(&row.sweep) {
         return print_result(&document, || format!("{} {done}", document.row.trial));
     }

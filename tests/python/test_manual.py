@@ -144,6 +144,7 @@ def test_the_table_has_all_environment_variables():
     rows = (ROOT / "docs/reference/environment.md").read_text().splitlines()
     listed = [name for row in rows if row.startswith("| `") for name in re.findall(r"`(.+?)`", row.split("|")[1])]
     patterns = ["cli/src/**/*.rs", "coordinator/src/**/*.rs", "worker/src/**/*.rs", "proto/src/**/*.rs"]
+    patterns += [f"crates/{name}/src/**/*.rs" for name in ("web", "client", "sources", "serving")]
     patterns += ["crates/*/src/**/*.rs", "python/bonfire/*.py"]
     files = [file for pattern in patterns for file in ROOT.glob(pattern)]
     files = [file for file in files if not {"tests", "tests.rs"} & set(file.relative_to(ROOT).parts)]

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bonfire_client::Error;
+use bonfire_client::dataset::name;
 use bonfire_domain::spec::{BrokenRule, Reading};
+use bonfire_sources::remote::{self, Remote};
+use bonfire_sources::{Check, DatasetSource, QUARANTINE_MAX};
 use serde::{Deserialize, Serialize};
-
-use crate::dataset::source::{self, Remote};
-use crate::dataset::{Check, DatasetSource, QUARANTINE_MAX, name};
-use crate::output::errors::Failure;
 
 /// `kind: dataset`. The table of its fields in `crates/spec` says what they mean.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl DatasetFile {
         remote.incremental |= self.incremental;
         let folder = file.parent().unwrap_or(Path::new(""));
         if !remote.url.is_empty() {
-            remote.url = source::absolute(&remote.url, folder);
+            remote.url = remote::absolute(&remote.url, folder);
         }
         let folder = std::fs::canonicalize(folder.join(".")).ok();
         DatasetSource {
@@ -88,7 +88,7 @@ impl DatasetFile {
     pub fn resolved(mut self) -> DatasetFile {
         // Only an escaped password can be removed. Paths stay relative.
         if self.source.url.contains("://") && !self.source.url.starts_with("sqlite:") {
-            self.source.url = source::absolute(&self.source.url, Path::new(""));
+            self.source.url = remote::absolute(&self.source.url, Path::new(""));
         }
         self.source = self.source.without_password();
         self.version.get_or_insert(1);
@@ -98,7 +98,7 @@ impl DatasetFile {
     }
 }
 
-fn message(failure: Failure) -> String {
+fn message(failure: Error) -> String {
     match failure.hint {
         Some(hint) => format!("{}; {hint}", failure.text),
         None => failure.text,

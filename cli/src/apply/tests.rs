@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use bonfire_client::ErrorKind;
 use serde_json::{Value, json};
 
 use super::*;
@@ -7,7 +8,7 @@ use super::*;
 const DATASET: &str = "kind: dataset\nname: a\n";
 const VIEW: &str = "kind: feature_view\nname: a\nentity: id\ntime: at\n";
 
-fn read(text: &str) -> Result<File, Failure> {
+fn read(text: &str) -> Result<File, Error> {
     let folder = tempfile::tempdir().unwrap();
     let spec = folder.path().join("a.yaml");
     std::fs::write(&spec, text).unwrap();
@@ -19,7 +20,7 @@ fn read(text: &str) -> Result<File, Failure> {
 #[track_caller]
 fn check(text: &str, expected: &[&str]) {
     let failure = read(text).err().unwrap();
-    assert_eq!(failure.exit, Exit::Invalid);
+    assert_eq!(failure.kind, ErrorKind::Invalid);
     let lines = failure.details.lines();
     let found: Vec<&str> = lines
         .filter_map(|line| Some(line.split_once("a.yaml:")?.1))

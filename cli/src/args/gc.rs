@@ -1,8 +1,7 @@
 //! Flags of `gc`.
 
+use bonfire_client::text::parse_duration;
 use clap::Args;
-
-use super::parse_duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Gc {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use bonfire_serving::model::Threshold;
 use clap::{Args, Subcommand};
 
 #[derive(Clone, Debug, Args)]
@@ -22,13 +23,6 @@ pub struct Predict {
     /// Two classes: predict the positive one if it has at least this probability, such as 0.2; best-f1 chooses it on the validation rows
     #[arg(long, value_name = "P|best-f1", value_parser = parse_threshold)]
     pub threshold: Option<Threshold>,
-}
-
-/// The probability from which a model with two classes predicts the positive one.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Threshold {
-    Probability(f64),
-    BestF1,
 }
 
 fn parse_threshold(text: &str) -> Result<Threshold, String> {

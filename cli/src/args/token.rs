@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use bonfire_client::text::parse_duration;
 use clap::{Subcommand, ValueEnum};
-
-use super::parse_duration;
 
 const LIFETIME_DAYS_MAX: u64 = 3_650;
 

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use bonfire_client::Error;
 use bonfire_coordinator::{
     ADDRESS, CoordinatorConfig, RunError, RunningCoordinator, StartError, discover,
 };
@@ -15,8 +16,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::args::LocalArgs;
-use crate::output::errors::Failure;
-use crate::output::note;
+use crate::output::warn;
 
 /// Time for workers to save and report when a local fleet ends.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
@@ -134,7 +134,7 @@ impl LocalCoordinator {
     pub async fn for_command(
         data: &Path,
         store: Option<&str>,
-    ) -> Result<Option<LocalCoordinator>, Failure> {
+    ) -> Result<Option<LocalCoordinator>, Error> {
         let mut config = CoordinatorConfig::new(data);
         config.listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
         config.store = store.map(str::to_owned);
@@ -145,7 +145,7 @@ impl LocalCoordinator {
     /// Like [`LocalCoordinator::for_command`], with any configuration.
     pub(super) async fn start_for_command(
         mut config: CoordinatorConfig,
-    ) -> Result<Option<LocalCoordinator>, Failure> {
+    ) -> Result<Option<LocalCoordinator>, Error> {
         config.for_command = true;
         let data = &config.data.clone();
         let coordinator = LocalCoordinator::try_start(config).await?;
@@ -163,7 +163,7 @@ impl LocalCoordinator {
     ///
     /// # Errors
     /// The directory cannot be read, or it or the port is in use.
-    pub async fn start(config: CoordinatorConfig) -> Result<LocalCoordinator, Failure> {
+    pub async fn start(config: CoordinatorConfig) -> Result<LocalCoordinator, Error> {
         let (began, data) = (Instant::now(), &config.data);
         loop {
             if let Some(coordinator) = LocalCoordinator::try_start(config.clone()).await? {
@@ -180,7 +180,7 @@ impl LocalCoordinator {
                 let at = discover(data)
                     .map_or_else(String::new, |(address, _)| format!(" at {address}"));
                 let text = format!("{} is in use by a running coordinator{at}", data.display());
-                return Err(Failure::failed(text)
+                return Err(Error::failed(text)
                     .hint("stop it first, or choose another directory with --data"));
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -193,7 +193,7 @@ impl LocalCoordinator {
         let _ = std::fs::remove_file(self.data().join(SHORT_LIVED));
     }
 
-    async fn try_start(config: CoordinatorConfig) -> Result<Option<LocalCoordinator>, Failure> {
+    async fn try_start(config: CoordinatorConfig) -> Result<Option<LocalCoordinator>, Error> {
         let stop = CancellationToken::new();
         match bonfire_coordinator::start(config, stop.clone()).await {
             Ok(running) => Ok(Some(LocalCoordinator { running, stop })),
@@ -227,12 +227,12 @@ impl LocalCoordinator {
     ///
     /// # Errors
     /// It had already ended with an error.
-    pub async fn stop(self) -> Result<(), Failure> {
+    pub async fn stop(self) -> Result<(), Error> {
         self.share();
         let left = self.running.release_pools(RELEASE_MAX).await;
         if !left.is_empty() {
-            note(&format!(
-                "warning: these jobs may still exist, so check the cluster: {}",
+            warn(&format!(
+                "these jobs may still exist, so check the cluster: {}",
                 left.join(", ")
             ));
         }
@@ -245,16 +245,14 @@ impl LocalCoordinator {
     ///
     /// # Errors
     /// That error.
-    pub async fn wait(self) -> Result<(), Failure> {
+    pub async fn wait(self) -> Result<(), Error> {
         let file = self.data().join(WILL_RESTART);
         let ended = self.running.join().await;
         // Other commands wait for a restart only if the process was killed.
         let _ = std::fs::remove_file(file);
         ended.map_err(|error| match error {
-            RunError::NotInJoinList | RunError::NamedTwice(..) => {
-                Failure::invalid(error.to_string())
-            }
-            _ => Failure::failed(error.to_string()),
+            RunError::NotInJoinList | RunError::NamedTwice(..) => Error::invalid(error.to_string()),
+            _ => Error::failed(error.to_string()),
         })
     }
 
@@ -366,13 +364,13 @@ impl Workers {
 }
 
 /// Waits until a worker ends with an error. Never returns if there are no workers or none of them fails.
-pub async fn worker_failure(workers: &mut Option<Workers>) -> Failure {
+pub async fn worker_failure(workers: &mut Option<Workers>) -> Error {
     if let Some(workers) = workers {
         while let Some(ended) = workers.tasks.join_next().await {
             match ended {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => return Failure::failed(format!("worker: {error}")),
-                Err(error) => return Failure::failed(format!("worker: {error}")),
+                Ok(Err(error)) => return Error::failed(format!("worker: {error}")),
+                Err(error) => return Error::failed(format!("worker: {error}")),
             }
         }
     }
@@ -394,8 +392,8 @@ fn remove_worker_caches(data: &Path) {
     }
 }
 
-fn start_failure(error: &StartError) -> Failure {
-    let failure = Failure::failed(error.to_string());
+fn start_failure(error: &StartError) -> Error {
+    let failure = Error::failed(error.to_string());
     match error {
         StartError::Listen { source, .. } if source.kind() == std::io::ErrorKind::AddrInUse => {
             failure.hint("pick another port with --port, or --port 0 for a free one")

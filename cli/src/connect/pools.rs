@@ -4,14 +4,14 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use bonfire_client::{Error, Location};
 use bonfire_coordinator::{CoordinatorConfig, PoolConfig, read_pool_file, store_of};
 use bonfire_proto::client::{self, Fleet};
 
-use super::local::{LocalCoordinator, Owner, RETRY_PAUSE, SHORT_COMMAND_MAX};
-use super::{Link, Local, Origin, flags, read_config};
+use super::local::{LocalCoordinator, RETRY_PAUSE, SHORT_COMMAND_MAX};
+use super::{Link, Local, read_config};
 use crate::args::Global;
-use crate::output::errors::Failure;
-use crate::output::note;
+use crate::output::warn;
 
 /// File in a data directory with the last port. If the command was killed, its workers wait at this port for the next one.
 const PORT: &str = "pool-port";
@@ -27,12 +27,12 @@ impl Link {
         global: &Global,
         file: &Path,
         store: Option<&str>,
-    ) -> Result<Link, Failure> {
+    ) -> Result<Link, Error> {
         let pools = read_pools(file)?;
         let data = global.data_dir();
         let is_running = |place: String| {
             let text = format!("--pool is for a coordinator that this command starts, but {place}");
-            Failure::invalid(text).hint("leave out --pool to use that fleet, whose pools are in its coordinator's configuration")
+            Error::invalid(text).hint("leave out --pool to use that fleet, whose pools are in its coordinator's configuration")
         };
         if !global.addresses().is_empty() {
             return Err(is_running(format!(
@@ -45,39 +45,34 @@ impl Link {
             .ok_or_else(|| is_running(format!("another one uses {}", data.display())))?;
         let (address, token) = (coordinator.address(), coordinator.token().clone());
         let local = Local(Some(coordinator));
-        Ok(Link {
-            fleet: client::connect(&[address], &token).await?,
-            local,
-            owner: Owner::of(&data),
-            origin: Origin::Directory(data),
-            flags: flags(global),
-        })
+        let fleet = client::connect(&[address], &token).await?;
+        Ok(Link::new(global, fleet, local, Location::Directory(data)))
     }
 
     /// Replaces the coordinator in this process by one that has the pools of this file.
     ///
     /// # Errors
     /// The file is invalid, or another command has taken the data directory meanwhile.
-    pub async fn restart_with_pools(&mut self, file: &Path) -> Result<(), Failure> {
+    pub async fn restart_with_pools(&mut self, file: &Path) -> Result<(), Error> {
         let pools = read_pools(file)?;
         let Some(data) = self.local().map(|local| local.data().to_owned()) else {
-            return Err(Failure::failed("another command has the coordinator"));
+            return Err(Error::failed("another command has the coordinator"));
         };
         // The connections must be closed before the coordinator stops.
-        self.fleet = Fleet::at(self.fleet.address(), self.fleet.token())?;
+        self.client.fleet = Fleet::at(self.fleet.address(), self.fleet.token())?;
         self.local = Local(None);
         let began = Instant::now();
         while began.elapsed() < SHORT_COMMAND_MAX {
             self.local = Local(start(&data, pools.clone(), None).await?);
             if let Some(local) = &self.local.0 {
                 let address = [local.address()];
-                self.fleet = client::connect(&address, local.token()).await?;
+                self.client.fleet = client::connect(&address, local.token()).await?;
                 return Ok(());
             }
             // Another command has opened the directory in the meantime. Short ones give it back soon.
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(Failure::failed(format!(
+        Err(Error::failed(format!(
             "another command uses {}",
             data.display()
         )))
@@ -99,26 +94,26 @@ impl Link {
             std::os::unix::fs::symlink(std::path::absolute(file)?, &link)
         };
         if let Some(Err(error)) = file.map(create) {
-            note(&format!(
-                "warning: cannot write {}, so later commands will not use the pool for {sweep}: {error}",
+            warn(&format!(
+                "cannot write {}, so later commands will not use the pool for {sweep}: {error}",
                 link.display()
             ));
         }
     }
 
     fn pool_link(&self, sweep: &str) -> Option<PathBuf> {
-        match &self.origin {
-            Origin::Remote { .. } => None,
-            Origin::Directory(data) => Some(data.join(SWEEP_POOLS).join(sweep)),
+        match &self.location {
+            Location::Remote { .. } => None,
+            Location::Directory(data) => Some(data.join(SWEEP_POOLS).join(sweep)),
         }
     }
 }
 
-fn read_pools(file: &Path) -> Result<Vec<PoolConfig>, Failure> {
+fn read_pools(file: &Path) -> Result<Vec<PoolConfig>, Error> {
     let pools = read_pool_file(&read_config(file)?, file.parent().unwrap_or(Path::new("")));
-    let pools = pools.map_err(|e| Failure::invalid(e.to_string()).context(file.display()))?;
+    let pools = pools.map_err(|e| Error::invalid(e.to_string()).context(file.display()))?;
     if pools.is_empty() {
-        return Err(Failure::invalid(format!(
+        return Err(Error::invalid(format!(
             "{} has no [[pools]]",
             file.display()
         )));
@@ -131,7 +126,7 @@ async fn start(
     data: &Path,
     pools: Vec<PoolConfig>,
     store: Option<&str>,
-) -> Result<Option<LocalCoordinator>, Failure> {
+) -> Result<Option<LocalCoordinator>, Error> {
     let mut config = CoordinatorConfig::new(data);
     config.listen = address(data, &pools);
     config.pools = pools;

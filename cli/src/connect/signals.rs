@@ -5,10 +5,12 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use bonfire_client::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use crate::output::errors::{Exit, Failure};
+use crate::output::errors::Exit;
 use crate::output::say;
 
 /// A second signal within this time is ignored. For example, `timeout` sends each signal twice: to the process and to its group. A user who
@@ -25,6 +27,9 @@ enum Kind {
 /// Passes the first signal on to all [`Signals`].
 static FIRST: LazyLock<watch::Sender<Option<Kind>>> = LazyLock::new(|| watch::Sender::new(None));
 
+/// Passes the first signal on to the libraries.
+static STOP: LazyLock<CancellationToken> = LazyLock::new(CancellationToken::new);
+
 /// Whether only Ctrl-C counts as a second signal.
 static IGNORES_REPEATED_SIGTERM: AtomicBool = AtomicBool::new(false);
 
@@ -34,10 +39,10 @@ pub struct Signals(watch::Receiver<Option<Kind>>);
 impl Signals {
     /// # Errors
     /// The system does not support watching signals.
-    pub fn watch() -> Result<Signals, Failure> {
+    pub fn watch() -> Result<Signals, Error> {
         static IS_WATCHING: AtomicBool = AtomicBool::new(false);
         if !IS_WATCHING.swap(true, Ordering::Relaxed) {
-            let failed = |e: io::Error| Failure::failed(format!("cannot watch signals: {e}"));
+            let failed = |e: io::Error| Error::failed(format!("cannot watch signals: {e}"));
             let interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
             let terminate = signal(SignalKind::terminate()).map_err(failed)?;
             let hangup = match ignores_hangup() {
@@ -60,11 +65,11 @@ impl Signals {
     /// Those of `work`, or a signal.
     pub async fn run_unless_stopped<T>(
         &mut self,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         tokio::select! {
             result = work => result,
-            () = self.next() => Err(Failure::failed("stopped before the coordinator was ready")),
+            () = self.next() => Err(Error::failed("stopped before the coordinator was ready")),
         }
     }
 
@@ -83,6 +88,11 @@ impl Signals {
     pub fn is_sigterm(&self) -> bool {
         *self.0.borrow() == Some(Kind::Terminate)
     }
+}
+
+/// A token that the first signal cancels. That only happens while [`Signals`] exist: otherwise the signal ends the process.
+pub fn stop_token() -> CancellationToken {
+    STOP.clone()
 }
 
 /// Passes the first signal on, and ends the process at the second one, or at once if there are no [`Signals`] any more. The system does not
@@ -105,6 +115,7 @@ async fn receive(mut interrupt: Signal, mut terminate: Signal, mut hangup: Optio
         stop_now();
     }
     FIRST.send_replace(Some(kind));
+    STOP.cancel();
     let first = Instant::now();
     loop {
         // Another hangup does not count, because the system and the shell send one each.

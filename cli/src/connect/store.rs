@@ -1,12 +1,12 @@
 //! A coordinator in this process that keeps blobs in an object store, for `run --store`.
 
+use bonfire_client::{Error, Location};
 use bonfire_coordinator::store_of;
 use bonfire_proto::client::Fleet;
 
-use super::local::{LocalCoordinator, Owner, is_listening};
-use super::{IfMissing, Link, Local, Origin, flags};
+use super::local::{LocalCoordinator, is_listening};
+use super::{IfMissing, Link, Local};
 use crate::args::Global;
-use crate::output::errors::Failure;
 
 impl Link {
     /// Like [`Link::open`], for a command that needs blobs. If it starts the coordinator, that first checks its store: the given one, or
@@ -18,12 +18,12 @@ impl Link {
         global: &Global,
         if_missing: IfMissing,
         given: Option<&str>,
-    ) -> Result<Link, Failure> {
+    ) -> Result<Link, Error> {
         let (addresses, data) = (global.addresses(), global.data_dir());
         let is_running = |place: String| {
             let text =
                 format!("--store is for a coordinator that this command starts, but {place}");
-            Failure::invalid(text).hint("leave out --store to use that fleet, whose store is in its coordinator's configuration")
+            Error::invalid(text).hint("leave out --store to use that fleet, whose store is in its coordinator's configuration")
         };
         if !addresses.is_empty() && given.is_some() {
             let addresses = addresses.join(",");
@@ -39,13 +39,11 @@ impl Link {
             false => LocalCoordinator::for_command(&data, Some(store)).await?,
         };
         match started {
-            Some(coordinator) => Ok(Link {
-                fleet: Fleet::at(&coordinator.address(), coordinator.token())?,
-                local: Local(Some(coordinator)),
-                owner: Owner::of(&data),
-                origin: Origin::Directory(data),
-                flags: flags(global),
-            }),
+            Some(coordinator) => {
+                let fleet = Fleet::at(&coordinator.address(), coordinator.token())?;
+                let local = Local(Some(coordinator));
+                Ok(Link::new(global, fleet, local, Location::Directory(data)))
+            }
             None if stored.as_deref() == Some(store) => Link::open(global, if_missing).await,
             None => Err(is_running(format!("another one uses {}", data.display()))),
         }

@@ -1,16 +1,16 @@
 //! `dataset diff`: how the values of columns have changed.
 
+use bonfire_client::dataset::manifest_of;
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::spec::ColumnKind;
 use serde_json::json;
 
-use super::manifest_of;
 use crate::args::{DiffDatasets, Global};
 use crate::connect::{IfMissing, Link};
-use crate::output::drift::Change;
+use crate::output::drift::{self, Change};
 use crate::output::errors::Outcome;
-use crate::output::{drift, print_result, save_report};
+use crate::output::{print_result, save_report};
 
 pub async fn diff(global: &Global, args: &DiffDatasets) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;

@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
+use bonfire_client::dataset::{files, manifest_of};
+use bonfire_client::text;
 use bonfire_data::TableWriter;
 use bonfire_domain::spec::ColumnKind;
 use serde_json::json;
 
-use super::manifest_of;
 use crate::args::Global;
 use crate::connect::{IfMissing, Link};
-use crate::dataset::files;
 use crate::output::errors::Outcome;
-use crate::output::{note, print_result, text};
+use crate::output::{note, print_result};
 
 pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
     // Checks the output file before anything is read.

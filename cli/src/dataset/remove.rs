@@ -1,15 +1,16 @@
 //! `dataset delete` and `feature delete`.
 
+use bonfire_client::api::escape;
+use bonfire_client::dataset::name::derived_name;
+use bonfire_client::{Conflict, Error, ErrorKind, documents, text};
 use bonfire_domain::view::DatasetDocument;
 use bonfire_proto::bodies::DeletedDataset;
 use http::Method;
 
-use super::name::derived_name;
 use crate::args::Global;
-use crate::connect::web::escape;
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Conflict, Exit, Failure, Outcome};
-use crate::output::{note, print_result, text};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
+use crate::output::{note, print_result};
 
 /// Suffixes of the datasets that bonfire derives from another one.
 const DERIVED: [&str; 4] = [".quarantine", ".unreadable", ".joined", "-valid"];
@@ -34,14 +35,14 @@ pub async fn view(link: &Link, name: &str) -> Outcome {
 }
 
 /// - `noun`: `dataset` or `feature`.
-async fn delete(link: &Link, noun: &str, selector: &str) -> Result<DeletedDataset, Failure> {
+async fn delete(link: &Link, noun: &str, selector: &str) -> Result<DeletedDataset, Error> {
     let (api, path) = (link.api(), format!("/v1/{noun}s/{}", escape(selector)));
     let deleted = api.call(Method::DELETE, &path).await;
-    deleted.map_err(|failure| match failure.exit {
-        Exit::NotFound => {
+    deleted.map_err(|failure| match failure.kind {
+        ErrorKind::NotFound => {
             failure.hint_command(format!("write the complete name: see bonfire {noun} list"))
         }
-        _ if failure.conflict == Some(Conflict::InUse) => Failure::failed(failure.text)
+        _ if failure.conflict == Some(Conflict::InUse) => Error::failed(failure.text)
             .hint("delete these first, or delete only versions that they do not use"),
         _ => failure,
     })

@@ -1,13 +1,14 @@
 //! Warns of limits in `monitor` that can never raise an alert.
 
+use bonfire_client::api::{Api, escape};
+use bonfire_client::text;
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::{DeploymentSpec, Monitor};
+use bonfire_serving::model::TrainedModel;
+use bonfire_serving::server::compares_requests;
 use serde::Deserialize;
 
-use crate::connect::web::{Api, escape};
-use crate::model::TrainedModel;
-use crate::output::{text, warn_always};
-use crate::serve::compares_requests;
+use crate::output::warn_always;
 
 /// What the servers of a model can measure.
 struct Measured {

@@ -7,15 +7,17 @@ mod unseen;
 
 use std::time::Duration;
 
+use bonfire_client::{Client, Error, ErrorKind};
 use bonfire_domain::retraining::{Job, JobResult, Retraining};
 use bonfire_proto::bodies::{Deployment, DeploymentDocument};
+use bonfire_serving::model::{TrainedModel, registered};
 use http::Method;
+use tokio_util::sync::CancellationToken;
 
 use super::api_path;
-use crate::connect::Link;
-use crate::model::{self, TrainedModel};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::note;
+use crate::model;
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{REPORTER, note};
 
 /// A job that fails this often while the coordinator answers ends the retraining.
 const FAILURES_MAX: u32 = 3;
@@ -23,16 +25,17 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Works until the retraining has the result, or no longer waits for one. Waits for the coordinator as long as the trial runs.
 pub async fn run(name: &str, number: u32) -> Outcome {
-    let link = Link::of_job().ok_or_else(|| {
+    // Signals are not watched: SIGTERM ends the job at once, and the leader starts it again.
+    let client = Client::of_job(REPORTER, CancellationToken::new()).ok_or_else(|| {
         let hint = format!("to start a retraining: bonfire deployment retrain {name}");
-        Failure::invalid("only workers run this command").hint(hint)
+        Error::invalid("only workers run this command").hint(hint)
     })?;
-    let (api, path) = (link.api(), api_path(name));
+    let (api, path) = (client.api(), api_path(name));
     let mut failures = 0;
     loop {
         let deployment = match api.get::<DeploymentDocument>(&path).await {
             Ok(document) => document.deployment,
-            Err(failure) if failure.exit == Exit::NotFound => return Ok(Exit::Done),
+            Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(Exit::Done),
             Err(_) => {
                 // The last failure may have had the same cause.
                 failures = 0;
@@ -45,7 +48,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
         let Some((job, retraining)) = last.and_then(|last| Some((last.job()?, last))) else {
             return Ok(Exit::Done);
         };
-        let result = match work(&link, job, &deployment, &retraining).await {
+        let result = match work(&client, job, &deployment, &retraining).await {
             Ok(result) => Some(result),
             Err(failure) => {
                 note(&failure.to_string());
@@ -60,7 +63,7 @@ pub async fn run(name: &str, number: u32) -> Outcome {
             let path = format!("{path}/retrainings/{number}");
             match api.change(Method::POST, &path, &result).await {
                 Ok(()) => return Ok(Exit::Done),
-                Err(failure) if failure.exit == Exit::Invalid => return Err(failure),
+                Err(failure) if failure.kind == ErrorKind::Invalid => return Err(failure),
                 Err(failure) => note(&failure.to_string()),
             }
         }
@@ -69,27 +72,26 @@ pub async fn run(name: &str, number: u32) -> Outcome {
 }
 
 async fn work(
-    link: &Link,
+    client: &Client,
     job: Job,
     deployment: &Deployment,
     retraining: &Retraining,
-) -> Result<JobResult, Failure> {
+) -> Result<JobResult, Error> {
     let name = &deployment.model;
     let version = retraining.served;
-    let version =
-        version.ok_or_else(|| Failure::not_found(format!("{name} has no such version")))?;
-    let served = model::registered(&link.api(), &format!("{name}@{version}")).await?;
+    let version = version.ok_or_else(|| Error::not_found(format!("{name} has no such version")))?;
+    let served = registered(&client.api(), &format!("{name}@{version}")).await?;
     let best = async || {
         let sweep = retraining.last_sweep().unwrap_or_default();
-        let mut best = TrainedModel::best_of(link, sweep).await?;
-        best.set_threshold_as(link, &served).await?;
-        Ok::<_, Failure>(best)
+        let mut best = TrainedModel::best_of(client, sweep).await?;
+        best.set_threshold_as(client, &served).await?;
+        Ok::<_, Error>(best)
     };
     match job {
-        Job::Choose => choose::choose(link, deployment, &served).await,
-        Job::Judge => judge::judge(link, retraining, &served, &best().await?).await,
+        Job::Choose => choose::choose(client, deployment, &served).await,
+        Job::Judge => judge::judge(client, retraining, &served, &best().await?).await,
         Job::Package => {
-            let package = model::store_files(link, &mut best().await?, name).await?;
+            let package = model::store_files(client, &mut best().await?, name).await?;
             Ok(JobResult::Packaged(package))
         }
     }

@@ -3,17 +3,18 @@
 //! Servers get only the secrets in the stored file of their deployment, which only users can change. A program that registers a version
 //! cannot ask for more.
 
+use bonfire_client::Error;
+use bonfire_client::api::Api;
+use bonfire_client::dataset::feature;
 use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::{DeploymentSpec, Spec};
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
+use bonfire_serving::model::{TrainedModel, find_description};
 use http::Method;
 
 use super::{api_path, watch};
 use crate::connect::Link;
-use crate::connect::web::Api;
-use crate::dataset::feature;
-use crate::model::{TrainedModel, find_description, in_use};
-use crate::output::errors::Failure;
+use crate::model::in_use;
 use crate::output::note;
 
 /// Adds the secrets of a version that a deployment does not set yet. Returns whether there were any.
@@ -53,7 +54,7 @@ pub(super) async fn complete(
     file: &DeploymentSpec,
     trained: &TrainedModel,
     retrain: Option<&Retrain>,
-) -> Result<DeploymentSpec, Failure> {
+) -> Result<DeploymentSpec, Error> {
     trained.check_servable()?;
     trained.check_views(api).await?;
     let mut spec = file.clone();
@@ -81,7 +82,7 @@ pub async fn prepare_for(
     model: &str,
     version: &str,
     alias: &str,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let api = link.api();
     let Some((_, description)) = find_description(&api, model, version).await? else {
         return Ok(());

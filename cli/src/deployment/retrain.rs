@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bonfire_client::{Error, ErrorKind, RECONNECTING, documents, text};
 use bonfire_domain::retraining::{Retraining, State};
 use bonfire_domain::spec::DeploymentSpec;
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
@@ -10,11 +11,11 @@ use serde::Serialize;
 
 use super::{POLL_PAUSE, api_path, check_running, show_if_new};
 use crate::args::SpecArgs;
+use crate::connect::Link;
 use crate::connect::signals::Signals;
-use crate::connect::{Link, RECONNECTING, documents};
 use crate::model;
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{note, print_result, table, text};
+use crate::output::errors::Outcome;
+use crate::output::{note, print_result, table};
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::submit;
 
@@ -36,12 +37,12 @@ pub async fn prepare(
     link: &Link,
     path: &Path,
     deployment: &DeploymentSpec,
-) -> Result<Option<Retrain>, Failure> {
+) -> Result<Option<Retrain>, Error> {
     let Some((file, dataset)) = sweep_file(path, deployment)? else {
         return Ok(None);
     };
-    let mut signals = Signals::watch()?;
-    let submission = submit::prepare(link, &file, &mut signals).await?;
+    let _signals = Signals::watch()?;
+    let submission = submit::prepare(link, &file).await?;
     crate::sweep::validate::show_submission(&submission);
     Ok(Some(Retrain {
         spec: Some(submission.spec.canonical()),
@@ -57,7 +58,7 @@ pub async fn prepare(
 pub fn sweep_file(
     path: &Path,
     deployment: &DeploymentSpec,
-) -> Result<Option<(SpecFile, String)>, Failure> {
+) -> Result<Option<(SpecFile, String)>, Error> {
     let Some(on_drift) = deployment.on_drift() else {
         return Ok(None);
     };
@@ -66,7 +67,7 @@ pub fn sweep_file(
         overrides: Vec::new(),
     })?;
     let dataset = file.dataset_name().ok_or_else(|| {
-        Failure::invalid("the spec has no dataset to train on").context(file.path.display())
+        Error::invalid("the spec has no dataset to train on").context(file.path.display())
     })?;
     Ok(Some((file, dataset)))
 }
@@ -93,7 +94,7 @@ pub async fn run(link: &mut Link, name: &str) -> Outcome {
     let Some(version) = retraining.version.filter(|_| is_released) else {
         let reason = retraining.reason.unwrap_or_default();
         let hint = format!("bonfire deployment show {name}{}", link.flags());
-        return Err(Failure::failed(format!("nothing is rolled out: {reason}")).hint(hint));
+        return Err(Error::failed(format!("nothing is rolled out: {reason}")).hint(hint));
     };
     let document = Retrained {
         model: deployment.model,
@@ -109,11 +110,11 @@ pub async fn run(link: &mut Link, name: &str) -> Outcome {
     })
 }
 
-async fn read(link: &Link, name: &str) -> Result<DeploymentDocument, Failure> {
+async fn read(link: &Link, name: &str) -> Result<DeploymentDocument, Error> {
     link.api().get(&api_path(name)).await
 }
 
-async fn has_newest_data(link: &Link, retraining: &Retraining) -> Result<bool, Failure> {
+async fn has_newest_data(link: &Link, retraining: &Retraining) -> Result<bool, Error> {
     let data = retraining.data.as_ref();
     let Some((name, version)) = data.and_then(|data| data.dataset.split_once('@')) else {
         return Ok(false);
@@ -123,15 +124,14 @@ async fn has_newest_data(link: &Link, retraining: &Retraining) -> Result<bool, F
 }
 
 /// Shows the progress until a rollout has started or the retraining has ended. The leader goes on if this command ends.
-async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, Failure> {
+async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, Error> {
     let (mut shown, mut compared) = (String::new(), String::new());
     loop {
         match read(link, name).await {
             Ok(document) => {
                 let all = Retraining::read_all(&document.deployment.retrainings);
                 let found = all.into_iter().find(|one| one.number == number);
-                let found =
-                    found.ok_or_else(|| Failure::not_found(format!("{name} is deleted")))?;
+                let found = found.ok_or_else(|| Error::not_found(format!("{name} is deleted")))?;
                 if let Some(comparison) = describe_comparison(&found) {
                     show_if_new(comparison, &mut compared);
                 }
@@ -140,7 +140,7 @@ async fn follow(link: &mut Link, name: &str, number: u32) -> Result<Retraining, 
                 }
                 show_if_new(describe_state(&found), &mut shown);
             }
-            Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::Failed) => {
+            Err(failure) if matches!(failure.kind, ErrorKind::Unreachable | ErrorKind::Failed) => {
                 show_if_new(RECONNECTING.to_owned(), &mut shown);
                 let hint = "the retraining continues when the coordinator is back";
                 let waited = link.wait_for_coordinator("", false).await;

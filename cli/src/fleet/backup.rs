@@ -10,14 +10,14 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
+use bonfire_client::{Error, scratch, text};
 use bonfire_coordinator::{Backup, BackupGaps, STORE_FILE, store_of};
 use bonfire_store::AtomicFile;
 use serde_json::json;
 
 use crate::args::Global;
-use crate::connect::scratch;
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{note, print_result, text};
+use crate::output::errors::Outcome;
+use crate::output::{print_result, warn};
 
 /// Files of the data directory that are part of a backup. Other files describe the running coordinator, or are written again when the copy
 /// is started.
@@ -51,20 +51,19 @@ const COMPRESSION: i32 = 1;
 pub fn backup(global: &Global, file: &Path) -> Outcome {
     let data = global.data_dir();
     if !data.join("format").exists() {
-        let failure =
-            Failure::not_found(format!("no fleet was ever started in {}", data.display()));
+        let failure = Error::not_found(format!("no fleet was ever started in {}", data.display()));
         return Err(failure.hint("run this on the coordinator's machine, with its --data DIR"));
     }
     let failed = |e: io::Error| {
-        Failure::failed(format!(
+        Error::failed(format!(
             "cannot copy {} to {}: {e}",
             data.display(),
             file.display()
         ))
     };
     if global.data.is_none() && !global.addresses().is_empty() {
-        note(&format!(
-            "warning: this is a backup of {}, and not of the fleet at {}",
+        warn(&format!(
+            "this is a backup of {}, and not of the fleet at {}",
             data.display(),
             global.addresses().join(",")
         ));
@@ -78,13 +77,13 @@ pub fn backup(global: &Global, file: &Path) -> Outcome {
     let bytes = fs::metadata(file).map_err(failed)?.len();
     if gaps.missing > 0 {
         let files = text::count(gaps.missing as u64, "file");
-        note(&format!(
-            "warning: the backup lacks {files} that this coordinator does not have; with several coordinators, make it on the leader"
+        warn(&format!(
+            "the backup lacks {files} that this coordinator does not have; with several coordinators, make it on the leader"
         ));
     }
     if gaps.is_unannounced {
-        note(
-            "warning: the other coordinators may delete files of this backup from the store until this one runs in the current version and reaches the store",
+        warn(
+            "the other coordinators may delete files of this backup from the store until this one runs in the current version and reaches the store",
         );
     }
     let file = file.display().to_string();

@@ -5,23 +5,24 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+use bonfire_client::{Error, cannot_write, text};
 use bonfire_coordinator::{RESTORING, RestoredStore, inherit_jobs, restore_store};
 use serde_json::json;
 
 use super::backup::NODES;
 use crate::args::Global;
 use crate::connect::signals::Signals;
-use crate::output::errors::{Failure, Outcome, cannot_write};
+use crate::output::errors::Outcome;
 use crate::output::progress::Transfer;
-use crate::output::{note, print_result, text};
+use crate::output::{note, print_result, warn};
 
 pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
     let data = global.data_dir();
     let archive = File::open(file)
-        .map_err(|e| Failure::invalid(format!("cannot read {}: {e}", file.display())))?;
+        .map_err(|e| Error::invalid(format!("cannot read {}: {e}", file.display())))?;
     let unfinished = data.join(RESTORING);
     if !unfinished.exists() && fs::read_dir(&data).is_ok_and(|mut all| all.next().is_some()) {
-        let failure = Failure::invalid(format!("{} is not empty", data.display()));
+        let failure = Error::invalid(format!("{} is not empty", data.display()));
         return Err(failure.hint("name a new directory with --data DIR"));
     }
     let lock = begin(&data).map_err(cannot_write(&data))?;
@@ -31,7 +32,7 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
         // Everything in it is from a restore.
         let _ = fs::remove_dir_all(&data);
         let text = format!("cannot restore {}: {error}", file.display());
-        Failure::failed(text).hint(
+        Error::failed(text).hint(
             "check that this file is an undamaged one of bonfire coordinator backup, and that the disk has enough space",
         )
     })?;
@@ -63,8 +64,8 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
         if missing > 0 {
             let files = text::count(missing, "file");
             with_store += &format!(", but lacks {files}");
-            note(&format!(
-                "warning: {missing} files that the backup names are gone or damaged; a store keeps the files of a backup for limits.backup_keep_seconds"
+            warn(&format!(
+                "{missing} files that the backup names are gone or damaged; a store keeps the files of a backup for limits.backup_keep_seconds"
             ));
         }
         document = json!({ "data": data, "store": address, "copied": copied, "missing": missing });
@@ -109,7 +110,7 @@ fn unpack(file: File, data: &Path) -> io::Result<()> {
 }
 
 /// Connects a restored directory to its object store, if it has one or gets one.
-async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<RestoredStore>, Failure> {
+async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<RestoredStore>, Error> {
     let mut shown: Option<(&str, Transfer)> = None;
     let progress = |what: &'static str, done, total| {
         shown.take_if(|(before, _)| *before != what);
@@ -118,7 +119,7 @@ async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<Restore
     };
     let mut signals = Signals::watch()?;
     tokio::select! {
-        restored = restore_store(data, store, progress) => restored.map_err(|e| Failure::failed(e.to_string())),
-        () = signals.next() => Err(Failure::failed("interrupted").hint("the same command continues with the files that are not copied yet")),
+        restored = restore_store(data, store, progress) => restored.map_err(|e| Error::failed(e.to_string())),
+        () = signals.next() => Err(Error::failed("interrupted").hint("the same command continues with the files that are not copied yet")),
     }
 }

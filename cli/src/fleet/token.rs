@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use bonfire_client::documents::now;
+use bonfire_client::{Error, text};
 use bonfire_coordinator::{
     NamedToken, Role, TokensError, create_token, list_tokens, revoke_token, rotate_token,
 };
@@ -10,11 +12,10 @@ use bonfire_domain::view::time_text;
 use serde_json::{Value, json};
 
 use crate::args::{Global, TokenCommand, TokenRole};
-use crate::connect::documents::now;
 use crate::connect::local::{Owner, is_listening};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left};
-use crate::output::{is_json, note, print_result, text};
+use crate::output::{is_json, note, print_result};
 
 pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
     let data = global.data_dir();
@@ -79,7 +80,7 @@ async fn rotate(data: &Path) -> Outcome {
     // Such a command and its workers have the old token, and would be locked out of their own coordinator.
     if Owner::of(data) != Owner::Fleet && is_listening(data).await {
         let text = format!("a command such as run or serve uses {}", data.display());
-        return Err(Failure::failed(text).hint("try again when it has ended"));
+        return Err(Error::failed(text).hint("try again when it has ended"));
     }
     rotate_token(data).map_err(token_failure)?;
     let file = data.join("token").display().to_string();
@@ -88,13 +89,13 @@ async fn rotate(data: &Path) -> Outcome {
     })
 }
 
-fn token_failure(error: TokensError) -> Failure {
+fn token_failure(error: TokensError) -> Error {
     let text = error.to_string();
     match error {
-        TokensError::NoFleet(_) => Failure::not_found(text)
+        TokensError::NoFleet(_) => Error::not_found(text)
             .hint("run this on the coordinator's machine, with its --data DIR"),
-        TokensError::Unknown(_) => Failure::not_found(text).hint_command("see bonfire token list"),
-        TokensError::Taken(_) | TokensError::Name(_) => Failure::invalid(text),
-        TokensError::Full | TokensError::Io { .. } => Failure::failed(text),
+        TokensError::Unknown(_) => Error::not_found(text).hint_command("see bonfire token list"),
+        TokensError::Taken(_) | TokensError::Name(_) => Error::invalid(text),
+        TokensError::Full | TokensError::Io { .. } => Error::failed(text),
     }
 }

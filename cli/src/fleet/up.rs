@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
+use bonfire_client::{Error, scratch, text};
 use bonfire_coordinator::{CoordinatorConfig, WORKER_TOKEN, raise_open_files_limit};
 use bonfire_proto::Token;
 use bonfire_proto::address::{normalize, of_coordinator};
@@ -13,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use crate::args::{Coordinator, Global, Slots, Up, Worker};
 use crate::connect::local::{LocalCoordinator, Workers, worker_failure};
 use crate::connect::signals::Signals;
-use crate::connect::{TOKEN, find_token, given_token, read_config, scratch};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{is_json, json, note, print, table, text};
+use crate::connect::{TOKEN, find_token, given_token, read_config};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{is_json, json, note, print, table, warn};
 
 /// Maximum number of worker folders in a data directory.
 const FOLDERS_MAX: u32 = 1_024;
@@ -48,7 +49,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
         Some(file) => {
             let text = read_config(file)?;
             CoordinatorConfig::from_toml(&text, file.parent().unwrap_or(Path::new("")))
-                .map_err(|e| Failure::invalid(e.to_string()).context(file.display()))?
+                .map_err(|e| Error::invalid(e.to_string()).context(file.display()))?
         }
     };
     if let Some(data) = &global.data {
@@ -68,7 +69,7 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     if !config.join.is_empty() {
         config.token = given_token(global)?;
     } else if config.anew {
-        return Err(Failure::invalid("--anew is only for several coordinators")
+        return Err(Error::invalid("--anew is only for several coordinators")
             .hint("list them with --join, or with join in the configuration"));
     }
     // Not in `up`, where users' programs would inherit the limit.
@@ -125,8 +126,8 @@ fn announce(coordinator: &LocalCoordinator, data: &Path, joined: &[String]) {
     ];
     print(&table::facts(&facts));
     if !encrypts && !is_loopback {
-        note(
-            "warning: connections are not encrypted: whoever can read them gets the token, and with it control of the fleet",
+        warn(
+            "connections are not encrypted: whoever can read them gets the token, and with it control of the fleet",
         );
     }
 }
@@ -167,7 +168,7 @@ async fn run_until_stopped(
         () = signals.next() => Ok(Exit::Done),
         failure = worker_failure(&mut workers) => Err(failure),
         ended = &mut ended => {
-            return Err(ended.err().unwrap_or_else(|| Failure::failed("the coordinator ended")));
+            return Err(ended.err().unwrap_or_else(|| Error::failed("the coordinator ended")));
         }
     };
     drop(signals); // from now on, any signal ends the process at once
@@ -212,17 +213,17 @@ pub async fn worker(global: &Global, args: &Worker) -> Outcome {
     running.await
 }
 
-fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Failure> {
+fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> {
     let addresses = global.addresses();
     let mut config = match &args.config {
         Some(file) => {
             let text = read_config(file)?;
             let base = file.parent().unwrap_or(Path::new(""));
             WorkerConfig::from_toml(&text, base)
-                .map_err(|e| Failure::invalid(e.to_string()).context(file.display()))?
+                .map_err(|e| Error::invalid(e.to_string()).context(file.display()))?
         }
         None if addresses.is_empty() => {
-            let failure = Failure::invalid("no coordinator is given");
+            let failure = Error::invalid("no coordinator is given");
             return Err(failure.hint(
                 "add --coordinator HOST:PORT, or start a fleet on this machine with bonfire up",
             ));
@@ -288,21 +289,21 @@ async fn run_worker(
         match bonfire_worker::run(config, shutdown.clone()).await {
             Ok(WorkerEnd::Drained) => return Ok(Exit::Done),
             Ok(WorkerEnd::DrainTimeout) => {
-                return Err(Failure::failed(
+                return Err(Error::failed(
                     "not everything could be reported in time; other workers repeat what was not saved",
                 ));
             }
             Ok(WorkerEnd::CoordinatorAway) => {
-                return Err(Failure::unreachable(format!(
+                return Err(Error::unreachable(format!(
                     "the coordinator at {addresses} cannot be reached: check the address, the firewall, and that it listens on 0.0.0.0"
                 )));
             }
             Err(WorkerError::Taken { .. }) if !has_own_folder => {}
-            Err(WorkerError::Refused(reason)) => return Err(Failure::invalid(reason)),
-            Err(error) => return Err(Failure::failed(error.to_string())),
+            Err(WorkerError::Refused(reason)) => return Err(Error::invalid(reason)),
+            Err(error) => return Err(Error::failed(error.to_string())),
         }
     }
-    Err(Failure::failed(format!(
+    Err(Error::failed(format!(
         "all {FOLDERS_MAX} worker folders are in use"
     )))
 }

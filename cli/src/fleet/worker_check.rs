@@ -2,12 +2,13 @@
 
 use std::fmt::Write;
 
+use bonfire_client::{Error, text};
 use bonfire_worker::{CheckReport, GpuReport, Gpus, ModelReport, SpeedReport, check_gpus};
 
 use crate::connect::signals::Signals;
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, text};
+use crate::output::{note, print_result};
 
 /// # Errors
 /// The machine has no such GPU, or the check was interrupted. A check that fails is part of the report, and sets the exit code.
@@ -15,13 +16,13 @@ pub async fn check(gpus: &Gpus, with_speed: bool) -> Outcome {
     let mut signals = Signals::watch()?;
     let folder = tempfile::tempdir();
     let folder =
-        folder.map_err(|e| Failure::failed(format!("cannot create a temporary folder: {e}")))?;
+        folder.map_err(|e| Error::failed(format!("cannot create a temporary folder: {e}")))?;
     let progress = |device: &str, model: &str, precision: &str| {
         note(&format!("training {model} in {precision} on {device}"));
     };
     let report = tokio::select! {
-        report = check_gpus(gpus, with_speed, folder.path(), progress) => report.map_err(Failure::invalid)?,
-        () = signals.next() => return Err(Failure::failed("the check was interrupted")),
+        report = check_gpus(gpus, with_speed, folder.path(), progress) => report.map_err(Error::invalid)?,
+        () = signals.next() => return Err(Error::failed("the check was interrupted")),
     };
     print_result(&report, || describe(&report))?;
     Ok(if report.passed {

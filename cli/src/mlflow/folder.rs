@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bonfire_client::Error;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
 use tokio_util::io::ReaderStream;
 
 use super::{Content, Counts, Experiment, run_id};
-use crate::output::errors::Failure;
 
 const METADATA: &str = "meta.yaml";
 /// The statuses of runs, in the order of their numbers from 1.
@@ -17,12 +17,12 @@ const STATUSES: [&str; 5] = ["RUNNING", "SCHEDULED", "FINISHED", "FAILED", "KILL
 
 pub struct Folder(PathBuf);
 
-fn failed(path: &Path, error: impl std::fmt::Display) -> Failure {
-    Failure::failed(format!("cannot read {}: {error}", path.display()))
+fn failed(path: &Path, error: impl std::fmt::Display) -> Error {
+    Error::failed(format!("cannot read {}: {error}", path.display()))
 }
 
 /// The content of `meta.yaml`; `None` if there is none, or the folder was deleted.
-fn metadata(folder: &Path) -> Result<Option<Value>, Failure> {
+fn metadata(folder: &Path) -> Result<Option<Value>, Error> {
     let path = folder.join(METADATA);
     if !path.exists() {
         return Ok(None);
@@ -32,7 +32,7 @@ fn metadata(folder: &Path) -> Result<Option<Value>, Failure> {
     Ok(Some(metadata).filter(|metadata| metadata["lifecycle_stage"] != "deleted"))
 }
 
-fn folders(path: &Path) -> Result<Vec<PathBuf>, Failure> {
+fn folders(path: &Path) -> Result<Vec<PathBuf>, Error> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path).map_err(|e| failed(path, e))? {
         let entry = entry.map_err(|e| failed(path, e))?.path();
@@ -45,7 +45,7 @@ fn folders(path: &Path) -> Result<Vec<PathBuf>, Failure> {
 }
 
 /// Files in a folder and its subfolders, by relative path; empty if it does not exist.
-fn files(folder: &Path) -> Result<Vec<String>, Failure> {
+fn files(folder: &Path) -> Result<Vec<String>, Error> {
     let (mut found, mut pending) = (Vec::new(), vec![folder.to_owned()]);
     while let Some(next) = pending.pop() {
         if !next.exists() {
@@ -66,7 +66,7 @@ fn files(folder: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// Reads a folder that has a file for each key, with the value as its content.
-fn key_values(folder: &Path) -> Result<Vec<Value>, Failure> {
+fn key_values(folder: &Path) -> Result<Vec<Value>, Error> {
     let pair = |key: String| {
         let path = folder.join(&key);
         let value = fs::read_to_string(&path).map_err(|e| failed(&path, e))?;
@@ -93,7 +93,7 @@ fn point(key: &str, line: &str) -> Option<Value> {
 }
 
 /// The run in a folder; `None` if there is none, or the run was deleted.
-fn read_run(folder: &Path, experiment: &str) -> Result<Option<Value>, Failure> {
+fn read_run(folder: &Path, experiment: &str) -> Result<Option<Value>, Error> {
     let Some(mut metadata) = metadata(folder)? else {
         return Ok(None);
     };
@@ -116,7 +116,7 @@ fn read_run(folder: &Path, experiment: &str) -> Result<Option<Value>, Failure> {
 }
 
 impl Folder {
-    pub fn open(path: &Path) -> Result<Folder, Failure> {
+    pub fn open(path: &Path) -> Result<Folder, Error> {
         let path = match path.join("mlruns") {
             inside if inside.is_dir() => inside,
             _ => path.to_owned(),
@@ -124,14 +124,14 @@ impl Folder {
         let is_experiment = |folder: &PathBuf| folder.join(METADATA).exists();
         match path.is_dir() && folders(&path)?.iter().any(is_experiment) {
             true => Ok(Folder(path)),
-            false => Err(Failure::not_found(format!(
+            false => Err(Error::not_found(format!(
                 "{} has no experiments of MLflow",
                 path.display()
             ))),
         }
     }
 
-    pub fn experiments(&self, counts: &mut Counts) -> Result<Vec<Experiment>, Failure> {
+    pub fn experiments(&self, counts: &mut Counts) -> Result<Vec<Experiment>, Error> {
         let mut found = Vec::new();
         for folder in folders(&self.0)? {
             if let Some(metadata) = counts.accept(metadata(&folder))?.flatten() {
@@ -150,11 +150,7 @@ impl Folder {
         Ok(found)
     }
 
-    pub fn runs(
-        &self,
-        experiment: &Experiment,
-        counts: &mut Counts,
-    ) -> Result<Vec<Value>, Failure> {
+    pub fn runs(&self, experiment: &Experiment, counts: &mut Counts) -> Result<Vec<Value>, Error> {
         let mut runs = Vec::new();
         for folder in folders(&self.0.join(&experiment.id))? {
             let run = counts.accept(read_run(&folder, &experiment.id))?;
@@ -168,7 +164,7 @@ impl Folder {
         self.0.join(experiment).join(run_id(run))
     }
 
-    pub fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Failure> {
+    pub fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Error> {
         let path = self.run_path(run).join("metrics").join(metric);
         let text = fs::read_to_string(&path).map_err(|e| failed(&path, e))?;
         let lines = text.lines().enumerate();
@@ -186,11 +182,11 @@ impl Folder {
             .collect()
     }
 
-    pub fn files(&self, run: &Value) -> Result<Vec<String>, Failure> {
+    pub fn files(&self, run: &Value) -> Result<Vec<String>, Error> {
         files(&self.run_path(run).join("artifacts"))
     }
 
-    pub async fn read(&self, run: &Value, file: &str) -> Result<Content, Failure> {
+    pub async fn read(&self, run: &Value, file: &str) -> Result<Content, Error> {
         let path = self.run_path(run).join("artifacts").join(file);
         let file = tokio::fs::File::open(&path)
             .await

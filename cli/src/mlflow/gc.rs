@@ -1,12 +1,13 @@
 //! `gc`: permanently removes deleted runs, logged models and experiments.
 
+use bonfire_client::{Error, text};
 use bonfire_proto::bodies::Removed;
 use http::Method;
 
 use crate::args::{Gc, Global};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{print_result, text};
+use crate::output::errors::Outcome;
+use crate::output::print_result;
 
 pub async fn run(global: &Global, args: &Gc) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
@@ -20,11 +21,11 @@ pub async fn run(global: &Global, args: &Gc) -> Outcome {
 }
 
 /// Explains the refusal of a coordinator of 0.1.0, which has no code.
-fn explain(failure: Failure) -> Failure {
+fn explain(failure: Error) -> Error {
     if !failure.text.contains("unknown field `backups`") {
         return failure;
     }
-    Failure::new(failure.exit, "the coordinator is too old for --backups")
+    Error::new(failure.kind, "the coordinator is too old for --backups")
         .hint("upgrade it, or leave --backups out")
 }
 
@@ -68,8 +69,8 @@ mod tests {
     #[test]
     fn a_coordinator_that_does_not_know_backups_is_too_old() {
         let text = "Failed to deserialize query string: backups: unknown field `backups`, expected `older_than_seconds` or `dry_run`";
-        assert!(explain(Failure::invalid(text)).text.contains("too old"));
-        let other = Failure::unreachable("cannot reach the coordinator");
+        assert!(explain(Error::invalid(text)).text.contains("too old"));
+        let other = Error::unreachable("cannot reach the coordinator");
         assert_eq!(explain(other.clone()), other);
     }
 }

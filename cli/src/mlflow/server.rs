@@ -1,17 +1,16 @@
 //! Reads runs from an MLflow server.
 
 use base64::Engine as _;
+use bonfire_client::api::{self, artifact_path, escape};
+use bonfire_client::{Error, password};
+use bonfire_sources::remote::credentials;
 use bonfire_web::{Body, Client, Problem, Response, reason};
 use bytes::Bytes;
 use http::{Method, header};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
-use super::{Content, Experiment, artifact_path, run_id};
-use crate::connect::web::{self, escape};
-use crate::dataset::source::credentials;
-use crate::output::errors::Failure;
-use crate::output::password;
+use super::{Content, Experiment, run_id};
 
 /// Maximum number of experiments or runs in a response.
 const PAGE_MAX: usize = 1_000;
@@ -41,18 +40,18 @@ fn authorization() -> Option<String> {
 }
 
 impl Server {
-    pub fn new(address: &str) -> Result<Server, Failure> {
+    pub fn new(address: &str) -> Result<Server, Error> {
         let shown = password::shown(address);
         let (address, user) = credentials(&password::escape(address), None);
         Ok(Server {
             shown: credentials(shown.trim_end_matches('/'), None).0,
-            http: web::client()?,
+            http: api::client()?,
             address: address.trim_end_matches('/').to_owned(),
             authorization: authorization().or(user),
         })
     }
 
-    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Response, Failure> {
+    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Response, Error> {
         let url = format!("{}{path}", self.address);
         let mut request = self.http.request(method, &url);
         if !body.is_empty() {
@@ -66,7 +65,7 @@ impl Server {
                 true => "is not an address",
                 false => "does not answer",
             };
-            Failure::from(Problem::of(&error, &url)).context(format!("{} {what}", self.shown))
+            Error::from(Problem::of(&error, &url)).context(format!("{} {what}", self.shown))
         })?;
         let status = response.status();
         if status.is_success() {
@@ -80,10 +79,10 @@ impl Server {
             self.shown,
             why.unwrap_or_default()
         );
-        Err(Failure::failed(text))
+        Err(Error::failed(text))
     }
 
-    async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, Failure> {
+    async fn call(&self, method: Method, path: &str, body: Value) -> Result<Value, Error> {
         let body = match body {
             Value::Null => Bytes::new(),
             body => body.to_string().into(),
@@ -92,7 +91,7 @@ impl Server {
             .send(method, &format!("/api/2.0/mlflow/{path}"), body)
             .await?;
         let unreadable = |e: String| {
-            Failure::failed(format!(
+            Error::failed(format!(
                 "the response of {} cannot be read: {e}",
                 self.shown
             ))
@@ -104,12 +103,7 @@ impl Server {
     /// The results of a search from all pages.
     ///
     /// - `field`: the field of the response that contains them.
-    async fn search(
-        &self,
-        path: &str,
-        field: &str,
-        mut body: Value,
-    ) -> Result<Vec<Value>, Failure> {
+    async fn search(&self, path: &str, field: &str, mut body: Value) -> Result<Vec<Value>, Error> {
         let mut all = Vec::new();
         loop {
             let mut page = self.call(Method::POST, path, body.clone()).await?;
@@ -123,7 +117,7 @@ impl Server {
         }
     }
 
-    pub async fn experiments(&self) -> Result<Vec<Experiment>, Failure> {
+    pub async fn experiments(&self) -> Result<Vec<Experiment>, Error> {
         let found = self
             .search(
                 "experiments/search",
@@ -139,12 +133,12 @@ impl Server {
         Ok(found.iter().map(experiment).collect())
     }
 
-    pub async fn runs(&self, experiment: &Experiment) -> Result<Vec<Value>, Failure> {
+    pub async fn runs(&self, experiment: &Experiment) -> Result<Vec<Value>, Error> {
         let search = json!({ "experiment_ids": [experiment.id], "max_results": PAGE_MAX });
         self.search("runs/search", "runs", search).await
     }
 
-    pub async fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Failure> {
+    pub async fn points(&self, run: &Value, metric: &str) -> Result<Vec<Value>, Error> {
         let (run, metric) = (run_id(run), escape(metric));
         let first = format!(
             "metrics/get-history?run_id={run}&metric_key={metric}&max_results={POINTS_PAGE_MAX}"
@@ -164,7 +158,7 @@ impl Server {
         }
     }
 
-    pub async fn files(&self, run: &Value) -> Result<Vec<String>, Failure> {
+    pub async fn files(&self, run: &Value) -> Result<Vec<String>, Error> {
         let (mut files, mut folders) = (Vec::new(), vec![String::new()]);
         while let Some(folder) = folders.pop() {
             let path = format!(
@@ -184,7 +178,7 @@ impl Server {
         Ok(files)
     }
 
-    pub async fn read(&self, run: &Value, file: &str) -> Result<Content, Failure> {
+    pub async fn read(&self, run: &Value, file: &str) -> Result<Content, Error> {
         let uri = run["info"]["artifact_uri"].as_str().unwrap_or_default();
         let path = match uri.strip_prefix("mlflow-artifacts:/") {
             Some(uri) if !uri.starts_with('/') => artifact_path(&format!("{uri}/{file}")),

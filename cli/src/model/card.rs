@@ -3,18 +3,19 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use bonfire_client::{cannot_write, text};
 use bonfire_domain::dataset::Encoding;
+use bonfire_serving::model::TrainedModel;
+use bonfire_serving::model::origin::{fold_note, refit_note};
 use serde_json::{Value, json};
 
-use super::TrainedModel;
-use super::origin::{fold_note, refit_note};
 use crate::args::Global;
 use crate::output::drift::escape;
-use crate::output::errors::{Exit, Outcome, cannot_write};
-use crate::output::{print, text};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::print;
 
 pub async fn write(global: &Global, model: &str, file: &Path) -> Outcome {
-    let trained = TrainedModel::find(global, model).await?;
+    let (trained, _) = super::find(global, model).await?;
     let card = Card::of(&trained);
     let is_page = file
         .extension()

@@ -1,17 +1,18 @@
 //! The `checkpoint` commands.
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::classes::with_class;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::wire::DeleteCheckpoint;
+use bonfire_serving::model::checkpoint_data::{self, manifest, metrics};
 use serde_json::json;
 
 use crate::args::{CheckpointCommand, Global};
-use crate::connect::{IfMissing, Link, documents};
-use crate::model::checkpoint_data::{self, manifest, metrics};
-use crate::model::{export, weights};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{print_result, table, text};
+use crate::connect::{IfMissing, Link};
+use crate::model::{diff, export};
+use crate::output::errors::Outcome;
+use crate::output::{print_result, table};
 
 pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
     match command {
@@ -20,7 +21,7 @@ pub async fn run(global: &Global, command: &CheckpointCommand) -> Outcome {
         CheckpointCommand::Verify(args) => verify(global, &args.checkpoint, args.best).await,
         CheckpointCommand::Export(args) => export::export(global, args).await,
         CheckpointCommand::Delete { checkpoint } => delete(global, checkpoint).await,
-        CheckpointCommand::Diff { a, b } => weights::diff(global, a, b).await,
+        CheckpointCommand::Diff { a, b } => diff::diff(global, a, b).await,
     }
 }
 
@@ -101,7 +102,7 @@ async fn find(
     link: &Link,
     checkpoint: &str,
     best: bool,
-) -> Result<(CheckpointDocument, Option<CheckpointManifest>), Failure> {
+) -> Result<(CheckpointDocument, Option<CheckpointManifest>), Error> {
     let document = documents::checkpoint(&link.fleet, checkpoint, best).await?;
     let manifest = match &document.manifest {
         Some(_) => Some(manifest(link, &document).await?),
@@ -130,7 +131,7 @@ async fn verify(global: &Global, checkpoint: &str, best: bool) -> Outcome {
 
 async fn delete(global: &Global, checkpoint: &str) -> Outcome {
     if !checkpoint.contains('@') {
-        let failure = Failure::invalid(format!(
+        let failure = Error::invalid(format!(
             "{checkpoint} is a trial, not one of its checkpoints"
         ));
         return Err(failure.hint_command("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));

@@ -7,9 +7,8 @@ use bonfire_domain::classes::{ClassTotals, Positive};
 use bonfire_domain::meaning::beginning;
 use bonfire_domain::scoring::{Counts, Metric};
 use bonfire_engine::Ranking;
+use bonfire_serving::model::ClassRule;
 use serde::Serialize;
-
-use super::ClassRule;
 
 /// Number of bins for the calibration: probabilities from 0 to 0.1, and so on.
 const BINS: usize = 10;

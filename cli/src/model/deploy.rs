@@ -2,43 +2,22 @@
 
 use std::time::Duration;
 
+use bonfire_client::api::Api;
+use bonfire_client::{Error, ErrorKind, text};
 use bonfire_proto::bodies::{
     Check, CheckKind, FailedRequest, Rollout, RolloutChange, RolloutDocument, RolloutState,
 };
+use bonfire_serving::model::rollout::{change, find};
+use bonfire_serving::model::{find_version, registered};
 
-use super::{find_version, registered, registry};
+use super::registry;
 use crate::args::{Deploy, Global, RolloutCommand};
-use crate::connect::web::{Api, escape};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{note, print_result, text};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{note, print_result};
 
 /// What the coordinator reports if it cannot estimate how many requests are needed.
 const UNKNOWN: u64 = u32::MAX as u64;
-
-fn path(model: &str) -> String {
-    format!("/v1/rollouts/{}", escape(model))
-}
-
-/// The newest rollout of a model.
-///
-/// # Errors
-/// There is none.
-pub async fn find(api: &Api, model: &str) -> Result<RolloutDocument, Failure> {
-    api.get(&path(model)).await
-}
-
-/// Starts or changes the rollout of a model.
-///
-/// # Errors
-/// The change is refused.
-pub async fn change(
-    api: &Api,
-    model: &str,
-    change: &RolloutChange,
-) -> Result<RolloutDocument, Failure> {
-    api.post(&path(model), change).await
-}
 
 pub async fn deploy(global: &Global, args: &Deploy, prepare: impl super::Prepare) -> Outcome {
     let parts = args
@@ -46,7 +25,7 @@ pub async fn deploy(global: &Global, args: &Deploy, prepare: impl super::Prepare
         .split_once('@')
         .and_then(|(model, version)| Some((model, version.parse::<i64>().ok()?)));
     let Some((model, version)) = parts else {
-        return Err(Failure::invalid(format!(
+        return Err(Error::invalid(format!(
             "{} is not NAME@VERSION, for example digits@7",
             args.model
         )));
@@ -71,14 +50,14 @@ async fn start_rollout(
     model: &str,
     version: i64,
     args: &Deploy,
-) -> Result<RolloutDocument, Failure> {
+) -> Result<RolloutDocument, Error> {
     // A version that cannot be served is refused before it gets requests.
     let trained = registered(api, &format!("{model}@{version}")).await?;
     trained.check_servable()?;
     let alias = &args.alias;
     let replaced = find_version(api, model, alias).await;
-    replaced.map_err(|failure| match failure.exit {
-        Exit::NotFound => failure.hint(format!(
+    replaced.map_err(|failure| match failure.kind {
+        ErrorKind::NotFound => failure.hint(format!(
             "create the alias first: bonfire model alias {model}@{version} {alias}"
         )),
         _ => failure,

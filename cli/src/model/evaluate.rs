@@ -3,23 +3,25 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bonfire_client::{Error, text};
 use bonfire_data::{DataError, EncodedRows, ModelColumns};
 use bonfire_domain::batch::weight_of;
 use bonfire_domain::classes::with_class;
 use bonfire_domain::scoring::Metric;
 use bonfire_engine::{Batch, BatchTarget, Predictor};
+use bonfire_serving::model::trained::read_as_written;
+use bonfire_serving::model::{ClassRule, TrainedModel, cannot_predict};
 use serde::Serialize;
 
 use super::class_figures::{ClassCounter, ClassFigures};
 use super::mistakes::{Mistakes, Predicted};
 use super::overlap::Overlap;
-use super::trained::read_as_written;
-use super::{ClassRule, TrainedModel, check_output, explain, report};
+use super::{check_output, explain, report};
 use crate::args::{Evaluate, Global};
-use crate::output::errors::{Failure, Outcome};
+use crate::output::errors::Outcome;
 use crate::output::progress::Transfer;
-use crate::output::table::{Left, Right};
-use crate::output::{notices, print_result, save_report, table, text};
+use crate::output::table::{self, Left, Right};
+use crate::output::{notices, print_result, save_report};
 
 /// Maximum number of classes whose metrics are printed as text.
 const PRINTED_CLASSES_MAX: usize = 100;
@@ -59,18 +61,18 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
     if let Some(html) = &args.html {
         check_output(&args.file, html)?;
     }
-    let (mut trained, link) = TrainedModel::find_with_link(global, &args.model).await?;
+    let (mut trained, link) = super::find(global, &args.model).await?;
     let mut columns = trained.labelled_columns()?;
-    trained.set_threshold(link.as_ref(), args.threshold).await?;
-    let overlap = Overlap::new(link.as_ref(), &trained, &args.file).await;
+    trained
+        .set_threshold(link.as_deref(), args.threshold)
+        .await?;
+    let overlap = Overlap::new(link.as_deref(), &trained, &args.file).await;
     drop(link); // other commands can use the data directory meanwhile
     let Some(label) = columns.label.clone() else {
-        return Err(Failure::failed(format!("{} has no label", trained.name)));
+        return Err(Error::failed(format!("{} has no label", trained.name)));
     };
     let mut predictor = trained.predictor(&columns)?;
-    let (file, _folder) = trained
-        .with_features(global, &args.file, &mut columns)
-        .await?;
+    let (file, _folder) = super::with_features(global, &trained, &args.file, &mut columns).await?;
     let mut evaluation = measure(
         (&trained, &mut predictor),
         &columns,
@@ -105,7 +107,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
 ///
 /// # Errors
 /// The model cannot read the rows.
-pub fn evaluate_written_rows(trained: &TrainedModel, file: &Path) -> Result<Evaluation, Failure> {
+pub fn evaluate_written_rows(trained: &TrainedModel, file: &Path) -> Result<Evaluation, Error> {
     let mut columns = trained.labelled_columns()?;
     read_as_written(&mut columns);
     let model = (trained, &mut trained.predictor(&columns)?);
@@ -163,7 +165,7 @@ fn measure(
     file: &Path,
     mut overlap: Overlap,
     has_report: bool,
-) -> Result<Evaluation, Failure> {
+) -> Result<Evaluation, Error> {
     let mut evaluation = Evaluation {
         mistakes: Mistakes::of(columns).filter(|_| has_report),
         ..Evaluation::default()
@@ -183,7 +185,9 @@ fn measure(
         let original = evaluation.mistakes.as_ref().map(|_| batch.clone());
         overlap.add(&batch, rows.fingerprints());
         let labels = predictor.targets(&batch);
-        let predictions = predictor.predict_keeping(&mut batch)?;
+        let predictions = predictor
+            .predict_keeping(&mut batch)
+            .map_err(cannot_predict)?;
         if let (Some(mistakes), Some(batch)) = (&mut evaluation.mistakes, &original) {
             let predicted = Predicted {
                 batch,
@@ -210,7 +214,7 @@ fn measure(
     drop(transfer);
     if !has_weight {
         let text = format!("{}: each row has a sample weight of 0", file.display());
-        return Err(Failure::invalid(text).hint("without that column, all rows count equally"));
+        return Err(Error::invalid(text).hint("without that column, all rows count equally"));
     }
     if needs_engine && is_slow {
         evaluation.metrics = metrics(predictor, || Ok(kept.pop()))?;
@@ -227,7 +231,7 @@ fn measure(
         }
         if metrics[Metric::Loss.name()].is_nan() {
             let text = format!("{} predicts NaN for some rows", trained.name);
-            return Err(Failure::failed(text).hint("look for very large values in the file"));
+            return Err(Error::failed(text).hint("look for very large values in the file"));
         }
         evaluation.metrics.extend(metrics);
         evaluation.figures = figures;
@@ -243,7 +247,7 @@ fn measure(
 fn metrics(
     predictor: &mut Predictor,
     mut next: impl FnMut() -> Result<Option<Batch>, DataError>,
-) -> Result<BTreeMap<&'static str, f64>, Failure> {
+) -> Result<BTreeMap<&'static str, f64>, Error> {
     let mut read = Ok(());
     let metrics = predictor.evaluate(&mut |into: &mut Batch| match next() {
         Ok(batch) => batch.map(|batch| *into = batch).is_some(),
@@ -253,5 +257,5 @@ fn metrics(
         }
     });
     read?;
-    Ok(metrics?.into_iter().collect())
+    Ok(metrics.map_err(cannot_predict)?.into_iter().collect())
 }

@@ -2,19 +2,18 @@
 
 use std::path::Path;
 
+use bonfire_client::dataset::prepared::{Parts, PreparedRows};
+use bonfire_client::{Client, Error, REFIT_OF, text};
 use bonfire_data::{EncodedRows, ModelColumns};
 use bonfire_engine::{RowSample, feature_ranges};
+use bonfire_serving::model::{TrainedModel, cannot_predict};
 use serde::Serialize;
 
-use super::TrainedModel;
 use crate::args::{Explain, Global};
-use crate::connect::Link;
-use crate::dataset::prepared::{Parts, PreparedRows};
-use crate::output::errors::{Failure, Outcome};
+use crate::output::errors::Outcome;
 use crate::output::progress::Transfer;
 use crate::output::table::{self, Left, Right};
-use crate::output::{notices, print_result, text};
-use crate::sweep::refit::REFIT_OF;
+use crate::output::{notices, print_result};
 
 /// Maximum number of rows that are shuffled. Of more rows, a random sample is used.
 const ROWS_MAX: usize = 10_000;
@@ -54,24 +53,25 @@ pub struct ColumnImportance {
 }
 
 pub async fn explain(global: &Global, args: &Explain) -> Outcome {
-    let (trained, link) = TrainedModel::find_with_link(global, &args.model).await?;
+    let (trained, client) = super::find(global, &args.model).await?;
     let mut columns = trained.labelled_columns()?;
     let mut sample = empty_sample(&columns).ok_or_else(|| {
-        Failure::invalid(format!(
+        Error::invalid(format!(
             "{} reads an image or a text, so it has no columns to compare",
             trained.name
         ))
     })?;
     let (notes, source) = match &args.file {
         Some(file) => {
-            drop(link); // other commands can use the data directory meanwhile
-            let (joined, _folder) = trained.with_features(global, file, &mut columns).await?;
+            drop(client); // other commands can use the data directory meanwhile
+            let (joined, _folder) =
+                super::with_features(global, &trained, file, &mut columns).await?;
             let notes = read_file(&joined, &columns, &mut sample)?;
             (notes, format!("rows of {}", file.display()))
         }
         None => {
-            let rows = validation_rows(link.as_ref(), &trained).await?;
-            drop(link);
+            let rows = validation_rows(client.as_deref(), &trained).await?;
+            drop(client);
             rows.validation().for_each(|batch| sample.add(&batch));
             (Vec::new(), "validation rows".to_owned())
         }
@@ -94,7 +94,7 @@ pub fn for_report(
     trained: &TrainedModel,
     columns: &ModelColumns,
     file: &Path,
-) -> Result<Option<Explanation>, Failure> {
+) -> Result<Option<Explanation>, Error> {
     let sample = empty_sample(columns).filter(|_| columns.encodings.len() <= REPORT_COLUMNS_MAX);
     let Some(mut sample) = sample else {
         return Ok(None);
@@ -118,7 +118,7 @@ fn read_file(
     file: &Path,
     columns: &ModelColumns,
     sample: &mut RowSample,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, Error> {
     let mut rows = EncodedRows::open(file, columns.clone(), true)?;
     while let Some(batch) = rows.next_block()? {
         sample.add(&batch);
@@ -128,30 +128,30 @@ fn read_file(
 
 /// With folds, those of the first fold, whose model it is.
 async fn validation_rows(
-    link: Option<&Link>,
+    client: Option<&Client>,
     trained: &TrainedModel,
-) -> Result<PreparedRows, Failure> {
+) -> Result<PreparedRows, Error> {
     const HINT: &str = "name a file with labelled rows";
     let (spec, name) = (trained.spec()?, &trained.name);
     if !spec.has_validation() {
         let text = format!("{name} was trained on all rows, so it has no validation rows");
         return Err(
-            Failure::invalid(text).hint(match spec.tracking.tags.get(REFIT_OF) {
+            Error::invalid(text).hint(match spec.tracking.tags.get(REFIT_OF) {
                 Some(trial) => format!("{HINT}, or use {trial}, the trial that it repeats"),
                 None => HINT.to_owned(),
             }),
         );
     }
-    let rows = match link {
-        Some(link) => {
+    let rows = match client {
+        Some(client) => {
             trained
-                .prepared_rows(link, Parts::Validation, u64::MAX)
+                .prepared_rows(client, Parts::Validation, u64::MAX)
                 .await?
         }
         None => None,
     };
     rows.ok_or_else(|| {
-        Failure::invalid(format!("the validation rows of {name} are not available")).hint(HINT)
+        Error::invalid(format!("the validation rows of {name} are not available")).hint(HINT)
     })
 }
 
@@ -159,19 +159,21 @@ fn measure(
     trained: &TrainedModel,
     columns: &ModelColumns,
     sample: &RowSample,
-) -> Result<Explanation, Failure> {
+) -> Result<Explanation, Error> {
     if sample.rows() < 2 {
         let text = format!(
             "shuffling needs at least 2 labelled rows, found {}",
             sample.rows()
         );
-        return Err(Failure::invalid(text).hint("name a file with more rows"));
+        return Err(Error::invalid(text).hint("name a file with more rows"));
     }
     let ranges = feature_ranges(&columns.encodings).unwrap_or_default();
     let mut predictor = trained.predictor(columns)?;
     let mut transfer = Transfer::new("shuffling", "columns");
     let mut progress = |done: usize| transfer.update(done as u64, Some(ranges.len() as u64));
-    let importance = sample.importance(&mut predictor, &ranges, &mut progress)?;
+    let importance = sample
+        .importance(&mut predictor, &ranges, &mut progress)
+        .map_err(cannot_predict)?;
     let all: f64 = importance
         .increases
         .iter()

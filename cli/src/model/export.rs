@@ -3,21 +3,22 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use bonfire_client::{Error, ErrorKind, cannot_write, documents};
 use bonfire_data::ModelColumns;
 use bonfire_domain::checkpoint::CheckpointPart;
 use bonfire_domain::description::{ModelDescription, ModelFormat};
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_engine::export::{onnx, pytorch};
+use bonfire_serving::model::origin::{fold_note, value_note};
+use bonfire_serving::model::versions::find_registered;
+use bonfire_serving::model::{TrainedModel, checkpoint_data, weights};
 use bonfire_store::AtomicFile;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::origin::{fold_note, value_note};
-use super::versions::find_registered;
-use super::{TrainedModel, checkpoint_data, weights};
 use crate::args::{ExportWeights, Global, WeightsFormat};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
 use crate::output::{notices, print_result};
 
 /// The weights of a built-in or custom model.
@@ -52,15 +53,15 @@ pub async fn export(global: &Global, args: &ExportWeights) -> Outcome {
 }
 
 /// The registered model that is meant, if one is. With `--best`, a sweep of the same name comes first.
-async fn registered(link: &Link, args: &ExportWeights) -> Result<Option<TrainedModel>, Failure> {
+async fn registered(link: &Link, args: &ExportWeights) -> Result<Option<TrainedModel>, Error> {
     let name = &args.of.checkpoint;
     let model = name.split('@').next().unwrap_or(name);
     if name.contains('/') || matches!(model, "last" | "best") {
         return Ok(None);
     }
     if args.of.best {
-        match crate::sweep::find(link, name).await {
-            Err(failure) if failure.exit == Exit::NotFound => {}
+        match documents::find_sweep(&link.fleet, name).await {
+            Err(failure) if failure.kind == ErrorKind::NotFound => {}
             _ => return Ok(None),
         }
     }
@@ -72,7 +73,7 @@ async fn export_registered(
     link: &Link,
     args: &ExportWeights,
     mut trained: TrainedModel,
-) -> Result<(String, Option<PathBuf>), Failure> {
+) -> Result<(String, Option<PathBuf>), Error> {
     let version = trained.version.clone().unwrap_or_default();
     let name = format!("{}@{version}", trained.name);
     if trained.is_program() {
@@ -96,7 +97,7 @@ async fn export_registered(
 async fn export_checkpoint(
     link: &Link,
     args: &ExportWeights,
-) -> Result<(String, Option<PathBuf>), Failure> {
+) -> Result<(String, Option<PathBuf>), Error> {
     let document = documents::checkpoint(&link.fleet, &args.of.checkpoint, args.of.best).await?;
     let manifest = checkpoint_data::manifest(link, &document).await?;
     let trial = documents::trial(&link.fleet, &document.trial).await?;
@@ -128,14 +129,14 @@ async fn write_model(
     args: &ExportWeights,
     mut description: ModelDescription,
     weights: Weights<'_>,
-) -> Result<PathBuf, Failure> {
+) -> Result<PathBuf, Error> {
     let description_path = description_path(&args.file)?;
     let replaced = replaced_note(&args.file, &description);
     let mut encodings = description.preprocessing.iter();
     let has_networks = encodings.any(|encoding| encoding.embedded().is_some());
     let format = match (args.format, description.model_kind()) {
         (WeightsFormat::Pytorch | WeightsFormat::Onnx, _) if has_networks => {
-            let failure = Failure::invalid(
+            let failure = Error::invalid(
                 "a model with data.embed cannot be converted, because its pretrained networks would be missing",
             );
             return Err(
@@ -143,7 +144,7 @@ async fn write_model(
             );
         }
         (WeightsFormat::Pytorch, Some("trees")) => {
-            return Err(Failure::invalid("PyTorch has no trees").hint("use --format onnx"));
+            return Err(Error::invalid("PyTorch has no trees").hint("use --format onnx"));
         }
         // The same file serves bonfire and PyTorch.
         (WeightsFormat::Pytorch, Some("pretrained")) => WeightsFormat::Bonfire,
@@ -159,14 +160,14 @@ async fn write_model(
         }
         (WeightsFormat::Pytorch, weights) => {
             let weights = pytorch::convert(&weights.read(link).await?)
-                .map_err(|e| Failure::failed(format!("the weights are damaged: {e}")))?;
+                .map_err(|e| Error::failed(format!("the weights are damaged: {e}")))?;
             write(&weights)?;
             description.format = Some(ModelFormat::Pytorch);
         }
         (WeightsFormat::Onnx, weights) => {
             let weights = weights.read(link).await?;
             let weights = onnx::convert(&weights, &description, ModelColumns::null_texts);
-            write(&weights.map_err(Failure::failed)?)?;
+            write(&weights.map_err(Error::failed)?)?;
             description.format = Some(ModelFormat::Onnx);
         }
     }
@@ -185,7 +186,7 @@ async fn write_model(
 }
 
 impl Weights<'_> {
-    async fn read(self, link: &Link) -> Result<Bytes, Failure> {
+    async fn read(self, link: &Link) -> Result<Bytes, Error> {
         match self {
             Weights::Whole(weights) => Ok(weights),
             Weights::InCheckpoint(of, part) => Ok(weights::read(link, of, part).await?.into()),
@@ -197,18 +198,18 @@ impl Weights<'_> {
 ///
 /// # Errors
 /// It is the file itself, or another file of the user.
-fn description_path(file: &Path) -> Result<PathBuf, Failure> {
+fn description_path(file: &Path) -> Result<PathBuf, Error> {
     let path = file.with_extension("json");
     if path == file {
         let text = format!("{} is the name for the description", file.display());
-        return Err(Failure::invalid(text).hint("name it FILE.safetensors"));
+        return Err(Error::invalid(text).hint("name it FILE.safetensors"));
     }
     if path.exists() && earlier_description(&path).is_none() {
         let text = format!(
             "the description of the model would replace your file {}",
             path.display()
         );
-        return Err(Failure::failed(text).hint("choose another name for the weights"));
+        return Err(Error::failed(text).hint("choose another name for the weights"));
     }
     Ok(path)
 }

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use bonfire_client::api::{Api, mlflow_path};
+use bonfire_client::dataset::feature::{self, View};
+use bonfire_client::{Error, ErrorKind, text};
 use bonfire_domain::description::ModelDescription;
 use bonfire_proto::bodies::mlflow::ModelsPage;
 use bonfire_proto::bodies::{DeploymentDocument, Rollout};
-
-use super::{deploy, find_description};
-use crate::connect::web::{Api, mlflow_path};
-use crate::dataset::feature::{self, View};
-use crate::output::errors::{Exit, Failure};
-use crate::output::text;
+use bonfire_serving::model::{find_description, rollout};
 
 struct UsedVersion {
     /// `NAME@VERSION`
@@ -31,9 +29,9 @@ impl fmt::Display for UsedVersion {
 ///
 /// # Errors
 /// The fleet does not answer.
-pub async fn open_rollout(api: &Api, model: &str) -> Result<Option<Rollout>, Failure> {
-    match deploy::find(api, model).await {
-        Err(failure) if failure.exit == Exit::NotFound => Ok(None),
+pub async fn open_rollout(api: &Api, model: &str) -> Result<Option<Rollout>, Error> {
+    match rollout::find(api, model).await {
+        Err(failure) if failure.kind == ErrorKind::NotFound => Ok(None),
         found => Ok(Some(found?.rollout).filter(Rollout::is_open)),
     }
 }
@@ -42,7 +40,7 @@ pub async fn open_rollout(api: &Api, model: &str) -> Result<Option<Rollout>, Fai
 ///
 /// # Errors
 /// The fleet does not answer.
-async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Failure> {
+async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Error> {
     // The model, the part after `@`, and the use.
     let mut uses = Vec::new();
     let path = mlflow_path("registered-models/search?max_results=50000");
@@ -92,7 +90,7 @@ async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Failure> {
 ///
 /// # Errors
 /// The names of these versions.
-pub async fn check_view_change(api: &Api, new: &View) -> Result<(), Failure> {
+pub async fn check_view_change(api: &Api, new: &View) -> Result<(), Error> {
     let name = &new.name;
     let Some(current) = feature::replaced_definition(api, new).await? else {
         return Ok(());
@@ -113,6 +111,6 @@ pub async fn check_view_change(api: &Api, new: &View) -> Result<(), Failure> {
     let text = format!(
         "the feature view {name} is not changed, because its current definition is needed by {users}"
     );
-    Err(Failure::failed(text)
+    Err(Error::failed(text)
         .hint("give the changed view another name, and train a new version with that one"))
 }

@@ -1,11 +1,10 @@
 //! Finds the images on which a model is most wrong.
 
+use bonfire_client::text;
 use bonfire_data::{Cell, ModelColumns, Table};
 use bonfire_domain::dataset::{InputShape, OutputShape};
 use bonfire_engine::Batch;
-
-use super::ClassRule;
-use crate::output::text;
+use bonfire_serving::model::{ClassRule, width};
 
 /// Number of pictures in a report.
 const MISTAKES_MAX: usize = 24;
@@ -44,9 +43,7 @@ impl Mistakes {
     }
 
     pub fn add(&mut self, columns: &ModelColumns, rule: ClassRule, rows: &Predicted<'_>) {
-        let predictions = rows
-            .predictions
-            .chunks(super::predict::width(&columns.output));
+        let predictions = rows.predictions.chunks(width(&columns.output));
         for (row, (label, predicted)) in rows.labels.iter().zip(predictions).enumerate() {
             let (error, label, prediction) = match &columns.output {
                 OutputShape::Classes { names, .. } => {

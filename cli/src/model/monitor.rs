@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 
+use bonfire_client::api::{Api, escape};
+use bonfire_client::documents::now;
+use bonfire_client::{Error, ErrorKind, text};
 use bonfire_domain::classes::with_class;
 use bonfire_proto::bodies::MonitorReport;
+use bonfire_serving::model::{find_description, find_version};
 
 use crate::args::{Global, MonitorModel};
-use crate::connect::documents::now;
-use crate::connect::web::{Api, escape};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{drift, print_result, save_report, text};
+use crate::output::errors::Outcome;
+use crate::output::{drift, print_result, save_report};
 
 pub async fn show(global: &Global, args: &MonitorModel) -> Outcome {
     let (name, version) = args.model.split_once('@').unwrap_or((&args.model, ""));
@@ -33,18 +35,18 @@ pub async fn show(global: &Global, args: &MonitorModel) -> Outcome {
     })
 }
 
-async fn find(api: &Api, name: &str, version: &str, since: u64) -> Result<MonitorReport, Failure> {
+async fn find(api: &Api, name: &str, version: &str, since: u64) -> Result<MonitorReport, Error> {
     let mut path = format!("/v1/monitoring/{}?since={since}", escape(name));
     if !version.is_empty() {
-        let found = super::find_version(api, name, version).await?;
+        let found = find_version(api, name, version).await?;
         let number = found.as_ref().map_or(version, |found| &found.version);
         let _ = write!(path, "&version={number}");
     }
     let failure = match api.get(&path).await {
-        Err(failure) if failure.exit == Exit::NotFound => failure,
+        Err(failure) if failure.kind == ErrorKind::NotFound => failure,
         found => return found,
     };
-    let found = super::find_description(api, name, version).await?;
+    let found = find_description(api, name, version).await?;
     Err(match found {
         Some((_, model)) if model.model_kind().is_none() && model.statistics().is_empty() => failure.hint(
             "its servers have nothing to compare requests with; name its training data in data.dataset, and train again",

@@ -4,15 +4,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 use std::path::Path;
 
+use bonfire_client::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
+use bonfire_client::dataset::files::total_bytes;
+use bonfire_client::dataset::prepared::Parts;
+use bonfire_client::{Client, documents};
 use bonfire_domain::dataset::{Encoding, Preparation};
 use bonfire_domain::spec::SplitBy;
 use bonfire_engine::{Batch, BatchInput, BatchTarget, feature_ranges};
-
-use super::TrainedModel;
-use crate::connect::{Link, documents};
-use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
-use crate::dataset::files::total_bytes;
-use crate::dataset::prepared::Parts;
+use bonfire_serving::model::TrainedModel;
 
 /// Larger prepared rows of a table are not downloaded. Then only the same file is recognised.
 const BYTES_MAX: u64 = 256 << 20;
@@ -31,12 +30,12 @@ pub struct Overlap {
 }
 
 impl Overlap {
-    pub async fn new(link: Option<&Link>, trained: &TrainedModel, file: &Path) -> Overlap {
+    pub async fn new(client: Option<&Client>, trained: &TrainedModel, file: &Path) -> Overlap {
         let source = bonfire_data::source_digest(file).ok();
         Overlap {
             // The evaluation does not depend on the training rows, so it continues without them.
-            copies: match link {
-                Some(link) => training_rows(link, trained).await,
+            copies: match client {
+                Some(client) => training_rows(client, trained).await,
                 None => None,
             },
             computed: computed_inputs(&trained.description.preprocessing),
@@ -67,29 +66,29 @@ impl Overlap {
 
 /// Tables are compared as the model reads them, because their values have many spellings. Images and texts are compared as they are stored,
 /// because the prepared rows may only have their features.
-async fn training_rows(link: &Link, trained: &TrainedModel) -> Option<(Copies, Equality)> {
+async fn training_rows(client: &Client, trained: &TrainedModel) -> Option<(Copies, Equality)> {
     let version = trained.description.dataset_version?;
-    let dataset = documents::manifest(&link.fleet, version).await.ok()?;
+    let dataset = documents::manifest(&client.fleet, version).await.ok()?;
     let spec = trained.spec().ok()?;
     let equality = Equality::of(&spec, &dataset);
     let training = if equality == Equality::Copy {
         if total_bytes(&dataset) > MEDIA_BYTES_MAX {
             return None;
         }
-        let (folder, _lock) = link.scratch().ok()?;
+        let (folder, _lock) = client.scratch().ok()?;
         // A model without validation rows was also trained on those of `data.valid`.
         let preparation = Preparation::of(&spec, version)?;
         let valid = match preparation
             .valid
             .filter(|_| preparation.split.by == SplitBy::None)
         {
-            Some(valid) => Some(documents::manifest(&link.fleet, valid).await.ok()?),
+            Some(valid) => Some(documents::manifest(&client.fleet, valid).await.ok()?),
             None => None,
         };
-        let found = copies::fingerprints(link, &spec, (&dataset, valid.as_ref()), folder.path());
+        let found = copies::fingerprints(client, &spec, (&dataset, valid.as_ref()), folder.path());
         found.await.ok()?.training
     } else {
-        let rows = trained.prepared_rows(link, Parts::TrainingAndValidation, BYTES_MAX);
+        let rows = trained.prepared_rows(client, Parts::TrainingAndValidation, BYTES_MAX);
         let (rows, mut all) = (rows.await.ok()??, Vec::new());
         let computed = computed_inputs(&trained.description.preprocessing);
         rows.training()

@@ -8,23 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use bonfire_client::{Error, cannot_write};
+use bonfire_serving::model::TrainedModel;
 use flate2::{Compression, GzBuilder};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use crate::args::{Global, Package};
-use crate::model::TrainedModel;
-use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::{note, print_result};
-
-/// After SIGTERM, a server accepts requests for this long. The manifests must allow for this time and the next one.
-pub const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// After that, it waits at most this long for the requests that it has. Longer than a prediction may take.
-pub const FINISH_TIMEOUT: Duration = Duration::from_secs(35);
-/// Timeout of a health check.
-pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 const PORT: u16 = 8000;
 /// An unprivileged user.
@@ -37,25 +30,25 @@ type Files = BTreeMap<String, (Vec<u8>, u32)>;
 pub async fn package(global: &Global, args: &Package) -> Outcome {
     if args.kubernetes.is_some() && args.replicas == 0 {
         let text = "--replicas must be at least 1 for the autoscaler of Kubernetes";
-        return Err(Failure::invalid(text));
+        return Err(Error::invalid(text));
     }
-    let trained = TrainedModel::find(global, &args.model).await?;
+    let (trained, _) = super::find(global, &args.model).await?;
     if trained.is_program() {
         let text = format!(
             "{} was saved by a program; build an image that contains that program",
             args.model
         );
-        return Err(Failure::invalid(text));
+        return Err(Error::invalid(text));
     }
     // Checks that the model can be loaded.
     trained.predictor(&trained.labelled_columns()?)?;
     let to = &args.image;
     if to.exists() {
         let text = format!("{} already exists", to.display());
-        return Err(Failure::invalid(text).hint("name a new folder"));
+        return Err(Error::invalid(text).hint("name a new folder"));
     }
     let image = Image::of(&trained)
-        .map_err(|e| Failure::failed(format!("cannot read the program and its libraries: {e}")))?;
+        .map_err(|e| Error::failed(format!("cannot read the program and its libraries: {e}")))?;
     let digest = image.write(to).map_err(cannot_write(to))?;
     let name = args.name.clone().unwrap_or_else(|| image.reference.clone());
     let service = manifests::Service {

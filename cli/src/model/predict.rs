@@ -1,16 +1,18 @@
 //! `predict`: predicts the rows of a file.
 
+use bonfire_client::{Error, text};
 use bonfire_data::{Cell, EncodedRows, Table, TableWriter};
 use bonfire_domain::dataset::OutputShape;
 use bonfire_domain::spec::value_json;
 use bonfire_engine::BatchInput;
+use bonfire_serving::model::{ClassRule, cannot_predict};
 use serde_json::{Map, Value, json};
 
-use super::{ClassRule, TrainedModel, check_output};
+use super::check_output;
 use crate::args::{Global, Predict};
-use crate::output::errors::{Failure, Outcome};
+use crate::output::errors::Outcome;
 use crate::output::progress::Transfer;
-use crate::output::{self, notices, print_result, text};
+use crate::output::{self, notices, print_result};
 
 /// Maximum number of predictions without a file for them.
 const PRINTED_MAX: u64 = 10_000;
@@ -19,16 +21,16 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
     if let Some(to) = &args.to {
         check_output(&args.file, to)?;
     }
-    let (mut trained, link) = TrainedModel::find_with_link(global, &args.model).await?;
-    trained.set_threshold(link.as_ref(), args.threshold).await?;
+    let (mut trained, link) = super::find(global, &args.model).await?;
+    trained
+        .set_threshold(link.as_deref(), args.threshold)
+        .await?;
     drop(link); // other commands can use the data directory meanwhile
     let mut columns = trained.columns()?;
     let rule = ClassRule::of(&trained, &columns.output);
     let keep = kept_columns(&args.keep, &columns.output)?;
     let mut predictor = trained.predictor(&columns)?;
-    let (from, _folder) = trained
-        .with_features(global, &args.file, &mut columns)
-        .await?;
+    let (from, _folder) = super::with_features(global, &trained, &args.file, &mut columns).await?;
     // Both files are checked before anything is computed.
     let mut rows = EncodedRows::open_keeping(&from, columns.clone(), false, &keep)?;
     let mut writer = args.to.as_deref().map(TableWriter::create).transpose()?;
@@ -51,12 +53,14 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
                 "{} has more than {PRINTED_MAX} rows, too many to print",
                 args.file.display()
             );
-            return Err(Failure::invalid(text)
+            return Err(Error::invalid(text)
                 .hint("name a file for the predictions, such as predictions.csv"));
         }
         let table = match (&columns.output, &batch.input) {
             (OutputShape::NextByte, BatchInput::Tokens(prompts)) => {
-                let texts = predictor.next_bytes(prompts, args.bytes as usize)?;
+                let texts = predictor
+                    .next_bytes(prompts, args.bytes as usize)
+                    .map_err(cannot_predict)?;
                 // The last character may be incomplete.
                 let text = |text: Vec<u8>| Cell::Text(String::from_utf8_lossy(&text).into_owned());
                 vec![(
@@ -64,7 +68,11 @@ pub async fn predict(global: &Global, args: &Predict) -> Outcome {
                     texts.into_iter().map(text).collect(),
                 )]
             }
-            (output, _) => table(output, rule, &predictor.predict(batch)?),
+            (output, _) => table(
+                output,
+                rule,
+                &predictor.predict(batch).map_err(cannot_predict)?,
+            ),
         };
         all.extend(table);
         match &mut writer {
@@ -130,13 +138,13 @@ fn describe(rows: &[Map<String, Value>]) -> String {
 ///
 /// # Errors
 /// One has the name of a column of the predictions.
-fn kept_columns(names: &[String], output: &OutputShape) -> Result<Vec<String>, Failure> {
+fn kept_columns(names: &[String], output: &OutputShape) -> Result<Vec<String>, Error> {
     let own = table(output, ClassRule::default(), &[]);
     let mut kept = Vec::new();
     for name in names {
         if own.iter().any(|(own, _)| own == name) {
             let text = format!("--keep {name}: the predictions have a column with this name");
-            return Err(Failure::invalid(text).hint("rename the column in the input"));
+            return Err(Error::invalid(text).hint("rename the column in the input"));
         }
         if !kept.contains(name) {
             kept.push(name.clone());
@@ -162,18 +170,4 @@ pub fn table(output: &OutputShape, rule: ClassRule, predictions: &[f64]) -> Tabl
         ));
     }
     table
-}
-
-/// Number of values that a model predicts for each row.
-pub fn width(output: &OutputShape) -> usize {
-    match output {
-        OutputShape::Classes { names, .. } => names.len(),
-        _ => 1,
-    }
-}
-
-impl From<bonfire_engine::TrainError> for Failure {
-    fn from(error: bonfire_engine::TrainError) -> Failure {
-        Failure::failed(error.to_string())
-    }
 }

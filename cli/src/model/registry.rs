@@ -1,5 +1,7 @@
 //! Registered models: `model register`, `list`, `show`, `alias`, `history` and `delete`.
 
+use bonfire_client::api::{artifact_path, escape, mlflow_path};
+use bonfire_client::{Client, Conflict, Error};
 use bonfire_domain::retraining::Package;
 use bonfire_domain::view::{run_id, time_text};
 use bonfire_domain::{Digest, WallMs};
@@ -7,19 +9,20 @@ use bonfire_proto::bodies::mlflow::{
     AliasHistory, ModelResponse, ModelsPage, VersionResponse, VersionsPage,
 };
 use bonfire_proto::bodies::{AliasChange, RegisteredModel, Version};
+use bonfire_serving::model::Threshold;
+use bonfire_serving::model::trained::{
+    DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS,
+};
+use bonfire_serving::model::versions::newest_version;
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::trained::{DESCRIPTION, FILES, REGISTERED, SAVED, TrainedModel, WEIGHTS};
-use super::versions::newest_version;
-use crate::args::{Global, Register, Threshold};
-use crate::connect::web::{escape, mlflow_path};
+use crate::args::{Global, Register};
 use crate::connect::{IfMissing, Link};
-use crate::mlflow::artifact_path;
-use crate::output::errors::{Conflict, Failure, Outcome};
+use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
 use crate::output::{self, print_result};
 
@@ -58,7 +61,7 @@ async fn add_version(
     trial: &str,
     name: &str,
     threshold: Option<Threshold>,
-) -> Result<AddedVersion, Failure> {
+) -> Result<AddedVersion, Error> {
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
     output::notices(trained.threshold_note().as_slice());
@@ -80,14 +83,14 @@ async fn add_version(
 /// # Errors
 /// It cannot be served.
 pub async fn store_files(
-    link: &Link,
+    client: &Client,
     trained: &mut TrainedModel,
     name: &str,
-) -> Result<Package, Failure> {
+) -> Result<Package, Error> {
     // Only models that can be served are registered.
     trained.check_servable()?;
-    trained.check_views(&link.api()).await?;
-    let (api, model) = (link.api(), json!({ "name": name }));
+    trained.check_views(&client.api()).await?;
+    let (api, model) = (client.api(), json!({ "name": name }));
     let create = mlflow_path("registered-models/create");
     // The model may already exist.
     if let Err(failure) = api.change(Method::POST, &create, &model).await
@@ -111,7 +114,7 @@ pub async fn store_files(
         let path = artifact_path(&format!("{folder}/{file}"));
         api.send(Method::PUT, &path, content).await?;
     }
-    trained.store_image(link, &folder).await?;
+    trained.store_image(client, &folder).await?;
     let trial = trained.description.trial.as_str();
     let value = json!(trained.description.value).to_string();
     let tags = [
@@ -127,7 +130,7 @@ pub async fn store_files(
 }
 
 /// Gets models or versions from MLflow's API.
-async fn get<T: DeserializeOwned>(link: &Link, call: &str) -> Result<T, Failure> {
+async fn get<T: DeserializeOwned>(link: &Link, call: &str) -> Result<T, Error> {
     link.api().get(&mlflow_path(call)).await
 }
 
@@ -184,7 +187,7 @@ pub async fn show(global: &Global, name: &str) -> Outcome {
                 ("trial", Left, &|version| tag(version, "bonfire.trial")),
                 ("metric", Left, &|version| tag(version, "bonfire.metric")),
                 ("value", Right, &|version| {
-                    output::text::optional(tag(version, "bonfire.value").parse().ok())
+                    bonfire_client::text::optional(tag(version, "bonfire.value").parse().ok())
                 }),
                 ("registered", Left, &|version| {
                     time(version.creation_timestamp)
@@ -196,12 +199,12 @@ pub async fn show(global: &Global, name: &str) -> Outcome {
 }
 
 /// Splits `NAME@VERSION`.
-fn parse_version(model: &str) -> Result<(&str, &str), Failure> {
+fn parse_version(model: &str) -> Result<(&str, &str), Error> {
     let found = model
         .split_once('@')
         .filter(|(_, version)| version.parse::<u64>().is_ok());
     found.ok_or_else(|| {
-        Failure::invalid(format!(
+        Error::invalid(format!(
             "{model:?} names no version; write NAME@VERSION, such as digits@7"
         ))
     })
@@ -213,7 +216,7 @@ async fn set_alias(
     version: &str,
     alias: &str,
     expected: Option<i64>,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let body =
         json!({ "name": name, "alias": alias, "version": version, "expected_version": expected });
     let path = mlflow_path("registered-models/alias");

@@ -2,12 +2,13 @@
 
 use std::fmt::Write as _;
 
+use bonfire_client::text::number;
+
 use super::class_figures::ClassFigures;
 use super::evaluate::Evaluation;
 use super::explain::Explanation;
 use super::mistakes::Mistakes;
 use crate::output::drift::escape;
-use crate::output::text::number;
 use crate::sweep::plot::{Chart, Line};
 
 /// The report as HTML.

@@ -1,8 +1,9 @@
 //! The results of `search.confirm`, as text.
 
+use bonfire_client::text;
 use bonfire_domain::view::{CandidateDocument, ConfirmationDocument, SweepDocument};
 
-use super::{table, text};
+use super::table;
 
 /// A table of the trials that were repeated, and which one has won. `None` before the repeats have begun.
 pub fn describe(document: &SweepDocument) -> Option<String> {

@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 
+use bonfire_client::text;
 use bonfire_proto::bodies::ColumnDrift;
 use serde::Serialize;
 
-use super::{table, text};
+use super::table;
 
 const HEADER: [&str; 6] = ["column", "psi", "distance", "missing", "unknown", ""];
 /// An unknown value is shown if at least this share of the values is unknown.

@@ -1,12 +1,13 @@
 //! The state of a sweep and its best trials, as text.
 
+use bonfire_client::text;
 use bonfire_domain::classes::with_class;
 use bonfire_domain::fault::EARLIER_LINES;
 use bonfire_domain::metric::TEST_PREFIX;
 use bonfire_domain::search::Goal;
 use bonfire_domain::view::SweepDocument;
 
-use super::{confirmation, table, text};
+use super::{confirmation, table};
 
 /// Default number of trials in the table of the best ones.
 pub const BEST_MAX: usize = 10;

@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use bonfire_client::{Conflict, Error, password};
 use bonfire_domain::spec::Problem;
 use bonfire_domain::view::BestDocument;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::errors::{Conflict, Failure};
-use super::{is_json_lines, is_quiet, json, password, write};
+use super::errors::Exit;
+use super::{is_json_lines, is_quiet, json, write};
 
 /// What a message is, with the facts that programs need besides its text.
 #[derive(Debug, Serialize)]
@@ -82,11 +83,11 @@ impl<'a> From<&'a Problem> for SpecProblem<'a> {
     }
 }
 
-impl<'a> From<&'a Failure> for Kind<'a> {
-    fn from(failure: &'a Failure) -> Kind<'a> {
+impl<'a> From<&'a Error> for Kind<'a> {
+    fn from(failure: &'a Error) -> Kind<'a> {
         Kind::Error {
             hint: failure.hint.as_deref(),
-            exit_code: failure.exit as u8,
+            exit_code: Exit::from(failure.kind) as u8,
             cause: (failure.conflict == Some(Conflict::LowerLimits)).then_some("lower_limits"),
             problems: failure.problems.iter().map(SpecProblem::from).collect(),
             details: &failure.details,
@@ -156,7 +157,7 @@ mod tests {
     #[test]
     fn passwords_are_hidden_in_every_field() {
         let secret = "postgres://ann:TOP@db/shop password='TOP\"";
-        let mut failure = Failure::invalid(secret).hint(secret).details(secret.into());
+        let mut failure = Error::invalid(secret).hint(secret).details(secret.into());
         failure.problems = vec![Problem::at_path("source.url", secret)];
         let line = for_programs(&Kind::from(&failure), secret, Passwords::Hide);
         let hidden = "postgres://ann:***@db/shop password=***";

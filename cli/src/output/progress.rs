@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use bonfire_client::text;
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::{
     BestDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow,
@@ -14,7 +15,8 @@ use bonfire_domain::view::{
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::message::{Kind, tell};
-use super::{is_json_lines, is_quiet, note, text, warn};
+use super::{is_json_lines, is_quiet, note, warn};
+
 pub use transfer::Transfer;
 
 /// Time between two plain lines.

@@ -2,6 +2,7 @@
 
 mod best;
 
+use bonfire_client::text;
 use bonfire_domain::placement::{GpuSupport, PROGRAMS, PYTHON, is_gpu_label};
 use bonfire_domain::view::{
     CheckpointDocument, DatasetDocument, SweepDocument, SweepRow, TrialRow, WorkerDocument,
@@ -10,7 +11,6 @@ pub use comfy_table::CellAlignment::{Left, Right};
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 
 pub use self::best::leaderboard;
-use super::text;
 
 /// Maximum width in characters.
 pub const WIDTH: u16 = 100;

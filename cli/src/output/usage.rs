@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_client::text;
 use bonfire_domain::metric::Usage;
 
 use super::table::{self, Left, Right};
-use super::text;
 
 /// GPUs with a lower mean load count as mostly idle.
 const IDLE_PERCENT_MAX: f64 = 30.0;

@@ -1,5 +1,7 @@
 //! The baseline of a sweep: the value of its objective if the same class, or the mean, is always predicted.
 
+use bonfire_client::dataset::prepared::{Parts, PreparedRows};
+use bonfire_client::{documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::batch::{Target, weight_of};
 use bonfire_domain::classes::{ClassTotals, Positive};
@@ -9,9 +11,7 @@ use bonfire_domain::scoring::{Counts, Errors, Formula, Metric};
 use bonfire_domain::spec::Task;
 use bonfire_domain::view::SweepDocument;
 
-use crate::connect::{Link, documents};
-use crate::dataset::prepared::{Parts, PreparedRows};
-use crate::output::text;
+use crate::connect::Link;
 
 /// Larger validation data is not downloaded for the baseline.
 const BYTES_MAX: u64 = 256 << 20;

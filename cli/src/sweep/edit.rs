@@ -1,28 +1,30 @@
 //! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the edits that come with a resume or a fork.
 
+use bonfire_client::{Error, documents, text};
 use bonfire_proto::bodies::{EditBody, Edited};
 use bonfire_proto::wire::{Action, Change, Changed};
 use serde_json::json;
 
 use crate::args::{EditSweep, Global};
 use crate::connect::local::Owner;
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{note, print_result, text};
-use crate::sweep::find;
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
+use crate::output::{note, print_result};
 use crate::sweep::validate::show_warnings;
 
 /// # Errors
 /// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do. Then nothing is changed.
 pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let before = find(&link, &args.sweep).await?;
+    let before = documents::find_sweep(&link.fleet, &args.sweep).await?;
     let name = &before.sweep;
     let answer = send(&link, name, &args.overrides).await;
     let answer = answer.map_err(|failure| failure.context(name))?;
     show_warnings(&answer.warnings);
     let outcome = print_result(&answer, || describe(name, &answer.changes));
-    if before.state != "running" && find(&link, name).await?.state == "running" {
+    if before.state != "running"
+        && documents::find_sweep(&link.fleet, name).await?.state == "running"
+    {
         note(&match link.owner() {
             Owner::Fleet => format!("{name} continues"),
             _ => format!(
@@ -51,7 +53,7 @@ pub async fn send(
     link: &Link,
     name: &str,
     overrides: &[(String, String)],
-) -> Result<Edited, Failure> {
+) -> Result<Edited, Error> {
     let set = overrides
         .iter()
         .map(|(path, value)| (path.clone(), json!(value)));
@@ -64,7 +66,7 @@ pub async fn send(
 ///
 /// # Errors
 /// Its refusal. Then nothing is changed, unless the error says so.
-pub async fn send_with(link: &Link, name: &str, change: Change) -> Result<Changed, Failure> {
+pub async fn send_with(link: &Link, name: &str, change: Change) -> Result<Changed, Error> {
     match link.fleet.change(change.clone()).await? {
         Some(changed) => Ok(changed),
         None => send_separately(link, name, change).await,
@@ -72,12 +74,12 @@ pub async fn send_with(link: &Link, name: &str, change: Change) -> Result<Change
 }
 
 /// Coordinators before version 0.3.0 take the edit and the action one after the other.
-async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Changed, Failure> {
+async fn send_separately(link: &Link, name: &str, change: Change) -> Result<Changed, Error> {
     let edit = async || match change.settings.is_empty() {
         true => Ok(Vec::new()),
-        false => Ok::<_, Failure>(send(link, name, &change.settings).await?.changes),
+        false => Ok::<_, Error>(send(link, name, &change.settings).await?.changes),
     };
-    let half_done = |mut failure: Failure, done: &str| {
+    let half_done = |mut failure: Error, done: &str| {
         failure.text = format!("{}; the request {done}", failure.text);
         failure
     };

@@ -3,16 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use bonfire_client::documents::{self, LastValues};
+use bonfire_client::{Error, text};
 use bonfire_data::{Cell, TableFormat, write_table};
 use bonfire_domain::view::{SweepDocument, TrialRow};
 use serde_json::json;
 
 use crate::args::{ExportFormat, ExportSweep, Global};
-use crate::connect::documents::{self, LastValues};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Failure, Outcome};
+use crate::output::errors::Outcome;
+use crate::output::print_result;
 use crate::output::progress::Transfer;
-use crate::output::{print_result, text};
 
 /// The last metrics of each trial.
 type Finals = Vec<BTreeMap<String, f64>>;
@@ -38,9 +39,9 @@ pub async fn sweep(global: &Global, args: &ExportSweep) -> Outcome {
     })
 }
 
-fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<TableFormat, Failure> {
+fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<TableFormat, Error> {
     if file == Path::new("-") {
-        let failure = Failure::invalid("cannot export to standard output");
+        let failure = Error::invalid("cannot export to standard output");
         return Err(failure.hint("name a file, such as trials.csv"));
     }
     let extension = file
@@ -54,12 +55,12 @@ fn choose_format(file: &Path, format: Option<ExportFormat>) -> Result<TableForma
         (Some(ExportFormat::Json), _) | (None, "json") => Ok(TableFormat::Json),
         (None, _) => {
             let text = format!("{}: its extension names no known format", file.display());
-            Err(Failure::invalid(text).hint("name it .csv, .parquet or .json, or add --format"))
+            Err(Error::invalid(text).hint("name it .csv, .parquet or .json, or add --format"))
         }
     }
 }
 
-async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals), Failure> {
+async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals), Error> {
     let document = documents::sweep(&link.fleet, selector).await?;
     let mut transfer = Transfer::new("reading metrics of", "trials");
     let total = document.trials.len() as u64;
@@ -82,10 +83,7 @@ async fn collect(link: &Link, selector: &str) -> Result<(SweepDocument, Finals),
 }
 
 /// All points of all metrics, one row for each.
-async fn curves(
-    link: &Link,
-    selector: &str,
-) -> Result<(String, Vec<(String, Vec<Cell>)>), Failure> {
+async fn curves(link: &Link, selector: &str) -> Result<(String, Vec<(String, Vec<Cell>)>), Error> {
     let document = documents::sweep(&link.fleet, selector).await?;
     let mut transfer = Transfer::new("reading curves of", "trials");
     let total = document.trials.len() as u64;
@@ -222,8 +220,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::json;
 
+    use bonfire_client::ErrorKind;
+
     use super::*;
-    use crate::output::errors::Exit;
 
     #[test]
     fn every_parameter_and_metric_is_a_column() {
@@ -304,8 +303,8 @@ mod tests {
             TableFormat::Json
         );
         assert_eq!(
-            choose_format(Path::new("a.txt"), None).unwrap_err().exit,
-            Exit::Invalid
+            choose_format(Path::new("a.txt"), None).unwrap_err().kind,
+            ErrorKind::Invalid
         );
     }
 }

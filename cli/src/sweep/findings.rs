@@ -3,6 +3,9 @@
 
 use std::path::Path;
 
+use bonfire_client::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
+use bonfire_client::dataset::files;
+use bonfire_client::{Error, documents, text};
 use bonfire_data::RowSample;
 use bonfire_domain::admit;
 use bonfire_domain::classes::Positive;
@@ -14,10 +17,6 @@ use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
 use bonfire_domain::validate::{feature_columns, several_labels};
 
 use crate::connect::Link;
-use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
-use crate::dataset::files;
-use crate::output::errors::Failure;
-use crate::output::text;
 use crate::sweep::baseline::Baseline;
 use crate::sweep::pretrained::cut;
 
@@ -38,7 +37,7 @@ pub async fn of_dataset(
     spec: &Spec,
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, Error> {
     let completed = admit::completed(spec, &dataset.columns, dataset.rows);
     if spec.program.is_some() {
         return Ok(Vec::new());
@@ -171,7 +170,7 @@ pub async fn of_earlier_sweeps(link: &Link, spec: &Spec) -> Vec<String> {
     let mut notes = Vec::new();
     for name in spec.search.iter().flat_map(|search| &search.from) {
         if let Some(positive) = positive
-            && let Ok(earlier) = super::find(link, name).await
+            && let Ok(earlier) = documents::find_sweep(&link.fleet, name).await
             && earlier.objective.class.is_none()
         {
             notes.push(format!(

@@ -6,6 +6,7 @@ mod pools;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bonfire_client::{Error, ErrorKind, RECONNECTING, documents, is_unreachable};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SweepDocument, SweepRow};
@@ -16,8 +17,8 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 use crate::args::{Global, LocalArgs};
 use crate::connect::local::{Owner, Workers, worker_failure};
 use crate::connect::signals::{Signals, stop_now};
-use crate::connect::{IfMissing, Link, RECONNECTING, documents, is_unreachable};
-use crate::output::errors::{Exit, Failure};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Exit;
 use crate::output::progress::{Display, SweepProgress};
 use crate::output::{hint, note};
 use crate::sweep::logs;
@@ -103,8 +104,8 @@ impl Foreground {
         global: &Global,
         if_missing: IfMissing,
         local: LocalArgs,
-        work: impl AsyncFnOnce(&mut Foreground) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        work: impl AsyncFnOnce(&mut Foreground) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         Foreground::with_pools(global, if_missing, local, None, None, work).await
     }
 
@@ -115,8 +116,8 @@ impl Foreground {
         local: LocalArgs,
         pools: Option<&Path>,
         store: Option<&str>,
-        work: impl AsyncFnOnce(&mut Foreground) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+        work: impl AsyncFnOnce(&mut Foreground) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut signals = Signals::watch()?;
         let open = async {
             match pools {
@@ -129,13 +130,13 @@ impl Foreground {
         if has_flags && !link.lacks_workers().await? {
             let text = format!(
                 "a fleet is already running for {}: --workers and --slots only apply to workers that this command starts",
-                link.location()
+                link.place()
             );
             let hint = match link.owner() {
                 Owner::Fleet => "leave them out, or add a worker to the fleet with bonfire worker",
                 _ => "leave them out, or wait until the other command has ended",
             };
-            return Err(Failure::invalid(text).hint(hint));
+            return Err(Error::invalid(text).hint(hint));
         }
         let mut front = Foreground {
             link,
@@ -159,7 +160,7 @@ impl Foreground {
     ///
     /// # Errors
     /// The coordinator does not answer.
-    pub async fn needs_workers(&self) -> Result<bool, Failure> {
+    pub async fn needs_workers(&self) -> Result<bool, Error> {
         Ok(self.workers.is_some() || self.link.lacks_workers().await?)
     }
 
@@ -167,7 +168,7 @@ impl Foreground {
     ///
     /// # Errors
     /// The coordinator does not answer.
-    async fn is_idle(&self, sweep: &str) -> Result<bool, Failure> {
+    async fn is_idle(&self, sweep: &str) -> Result<bool, Error> {
         if self.link.is_sweep_locked(sweep) || !self.link.lacks_workers().await? {
             return Ok(false);
         }
@@ -192,7 +193,7 @@ impl Foreground {
     ///
     /// # Errors
     /// The coordinator does not answer.
-    pub async fn start_workers(&mut self, keep: Option<&str>) -> Result<(), Failure> {
+    pub async fn start_workers(&mut self, keep: Option<&str>) -> Result<(), Error> {
         let fleet = &self.link.fleet;
         if self.workers.is_none()
             && self.link.lacks_workers().await?
@@ -228,7 +229,7 @@ impl Foreground {
         sweep: &str,
         limit: Option<u32>,
         interrupt: Interrupt,
-    ) -> Result<Ending, Failure> {
+    ) -> Result<Ending, Error> {
         let runs_sweep = interrupt == Interrupt::Pause;
         let _lock = runs_sweep.then(|| self.link.lock_sweep(sweep));
         if let Some(file) = &self.pools {
@@ -256,7 +257,7 @@ impl Foreground {
                         match documents::sweep(&self.link.fleet, sweep).await {
                             // The coordinator may have ended with the sweep. The next one has the document.
                             Err(failure)
-                                if failure.exit == Exit::Unreachable
+                                if failure.kind == ErrorKind::Unreachable
                                     && why != EndReason::Detached => {}
                             document => {
                                 let document = document?;
@@ -285,7 +286,7 @@ impl Foreground {
         mut watch: Watch,
         followed: &mut FollowedSweep<'_>,
         display: &mut Display,
-    ) -> Result<Option<EndReason>, Failure> {
+    ) -> Result<Option<EndReason>, Error> {
         let mut poll = tokio::time::interval(POLL_EVERY);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -308,7 +309,7 @@ impl Foreground {
                 _ = poll.tick() => match self.refresh(followed, display).await {
                     Ok(true) => return Ok(Some(EndReason::Idle)),
                     Ok(false) => {}
-                    Err(failure) if failure.exit == Exit::Unreachable => return Ok(None),
+                    Err(failure) if failure.kind == ErrorKind::Unreachable => return Ok(None),
                     Err(failure) => return Err(failure),
                 },
                 next = watch.next() => {
@@ -337,7 +338,7 @@ impl Foreground {
         &mut self,
         followed: &FollowedSweep<'_>,
         display: &mut Display,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, Error> {
         // The reason why a sweep waits is not sent as a change.
         let document = self.link.fleet.get(&followed.path()).await?;
         let mut progress = followed.read(&document.json)?;
@@ -361,7 +362,7 @@ impl Foreground {
         &mut self,
         followed: &mut FollowedSweep<'_>,
         display: &Display,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         display.note("pausing: running trials are being saved; press Ctrl-C again to stop at once");
         followed.deadline = Some(Instant::now() + PAUSE_MAX);
         match documents::control(&self.link.fleet, followed.sweep, SweepAction::Pause).await {
@@ -415,7 +416,7 @@ impl FollowedSweep<'_> {
         }
     }
 
-    fn read(&self, json: &[u8]) -> Result<SweepProgress, Failure> {
+    fn read(&self, json: &[u8]) -> Result<SweepProgress, Error> {
         let mut progress = match self.is_small() {
             true => SweepProgress::of(&documents::read::<SweepDocument>(json)?, self.limit),
             false => SweepProgress::of_row(&documents::read::<SweepRow>(json)?),

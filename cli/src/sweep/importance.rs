@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::importance::{ImportanceResult, importance};
 use bonfire_domain::search::{Importance, ImportanceError, PairImportance};
 
 use crate::args::{Global, ImportanceArgs};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Failure, Outcome};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
 use crate::output::progress::Transfer;
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, text};
+use crate::output::{note, print_result};
 
 /// Time between two progress updates.
 const UPDATE_EVERY: Duration = Duration::from_millis(200);
@@ -34,7 +35,7 @@ pub async fn run(global: &Global, args: &ImportanceArgs) -> Outcome {
     }
 }
 
-async fn compute(link: &Link, selector: &str) -> Result<ImportanceResult, Failure> {
+async fn compute(link: &Link, selector: &str) -> Result<ImportanceResult, Error> {
     let document = documents::sweep(&link.fleet, selector).await?;
     let spec = documents::spec(&link.fleet, &document.sweep).await?;
     let count = document.trials.len() as u64;
@@ -47,9 +48,9 @@ async fn compute(link: &Link, selector: &str) -> Result<ImportanceResult, Failur
             Err(_) => transfer.update(count, None),
         }
     };
-    let result = result.map_err(|error| Failure::failed(error.to_string()))?;
+    let result = result.map_err(|error| Error::failed(error.to_string()))?;
     result.map_err(|error| {
-        let failure = Failure::failed(error.to_string()).context(&document.sweep);
+        let failure = Error::failed(error.to_string()).context(&document.sweep);
         let hint = match &error {
             ImportanceError::TooFew { .. } => {
                 format!(

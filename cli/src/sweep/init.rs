@@ -4,13 +4,14 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use bonfire_client::Error;
 use bonfire_data::{ImportOptions, image_sets, peek};
 use bonfire_domain::draft::{Draft, DraftError, Table, draft};
 use bonfire_domain::spec::{Reading, check};
 use serde_json::json;
 
 use crate::args::{Example, Init};
-use crate::output::errors::{Failure, Outcome};
+use crate::output::errors::Outcome;
 use crate::output::{notices, print_result};
 use crate::sweep::findings;
 use crate::sweep::spec_file::rows_of;
@@ -55,10 +56,10 @@ fn for_table(
     file: &Path,
     label: Option<&str>,
     reading: Reading,
-) -> Result<(String, serde_json::Value, String), Failure> {
+) -> Result<(String, serde_json::Value, String), Error> {
     let name_of = |path: &Path| {
         let name = path.to_str().map(str::to_owned);
-        name.ok_or_else(|| Failure::invalid("a spec can only contain paths in UTF-8"))
+        name.ok_or_else(|| Error::invalid("a spec can only contain paths in UTF-8"))
     };
     let title = file.file_name().and_then(|name| name.to_str());
     let title = title.map_or("", |name| name.split('.').next().unwrap_or(name));
@@ -102,7 +103,7 @@ fn for_table(
         notes,
         text,
     } = draft(&table, label).map_err(|why| {
-        let failure = Failure::invalid(format!("{dataset}: {why}"));
+        let failure = Error::invalid(format!("{dataset}: {why}"));
         let names = peeked.columns.iter().map(|column| column.name.as_str());
         match label {
             _ if names.filter(|name| *name != "label").eq(["image", "file"]) => {
@@ -139,16 +140,16 @@ fn for_table(
 }
 
 /// Creates a new file. Fails if it exists.
-fn create(path: &str, bytes: &[u8]) -> Result<(), Failure> {
+fn create(path: &str, bytes: &[u8]) -> Result<(), Error> {
     let written = File::create_new(path).and_then(|mut file| {
         let written = file.write_all(bytes);
         written.inspect_err(|_| _ = std::fs::remove_file(path))
     });
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {
-            Failure::failed(format!("{path} already exists")).hint("rename or delete it first")
+            Error::failed(format!("{path} already exists")).hint("rename or delete it first")
         }
-        _ => Failure::failed(format!("cannot write {path}: {error}")),
+        _ => Error::failed(format!("cannot write {path}: {error}")),
     })
 }
 

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use bonfire_client::documents::{self, LogEntry};
+use bonfire_client::{Error, ErrorKind, RECONNECTING, text};
 use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
 use tokio::sync::mpsc;
 
 use crate::args::{Global, Logs};
-use crate::connect::documents::{self, LogEntry};
-use crate::connect::{IfMissing, Link, RECONNECTING};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{is_json, json, note, print_result, table, text, write};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{is_json, json, note, print_result, table, write};
 
 /// Time between two requests for new lines.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -62,7 +63,7 @@ async fn follow(mut link: Link, selector: &str) -> Outcome {
         let lines = match tail.next().await {
             Ok(Some(lines)) => lines,
             Ok(None) => return Ok(Exit::Done),
-            Err(failure) if failure.exit == Exit::Unreachable => {
+            Err(failure) if failure.kind == ErrorKind::Unreachable => {
                 // The coordinator may have been part of a `run` that has just ended.
                 note(RECONNECTING);
                 link.wait_for_coordinator(tail.sweep(), false).await?;
@@ -96,7 +97,7 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
             let lines = match tail.next().await {
                 Ok(Some(lines)) => lines,
                 // The trial will be created soon.
-                Err(failure) if failure.exit == Exit::NotFound => {
+                Err(failure) if failure.kind == ErrorKind::NotFound => {
                     tokio::time::sleep(POLL_PAUSE).await;
                     continue;
                 }
@@ -126,7 +127,7 @@ struct Tail {
 
 impl Tail {
     /// The next lines; `None` when the trial has ended.
-    async fn next(&mut self) -> Result<Option<Vec<LogEntry>>, Failure> {
+    async fn next(&mut self) -> Result<Option<Vec<LogEntry>>, Error> {
         // The last lines may arrive a little after the end.
         let mut has_ended = !self.is_live;
         loop {
@@ -153,7 +154,7 @@ impl Tail {
     }
 
     /// Whether a pending or paused trial may continue, because its sweep is running. It then waits for a slot, or at a rung.
-    async fn may_continue(&self) -> Result<bool, Failure> {
+    async fn may_continue(&self) -> Result<bool, Error> {
         let path = documents::summary_path(self.sweep());
         let row: SweepRow = documents::get(&self.fleet, &path).await?;
         Ok(row.state == "running")

@@ -6,12 +6,13 @@ mod terminal;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use bonfire_client::{Error, cannot_write, documents};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::args::{Global, PlotSweep, PlotTrial};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Exit, Failure, Outcome, cannot_write};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::rank;
 use crate::output::{print, print_result};
 
@@ -58,7 +59,7 @@ impl Chart {
     /// Draws the chart in the terminal, or writes it to a file.
     fn show(&self, file: Option<&Path>) -> Outcome {
         if self.lines.iter().all(|line| line.points.is_empty()) {
-            return Err(Failure::failed(format!(
+            return Err(Error::failed(format!(
                 "{}: there is nothing to draw yet",
                 self.title
             )));
@@ -73,13 +74,13 @@ impl Chart {
             .unwrap_or_default();
         let bytes = match extension.to_ascii_lowercase().as_str() {
             "svg" => image::svg(self).into_bytes(),
-            "png" => image::png(self).map_err(|e| Failure::failed(e.to_string()))?,
+            "png" => image::png(self).map_err(|e| Error::failed(e.to_string()))?,
             _ => {
                 let text = format!(
                     "{}: only .svg and .png files can be written",
                     file.display()
                 );
-                return Err(Failure::invalid(text));
+                return Err(Error::invalid(text));
             }
         };
         std::fs::write(file, bytes).map_err(cannot_write(file))?;
@@ -110,7 +111,7 @@ pub async fn sweep(global: &Global, args: &PlotSweep) -> Outcome {
     if args.key.is_some() && !curves.keys.contains(&curves.key) {
         let names = curves.keys.join(", ");
         let text = format!("{} has no metric {}", document.sweep, curves.key);
-        return Err(Failure::invalid(text).hint(format!("choose one of {names}")));
+        return Err(Error::invalid(text).hint(format!("choose one of {names}")));
     }
     let ranked: Vec<u32> = rank(&document).iter().map(|trial| trial.number).collect();
     let rank = |curve: &Curve| ranked.iter().position(|number| *number == curve.number);

@@ -7,6 +7,8 @@ mod source;
 
 use std::path::Path;
 
+use bonfire_client::dataset::import::interrupted;
+use bonfire_client::{Error, ErrorKind, text};
 use bonfire_data::Tokenizer;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
@@ -16,10 +18,7 @@ use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, Traine
 use self::hub::Snapshot;
 use self::source::{NetworkFile, Source, damaged};
 use crate::connect::Link;
-use crate::connect::signals::Signals;
-use crate::dataset::import::interrupted;
-use crate::output::errors::{Exit, Failure};
-use crate::output::{note, text};
+use crate::output::note;
 use crate::sweep::program::send;
 use crate::sweep::spec_file::SpecFile;
 
@@ -36,11 +35,11 @@ pub struct WithNetwork {
 ///
 /// # Errors
 /// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
-pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
+pub async fn find(file: &SpecFile) -> Result<WithNetwork, Error> {
     let (mut found, mut files) = (file.clone(), Vec::new());
     let precision = file.spec.train.precision;
-    let at = |path: &str, failure: Failure| match failure.exit {
-        Exit::Invalid | Exit::NotFound => {
+    let at = |path: &str, failure: Error| match failure.kind {
+        ErrorKind::Invalid | ErrorKind::NotFound => {
             let hint = failure.hint.map(|hint| format!("; {hint}"));
             let message = format!("{}{}", failure.text, hint.unwrap_or_default());
             file.problems(vec![Problem::at_path(path, message)])
@@ -65,27 +64,23 @@ pub async fn find(file: &SpecFile) -> Result<WithNetwork, Failure> {
 ///
 /// # Errors
 /// Those of [`find`]; or the spec does not fit the network, the fleet cannot store it, Ctrl-C.
-pub async fn upload(
-    link: &Link,
-    file: &SpecFile,
-    signals: &mut Signals,
-) -> Result<SpecFile, Failure> {
+pub async fn upload(link: &Link, file: &SpecFile) -> Result<SpecFile, Error> {
     let found = tokio::select! {
         found = find(file) => found?,
-        () = signals.next() => return Err(interrupted()),
+        () = link.stop.cancelled() => return Err(interrupted()),
     };
     if found.file.spec.model.is_pretrained() || found.file.spec.embeds_columns() {
         found.file.check_data()?;
     }
     for file in found.files {
         if let Some(path) = &file.path {
-            send(link, path, "uploading the pretrained network", signals).await?;
+            send(link, path, "uploading the pretrained network").await?;
             continue;
         }
         let blobs = link.fleet.blobs();
         tokio::select! {
             uploaded = blobs.put(file.content.into()) => uploaded?,
-            () = signals.next() => return Err(interrupted()),
+            () = link.stop.cancelled() => return Err(interrupted()),
         };
     }
     Ok(found.file)
@@ -98,7 +93,7 @@ async fn read(
     model: &mut PretrainedSpec,
     folder: &Path,
     precision: Precision,
-) -> Result<Vec<NetworkFile>, Failure> {
+) -> Result<Vec<NetworkFile>, Error> {
     let (name, revision) = model.name.split_once('@').unwrap_or((&model.name, "main"));
     let source = match folder.join(&model.name) {
         path if path.is_dir() => Source::Folder(path),
@@ -110,16 +105,16 @@ async fn read(
                 "there is no folder {}, and this is no name of the hub",
                 path.display()
             );
-            return Err(Failure::invalid(text).hint("such a name is timm/resnet18.a1_in1k"));
+            return Err(Error::invalid(text).hint("such a name is timm/resnet18.a1_in1k"));
         }
     };
-    let lacks = |file: &str| Failure::invalid(format!("{name} has no {file}"));
+    let lacks = |file: &str| Error::invalid(format!("{name} has no {file}"));
     let configs = source.configs().await?;
     if configs.0[CONFIG].is_null() {
         return Err(lacks(CONFIG));
     }
     let architecture = configs.architecture().map_err(|why| {
-        Failure::invalid(format!("{name} is not supported: {why}")).hint(
+        Error::invalid(format!("{name} is not supported: {why}")).hint(
             "bonfire has timm's resnet18 to resnet152, and transformers' bert, distilbert, roberta, xlm-roberta, vit, dinov2 and resnet; \
              tune other networks as a program, like examples/transformers",
         )

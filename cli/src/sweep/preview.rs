@@ -1,12 +1,13 @@
 //! `sweep preview`: shows the number of trials, their epochs and the expected time, without running the sweep.
 
+use bonfire_client::{Error, text};
 use bonfire_domain::validate::{Cost, Preview, Size, cost, preview};
 use serde_json::json;
 
 use crate::args::{Global, SpecArgs};
 use crate::output::errors::Outcome;
+use crate::output::print_result;
 use crate::output::table::{self, Right};
-use crate::output::{print_result, text};
 use crate::sweep::spec_file::SpecFile;
 use crate::sweep::validate;
 
@@ -21,7 +22,8 @@ pub async fn run(global: &Global, args: &SpecArgs) -> Outcome {
         bytes: dataset.bytes,
     });
     let columns = dataset.map(|dataset| dataset.columns).unwrap_or_default();
-    let speed = bonfire_engine::operations_per_second(&file.spec)?;
+    let speed = bonfire_engine::operations_per_second(&file.spec);
+    let speed = speed.map_err(|e| Error::failed(e.to_string()))?;
     let cost = cost(&file.spec, &plan, &columns, size, speed);
     let slots = std::thread::available_parallelism().map_or(1, usize::from);
     let slots = u16::try_from(slots).unwrap_or(u16::MAX);

@@ -3,13 +3,12 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use bonfire_client::Error;
+use bonfire_client::dataset::import::interrupted;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::{Problem, Program};
 
 use crate::connect::Link;
-use crate::connect::signals::Signals;
-use crate::dataset::import::interrupted;
-use crate::output::errors::Failure;
 use crate::output::progress::Transfer;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
 use crate::sweep::left_out::{self, relative_path, words};
@@ -52,7 +51,7 @@ pub fn use_environment(folder: &Path, program: &mut Program) -> Option<PathBuf> 
 ///
 /// # Errors
 /// What is missing, at its position in the spec.
-pub fn check(file: &SpecFile) -> Result<(), Failure> {
+pub fn check(file: &SpecFile) -> Result<(), Error> {
     let files = file.program_files()?;
     let Some(program) = &file.spec.program else {
         return Ok(());
@@ -183,11 +182,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
 ///
 /// # Errors
 /// A variable is not set, files cannot be read, the fleet cannot store them, Ctrl-C.
-pub async fn upload(
-    link: &Link,
-    file: &SpecFile,
-    signals: &mut Signals,
-) -> Result<Option<Box<Program>>, Failure> {
+pub async fn upload(link: &Link, file: &SpecFile) -> Result<Option<Box<Program>>, Error> {
     let Some(mut program) = file.spec.program.clone() else {
         return Ok(None);
     };
@@ -211,12 +206,12 @@ pub async fn upload(
         let path = folder.path().join("files.tar.zst");
         File::create(&path)
             .and_then(|archive| files.pack(archive))
-            .map_err(|e| Failure::failed(format!("cannot pack the files of the command: {e}")))?;
+            .map_err(|e| Error::failed(format!("cannot pack the files of the command: {e}")))?;
         let title = "uploading the files of the command";
-        program.archive = Some(send(link, &path, title, signals).await?);
+        program.archive = Some(send(link, &path, title).await?);
     }
     if let Some(image) = image_to_upload(file) {
-        program.image_file = Some(send(link, &image, "uploading the image", signals).await?);
+        program.image_file = Some(send(link, &image, "uploading the image").await?);
     }
     Ok(Some(program))
 }
@@ -231,19 +226,14 @@ fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
 ///
 /// # Errors
 /// It cannot be read, the fleet cannot store it, Ctrl-C.
-pub async fn send(
-    link: &Link,
-    path: &Path,
-    title: &'static str,
-    signals: &mut Signals,
-) -> Result<BlobRef, Failure> {
+pub async fn send(link: &Link, path: &Path, title: &'static str) -> Result<BlobRef, Error> {
     let blob = File::open(path).and_then(bonfire_store::blob_of);
-    let blob = blob.map_err(|e| Failure::failed(format!("cannot read {}: {e}", path.display())))?;
+    let blob = blob.map_err(|e| Error::failed(format!("cannot read {}: {e}", path.display())))?;
     let mut transfer = Transfer::new(title, "bytes");
     let blobs = link.fleet.blobs();
     tokio::select! {
         uploaded = blobs.put_file(blob.digest, path) => uploaded?,
-        () = signals.next() => return Err(interrupted()),
+        () = link.stop.cancelled() => return Err(interrupted()),
     }
     transfer.update(blob.bytes, Some(blob.bytes));
     Ok(blob)

@@ -2,21 +2,20 @@
 
 use std::path::Path;
 
+use bonfire_client::{Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::Notices;
 use bonfire_domain::spec::{Notify, Period, Spec, is_hidden_address};
 use bonfire_domain::view::TrialDocument;
 
 use crate::args::{Global, RefitTrial};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{note, text};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
+use crate::output::note;
 use crate::sweep::foreground::{Foreground, Interrupt};
 use crate::sweep::submit::{Submission, submit};
 use crate::sweep::{origin, run};
 
-/// The tag of the new sweep that names the original trial.
-pub const REFIT_OF: &str = "refit_of";
 const SUFFIX: &str = "-refit";
 /// Maximum length of a spec's name.
 const NAME_MAX: usize = 64;
@@ -61,10 +60,10 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
 }
 
 /// The spec of a trial that can be trained again on all rows.
-fn spec_of(trial: &TrialDocument) -> Result<Spec, Failure> {
+fn spec_of(trial: &TrialDocument) -> Result<Spec, Error> {
     let name = &trial.row.trial;
     let unsupported = || {
-        Failure::invalid(format!(
+        Error::invalid(format!(
             "{name} does not train a built-in or custom model to predict a label, so it cannot be refitted"
         ))
     };
@@ -75,7 +74,7 @@ fn spec_of(trial: &TrialDocument) -> Result<Spec, Failure> {
     let spec = documents::trial_spec(&trial.spec, name)?;
     match spec.has_validation() {
         true => Ok(spec),
-        false => Err(Failure::invalid(format!(
+        false => Err(Error::invalid(format!(
             "{name} was already trained on all rows"
         ))),
     }

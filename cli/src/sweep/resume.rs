@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_client::dataset::feature;
+use bonfire_client::{Conflict, Error, documents};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::completed;
 use bonfire_domain::command::SweepAction;
@@ -11,9 +13,7 @@ use bonfire_domain::view::SweepRow;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::{Action, Change, ControlSweep};
 
-use crate::connect::{Link, documents};
-use crate::dataset::feature;
-use crate::output::errors::{Conflict, Failure};
+use crate::connect::Link;
 use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
@@ -36,16 +36,16 @@ struct Match {
 ///
 /// # Errors
 /// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
-pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Failure> {
+pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
     let Some(matched) = find(front, file).await? else {
         file.check_data()?; // a problem in the spec is the more useful error
         let text = format!(
             "no sweep in {} was started with the current content of {}",
-            front.link.location(),
+            front.link.place(),
             file.path.display()
         );
         let hint = "run it without --resume, or see bonfire sweep list; a sweep that was edited continues with bonfire sweep resume";
-        return Err(Failure::not_found(text).hint_command(hint));
+        return Err(Error::not_found(text).hint_command(hint));
     };
     let name = matched.row.sweep.clone();
     if has_other_files(file, &matched.spec)? {
@@ -66,7 +66,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
         let hint = format!(
             "run it without --resume for a new sweep, or put the limits of {name} into the spec"
         );
-        let mut failure = Failure::invalid(problem).context(&name).hint(hint);
+        let mut failure = Error::invalid(problem).context(&name).hint(hint);
         failure.conflict = Some(Conflict::LowerLimits);
         failure
     })?;
@@ -81,7 +81,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, F
     }
     let changed = change(&front.link, &name, limits, edits).await;
     changed.map_err(|failure| failure.context(&name))?;
-    let row = sweep::find(&front.link, &name).await?;
+    let row = documents::find_sweep(&front.link.fleet, &name).await?;
     run::continue_sweep(front, &row).await
 }
 
@@ -91,7 +91,7 @@ async fn change(
     name: &str,
     limits: Limits,
     settings: Vec<(String, String)>,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let is_edited = !settings.is_empty();
     let (changes, warnings) = if limits.is_empty() {
         let edited = edit::send(link, name, &settings).await?;
@@ -121,26 +121,26 @@ fn is_open(row: &SweepRow) -> bool {
 pub async fn find_exact(
     front: &mut Foreground,
     file: &SpecFile,
-) -> Result<Option<SweepRow>, Failure> {
+) -> Result<Option<SweepRow>, Error> {
     let matched = find(front, file).await?;
     let matched = matched.filter(|matched| matched.limits.is_empty() && matched.edits.is_none());
     Ok(matched.map(|matched| matched.row))
 }
 
 /// Whether the files of a program have changed since its sweep was submitted.
-fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Failure> {
+fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
     let Some(program) = &stored.program else {
         return Ok(false);
     };
     let files = file.program_files()?;
     let current = (!files.is_empty()).then(|| files.blob()).transpose();
-    let current = current
-        .map_err(|e| Failure::failed(format!("cannot read the files of the command: {e}")))?;
+    let current =
+        current.map_err(|e| Error::failed(format!("cannot read the files of the command: {e}")))?;
     Ok(current != program.archive)
 }
 
 /// The newest sweep with the same spec, or else the newest one with other limits, or else with another search.
-async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Failure> {
+async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Error> {
     let rows = documents::sweeps(&front.link.fleet).await?;
     let Some(written) = file.written() else {
         return Ok(None);
@@ -165,7 +165,7 @@ async fn compare(
     written: &SpecText,
     row: SweepRow,
     manifests: &mut BTreeMap<Digest, DatasetManifest>,
-) -> Result<Option<Match>, Failure> {
+) -> Result<Option<Match>, Error> {
     let fleet = &front.link.fleet;
     let text = documents::spec_text(fleet, &row.sweep).await?;
     let Ok(spec) = Spec::from_canonical(&text) else {
@@ -231,7 +231,7 @@ async fn source_of(
     file: &SpecFile,
     key: &str,
     source: &SpecRows,
-) -> Result<Option<(Digest, Option<Digest>)>, Failure> {
+) -> Result<Option<(Digest, Option<Digest>)>, Error> {
     Ok(match source {
         SpecRows::None => None,
         SpecRows::Files(path) => {
@@ -253,7 +253,7 @@ async fn with_same_data(
     file: &SpecFile,
     mut matches: Vec<Match>,
     manifests: &BTreeMap<Digest, DatasetManifest>,
-) -> Result<Vec<Match>, Failure> {
+) -> Result<Vec<Match>, Error> {
     let fleet = &front.link.fleet;
     if let Some((source, _)) = source_of(fleet, file, VALID, &file.valid).await? {
         let mut same = Vec::new();
@@ -284,7 +284,7 @@ async fn with_same_data(
     }
     file.check_data()?;
     let link = &front.link;
-    let submission = submit::prepare(link, file, &mut front.signals).await?;
+    let submission = submit::prepare(link, file).await?;
     let is_same = |matched: &Match| matched.dataset == submission.dataset;
     Ok(matches.into_iter().filter(is_same).collect())
 }

@@ -2,18 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::spec::{Program, Spec};
 use ignore::WalkBuilder;
 
 use crate::args::{Global, RetrySweep, SpecArgs};
-use crate::connect::{IfMissing, documents};
-use crate::output::errors::{Failure, Outcome};
-use crate::output::{note, print_result, text};
+use crate::connect::IfMissing;
+use crate::output::errors::Outcome;
+use crate::output::{note, print_result};
 use crate::sweep::foreground::Foreground;
 use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{find, program, run};
+use crate::sweep::{program, run};
 
 /// How deep below the current folder a spec is looked for, and among how many files and folders.
 const DEPTH_MAX: usize = 3;
@@ -25,22 +26,22 @@ const ENTRIES_MAX: usize = 100_000;
 /// No trial has failed, the spec is not found or describes another search, or the fleet's refusal.
 pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
-        let row = find(&front.link, &args.sweep).await?;
+        let row = documents::find_sweep(&front.link.fleet, &args.sweep).await?;
         let failed = row.count(TrialState::Failed);
         let (name, flags) = (row.sweep, front.link.flags().to_owned());
         if failed == 0 {
-            return Err(Failure::failed(format!("no trial of {name} has failed")));
+            return Err(Error::failed(format!("no trial of {name} has failed")));
         }
         front.use_pools_of(&name).await?;
         let spec = corrected_spec(front, &name, args).await?;
         let retried =
             documents::control(&front.link.fleet, &name, SweepAction::Retry { spec }).await;
-        retried.map_err(|error| Failure::from(error).context(&name))?;
+        retried.map_err(|error| Error::from(error).context(&name))?;
         let started = format!(
             "{name} retries {}",
             text::count(failed.into(), "failed trial")
         );
-        let row = find(&front.link, &name).await?;
+        let row = documents::find_sweep(&front.link.fleet, &name).await?;
         if row.external || front.link.runs_elsewhere(&name) {
             if row.state == "paused" {
                 documents::control(&front.link.fleet, &name, SweepAction::Resume).await?;
@@ -61,14 +62,14 @@ async fn corrected_spec(
     front: &mut Foreground,
     sweep: &str,
     args: &RetrySweep,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, Error> {
     let mut stored = documents::spec(&front.link.fleet, sweep).await?;
     let is_given = args.spec.is_some() || !args.overrides.is_empty();
     let old = match stored.program.take() {
         Some(old) if is_given || old.archive.is_some() => old,
         None if is_given => {
             let text = format!("{sweep} runs no command, so a spec cannot correct it");
-            return Err(Failure::invalid(text)
+            return Err(Error::invalid(text)
                 .hint("leave out the spec, or start a new sweep with bonfire run"));
         }
         _ => return Ok(None),
@@ -91,12 +92,12 @@ async fn corrected_spec(
     let path = file.path.display();
     if let Some(key) = other_search(&stored, &file.spec) {
         let text = format!("{key} of {path} differs from that of {sweep}");
-        return Err(Failure::invalid(text)
+        return Err(Error::invalid(text)
             .hint("repeat the --set options of the sweep, or start a new one with bonfire run"));
     }
     file.warn();
     program::check(&file)?;
-    let new = program::upload(&front.link, &file, &mut front.signals).await?;
+    let new = program::upload(&front.link, &file).await?;
     if let Some(new) = &new {
         note(&match changes(&old, new).as_slice() {
             [] => format!("the command and the files of {path} have not changed"),
@@ -124,7 +125,7 @@ fn yaml_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
     })
 }
 
-fn only_spec(mut found: Vec<SpecFile>, sweep: &str, name: &str) -> Result<SpecFile, Failure> {
+fn only_spec(mut found: Vec<SpecFile>, sweep: &str, name: &str) -> Result<SpecFile, Error> {
     if found.len() == 1 {
         return Ok(found.remove(0));
     }
@@ -136,7 +137,7 @@ fn only_spec(mut found: Vec<SpecFile>, sweep: &str, name: &str) -> Result<SpecFi
         true => format!("there is no valid spec with the name {name} in or below this folder"),
         false => format!("several specs have the name {name}: {}", paths.join(", ")),
     };
-    Err(Failure::invalid(text).hint(format!("name the spec: bonfire sweep retry {sweep} SPEC")))
+    Err(Error::invalid(text).hint(format!("name the spec: bonfire sweep retry {sweep} SPEC")))
 }
 
 /// A key whose change would make new results incomparable with the completed ones.

@@ -1,17 +1,18 @@
 //! `run`: runs a sweep and shows its best trials.
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
 
 use crate::args::{Global, LocalArgs, Run, Submit};
-use crate::connect::{IfMissing, documents};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::connect::IfMissing;
+use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::message::{Kind, tell};
-use crate::output::{hint, is_json, json, print, table, text};
+use crate::output::{hint, is_json, json, print, table};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
 use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{find, has_files, idle_gpus, optimism, refit, resume, submit, unfinished};
+use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, submit, unfinished};
 
 /// Runs a sweep to its end.
 ///
@@ -95,7 +96,7 @@ pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> 
     .await
 }
 
-async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Failure> {
+async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Error> {
     let external = file.spec.is_external();
     if !external {
         front.start_workers(None).await?;
@@ -107,7 +108,7 @@ async fn start(front: &mut Foreground, file: &SpecFile) -> Result<Ending, Failur
         .search
         .as_ref()
         .map_or(Some(1), |search| search.limit.trials);
-    let submitted = format!("{name} is submitted to {}", front.link.location());
+    let submitted = format!("{name} is submitted to {}", front.link.place());
     tell(&Kind::Submitted { sweep: &name }, &submitted);
     if external {
         front.share_external_trials(&name);
@@ -126,8 +127,8 @@ fn on_interrupt(external: bool) -> Interrupt {
     }
 }
 
-async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Failure> {
-    let submission = submit::prepare(&front.link, file, &mut front.signals).await?;
+async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Error> {
+    let submission = submit::prepare(&front.link, file).await?;
     super::validate::show_submission(&submission);
     submit::submit(&front.link.fleet, &submission).await
 }
@@ -136,7 +137,7 @@ async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Failu
 ///
 /// # Errors
 /// The fleet's refusal.
-pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<Ending, Failure> {
+pub async fn continue_sweep(front: &mut Foreground, row: &SweepRow) -> Result<Ending, Error> {
     if !matches!(row.state.as_str(), "running" | "paused") {
         let document = documents::sweep(&front.link.fleet, &row.sweep).await?;
         let why = EndReason::Ended;
@@ -287,7 +288,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     ));
     print(&format!(
         "\nThe results are in {}\n{}",
-        front.link.location(),
+        front.link.place(),
         table::facts(&commands)
     ));
     ending.exit()
@@ -306,7 +307,9 @@ async fn has_remaining_trials(front: &Foreground, document: &SweepDocument) -> b
     let next_path = documents::next_path(&document.sweep, 1);
     let (link, fleet) = (&front.link, &front.link.fleet);
     was_running
-        || find(link, &document.sweep).await.is_ok_and(is_below_limit)
+        || documents::find_sweep(&link.fleet, &document.sweep)
+            .await
+            .is_ok_and(is_below_limit)
             && documents::get(fleet, &next_path)
                 .await
                 .is_ok_and(has_points)

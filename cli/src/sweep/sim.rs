@@ -1,13 +1,14 @@
 //! `sim`: simulates a sweep with known results.
 
+use bonfire_client::{Error, text};
 use bonfire_data::read_table;
 use bonfire_sim::{Columns, FleetSetting, SimDocument, TableFleet, TableProblem};
 
 use crate::args::Sim;
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::progress::Transfer;
-use crate::output::{print_result, table, text};
+use crate::output::{print_result, table};
 use crate::sweep::spec_file::SpecFile;
 
 /// Number of events between two progress updates.
@@ -26,12 +27,12 @@ pub fn sim(args: &Sim) -> Outcome {
     }
 }
 
-fn simulate(args: &Sim) -> Result<SimDocument, Failure> {
+fn simulate(args: &Sim) -> Result<SimDocument, Error> {
     let spec = SpecFile::read(&args.spec)?.spec;
     let from = spec.search.as_ref().map(|search| &search.from);
     if from.is_some_and(|from| !from.is_empty()) {
         let text = "search.from: a simulation has no other sweeps to learn from";
-        return Err(Failure::invalid(text).hint("leave search.from out"));
+        return Err(Error::invalid(text).hint("leave search.from out"));
     }
     let columns = read_table(&args.table)?;
     let names = Columns {
@@ -47,7 +48,7 @@ fn simulate(args: &Sim) -> Result<SimDocument, Failure> {
     let fleet = TableFleet::new(&spec, &columns, &names, setting);
     let mut fleet = fleet.map_err(|problems| refuse(args, &problems))?;
     let failed = |error: &dyn std::fmt::Display| {
-        let failure = Failure::failed(format!("the simulation failed: {error}"));
+        let failure = Error::failed(format!("the simulation failed: {error}"));
         failure.hint("this is a fault in bonfire, please report it")
     };
     let mut transfer = Transfer::new(format!("simulating {}", spec.name), "trials");
@@ -65,14 +66,14 @@ fn simulate(args: &Sim) -> Result<SimDocument, Failure> {
 }
 
 /// All problems, one per line.
-fn refuse(args: &Sim, problems: &[TableProblem]) -> Failure {
+fn refuse(args: &Sim, problems: &[TableProblem]) -> Error {
     let file = args.table.display();
     let lines: String = problems
         .iter()
         .map(|problem| format!("{file}: {problem}\n"))
         .collect();
     let count = text::count(problems.len() as u64, "problem");
-    Failure::invalid(format!(
+    Error::invalid(format!(
         "{count} in {file} for {}",
         args.spec.path().display()
     ))
@@ -111,6 +112,8 @@ mod tests {
     use bonfire_data::{Cell, Table, TableFormat, write_table};
     use clap::Parser;
 
+    use bonfire_client::ErrorKind;
+
     use super::*;
     use crate::args::{Cli, Command};
 
@@ -148,7 +151,7 @@ mod tests {
         ]
     }
 
-    fn simulated(table: &Table, spec: &str, flags: &[&str]) -> Result<SimDocument, Failure> {
+    fn simulated(table: &Table, spec: &str, flags: &[&str]) -> Result<SimDocument, Error> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("known.parquet");
         write_table(&path, table, TableFormat::Parquet).unwrap();
@@ -160,7 +163,7 @@ mod tests {
         table: &Path,
         spec: &str,
         flags: &[&str],
-    ) -> Result<SimDocument, Failure> {
+    ) -> Result<SimDocument, Error> {
         let spec_path = dir.join("known.yaml");
         std::fs::write(&spec_path, spec).unwrap();
         let (spec, table) = (spec_path.to_str().unwrap(), table.to_str().unwrap());
@@ -230,7 +233,7 @@ mod tests {
         let mut table = table();
         change(&mut table);
         let failure = simulated(&table, SPEC, flags).unwrap_err();
-        assert_eq!(failure.exit, Exit::Invalid, "{failure}");
+        assert_eq!(failure.kind, ErrorKind::Invalid, "{failure}");
         let text = failure.to_string();
         assert!(text.contains(says), "{text}");
         assert!(text.contains("known.parquet: "), "{text}");
@@ -286,7 +289,7 @@ mod tests {
             (damaged, "not a readable Parquet file"),
         ] {
             let failure = in_folder(dir.path(), &path, SPEC, &[]).unwrap_err();
-            assert_eq!(failure.exit, Exit::Invalid, "{failure}");
+            assert_eq!(failure.kind, ErrorKind::Invalid, "{failure}");
             assert!(failure.to_string().contains(says), "{failure}");
         }
     }
@@ -300,7 +303,7 @@ mod tests {
             .replace("min: 1, max: 3", "min: 1.0, max: 3.0")
             .replace("kind: grid }", "kind: random }\n  limit: { trials: 3 }");
         let failure = simulated(&table(), &open, &[]).unwrap_err();
-        assert_eq!(failure.exit, Exit::Invalid);
+        assert_eq!(failure.kind, ErrorKind::Invalid);
         let says = "parameter depth is continuous";
         assert!(failure.to_string().contains(says), "{failure}");
     }

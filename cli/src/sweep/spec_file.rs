@@ -3,6 +3,9 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use bonfire_client::dataset::feature;
+use bonfire_client::dataset::name::dataset_name;
+use bonfire_client::{Error, text};
 use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
 use bonfire_domain::dataset::Column;
 use bonfire_domain::spec::{
@@ -11,10 +14,7 @@ use bonfire_domain::spec::{
 use bonfire_domain::validate::{Rows, complete, validate, validate_validation_rows};
 
 use crate::args::SpecArgs;
-use crate::dataset::feature;
-use crate::dataset::name::dataset_name;
-use crate::output::errors::Failure;
-use crate::output::{text, warn, warn_at};
+use crate::output::{warn, warn_at};
 use crate::sweep::files::Files;
 use crate::sweep::program;
 
@@ -56,7 +56,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// The file cannot be read, or all problems with their positions.
-    pub fn read(args: &SpecArgs) -> Result<SpecFile, Failure> {
+    pub fn read(args: &SpecArgs) -> Result<SpecFile, Error> {
         SpecFile::of_text(args, read_text(args)?)
     }
 
@@ -64,7 +64,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// All problems with their positions.
-    pub fn of_text(args: &SpecArgs, text: Vec<u8>) -> Result<SpecFile, Failure> {
+    pub fn of_text(args: &SpecArgs, text: Vec<u8>) -> Result<SpecFile, Error> {
         let path = args.path().to_owned();
         let mut spec = check(&text, &args.overrides)
             .map_err(|problems| problems_failure(&problems, &path, &text))?;
@@ -98,7 +98,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// Files cannot be read, or all problems of the spec.
-    pub fn check_data(&self) -> Result<Option<Peek>, Failure> {
+    pub fn check_data(&self) -> Result<Option<Peek>, Error> {
         program::check(self)?;
         let SpecRows::Files(source) = &self.source else {
             return Ok(None);
@@ -114,7 +114,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// Files cannot be read or are too large.
-    pub fn program_files(&self) -> Result<Files, Failure> {
+    pub fn program_files(&self) -> Result<Files, Error> {
         let Some(program) = &self.spec.program else {
             return Ok(Files::default());
         };
@@ -181,7 +181,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// As [`SpecFile::check_data`].
-    pub fn check_valid_data(&self, dataset: (&[Column], u64)) -> Result<ImportOptions, Failure> {
+    pub fn check_valid_data(&self, dataset: (&[Column], u64)) -> Result<ImportOptions, Error> {
         let mut options = self.import_options();
         let SpecRows::Files(source) = &self.valid else {
             return Ok(options);
@@ -217,7 +217,7 @@ impl SpecFile {
         (columns, dataset_rows): (&[Column], u64),
         valid: &[Column],
         rows: Rows,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let spec = complete(&self.spec, columns, dataset_rows);
         validate_validation_rows(&spec, columns, valid, rows)
             .map_err(|problems| self.problems(problems))
@@ -227,7 +227,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// All problems with their positions.
-    pub fn check_columns(&self, columns: &[Column], rows: Rows) -> Result<(), Failure> {
+    pub fn check_columns(&self, columns: &[Column], rows: Rows) -> Result<(), Error> {
         let Some(data) = self.join_settings() else {
             return self.check_joined_columns(columns, rows);
         };
@@ -250,7 +250,7 @@ impl SpecFile {
     ///
     /// # Errors
     /// As [`SpecFile::check_columns`].
-    pub fn check_joined_columns(&self, columns: &[Column], rows: Rows) -> Result<(), Failure> {
+    pub fn check_joined_columns(&self, columns: &[Column], rows: Rows) -> Result<(), Error> {
         validate(&complete(&self.spec, columns, rows.count()), columns, rows)
             .map_err(|problems| self.problems(problems))
     }
@@ -274,13 +274,13 @@ impl SpecFile {
     }
 
     /// The error for problems that were found with the data. It shows their positions in the spec.
-    pub fn problems(&self, problems: Vec<Problem>) -> Failure {
+    pub fn problems(&self, problems: Vec<Problem>) -> Error {
         data_problems(problems, &self.path, &self.text, &self.overrides)
     }
 
     /// Converts an error of the data for the field `key`. If the source is missing or unsuitable, the result shows the position of the
     /// field in the spec. Other errors already say where in the data the problem is.
-    pub fn data_failure(&self, key: &str, error: DataError) -> Failure {
+    pub fn data_failure(&self, key: &str, error: DataError) -> Error {
         let key = match &error {
             DataError::Read { source, .. } if source.kind() == ErrorKind::NotFound => key,
             DataError::Source { .. } => key,
@@ -305,7 +305,7 @@ fn data_problems(
     path: &Path,
     text: &[u8],
     overrides: &[(String, String)],
-) -> Failure {
+) -> Error {
     let override_of = |problem: &Problem| {
         let is_for = |(path, _): &&(String, String)| {
             let rest = problem.path.strip_prefix(path.as_str());
@@ -327,13 +327,13 @@ fn data_problems(
 }
 
 /// The error for the problems of a file, each with its line.
-pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Failure {
+pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Error {
     let file = path.display().to_string();
     let count = text::count(problems.len() as u64, "problem");
-    Failure {
+    Error {
         details: render_problems(problems, &file, text),
         problems: problems.to_vec(),
-        ..Failure::invalid(format!("{count} in {file}"))
+        ..Error::invalid(format!("{count} in {file}"))
     }
 }
 
@@ -341,8 +341,8 @@ pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Failu
 ///
 /// # Errors
 /// The file cannot be read.
-pub fn read_text(args: &SpecArgs) -> Result<Vec<u8>, Failure> {
-    let failed = |e| Failure::invalid(format!("cannot read {}: {e}", args.path().display()));
+pub fn read_text(args: &SpecArgs) -> Result<Vec<u8>, Error> {
+    let failed = |e| Error::invalid(format!("cannot read {}: {e}", args.path().display()));
     args.read().map_err(failed)
 }
 

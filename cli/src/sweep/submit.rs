@@ -5,6 +5,10 @@
 
 use std::path::Path;
 
+use bonfire_client::dataset::import::Import;
+use bonfire_client::dataset::name::{dataset_name, derived_name};
+use bonfire_client::dataset::{feature, not_from_files};
+use bonfire_client::{Error, ErrorKind, documents};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
@@ -15,12 +19,7 @@ use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
 
-use crate::connect::signals::Signals;
-use crate::connect::{Link, documents};
-use crate::dataset::import::Import;
-use crate::dataset::name::{dataset_name, derived_name};
-use crate::dataset::{feature, not_from_files};
-use crate::output::errors::{Exit, Failure};
+use crate::connect::Link;
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use crate::sweep::{findings, origin, pretrained, program};
 
@@ -41,19 +40,15 @@ pub struct Submission {
 ///
 /// # Errors
 /// Rows cannot be read or do not match the spec, the fleet cannot store them, Ctrl-C.
-pub async fn prepare(
-    link: &Link,
-    file: &SpecFile,
-    signals: &mut Signals,
-) -> Result<Submission, Failure> {
+pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> {
     check_names(link, file).await?;
-    let file = &pretrained::upload(link, file, signals).await?;
+    let file = &pretrained::upload(link, file).await?;
     let mut spec = file.spec.clone();
     for view in file.join_settings().map_or(&[][..], |data| &data.join) {
         feature::find(link, view)
             .await
-            .map_err(|failure| match failure.exit {
-                Exit::NotFound => {
+            .map_err(|failure| match failure.kind {
+                ErrorKind::NotFound => {
                     let hint = failure
                         .hint
                         .map_or_else(String::new, |hint| format!("; {hint}"));
@@ -63,7 +58,7 @@ pub async fn prepare(
                 _ => failure,
             })?;
     }
-    spec.program = program::upload(link, file, signals).await?;
+    spec.program = program::upload(link, file).await?;
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
         SpecRows::None => {
@@ -86,9 +81,7 @@ pub async fn prepare(
                 name: &name,
             };
             let manifest = import
-                .run(link, signals, |m| {
-                    file.check_columns(&m.columns, Rows::All(m.rows))
-                })
+                .run(link, |m| file.check_columns(&m.columns, Rows::All(m.rows)))
                 .await?;
             (name, manifest)
         }
@@ -99,12 +92,12 @@ pub async fn prepare(
             (name.clone(), manifest)
         }
     };
-    let valid = prepare_valid(link, file, (&name, &manifest), signals).await?;
+    let valid = prepare_valid(link, file, (&name, &manifest)).await?;
     let (valid, mut valid_manifest) = valid.unzip();
     if let Some(data) = &mut spec.data {
         data.valid.clone_from(&valid);
         if !data.join.is_empty() {
-            (name, manifest) = feature::join(link, &name, &manifest, data, signals).await?;
+            (name, manifest) = feature::join(link, &name, &manifest, data).await?;
             let joined = data.valid.as_deref().and_then(parse_version);
             if let Some(version) = joined {
                 valid_manifest = Some(documents::manifest(&link.fleet, version).await?);
@@ -144,7 +137,7 @@ pub fn admit_file(
     spec: &Spec,
     data: Option<Data<'_>>,
     workers: &Workers,
-) -> Result<Admitted, Failure> {
+) -> Result<Admitted, Error> {
     let admitted = admit(spec, &Stage::Written, data, workers);
     let mut admitted = admitted.map_err(|problems| file.problems(problems))?;
     let known = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
@@ -153,7 +146,7 @@ pub fn admit_file(
 }
 
 /// The workers of the fleet.
-async fn workers(link: &Link) -> Result<Workers, Failure> {
+async fn workers(link: &Link) -> Result<Workers, Error> {
     let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
     let joined = fleet
         .workers
@@ -167,7 +160,7 @@ async fn workers(link: &Link) -> Result<Workers, Failure> {
 }
 
 /// Checks that the files of a spec do not replace a feature view, or a dataset with its own source.
-async fn check_names(link: &Link, file: &SpecFile) -> Result<(), Failure> {
+async fn check_names(link: &Link, file: &SpecFile) -> Result<(), Error> {
     let dataset = file.dataset_name().unwrap_or_default();
     let mut names = Vec::new();
     if let SpecRows::Files(_) = &file.source {
@@ -201,8 +194,7 @@ async fn prepare_valid(
     link: &Link,
     file: &SpecFile,
     dataset: (&str, &DatasetManifest),
-    signals: &mut Signals,
-) -> Result<Option<(String, DatasetManifest)>, Failure> {
+) -> Result<Option<(String, DatasetManifest)>, Error> {
     let training = (&dataset.1.columns[..], dataset.1.rows);
     let check =
         |m: &DatasetManifest| file.check_valid_columns(training, &m.columns, Rows::All(m.rows));
@@ -218,7 +210,7 @@ async fn prepare_valid(
                 options,
                 name: &name,
             };
-            let manifest = import.run(link, signals, check).await?;
+            let manifest = import.run(link, check).await?;
             (name, manifest)
         }
         SpecRows::Registered { name, version } => {
@@ -235,7 +227,7 @@ async fn prepare_valid(
 ///
 /// # Errors
 /// The fleet's refusal.
-pub async fn submit(fleet: &Fleet, submission: &Submission) -> Result<String, Failure> {
+pub async fn submit(fleet: &Fleet, submission: &Submission) -> Result<String, Error> {
     let submit = Submit {
         request_id: documents::random_id()?,
         name: submission.spec.name.clone(),
@@ -258,17 +250,17 @@ pub async fn dataset_manifest(
     key: &str,
     name: &str,
     version: Option<&str>,
-) -> Result<DatasetManifest, Failure> {
+) -> Result<DatasetManifest, Error> {
     let manifest = async {
         let found = documents::dataset(fleet, name).await?.name;
         if found != name {
             let text = format!("no dataset is named {name} (did you mean {found}?)");
-            return Err(Failure::not_found(text));
+            return Err(Error::not_found(text));
         }
         documents::version_manifest(fleet, name, version).await
     };
     manifest.await.map_err(|failure| {
-        if failure.exit != Exit::NotFound {
+        if failure.kind != ErrorKind::NotFound {
             return failure;
         }
         let text = failure.text;

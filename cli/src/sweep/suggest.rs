@@ -1,12 +1,13 @@
 //! `sweep suggest`: shows the next suggestions of the sampler with predicted results.
 
+use bonfire_client::{documents, text};
 use bonfire_domain::search::{Expected, Method};
 use bonfire_domain::view::{SuggestionDocument, SuggestionsDocument};
 
 use crate::args::{Global, Suggest};
-use crate::connect::{IfMissing, Link, documents};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
-use crate::output::{is_json, json, note, print, text};
+use crate::output::{is_json, json, note, print};
 
 pub async fn run(global: &Global, args: &Suggest) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;

@@ -1,13 +1,13 @@
 //! Checks the spec of a sweep against its data, without running it, and prints what its admission has noticed.
 
+use bonfire_client::Error;
+use bonfire_client::dataset::files::total_bytes;
 use bonfire_domain::admit::{Data, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
 
 use crate::args::Global;
 use crate::connect::{IfMissing, Link};
-use crate::dataset::files::total_bytes;
-use crate::output::errors::Failure;
 use crate::output::{note, notices, warn};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
 use crate::sweep::submit::{self, Submission, admit_file};
@@ -24,10 +24,7 @@ pub struct DatasetSummary {
 ///
 /// # Errors
 /// All problems.
-pub async fn check_data(
-    global: &Global,
-    file: &SpecFile,
-) -> Result<Option<DatasetSummary>, Failure> {
+pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<DatasetSummary>, Error> {
     let found = pretrained::find(file).await?;
     let file = &found.file;
     let summary = match file.check_data()? {
@@ -75,7 +72,7 @@ pub async fn check_data(
 }
 
 /// Admits a spec as a submission would, but for any workers.
-async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<(), Failure> {
+async fn admit(global: &Global, file: &SpecFile, training: Table<'_>) -> Result<(), Error> {
     let valid = registered_manifest(global, file, VALID).await?;
     let data = Data {
         training,
@@ -114,7 +111,7 @@ async fn registered_manifest(
     global: &Global,
     file: &SpecFile,
     key: &str,
-) -> Result<Option<DatasetManifest>, Failure> {
+) -> Result<Option<DatasetManifest>, Error> {
     let source = match key {
         VALID => &file.valid,
         _ => &file.source,

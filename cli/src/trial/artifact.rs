@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bonfire_client::{Error, cannot_write, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::check_artifact_name;
 use bonfire_domain::dataset::BlobRef;
@@ -11,10 +12,10 @@ use bonfire_store::AtomicFile;
 use serde_json::json;
 
 use crate::args::{AddFile, ArtifactCommand, GetFile, Global};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Failure, Outcome, cannot_write};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, text};
+use crate::output::{note, print_result};
 
 pub async fn run(global: &Global, command: &ArtifactCommand) -> Outcome {
     match command {
@@ -30,7 +31,7 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
         None => file_name(&args.file)?,
     };
     check_artifact_name(&name).map_err(|problem| {
-        Failure::invalid(format!(
+        Error::invalid(format!(
             "{name:?} is not a valid name for an artifact: {problem}"
         ))
     })?;
@@ -39,7 +40,7 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
     // Checked first, so that nothing is uploaded for a trial that does not exist.
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let uploaded = link.fleet.blobs().put_file(blob.digest, &args.file).await;
-    uploaded.map_err(|e| Failure::from(e).context(args.file.display()))?;
+    uploaded.map_err(|e| Error::from(e).context(args.file.display()))?;
     let add = AddArtifact {
         trial,
         name: name.clone(),
@@ -56,20 +57,19 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
     })
 }
 
-fn file_name(file: &Path) -> Result<String, Failure> {
+fn file_name(file: &Path) -> Result<String, Error> {
     let name = file.file_name().and_then(|name| name.to_str());
-    let failure = || Failure::invalid(format!("{} gives no name for the artifact", file.display()));
+    let failure = || Error::invalid(format!("{} gives no name for the artifact", file.display()));
     name.map(str::to_owned)
         .ok_or_else(|| failure().hint("set one with --name NAME"))
 }
 
-fn digest_of(file: &Path) -> Result<BlobRef, Failure> {
-    let failed =
-        |e: std::io::Error| Failure::invalid(format!("cannot read {}: {e}", file.display()));
+fn digest_of(file: &Path) -> Result<BlobRef, Error> {
+    let failed = |e: std::io::Error| Error::invalid(format!("cannot read {}: {e}", file.display()));
     let opened = std::fs::File::open(file).map_err(failed)?;
     let metadata = opened.metadata().map_err(failed)?;
     if !metadata.is_file() {
-        let failure = Failure::invalid(format!("{} is not a file", file.display()));
+        let failure = Error::invalid(format!("{} is not a file", file.display()));
         return Err(
             failure.hint("attach the files of a folder one by one, with --name FOLDER/FILE")
         );
@@ -121,18 +121,16 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
     if found.is_empty() {
         let trial = &row.trial;
         let hint = format!("see bonfire trial artifact list {trial}{}", link.flags());
-        return Err(
-            Failure::not_found(format!("{trial} has no artifact {}", args.name)).hint(hint),
-        );
+        return Err(Error::not_found(format!("{trial} has no artifact {}", args.name)).hint(hint));
     }
     // Without a target, all files would replace those of the project itself.
     if args.file.is_none() && matches!(name, "" | ".") {
-        return Err(Failure::invalid("name the folder for all files")
+        return Err(Error::invalid("name the folder for all files")
             .hint(format!("bonfire trial artifact get {} . FOLDER", row.trial)));
     }
     for (path, artifact) in &found {
         check_artifact_name(path)
-            .map_err(|problem| Failure::failed(format!("{path:?} cannot be written: {problem}")))?;
+            .map_err(|problem| Error::failed(format!("{path:?} cannot be written: {problem}")))?;
         let path = to.join(path);
         let folder = path.parent().unwrap_or(&to);
         std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
@@ -153,14 +151,14 @@ fn below<'a>(folder: &str, name: &'a str) -> Option<&'a str> {
     }
 }
 
-async fn download(link: &Link, artifact: &ArtifactDocument, file: &Path) -> Result<(), Failure> {
+async fn download(link: &Link, artifact: &ArtifactDocument, file: &Path) -> Result<(), Error> {
     let digest = Digest::parse(&artifact.digest)
-        .ok_or_else(|| Failure::failed(format!("{} is not a digest", artifact.digest)))?;
+        .ok_or_else(|| Error::failed(format!("{} is not a digest", artifact.digest)))?;
     let (target, permissions) = AtomicFile::target(file).map_err(cannot_write(file))?;
     // An incomplete download has the extension `part`. Without a name of its own, it could replace another file of the user.
     let download = target.with_file_name(format!(".{}.download", digest.hex()));
     let written = link.fleet.blobs().get_file(digest, &download).await;
-    written.map_err(|e| Failure::from(e).context(&artifact.name))?;
+    written.map_err(|e| Error::from(e).context(&artifact.name))?;
     if let Some(permissions) = permissions {
         std::fs::set_permissions(&download, permissions).map_err(cannot_write(file))?;
     }

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::ClientReport;
 use bonfire_domain::view::{AskDocument, TellDocument};
 use bonfire_proto::wire;
 
 use crate::args::{Ask, Global, Tell};
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{is_json, json, note, print, print_result, table, text};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{is_json, json, note, print, print_result, table};
 
 /// Prints the next trial, or why there is none now. Both count as success.
 ///
@@ -81,14 +82,14 @@ pub async fn tell(global: &Global, args: &Tell) -> Outcome {
     for (name, value) in &args.metrics {
         if metrics.insert(name.clone(), *value).is_some() {
             let text = format!("--metric {name} is given twice");
-            return Err(Failure::invalid(text).hint("give each metric once"));
+            return Err(Error::invalid(text).hint("give each metric once"));
         }
     }
     let tell = tell.and_then(|tell| tell.with_metrics(metrics));
-    let tell = tell.map_err(|e| Failure::invalid(e.to_string()))?;
+    let tell = tell.map_err(|e| Error::invalid(e.to_string()))?;
     let link = Link::open(global, IfMissing::Fail).await?;
     let response = link.fleet.tell(tell).await;
-    let response = response.map_err(|e| Failure::from(e).context(&args.trial))?;
+    let response = response.map_err(|e| Error::from(e).context(&args.trial))?;
     let document: TellDocument = documents::read(&response.json)?;
     let remark = match (document.repeated, document.kept) {
         (true, true) => " (this result was already reported)",

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bonfire_client::{Error, documents, text};
 use bonfire_domain::metric::{ROWS_COMPLETE, ROWS_COUNTED};
 use serde::Serialize;
 
 use crate::args::Global;
-use crate::connect::{IfMissing, Link, documents};
-use crate::output::errors::{Exit, Failure, Outcome};
+use crate::connect::{IfMissing, Link};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::print_result;
 use crate::output::table::{self, Left, Right};
-use crate::output::{print_result, text};
 
 #[derive(Debug, Default, Serialize)]
 struct Epoch {
@@ -26,7 +27,7 @@ pub async fn run(global: &Global, trial: &str) -> Outcome {
         let text = format!(
             "no rows were counted for {trial}: it trains no built-in model, or its first epoch has not ended"
         );
-        return Err(Failure::not_found(text));
+        return Err(Error::not_found(text));
     }
     print_result(&epochs, || {
         let verdict = |epoch: &Epoch| match epoch.complete {
@@ -47,12 +48,12 @@ pub async fn run(global: &Global, trial: &str) -> Outcome {
         incomplete => {
             let epochs = text::count(incomplete as u64, "epoch");
             let text = format!("{epochs} did not use each row exactly once");
-            Err(Failure::failed(text).hint("this is a fault in bonfire, please report it"))
+            Err(Error::failed(text).hint("this is a fault in bonfire, please report it"))
         }
     }
 }
 
-async fn read(link: &Link, trial: &str) -> Result<Vec<Epoch>, Failure> {
+async fn read(link: &Link, trial: &str) -> Result<Vec<Epoch>, Error> {
     let keys = [ROWS_COUNTED, ROWS_COMPLETE].map(str::to_owned);
     let mut pieces = documents::metrics(&link.fleet, trial, &keys).await?;
     let mut epochs: BTreeMap<u64, Epoch> = BTreeMap::new();

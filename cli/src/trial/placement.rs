@@ -4,8 +4,7 @@ use bonfire_domain::spec::is_placement_key;
 use bonfire_proto::wire::{Action, Change};
 
 use crate::connect::Link;
-use crate::output::errors::Failure;
-use crate::output::{note, text};
+use crate::output::note;
 use crate::sweep::edit;
 use crate::sweep::validate::show_warnings;
 
@@ -24,7 +23,7 @@ pub fn split(overrides: &[(String, String)]) -> (Overrides, Overrides) {
 ///
 /// # Errors
 /// The coordinator's refusal. Then nothing is changed.
-pub async fn change(link: &Link, sweep: &str, settings: &Overrides) -> Result<(), Failure> {
+pub async fn change(link: &Link, sweep: &str, settings: &Overrides) -> Result<(), Error> {
     let edited = edit::send(link, sweep, settings).await;
     let edited = edited.map_err(|failure| failure.context(sweep))?;
     show(sweep, &edited.changes, &edited.warnings);
@@ -40,7 +39,7 @@ pub async fn change_with(
     sweep: &str,
     settings: Overrides,
     action: Action,
-) -> Result<String, Failure> {
+) -> Result<String, Error> {
     let changed = edit::send_with(link, sweep, Change { settings, action }).await?;
     show(sweep, &changed.changes, &changed.warnings);
     Ok(changed.name)

@@ -1,11 +1,12 @@
 //! `trial stacks`: where the Python processes of a running trial are.
 
+use bonfire_client::{documents, text};
 use bonfire_domain::stacks::{self, StacksDocument};
 
 use crate::args::Global;
-use crate::connect::{IfMissing, Link, documents};
+use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
-use crate::output::{print_result, text};
+use crate::output::print_result;
 
 /// Prints the stacks. Exit 1 if a worker did not answer.
 ///

@@ -9,14 +9,15 @@
 use std::fs;
 use std::path::Path;
 
+use bonfire_client::documents::{self, MetricPoint};
+use bonfire_client::{Error, text};
 use bonfire_domain::view::run_id;
 use serde_json::json;
 
 use crate::args::{ExportTrial, Global, TrialFormat};
-use crate::connect::documents::{self, MetricPoint};
 use crate::connect::{IfMissing, Link};
-use crate::output::errors::{Exit, Failure, Outcome};
-use crate::output::{is_json, note, print_result, text};
+use crate::output::errors::{Exit, Outcome};
+use crate::output::{is_json, note, print_result};
 
 /// TensorBoard recognizes the file by this name.
 const FILE: &str = "events.out.tfevents.0.bonfire";
@@ -37,7 +38,7 @@ pub async fn export(global: &Global, args: &ExportTrial) -> Outcome {
     // Each trial has its own folder, so that they can be compared.
     let folder = args.folder.join(run_id(&trial));
     write(&folder, &events)
-        .map_err(|e| Failure::failed(format!("cannot write to {}: {e}", folder.display())))?;
+        .map_err(|e| Error::failed(format!("cannot write to {}: {e}", folder.display())))?;
     let folder = folder.display().to_string();
     let document = json!({ "trial": trial, "folder": folder, "points": count });
     print_result(&document, || {

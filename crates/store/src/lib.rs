@@ -8,9 +8,11 @@ pub mod blobs;
 mod error;
 pub mod journal;
 pub mod segment;
+mod space;
 
 pub use atomic_file::AtomicFile;
 pub use blobs::{BlobWriter, Check, LocalBlobs, blob_of, remove};
 pub use error::StoreError;
 pub use journal::Journal;
 pub use segment::{SegmentReader, TrialReports};
+pub use space::free_bytes;

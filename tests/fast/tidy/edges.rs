@@ -53,9 +53,47 @@ const EDGES: &[(&str, &[&str])] = &[
             "bonfire-engine",
         ],
     ),
+    // A client starts no coordinator and no worker, and needs no tensors.
+    (
+        "bonfire-client",
+        &[
+            "bonfire-domain",
+            "bonfire-proto",
+            "bonfire-web",
+            "bonfire-store",
+            "bonfire-data",
+        ],
+    ),
+    (
+        "bonfire-sources",
+        &[
+            "bonfire-client",
+            "bonfire-domain",
+            "bonfire-proto",
+            "bonfire-web",
+            "bonfire-data",
+            "bonfire-engine",
+        ],
+    ),
+    // A server runs a user's program in its container as a worker does.
+    (
+        "bonfire-serving",
+        &[
+            "bonfire-client",
+            "bonfire-domain",
+            "bonfire-proto",
+            "bonfire-web",
+            "bonfire-data",
+            "bonfire-engine",
+            "bonfire-worker",
+        ],
+    ),
     (
         "bonfire",
         &[
+            "bonfire-client",
+            "bonfire-sources",
+            "bonfire-serving",
             "bonfire-coordinator",
             "bonfire-worker",
             "bonfire-proto",

@@ -1,38 +1,57 @@
-//! Checks that the command line reads the coordinator's responses through types, because a misspelt key in JSON compiles and gives null.
+//! Checks that the command line and its libraries read the coordinator's responses through types, because a misspelt key in JSON compiles and gives null.
 
 use super::tree::{SourceFile, files};
 use super::{assert_clean, assert_one};
 
-/// The files and folders of `cli/src` that may look up keys, with what they read.
+const CLIENTS: &[&str] = &[
+    "cli/",
+    "crates/client/",
+    "crates/sources/",
+    "crates/serving/",
+];
+
+/// The files and folders that may look up keys, with what they read.
 const ALLOWED: &[(&str, &str)] = &[
     (
-        "dataset/source/",
+        "crates/sources/src/remote/",
         "settings, messages and responses of users' databases and APIs",
     ),
-    ("mlflow.rs", "runs of another MLflow server"),
-    ("mlflow/folder.rs", "MLflow's folders"),
-    ("mlflow/server.rs", "responses of another MLflow server"),
+    ("cli/src/mlflow.rs", "runs of another MLflow server"),
+    ("cli/src/mlflow/folder.rs", "MLflow's folders"),
     (
-        "model/card.rs",
+        "cli/src/mlflow/server.rs",
+        "responses of another MLflow server",
+    ),
+    (
+        "cli/src/model/card.rs",
         "the spec in model.json, which it only prints",
     ),
     (
-        "model/package.rs",
+        "cli/src/model/package.rs",
         "the manifest of an image that it has just built",
     ),
-    ("model/predict.rs", "rows that it has just predicted"),
-    ("model/trained.rs", "the spec in model.json"),
     (
-        "serve/grpc.rs",
+        "cli/src/model/predict.rs",
+        "rows that it has just predicted",
+    ),
+    (
+        "crates/serving/src/model/trained.rs",
+        "the spec in model.json",
+    ),
+    (
+        "crates/serving/src/server/grpc.rs",
         "inference requests, and the server's own metadata",
     ),
     (
-        "serve/program.rs",
+        "crates/serving/src/server/program.rs",
         "answers of a user's program, and its spec in model.json",
     ),
-    ("serve/traces.rs", "headers of inference requests"),
     (
-        "sweep/pretrained.rs",
+        "crates/serving/src/server/traces.rs",
+        "headers of inference requests",
+    ),
+    (
+        "cli/src/sweep/pretrained.rs",
         "the model card of a downloaded network",
     ),
 ];
@@ -45,9 +64,10 @@ fn check_keys(files: &[SourceFile], allowed: &[(&str, &str)]) -> Vec<String> {
         .iter()
         .filter(|file| file.is_rust() && !file.path.ends_with("/tests.rs"))
     {
-        let Some(path) = file.path.strip_prefix("cli/src/") else {
+        let path = &file.path;
+        if !CLIENTS.iter().any(|folder| path.starts_with(folder)) {
             continue;
-        };
+        }
         let code = file.text.split("#[cfg(test)]\nmod tests {").next();
         let lines = (1..).zip(code.unwrap_or_default().lines());
         for (number, _) in lines.filter(|(_, line)| reads_key(line)) {
@@ -63,7 +83,7 @@ fn check_keys(files: &[SourceFile], allowed: &[(&str, &str)]) -> Vec<String> {
     wrong.extend(
         unused
             .iter()
-            .map(|path| format!("cli/src/{path}: may look up keys, but does not")),
+            .map(|path| format!("{path}: may look up keys, but does not")),
     );
     wrong
 }
@@ -99,7 +119,7 @@ fn a_lookup_and_a_stale_exception_are_found() {
         r#"out["a"] = found["b"];"#,
     ] {
         assert_one(&check(line, &[]), &["cli/src/a.rs:1", "use a type"]);
-        assert_clean(check(line, &[("a.rs", "a reason")]));
+        assert_clean(check(line, &[("cli/src/a.rs", "a reason")]));
     }
     for text in [
         r#"out["a"] = json!(["b"]);"#,
@@ -109,5 +129,8 @@ fn a_lookup_and_a_stale_exception_are_found() {
     ] {
         assert_clean(check(text, &[]));
     }
-    assert_one(&check("", &[("a.rs", "a reason")]), &["a.rs", "does not"]);
+    assert_one(
+        &check("", &[("cli/src/a.rs", "a reason")]),
+        &["a.rs", "does not"],
+    );
 }

@@ -85,8 +85,37 @@ const CONFINED: &[Confined] = &[
     Confined {
         words: &["tokio"],
         within: &["crates/"],
-        homes: &["crates/store/", "crates/collective/", "crates/web/"],
+        homes: &[
+            "crates/store/",
+            "crates/collective/",
+            "crates/web/",
+            "crates/client/",
+            "crates/sources/",
+            "crates/serving/",
+        ],
         reason: "these rooms are synchronous",
+    },
+    Confined {
+        words: &[
+            "print!",
+            "println!",
+            "eprint!",
+            "eprintln!",
+            "io::stdout",
+            "process::exit",
+            "ExitCode",
+            "tokio::signal",
+            "clap::",
+            "indicatif::",
+        ],
+        within: &[
+            "crates/web/",
+            "crates/client/",
+            "crates/sources/",
+            "crates/serving/",
+        ],
+        homes: &[],
+        reason: "libraries return and report; the command line prints, and owns signals and exit codes",
     },
 ];
 

@@ -1,37 +1,35 @@
 //! Chooses the rows and the columns with which a retraining searches.
 
+use bonfire_client::dataset::feature;
+use bonfire_client::dataset::name::derived_name;
+use bonfire_client::{Client, Error, documents};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::glob;
 use bonfire_domain::retraining::{Data, JobResult, NextSweep};
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy};
 use bonfire_domain::validate::{Rows, complete, feature_columns, validate};
 use bonfire_proto::bodies::{Deployment, Retrain};
+use bonfire_serving::model::TrainedModel;
 
 use super::held_out;
-use crate::connect::signals::Signals;
-use crate::connect::{Link, documents};
-use crate::dataset::feature;
-use crate::dataset::name::derived_name;
-use crate::model::TrainedModel;
-use crate::output::errors::Failure;
 
 /// The share of validation rows that takes the place of folds.
 const VALID_MAX: f64 = 0.2;
 
 pub(super) async fn choose(
-    link: &Link,
+    client: &Client,
     deployment: &Deployment,
     served: &TrainedModel,
-) -> Result<JobResult, Failure> {
+) -> Result<JobResult, Error> {
     let retrain = Retrain::read(deployment.retrain.as_ref());
     let (Some(spec), Some(name)) = (&retrain.spec, &retrain.dataset) else {
-        return Err(Failure::invalid(
+        return Err(Error::invalid(
             "the deployment no longer has monitor.on_drift",
         ));
     };
     let mut spec = Spec::from_canonical(spec)
-        .map_err(|_| Failure::failed("the spec for retraining is from a later version"))?;
-    let newest = documents::version_manifest(&link.fleet, name, None).await?;
+        .map_err(|_| Error::failed("the spec for retraining is from a later version"))?;
+    let newest = documents::version_manifest(&client.fleet, name, None).await?;
     let (mut joined_name, mut all) = (name.clone(), newest.clone());
     let is_program = spec.program.is_some() || served.is_program();
     if let Some(data) = &mut spec.data {
@@ -40,12 +38,11 @@ pub(super) async fn choose(
             data.dates.get_or_insert_default();
         }
         if let Some(name) = retrain.valid.as_ref().and_then(|one| one.split('@').next()) {
-            let newest = documents::version_manifest(&link.fleet, name, None).await?;
+            let newest = documents::version_manifest(&client.fleet, name, None).await?;
             data.valid = Some(format!("{name}@{}", newest.version.hex()));
         }
         if !data.join.is_empty() {
-            let signals = &mut Signals::watch()?;
-            (joined_name, all) = feature::join(link, name, &newest, data, signals).await?;
+            (joined_name, all) = feature::join(client, name, &newest, data).await?;
         }
     }
     let given_up = spec.data.iter().flat_map(|data| data.drop.clone());
@@ -64,14 +61,14 @@ pub(super) async fn choose(
     let mut problems = problems.into_iter().flatten();
     if let Some(problem) = problems.find(|problem| problem.path == "data.positive") {
         let text = format!("the spec does not fit the newest rows: {problem}");
-        return Err(Failure::invalid(text));
+        return Err(Error::invalid(text));
     }
     let split = match spec.data.as_ref().filter(|_| !is_program) {
         Some(data) => {
-            let of_served = with_features_of(link, served, (name, &newest), data).await?;
+            let of_served = with_features_of(client, served, (name, &newest), data).await?;
             let of_served = of_served.as_ref().unwrap_or(&all);
-            refuse_hidden_features(link, served, &newest, of_served).await?;
-            held_out::split(link, name, [&all, of_served], data, served).await?
+            refuse_hidden_features(client, served, &newest, of_served).await?;
+            held_out::split(client, name, [&all, of_served], data, served).await?
         }
         None => Err("bonfire cannot evaluate the model of a program".to_owned()),
     };
@@ -113,11 +110,11 @@ pub(super) async fn choose(
 
 /// The newest rows with the views of the served model, unless the new one has the same. Two views may give different features one name.
 async fn with_features_of(
-    link: &Link,
+    client: &Client,
     served: &TrainedModel,
     (name, newest): (&str, &DatasetManifest),
     new: &DataSpec,
-) -> Result<Option<DatasetManifest>, Failure> {
+) -> Result<Option<DatasetManifest>, Error> {
     let is_other = |own: &DataSpec| {
         let is_same = (&own.join, &own.entity, &own.time) == (&new.join, &new.entity, &new.time);
         !own.join.is_empty() && !is_same
@@ -127,7 +124,7 @@ async fn with_features_of(
     };
     own.valid = None;
     let name = derived_name(name, ".served");
-    let joined = feature::join(link, &name, newest, &mut own, &mut Signals::watch()?).await?;
+    let joined = feature::join(client, &name, newest, &mut own).await?;
     Ok(Some(joined.1))
 }
 
@@ -136,12 +133,12 @@ async fn with_features_of(
 ///
 /// - `newest`, `joined`: the rows without and with the features of the served model's views.
 async fn refuse_hidden_features(
-    link: &Link,
+    client: &Client,
     served: &TrainedModel,
     newest: &DatasetManifest,
     joined: &DatasetManifest,
-) -> Result<(), Failure> {
-    let Some(trained) = held_out::training_versions(link, served).await? else {
+) -> Result<(), Error> {
+    let Some(trained) = held_out::training_versions(client, served).await? else {
         return Ok(());
     };
     let is_new_feature = |name: &&str| {
@@ -156,7 +153,7 @@ async fn refuse_hidden_features(
             let text = format!(
                 "the newest rows have a column {name:?}, but the served version reads {name:?} from the view {view}"
             );
-            return Err(Failure::invalid(text).hint("rename or remove this column of the dataset"));
+            return Err(Error::invalid(text).hint("rename or remove this column of the dataset"));
         }
     }
     Ok(())
@@ -190,7 +187,7 @@ fn keep_columns_of(
     given_up: &[String],
     newest: &DatasetManifest,
     all: &DatasetManifest,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     if data.image.is_some() || data.text.is_some() {
         return Ok(()); // the spec names the only column
     }
@@ -214,7 +211,7 @@ fn keep_columns_of(
                 views.join(", ")
             ),
         };
-        return Err(Failure::invalid(text).hint(hint));
+        return Err(Error::invalid(text).hint(hint));
     }
     let mut empty = all.columns.iter().filter(|column| column.nulls == all.rows);
     if let Some(Column { name, .. }) =
@@ -223,7 +220,7 @@ fn keep_columns_of(
     {
         let text = format!("{name:?}, which the served version reads, is empty in all newest rows");
         let hint = "update its dataset or view, or put it in data.drop and apply the deployment";
-        return Err(Failure::invalid(text).hint(hint));
+        return Err(Error::invalid(text).hint(hint));
     }
     let has_new_view = data.join.iter().any(|view| !views.contains(view));
     let (listed, embedded) = (data.features.clone(), data.embed.clone());

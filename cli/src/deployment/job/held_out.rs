@@ -3,20 +3,17 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
+use bonfire_client::dataset::name::derived_name;
+use bonfire_client::dataset::{files, import};
+use bonfire_client::{Client, Error, ErrorKind, documents, text};
 use bonfire_data::{Cell, RowSet};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::meaning::Categories;
 use bonfire_domain::spec::{ColumnKind, DataSpec, SplitBy};
+use bonfire_serving::model::TrainedModel;
 
 use super::unseen::{Row, group_copies, hold_out, unseen, validation_share};
-use crate::connect::signals::Signals;
-use crate::connect::{Link, documents};
-use crate::dataset::name::derived_name;
-use crate::dataset::{files, import};
-use crate::model::TrainedModel;
-use crate::output::errors::{Exit, Failure};
-use crate::output::text;
 
 /// Datasets in the fleet, with their names.
 pub(super) struct Split {
@@ -44,12 +41,12 @@ struct RowColumns<'a> {
 ///
 /// - `all`, `of_served`: the same rows, with the features of the new and of the served model.
 pub(super) async fn split(
-    link: &Link,
+    client: &Client,
     name: &str,
     [all, of_served]: [&DatasetManifest; 2],
     data: &DataSpec,
     served: &TrainedModel,
-) -> Result<Result<Split, String>, Failure> {
+) -> Result<Result<Split, String>, Error> {
     let Ok(model) = served.labelled_columns() else {
         return Ok(Err("a language model has no labels".to_owned()));
     };
@@ -75,15 +72,15 @@ pub(super) async fn split(
         group: split_by(SplitBy::Group),
         weight: data.weight.as_deref(),
     };
-    let (scratch, _lock) = link.scratch()?;
+    let (scratch, _lock) = client.scratch()?;
     let folder = scratch.path();
-    let mut rows = read(link, of_served, &columns, folder).await?;
-    let Some(versions) = training_versions(link, served).await? else {
+    let mut rows = read(client, of_served, &columns, folder).await?;
+    let Some(versions) = training_versions(client, served).await? else {
         return Ok(Err("the rows of the served version were deleted".to_owned()));
     };
     let mut seen = Vec::new();
     for version in &versions {
-        seen.push(read(link, version, &columns, folder).await?);
+        seen.push(read(client, version, &columns, folder).await?);
     }
     if columns.group.is_none() {
         group_copies(&mut rows, &mut seen);
@@ -104,7 +101,7 @@ pub(super) async fn split(
             return Ok(Err(why));
         }
     };
-    files::fetch(link, all, folder).await?;
+    files::fetch(client, all, folder).await?;
     let others: RowSet = (0..all.rows)
         .filter(|row| !held_out.contains(row))
         .collect();
@@ -112,8 +109,8 @@ pub(super) async fn split(
         let blob = |digest: &Digest| files::path(folder, digest);
         let rows = bonfire_data::combine(&[(rows, excluded)], &blob, folder)?;
         let name = derived_name(name, suffix);
-        import::register(link, &name, &rows, folder, &mut Signals::watch()?).await?;
-        Ok::<_, Failure>((name, rows))
+        import::register(client, &name, &rows, folder).await?;
+        Ok::<_, Error>((name, rows))
     };
     Ok(Ok(Split {
         held_out_of_served: match of_served.version == all.version {
@@ -128,17 +125,17 @@ pub(super) async fn split(
 
 /// The versions with the training and validation rows of a model. `None` if one of them was deleted.
 pub(super) async fn training_versions(
-    link: &Link,
+    client: &Client,
     model: &TrainedModel,
-) -> Result<Option<Vec<DatasetManifest>>, Failure> {
+) -> Result<Option<Vec<DatasetManifest>>, Error> {
     let Some(version) = model.description.dataset_version else {
         return Ok(None);
     };
     let valid = Preparation::of(&model.spec()?, version).and_then(|rows| rows.valid);
     let mut all = Vec::new();
     for version in [version].into_iter().chain(valid) {
-        match documents::manifest(&link.fleet, version).await {
-            Err(failure) if failure.exit == Exit::NotFound => return Ok(None),
+        match documents::manifest(&client.fleet, version).await {
+            Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(None),
             found => all.push(found?),
         }
     }
@@ -146,12 +143,12 @@ pub(super) async fn training_versions(
 }
 
 async fn read(
-    link: &Link,
+    client: &Client,
     dataset: &DatasetManifest,
     columns: &RowColumns<'_>,
     folder: &Path,
-) -> Result<Vec<Row>, Failure> {
-    files::fetch(link, dataset, folder).await?;
+) -> Result<Vec<Row>, Error> {
+    files::fetch(client, dataset, folder).await?;
     let has = |name: &&str| dataset.columns.iter().any(|column| column.name == *name);
     let optional = [columns.time, columns.group, columns.weight].into_iter();
     let names = columns.inputs.iter().copied().chain([columns.label]);

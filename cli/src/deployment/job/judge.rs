@@ -1,37 +1,37 @@
 //! Evaluates the served and the new model on the rows that were held out, and prepares the refit on all rows.
 
+use bonfire_client::dataset::{files, manifest_of};
+use bonfire_client::{Client, Error};
 use bonfire_data::TableWriter;
 use bonfire_domain::retraining::{Comparison, JobResult, NextSweep, Retraining};
 use bonfire_domain::scoring::Metric;
 use bonfire_domain::search::Goal;
 use bonfire_domain::spec::Objective;
+use bonfire_serving::model::TrainedModel;
 
-use crate::connect::Link;
-use crate::dataset::{files, manifest_of};
-use crate::model::{Evaluation, TrainedModel, evaluate_written_rows};
-use crate::output::errors::Failure;
+use crate::model::{Evaluation, evaluate_written_rows};
 use crate::sweep::refit::on_all_rows;
 
 pub(super) async fn judge(
-    link: &Link,
+    client: &Client,
     retraining: &Retraining,
     served: &TrainedModel,
     new: &TrainedModel,
-) -> Result<JobResult, Failure> {
+) -> Result<JobResult, Error> {
     let data = retraining.data.clone().unwrap_or_default();
     let spec = new.spec()?;
     let comparison = match &data.held_out {
         Some(held_out) => {
-            let of_new = evaluate_on(link, new, held_out).await??;
+            let of_new = evaluate_on(client, new, held_out).await??;
             let held_out = data.held_out_of_served.as_ref().unwrap_or(held_out);
-            match evaluate_on(link, served, held_out).await? {
+            match evaluate_on(client, served, held_out).await? {
                 Ok(of_served) => compare(&spec.objective, &of_served, &of_new),
                 Err(failure) => Err(format!("the served version fails: {}", failure.text)),
             }
         }
         None => Err(retraining.not_compared.clone().unwrap_or_default()),
     };
-    let all = manifest_of(link, &data.all).await?.version;
+    let all = manifest_of(client, &data.all).await?.version;
     let mut refit = on_all_rows(spec, &new.description.trial, new.description.epoch);
     if let Some(rows) = &mut refit.data {
         let name = data.all.split('@').next().unwrap_or_default();
@@ -46,14 +46,14 @@ pub(super) async fn judge(
 
 /// The inner error: the model cannot read the rows.
 async fn evaluate_on(
-    link: &Link,
+    client: &Client,
     model: &TrainedModel,
     dataset: &str,
-) -> Result<Result<Evaluation, Failure>, Failure> {
-    let rows = manifest_of(link, dataset).await?;
-    let (scratch, _lock) = link.scratch()?;
+) -> Result<Result<Evaluation, Error>, Error> {
+    let rows = manifest_of(client, dataset).await?;
+    let (scratch, _lock) = client.scratch()?;
     let (folder, file) = (scratch.path(), scratch.path().join("held-out.csv"));
-    files::fetch(link, &rows, folder).await?;
+    files::fetch(client, &rows, folder).await?;
     files::write_rows(&rows, folder, TableWriter::create(&file)?)?;
     Ok(evaluate_written_rows(model, &file))
 }

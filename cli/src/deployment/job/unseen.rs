@@ -2,9 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
+use bonfire_client::text;
 use bonfire_data::RowSet;
-
-use crate::output::text;
 
 /// Limits of the number of rows that are held out.
 const ROWS_MIN: usize = 30;

@@ -1,8 +1,9 @@
 //! Manifests for running an image on Kubernetes and Amazon ECS.
 
+use bonfire_serving::server::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT};
 use serde_json::{Value, json};
 
-use super::{DRAIN_TIME, FINISH_TIMEOUT, HEALTH_TIMEOUT, PORT};
+use super::PORT;
 
 /// Kubernetes removes a pod from its service and stops it at the same time. This pause before SIGTERM lets the routes change first.
 const PRE_STOP_SECONDS: u64 = 5;

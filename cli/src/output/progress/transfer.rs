@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use bonfire_client::text;
 use indicatif::ProgressBar;
 
 use super::{LINE_EVERY, Mode, mode, style};
 use crate::output::message::{Kind, tell};
-use crate::output::text;
 
 /// Operations that are shorter than this show no progress.
 const SILENT_MAX: Duration = Duration::from_secs(1);

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bonfire_client::text;
 use bonfire_domain::view::TrialRow;
 use serde_json::Value;
 
 use super::{WIDTH, state, values};
-use crate::output::text;
 
 /// A title and a text for each trial.
 #[derive(Clone)]

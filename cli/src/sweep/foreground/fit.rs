@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use bonfire_client::{Error, ErrorKind, documents};
 use bonfire_domain::placement::{Skip, check_fit};
 use bonfire_domain::spec::{DeviceSpec, EngineSpec, ModelSpec, Spec};
 use bonfire_domain::view::{FleetDocument, PoolDocument};
 use tokio::time::Instant;
 
 use super::Foreground;
-use crate::connect::documents;
 use crate::connect::local::RETRY_PAUSE;
-use crate::output::errors::{Exit, Failure};
 
 /// Time for local workers to join.
 const JOIN_MAX: Duration = Duration::from_secs(10);
@@ -23,7 +22,7 @@ impl Foreground {
     ///
     /// # Errors
     /// What the workers lack.
-    pub async fn check_fit(&self, spec: &Spec) -> Result<(), Failure> {
+    pub async fn check_fit(&self, spec: &Spec) -> Result<(), Error> {
         if self.pools.is_some() {
             return self.check_own_pools(spec).await;
         }
@@ -75,7 +74,7 @@ impl Foreground {
                 let text = format!(
                     "resources.workers: a trial needs {wanted} workers at once, but there is only room for {possible}"
                 );
-                return Err(Failure::invalid(text)
+                return Err(Error::invalid(text)
                     .hint("use fewer workers, or a fleet that has more (--coordinator ADDR)"));
             }
             if let Some(skip) = fits.into_iter().filter_map(Result::err).max() {
@@ -90,14 +89,14 @@ impl Foreground {
                     }
                 };
                 let text = format!("no worker here can run it: {skip}");
-                return Err(Failure::invalid(text).hint(hint));
+                return Err(Error::invalid(text).hint(hint));
             }
             return Ok(());
         }
     }
 
     /// Checks that a pool of this command offers what the spec needs, and can use its cluster. One that is only busy is waited for.
-    async fn check_own_pools(&self, spec: &Spec) -> Result<(), Failure> {
+    async fn check_own_pools(&self, spec: &Spec) -> Result<(), Error> {
         loop {
             let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
             if fleet.pools.iter().all(|pool| pool.state != "starting") {
@@ -107,7 +106,7 @@ impl Foreground {
                         .or(pool.reason.clone().filter(|_| pool.state == "unreachable"))
                 };
                 return check_pools(&fleet.pools, problem).map_err(|mut failure| {
-                    failure.exit = Exit::Invalid;
+                    failure.kind = ErrorKind::Invalid;
                     failure
                 });
             }
@@ -119,7 +118,7 @@ impl Foreground {
     ///
     /// # Errors
     /// The reason.
-    pub(super) async fn check_workers(&self, sweep: &str) -> Result<(), Failure> {
+    pub(super) async fn check_workers(&self, sweep: &str) -> Result<(), Error> {
         if self.workers.is_none() {
             return Ok(());
         }
@@ -140,7 +139,7 @@ impl Foreground {
             return Ok(());
         };
         let text = format!("all local workers are quarantined: {reason}");
-        Err(Failure::failed(text).hint(format!(
+        Err(Error::failed(text).hint(format!(
             "see bonfire trial list last{0} and bonfire trial why TRIAL{0}; bonfire sweep resume last{0} tries again",
             self.link.flags()
         )))
@@ -151,7 +150,7 @@ impl Foreground {
 fn check_pools(
     pools: &[PoolDocument],
     problem: impl Fn(&PoolDocument) -> Option<String>,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let describe = |pool: &PoolDocument| {
         let lines: String = pool
             .last_lines
@@ -161,7 +160,7 @@ fn check_pools(
         Some(format!("pool {}: {}{lines}", pool.pool, problem(pool)?))
     };
     match pools.iter().map(describe).collect::<Option<Vec<String>>>() {
-        Some(problems) => Err(Failure::failed(format!(
+        Some(problems) => Err(Error::failed(format!(
             "no worker can be started: {}",
             problems.join("\n")
         ))

@@ -1,11 +1,10 @@
 //! Continues a sweep in the pools with which it has run, so that it does not train on the login node of a cluster.
 
+use bonfire_client::{Error, documents};
 use bonfire_domain::view::FleetDocument;
 
 use super::Foreground;
-use crate::connect::documents;
 use crate::connect::local::Owner;
-use crate::output::errors::Failure;
 use crate::output::note;
 
 impl Foreground {
@@ -14,7 +13,7 @@ impl Foreground {
     ///
     /// # Errors
     /// The file of the pools cannot be read, or another command has a coordinator without pools.
-    pub async fn use_pools_of(&mut self, sweep: &str) -> Result<(), Failure> {
+    pub async fn use_pools_of(&mut self, sweep: &str) -> Result<(), Error> {
         let has_flags = self.local.workers.is_some() || self.local.slots.is_some();
         let is_decided = self.pools.is_some() || has_flags || self.link.owner() == Owner::Fleet;
         let Some(file) = self.link.pool_file(sweep).filter(|_| !is_decided) else {
@@ -25,7 +24,7 @@ impl Foreground {
             let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
             if fleet.pools.is_empty() && !self.link.is_sweep_locked(sweep) {
                 let text = format!("{uses}, but another command runs here without pools");
-                return Err(Failure::failed(text).hint("try again when that has ended"));
+                return Err(Error::failed(text).hint("try again when that has ended"));
             }
             return Ok(());
         }

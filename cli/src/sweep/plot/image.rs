@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
+use bonfire_client::text::number;
 use font8x8::UnicodeFonts;
 
 use super::{Chart, segments, ticks};
 use crate::output::drift::escape;
-use crate::output::text::number;
 
 const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 480.0;

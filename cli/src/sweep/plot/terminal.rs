@@ -1,7 +1,8 @@
 //! Draws curves with braille characters, which have two by four dots each.
 
+use bonfire_client::text::number;
+
 use super::{Chart, segments, ticks};
-use crate::output::text::number;
 
 const WIDTH: usize = 72;
 const HEIGHT: usize = 18;

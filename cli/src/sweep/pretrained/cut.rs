@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use bonfire_client::Error;
+use bonfire_client::dataset::files;
 use bonfire_data::{RowSample, Tokenizer};
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::network::{Network, NetworkInput};
@@ -9,8 +11,6 @@ use bonfire_domain::spec::Spec;
 
 use super::WithNetwork;
 use crate::connect::Link;
-use crate::dataset::files;
-use crate::output::errors::Failure;
 
 /// A column of texts that a network reads.
 struct Texts<'a> {
@@ -63,7 +63,7 @@ pub async fn of_dataset(
     part: &DatasetManifest,
     rows: u64,
     folder: &Path,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, Error> {
     let mut notes = Vec::new();
     for texts in texts_of(spec) {
         let BlobRef { digest, bytes } = texts.tokenizer;

@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use bonfire_client::api::escape;
+use bonfire_client::{Error, ErrorKind, cannot_write};
 use bonfire_domain::hex;
 use bonfire_domain::network::CONFIG;
+use bonfire_sources::remote::{HttpServer, credentials};
 use http::HeaderMap;
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
 use super::README;
 use super::settings::Settings;
-use crate::connect::web::escape;
-use crate::dataset::source::{HttpServer, credentials};
-use crate::output::errors::{Exit, Failure, cannot_write};
-use crate::output::{note, say};
+use crate::output::{note, warn_always};
 
 /// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
 const COMMIT_DIGITS: usize = 40;
@@ -52,7 +52,7 @@ enum Origin {
 
 /// A request for the headers of a file that has failed.
 struct Refusal {
-    failure: Failure,
+    failure: Error,
     /// Whether the hub itself says that the revision or the file does not exist.
     is_certain: bool,
 }
@@ -74,7 +74,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// There is no such model or revision, or neither the hub nor the cache can say.
-    pub async fn find(name: &str, revision: &str) -> Result<Snapshot, Failure> {
+    pub async fn find(name: &str, revision: &str) -> Result<Snapshot, Error> {
         let settings = Settings::read()?;
         let mut snapshot = Snapshot {
             name: name.to_owned(),
@@ -93,7 +93,7 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    async fn resolve(&self) -> Result<(String, Origin), Failure> {
+    async fn resolve(&self) -> Result<(String, Origin), Error> {
         let is_cached = |commit: &String| {
             self.cache
                 .join("snapshots")
@@ -108,7 +108,7 @@ impl Snapshot {
                 Some(commit) if is_hex(commit, COMMIT_DIGITS) => {
                     return Ok((commit.to_owned(), Origin::Hub));
                 }
-                _ => Failure::failed(format!(
+                _ => Error::failed(format!(
                     "the hub does not say which commit of {} it sends",
                     self.name
                 ))
@@ -161,7 +161,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// It cannot be downloaded or stored.
-    pub async fn file(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+    pub async fn file(&self, name: &str) -> Result<Option<PathBuf>, Error> {
         let path = self.path(name);
         if path.is_file() {
             return Ok(Some(path));
@@ -174,7 +174,7 @@ impl Snapshot {
         };
         match self.head(name, hurry).await {
             Ok(headers) => self.download(name, &headers).await?,
-            Err(refusal) if refusal.failure.exit == Exit::NotFound => return Ok(None),
+            Err(refusal) if refusal.failure.kind == ErrorKind::NotFound => return Ok(None),
             Err(refusal) => return Err(refusal.failure),
         }
         Ok(Some(path))
@@ -185,7 +185,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// It cannot be downloaded or stored.
-    pub async fn optional_file(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+    pub async fn optional_file(&self, name: &str) -> Result<Option<PathBuf>, Error> {
         let path = self.path(name);
         let absence = self.cache.join(".no_exist").join(&self.commit).join(name);
         if path.is_file() || absence.is_file() {
@@ -196,7 +196,7 @@ impl Snapshot {
             match self.head(name, hurry).await {
                 Ok(_) if self.temporary_file().is_err() => return self.copy(name).await.map(Some),
                 Ok(headers) => return self.download(name, &headers).await.map(|()| Some(path)),
-                Err(refusal) if refusal.failure.exit == Exit::NotFound => {
+                Err(refusal) if refusal.failure.kind == ErrorKind::NotFound => {
                     // The tools of the hub trust this mark, so a firewall's answer must not make one.
                     if refusal.is_certain
                         && let Ok(file) = self.temporary_file()
@@ -210,15 +210,15 @@ impl Snapshot {
             }
         }
         // Also with --quiet, because the model may be another one than with the hub.
-        say(&format!(
-            "warning: the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
+        warn_always(&format!(
+            "the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
             self.name
         ));
         Ok(None)
     }
 
     /// Downloads a file without the cache.
-    async fn copy(&self, name: &str) -> Result<PathBuf, Failure> {
+    async fn copy(&self, name: &str) -> Result<PathBuf, Error> {
         let file = NamedTempFile::new().map_err(cannot_write(&std::env::temp_dir()))?;
         let (mut server, path) = (self.server(name)?, file.path().to_owned());
         let url = server.access.url.clone();
@@ -235,7 +235,7 @@ impl Snapshot {
     }
 
     /// Is created next to the folder of the model, so that a name that the hub does not have leaves nothing behind.
-    fn temporary_file(&self) -> Result<NamedTempFile, Failure> {
+    fn temporary_file(&self) -> Result<NamedTempFile, Error> {
         let folder = self.cache.parent().unwrap_or(&self.cache);
         let file = fs::create_dir_all(folder).and_then(|()| NamedTempFile::new_in(folder));
         file.map_err(|e| {
@@ -246,7 +246,7 @@ impl Snapshot {
     /// Stores a file as a blob, which the commits that have it share.
     ///
     /// - `headers`: what the hub says about it.
-    async fn download(&self, file: &str, headers: &HeaderMap) -> Result<(), Failure> {
+    async fn download(&self, file: &str, headers: &HeaderMap) -> Result<(), Error> {
         // The ETag of a server that stores the content may look like a SHA-256 digest without being one.
         let linked = header(headers, "x-linked-etag");
         let digest = linked.filter(|tag| is_hex(tag, DIGEST_DIGITS));
@@ -280,7 +280,7 @@ impl Snapshot {
                     "{file} of {} does not have the {what} that the hub states",
                     self.name
                 );
-                return Err(Failure::failed(text).hint("try again"));
+                return Err(Error::failed(text).hint("try again"));
             }
             keep(to, &blob)?;
         }
@@ -292,17 +292,22 @@ impl Snapshot {
         }
     }
 
-    fn server(&self, file: &str) -> Result<HttpServer, Failure> {
+    fn server(&self, file: &str) -> Result<HttpServer, Error> {
         let name = format!("{file} of {}", self.name);
         if self.settings.is_offline {
             let text = format!("{name} is not downloaded, since the hub is offline");
-            return Err(Failure::unreachable(text).hint(
+            return Err(Error::unreachable(text).hint(
                 "unset HF_HUB_OFFLINE and TRANSFORMERS_OFFLINE, or name a folder with the model in model.name",
             ));
         }
         let (endpoint, commit) = (&self.settings.endpoint, escape(&self.commit));
         let url = format!("{endpoint}/{}/resolve/{commit}/{file}", self.name);
-        let server = HttpServer::at(&url, self.settings.token.clone(), name);
+        let server = HttpServer::at(
+            &url,
+            self.settings.token.clone(),
+            name,
+            crate::output::REPORTER,
+        );
         server.map_err(|failure| failure.context("HF_ENDPOINT or HF_TOKEN"))
     }
 
@@ -322,23 +327,23 @@ impl Snapshot {
     }
 
     /// - `code`: the hub's own name for the error.
-    fn explain(&self, mut failure: Failure, code: Option<&str>) -> Failure {
+    fn explain(&self, mut failure: Error, code: Option<&str>) -> Error {
         let (name, first) = (&self.name, failure.hint.take());
         let token = match self.settings.token {
             Some(_) => "check that your token is valid and may read it",
             None => "set HF_TOKEN",
         };
-        match (code, failure.exit) {
+        match (code, failure.kind) {
             (Some("RevisionNotFound"), _) => {
-                Failure::invalid(format!("{name} has no revision {}", self.commit))
+                Error::invalid(format!("{name} has no revision {}", self.commit))
                     .hint("write a branch, a tag or a commit after the @")
             }
             (Some("EntryNotFound"), _) => failure,
-            (Some("GatedRepo"), _) => Failure::invalid(format!("{name} is gated")).hint(format!(
+            (Some("GatedRepo"), _) => Error::invalid(format!("{name} is gated")).hint(format!(
                 "ask for access on its page of the hub, and {token}"
             )),
             // The hub does not tell a private model from one that does not exist.
-            (_, Exit::Invalid | Exit::NotFound) => {
+            (_, ErrorKind::Invalid | ErrorKind::NotFound) => {
                 failure.hint(format!("check the name; for a private model, {token}"))
             }
             _ => {
@@ -370,7 +375,7 @@ fn link(tag: &str, blob: &Path, path: &Path, depth: usize) -> io::Result<()> {
 }
 
 /// Gives a complete file its name.
-fn keep(file: NamedTempFile, path: &Path) -> Result<(), Failure> {
+fn keep(file: NamedTempFile, path: &Path) -> Result<(), Error> {
     let keep = || {
         fs::create_dir_all(path.parent().unwrap_or(path))?;
         // A cache may be shared by several users.

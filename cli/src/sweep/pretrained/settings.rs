@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bonfire_client::Error;
 use bonfire_web::variable;
-
-use crate::output::errors::Failure;
 
 const ENDPOINT: &str = "https://huggingface.co";
 const HURRY_SECONDS: u64 = 10;
@@ -23,7 +22,7 @@ pub struct Settings {
 impl Settings {
     /// # Errors
     /// Nothing says where the cache is.
-    pub fn read() -> Result<Settings, Failure> {
+    pub fn read() -> Result<Settings, Error> {
         let path = |name| variable(name).map(|text| expand(&text));
         let caches = path("XDG_CACHE_HOME").or_else(|| Some(std::env::home_dir()?.join(".cache")));
         let home = path("HF_HOME").or(caches.map(|caches| caches.join("huggingface")));
@@ -46,7 +45,7 @@ impl Settings {
             endpoint: endpoint.trim_end_matches('/').to_owned(),
             token: token.filter(|_| !is_true(variable("HF_HUB_DISABLE_IMPLICIT_TOKEN"))),
             cache: cache
-                .ok_or_else(|| Failure::failed("there is no home folder").hint("set HF_HOME"))?,
+                .ok_or_else(|| Error::failed("there is no home folder").hint("set HF_HOME"))?,
             is_offline: is_true(variable("HF_HUB_OFFLINE").or(variable("TRANSFORMERS_OFFLINE"))),
             hurry: Duration::from_secs(
                 seconds

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use bonfire_client::{Error, text};
 use bonfire_domain::network::{Architecture, CONFIG, ConfigFiles, PREPROCESSOR};
 use bonfire_engine::pretrained::{check_weights, merge_shards};
 use serde::Deserialize;
@@ -11,8 +12,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::hub::{self, Snapshot};
-use crate::output::errors::Failure;
-use crate::output::text;
 
 pub const WEIGHTS: &str = "model.safetensors";
 /// Names the shard of each tensor.
@@ -39,13 +38,13 @@ pub struct NetworkFile {
     pub content: Vec<u8>,
 }
 
-pub fn damaged(problem: &dyn Display, path: &Path) -> Failure {
-    Failure::invalid(format!("{problem}")).hint(format!("replace or delete {}", path.display()))
+pub fn damaged(problem: &dyn Display, path: &Path) -> Error {
+    Error::invalid(format!("{problem}")).hint(format!("replace or delete {}", path.display()))
 }
 
 impl Source {
     /// The path and the content of a file; `None` if there is none.
-    pub async fn read(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, Failure> {
+    pub async fn read(&self, name: &str) -> Result<Option<(PathBuf, Vec<u8>)>, Error> {
         let Some(path) = self.find(name).await? else {
             return Ok(None);
         };
@@ -54,7 +53,7 @@ impl Source {
     }
 
     /// The files in which the network describes itself.
-    pub async fn configs(&self) -> Result<ConfigFiles, Failure> {
+    pub async fn configs(&self) -> Result<ConfigFiles, Error> {
         let mut files = ConfigFiles::default();
         while let Some(name) = files.next_needed() {
             check_name(&name)?;
@@ -73,10 +72,7 @@ impl Source {
     }
 
     /// The weights in one file, which has all tensors of the architecture; `None` if there are none.
-    pub async fn weights(
-        &self,
-        architecture: &Architecture,
-    ) -> Result<Option<NetworkFile>, Failure> {
+    pub async fn weights(&self, architecture: &Architecture) -> Result<Option<NetworkFile>, Error> {
         // Shards in the cache are used without the hub.
         let is_sharded = self.is_local(INDEX) && !self.is_local(WEIGHTS);
         let (path, content, is_published) =
@@ -94,19 +90,19 @@ impl Source {
         Ok(Some(NetworkFile { path, content }))
     }
 
-    async fn merged_shards(&self, index: &Path) -> Result<Vec<u8>, Failure> {
+    async fn merged_shards(&self, index: &Path) -> Result<Vec<u8>, Error> {
         let Index { weight_map } = read_json(INDEX, index)?;
         let names: BTreeSet<&str> = weight_map.values().map(String::as_str).collect();
         let (mut paths, mut shards, mut left) = (Vec::new(), Vec::new(), WEIGHTS_BYTES_MAX);
         for name in names {
             check_name(name)?;
             let path = self.find(name).await?.ok_or_else(|| {
-                Failure::invalid(format!("{INDEX} names {name}, which is missing"))
+                Error::invalid(format!("{INDEX} names {name}, which is missing"))
                     .hint("copy all shards of the network")
             })?;
             let shard = read(&path, WEIGHTS_BYTES_MAX)?;
             left = left.checked_sub(shard.len() as u64).ok_or_else(|| {
-                Failure::invalid(format!(
+                Error::invalid(format!(
                     "its shards are larger than {}",
                     text::bytes(WEIGHTS_BYTES_MAX)
                 ))
@@ -119,7 +115,7 @@ impl Source {
         })
     }
 
-    async fn find(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
+    async fn find(&self, name: &str) -> Result<Option<PathBuf>, Error> {
         match self {
             Source::Folder(folder) => Ok(Some(folder.join(name)).filter(|path| path.is_file())),
             Source::Hub(snapshot) => snapshot.file(name).await,
@@ -135,30 +131,30 @@ impl Source {
 }
 
 /// A file that another one names must be inside the folder of the network.
-fn check_name(name: &str) -> Result<(), Failure> {
+fn check_name(name: &str) -> Result<(), Error> {
     match hub::is_name(name) {
         true => Ok(()),
-        false => Err(Failure::invalid(format!(
+        false => Err(Error::invalid(format!(
             "it names {:?}, which is not a file in its folder",
             text::cut(name, 100)
         ))),
     }
 }
 
-fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Failure> {
-    let failed = |e| Failure::failed(format!("cannot read {}: {e}", path.display()));
+fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Error> {
+    let failed = |e| Error::failed(format!("cannot read {}: {e}", path.display()));
     if path.metadata().map_err(failed)?.len() > bytes_max {
         let text = format!(
             "{} is larger than {}",
             path.display(),
             text::bytes(bytes_max)
         );
-        return Err(Failure::invalid(text));
+        return Err(Error::invalid(text));
     }
     std::fs::read(path).map_err(failed)
 }
 
-fn read_json<T: DeserializeOwned>(name: &str, path: &Path) -> Result<T, Failure> {
+fn read_json<T: DeserializeOwned>(name: &str, path: &Path) -> Result<T, Error> {
     let content = read(path, OTHER_BYTES_MAX)?;
     // Editors on Windows may begin a file with a byte order mark.
     let json = content

@@ -1,0 +1,186 @@
+//! Reads checkpoints: their manifests, their parts, and the files that a program has saved.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use bonfire_client::{Client, Error, cannot_write};
+use bonfire_domain::Digest;
+use bonfire_domain::checkpoint::{
+    CHUNK_BYTES, CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX,
+};
+use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::view::CheckpointDocument;
+use bonfire_proto::client::ClientError;
+use tempfile::TempDir;
+use tokio_util::task::AbortOnDropHandle;
+
+/// Name of the part with the files that a program has saved, as an archive.
+const FILES: &str = "files";
+
+/// The manifest of a checkpoint.
+///
+/// # Errors
+/// The checkpoint has none (`noop`), or it is damaged.
+pub async fn manifest(
+    client: &Client,
+    document: &CheckpointDocument,
+) -> Result<CheckpointManifest, Error> {
+    let name = &document.checkpoint;
+    let Some(hex) = &document.manifest else {
+        return Err(Error::failed(format!(
+            "{name} has no weights, since its model has no parameters"
+        )));
+    };
+    let digest =
+        Digest::parse(hex).ok_or_else(|| Error::failed(format!("{hex} is not a digest")))?;
+    let bytes = client.fleet.blobs().get(digest, MANIFEST_BYTES_MAX).await;
+    let bytes = bytes.map_err(|e| {
+        download_failure(e, digest, &document.trial).context(format!("manifest of {name}"))
+    })?;
+    CheckpointManifest::parse(&bytes).map_err(|e| Error::failed(format!("manifest of {name}: {e}")))
+}
+
+/// Describes why a part of a checkpoint cannot be downloaded. A missing blob has exit code 1 and not 3, because the checkpoint exists.
+fn download_failure(error: ClientError, digest: Digest, trial: &str) -> Error {
+    let failure = match error {
+        ClientError::NotFound(_) => Error::failed(format!(
+            "blob {} is missing on the coordinator, or was damaged and set aside there",
+            digest.hex()
+        )),
+        error => Error::from(error),
+    };
+    failure.hint_command(format!(
+        "use another checkpoint, since earlier ones may be undamaged: see bonfire checkpoint list {trial}"
+    ))
+}
+
+/// The metrics of an evaluation in a manifest, without the sums that are only needed to resume within an epoch.
+pub fn metrics(manifest: &CheckpointManifest) -> impl Iterator<Item = &(String, f64)> {
+    let is_state = |key: &str| key.starts_with("epoch_");
+    manifest
+        .metrics
+        .iter()
+        .filter(move |(key, _)| !is_state(key))
+}
+
+/// Reads a part in order and checks the digest of each chunk. `trial` is only used for errors.
+///
+/// # Errors
+/// A chunk is missing or damaged, the part has a wrong length, or the consumer fails.
+pub async fn read_part(
+    client: &Client,
+    trial: &str,
+    part: &CheckpointPart,
+    mut consume: impl FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let blobs = client.fleet.blobs();
+    let mut transfer = client
+        .reporter
+        .transfer(&format!("reading {}", part.name), "bytes");
+    let (mut bytes, mut ahead, mut downloads) = (0, part.chunks.iter(), VecDeque::new());
+    for chunk in &part.chunks {
+        let free = blobs.transfers_max() - downloads.len();
+        for &BlobRef { digest, bytes } in ahead.by_ref().take(free) {
+            let (blobs, bytes_max) = (blobs.clone(), bytes.max(CHUNK_BYTES as u64));
+            let download = tokio::spawn(async move { blobs.get(digest, bytes_max).await });
+            downloads.push_back(AbortOnDropHandle::new(download));
+        }
+        let Some(download) = downloads.pop_front() else {
+            break;
+        };
+        let received = download.await.map_err(|e| Error::failed(e.to_string()))?;
+        let received = received.map_err(|e| {
+            download_failure(e, chunk.digest, trial).context(format!("part {}", part.name))
+        })?;
+        bytes += received.len() as u64;
+        consume(&received)?;
+        transfer.update(bytes, Some(part.bytes));
+    }
+    if bytes != part.bytes {
+        return Err(Error::failed(format!(
+            "part {} has {bytes} bytes, its manifest says {}",
+            part.name, part.bytes
+        )));
+    }
+    Ok(())
+}
+
+/// The part with the files of a program; `None` for built-in models.
+pub fn files_part(manifest: &CheckpointManifest) -> Option<&CheckpointPart> {
+    manifest.parts.iter().find(|part| part.name == FILES)
+}
+
+/// Writes the file or folder that a program has saved to a path.
+///
+/// # Errors
+/// The checkpoint is damaged, the folder exists, or the disk cannot be written.
+pub async fn export(
+    client: &Client,
+    trial: &str,
+    part: &CheckpointPart,
+    to: &Path,
+) -> Result<(), Error> {
+    let failed = cannot_write(to);
+    let folder = folder_beside(to)?;
+    let unpacked = folder.path().join("files");
+    // The archive is unpacked while it arrives.
+    let (mut reader, mut writer) = io::pipe().map_err(&failed)?;
+    let target = unpacked.clone();
+    let unpacking = tokio::task::spawn_blocking(move || {
+        tar::Archive::new(&mut reader).unpack(target)?;
+        io::copy(&mut reader, &mut io::sink())
+    });
+    let mut is_closed = false;
+    let read = read_part(client, trial, part, |chunk| {
+        let written = writer.write_all(chunk);
+        is_closed = written.is_err();
+        written.map_err(&failed)
+    })
+    .await;
+    drop(writer);
+    let written = unpacking.await.unwrap_or_else(|e| Err(io::Error::other(e)));
+    // The side that fails first makes the other one fail, too.
+    if !is_closed {
+        read?;
+    }
+    let moved = written.and_then(|_| fs::rename(only_entry(&unpacked)?, to));
+    moved.map_err(&failed)
+}
+
+/// Like [`export`], for an archive in memory.
+///
+/// # Errors
+/// As there.
+pub fn unpack(archive: &[u8], to: &Path) -> Result<(), Error> {
+    let folder = folder_beside(to)?;
+    let unpacked = folder.path().join("files");
+    let written = tar::Archive::new(archive).unpack(&unpacked);
+    let moved = written.and_then(|()| fs::rename(only_entry(&unpacked)?, to));
+    moved.map_err(cannot_write(to))
+}
+
+/// A temporary folder from which files can be moved to a path.
+fn folder_beside(to: &Path) -> Result<TempDir, Error> {
+    if to.is_dir() {
+        let text = format!("{} already exists", to.display());
+        return Err(Error::invalid(text).hint("name a new folder or file"));
+    }
+    let parent = to.parent().filter(|path| !path.as_os_str().is_empty());
+    tempfile::tempdir_in(parent.unwrap_or(Path::new("."))).map_err(cannot_write(to))
+}
+
+/// The path of a folder's only file or folder, or of the folder itself if it has several.
+///
+/// # Errors
+/// It is empty or cannot be read.
+pub fn only_entry(folder: &Path) -> io::Result<PathBuf> {
+    let mut entries = fs::read_dir(folder)?;
+    let first = entries.next();
+    let first = first.ok_or_else(|| io::Error::other("it is empty"))??;
+    Ok(match entries.next() {
+        None => first.path(),
+        Some(_) => folder.to_owned(),
+    })
+}

@@ -1,0 +1,123 @@
+//! Creates the description of exported weights.
+
+use std::collections::{BTreeMap, HashSet};
+
+use bonfire_client::{Client, Error, documents};
+use bonfire_domain::Digest;
+use bonfire_domain::checkpoint::CheckpointManifest;
+use bonfire_domain::dataset::{
+    DatasetManifest, Encoding, InputShape, Preparation, PreparedManifest,
+};
+use bonfire_domain::description::ModelDescription;
+use bonfire_domain::drift::BaselineColumn;
+use bonfire_domain::meaning::Accepted;
+use bonfire_domain::view::{CheckpointDocument, TrialDocument};
+use serde_json::{Map, Value, json};
+
+use crate::model::{checkpoint_data, needs};
+
+/// Maximum number of columns with statistics.
+const COLUMNS_MAX: usize = 1_024;
+
+/// Describes the weights for their users.
+pub async fn describe(
+    client: &Client,
+    document: &CheckpointDocument,
+    manifest: &CheckpointManifest,
+    trial: &TrialDocument,
+) -> Result<ModelDescription, Error> {
+    let prepared = prepared(client, trial).await?;
+    let dataset = dataset(client, trial).await;
+    // JSON cannot store numbers that are not finite.
+    let metrics: Map<String, Value> = checkpoint_data::metrics(manifest)
+        .map(|(key, value)| (key.clone(), json!(value)))
+        .collect();
+    let both = dataset.as_ref().zip(prepared.as_ref());
+    let encodings = prepared.iter().flat_map(|prepared| &prepared.encodings);
+    let embedded = encodings.filter(|encoding| encoding.embedded().is_some());
+    let embedded: Vec<&str> = embedded.map(Encoding::column).collect();
+    let mut statistics = dataset.as_ref().map_or_else(Vec::new, statistics);
+    // Short texts are stored as categories. That new ones differ from them is no drift.
+    statistics.retain(|column| !embedded.contains(&column.name.as_str()));
+    let mut description = ModelDescription {
+        checkpoint: document.checkpoint.clone(),
+        trial: document.trial.clone(),
+        step: manifest.step,
+        epoch: manifest.epoch,
+        value: document.value,
+        metrics,
+        parameters: trial.row.parameters.clone(),
+        spec_digest: manifest.spec,
+        spec: trial.spec.clone(),
+        dataset_version: trial.dataset.as_deref().and_then(Digest::parse),
+        source_digest: Some(dataset.as_ref().map(|dataset| dataset.source_digest)),
+        prepared: manifest.prepared,
+        input: prepared.as_ref().map(input),
+        output: prepared.as_ref().map(|prepared| prepared.output.clone()),
+        statistics: Some(statistics),
+        accepts: Some(both.map(|(dataset, prepared)| accepts(dataset, prepared))),
+        day_first: Some(dataset.as_ref().is_some_and(|dataset| dataset.day_first)),
+        decimal: Some(dataset.and_then(|dataset| dataset.decimal)),
+        preprocessing: prepared.map_or_else(Vec::new, |prepared| prepared.encodings),
+        numerics: manifest.numerics.clone(),
+        exact: manifest.exact && trial.exact,
+        threshold: None,
+        version: None,
+        format: None,
+        views: BTreeMap::new(),
+        program: None,
+        unknown: Map::new(),
+    };
+    needs::record(client, &mut description).await?;
+    Ok(description)
+}
+
+/// The input of the whole model. If only a head was trained, the prepared rows have its features instead.
+fn input(prepared: &PreparedManifest) -> InputShape {
+    let encoded = prepared.encodings.first().and_then(Encoding::input);
+    encoded.unwrap_or_else(|| prepared.input.clone())
+}
+
+/// What the numeric and categorical features accept.
+fn accepts(dataset: &DatasetManifest, prepared: &PreparedManifest) -> Vec<Accepted> {
+    let features = prepared
+        .encodings
+        .iter()
+        .filter(|e| e.width().is_some() && !e.is_slow());
+    let features: HashSet<&str> = features.map(Encoding::column).collect();
+    let columns = dataset
+        .columns
+        .iter()
+        .filter(|c| features.contains(c.name.as_str()));
+    columns.map(|c| Accepted::of(c, dataset.rows)).collect()
+}
+
+/// How the columns of the trial were converted into features.
+async fn prepared(
+    client: &Client,
+    trial: &TrialDocument,
+) -> Result<Option<PreparedManifest>, Error> {
+    let Some(version) = trial.dataset.as_deref().and_then(Digest::parse) else {
+        return Ok(None);
+    };
+    let spec = documents::trial_spec(&trial.spec, &trial.row.trial)?;
+    let Some(preparation) = Preparation::of(&spec, version) else {
+        return Ok(None);
+    };
+    let text = client.fleet.fetch_prepared(preparation.key()).await?;
+    text.map(|text| documents::read(text.as_bytes()))
+        .transpose()
+}
+
+/// The manifest of the trial's dataset; `None` if there is none or it cannot be read any more.
+async fn dataset(client: &Client, trial: &TrialDocument) -> Option<DatasetManifest> {
+    let version = Digest::parse(trial.dataset.as_deref()?)?;
+    documents::manifest(&client.fleet, version).await.ok()
+}
+
+/// Statistics of the dataset's columns, for comparisons with later data.
+fn statistics(dataset: &DatasetManifest) -> Vec<BaselineColumn> {
+    let baseline = |column| BaselineColumn::of(column, dataset.rows);
+    let columns = dataset.columns.iter().take(COLUMNS_MAX);
+    columns.filter_map(baseline).collect()
+}

@@ -1,0 +1,380 @@
+//! Predicts the rows of requests that arrive together as one batch, on a thread for each model.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bonfire_client::{Error, Reporter};
+use bonfire_data::{ModelColumns, RequestEncoder};
+use bonfire_domain::dataset::{Encoding, OutputShape};
+use bonfire_domain::meaning::Categories;
+use bonfire_engine::{Batch, BatchInput, BatchTarget, FastPredictor, Predictor};
+use serde_json::{Map, Value, json};
+use tokio::sync::{RwLock, Semaphore, mpsc, oneshot};
+
+use super::Problem;
+use super::features::JoinedViews;
+use super::monitor::Monitor;
+use super::program::Program;
+use super::versions::VersionId;
+use crate::model::{ClassRule, TrainedModel, width};
+
+/// Maximum number of waiting requests.
+const QUEUE_MAX: usize = 1_024;
+/// Maximum number of requests whose images are decoded at the same time. A small one may need hundreds of megabytes.
+const ENCODING_MAX: usize = 4;
+/// Maximum number of notes in a response.
+const NOTES_MAX: usize = 20;
+const PREDICT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The thread of each model holds this for reading.
+static THREADS: RwLock<()> = RwLock::const_new(());
+
+/// Waits a moment until the threads of dropped models have ended their programs, and deleted their files and images.
+pub async fn wait_for_threads() {
+    let _ = tokio::time::timeout(Duration::from_secs(3), THREADS.write()).await;
+}
+
+pub type Rows = Vec<Map<String, Value>>;
+
+/// What is known about a model, without its weights.
+pub struct ModelMetadata {
+    pub columns: ModelColumns,
+    /// `1` if the model is not registered.
+    pub version: String,
+    /// `None` if the model is not registered.
+    pub id: Option<VersionId>,
+    pub monitor: Monitor,
+    /// The feature views that its training rows were joined with.
+    pub joined: Option<JoinedViews>,
+    /// Empty if the model predicts numbers.
+    pub classes: Categories,
+    pub rule: ClassRule,
+    /// Index and name of the positive class.
+    pub positive: Option<(usize, String)>,
+    /// `None` for a program, which gets the rows as they are.
+    pub encoder: Option<Arc<RequestEncoder>>,
+}
+
+impl ModelMetadata {
+    /// Predictions as JSON, one for each row.
+    pub fn predictions(&self, values: &[f64]) -> Vec<Value> {
+        let OutputShape::Classes { names, .. } = &self.columns.output else {
+            return values
+                .iter()
+                .map(|value| json!({ "value": value }))
+                .collect();
+        };
+        let row = |row: &[f64]| {
+            let probabilities = names.iter().zip(row);
+            let probabilities: Map<_, _> = probabilities
+                .map(|(name, p)| (name.clone(), json!(p)))
+                .collect();
+            json!({ "class": names[self.rule.class(row)], "probabilities": probabilities })
+        };
+        values.chunks(names.len().max(1)).map(row).collect()
+    }
+}
+
+/// Why rows could not be predicted.
+pub enum PredictError {
+    QueueFull,
+    Timeout,
+    Failed(String),
+}
+
+/// Rows in the form that the model needs.
+enum Input {
+    Encoded(Batch),
+    Raw(Rows),
+}
+
+struct Job {
+    rows: usize,
+    input: Input,
+    reply: oneshot::Sender<Result<Vec<f64>, String>>,
+}
+
+/// What computes the predictions.
+enum Engine {
+    Weights(Predictor),
+    Program(Box<Program>),
+}
+
+/// Limits for batches.
+#[derive(Clone, Copy)]
+pub struct BatchLimits {
+    /// Maximum number of rows in a batch.
+    pub rows: usize,
+    /// How long a request waits for others.
+    pub delay: Duration,
+}
+
+/// A model that predicts on its own thread, which ends with the last clone.
+#[derive(Clone)]
+pub struct ServedModel {
+    jobs: mpsc::Sender<Job>,
+    /// Predicts a few rows without the thread.
+    quick: Option<Arc<FastPredictor>>,
+    pub model: Arc<ModelMetadata>,
+}
+
+impl ServedModel {
+    /// # Errors
+    /// The model cannot predict rows, or the thread cannot be started.
+    pub fn start(
+        trained: &TrainedModel,
+        limits: BatchLimits,
+        reporter: Reporter,
+    ) -> Result<ServedModel, Error> {
+        let (engine, columns) = if trained.is_program() {
+            let program = Program::start(trained, reporter)?;
+            let columns = program.columns.clone();
+            (Engine::Program(Box::new(program)), columns)
+        } else {
+            let columns = trained.labelled_columns()?;
+            (Engine::Weights(trained.predictor(&columns)?), columns)
+        };
+        let version = trained.version.clone().unwrap_or_else(|| "1".to_owned());
+        // The spec of a program may not be readable, because its command contains names of parameters.
+        let data = trained.spec().ok().and_then(|spec| spec.data);
+        let model = Arc::new(ModelMetadata {
+            id: trained.entry.as_ref().map(VersionId::of),
+            joined: data.and_then(|data| JoinedViews::of(trained, data)),
+            monitor: Monitor::new(trained.description.statistics(), &columns),
+            classes: match &columns.output {
+                OutputShape::Classes { names, .. } => Categories::new(names),
+                _ => Categories::default(),
+            },
+            rule: ClassRule::of(trained, &columns.output),
+            positive: trained.positive(&columns.output).map(|positive| {
+                (
+                    positive.class,
+                    columns.output.classes()[positive.class].clone(),
+                )
+            }),
+            encoder: (!trained.is_program())
+                .then(|| Arc::new(RequestEncoder::new(columns.clone()))),
+            columns,
+            version,
+        });
+        let quick = match &engine {
+            Engine::Weights(predictor) => predictor.fast(),
+            Engine::Program(_) => None,
+        };
+        let (jobs, queue) = mpsc::channel(QUEUE_MAX);
+        let width = width(&model.columns.output);
+        std::thread::Builder::new()
+            .name("model".into())
+            .spawn(move || {
+                let _running = THREADS.blocking_read();
+                run_batches(engine, width, queue, limits);
+            })
+            .map_err(|e| Error::failed(format!("cannot start a thread: {e}")))?;
+        Ok(ServedModel { jobs, quick, model })
+    }
+
+    /// Predicts some rows, and counts them for monitoring. Also returns notes about their values.
+    pub async fn predict(&self, mut rows: Rows) -> Result<(Vec<f64>, Vec<String>), Problem> {
+        let (model, count) = (&self.model, rows.len());
+        let notes = match &model.encoder {
+            Some(encoder) => encoder.read(&mut rows),
+            None => Ok(Vec::new()),
+        };
+        let mut notes = notes.map_err(|e| Problem::bad_request(e.to_string()))?;
+        if notes.len() > NOTES_MAX {
+            let more = notes.split_off(NOTES_MAX).len();
+            notes.push(format!("and {more} more notes like these"));
+        }
+        let bins = model.monitor.find_bins(&rows);
+        let input = match &model.encoder {
+            None => {
+                let columns = model.columns.columns();
+                for (row, given) in rows.iter().enumerate() {
+                    let lacks = |name: &str| !given.contains_key(name);
+                    if let Some((name, _)) = columns.iter().find(|(name, _)| lacks(name)) {
+                        let row = row + 1;
+                        return Err(Problem::bad_request(format!(
+                            "row {row} has no value for {name}"
+                        )));
+                    }
+                }
+                Input::Raw(rows)
+            }
+            Some(encoder) => Input::Encoded(
+                match model.columns.encodings.iter().any(Encoding::is_slow) {
+                    true => encode_slowly(Arc::clone(encoder), rows).await?,
+                    false => encoder
+                        .encode(rows)
+                        .map_err(|e| Problem::bad_request(e.to_string()))?,
+                },
+            ),
+        };
+        let predictions = self.compute(count, input).await?;
+        model
+            .monitor
+            .count(count, bins, &model.columns.output, model.rule, &predictions);
+        Ok((predictions, notes))
+    }
+
+    async fn compute(&self, rows: usize, input: Input) -> Result<Vec<f64>, PredictError> {
+        // For a few rows, this is faster than switching to the other thread.
+        if let (Some(quick), Input::Encoded(batch)) = (&self.quick, &input)
+            && let Some(predictions) = quick.predict(batch)
+        {
+            return Ok(predictions);
+        }
+        let (reply, received) = oneshot::channel();
+        self.jobs
+            .try_send(Job { rows, input, reply })
+            .map_err(|_| PredictError::QueueFull)?;
+        match tokio::time::timeout(PREDICT_TIMEOUT, received).await {
+            Ok(Ok(received)) => received.map_err(PredictError::Failed),
+            Ok(Err(_)) => Err(PredictError::Failed(
+                "the model has crashed: restart the server".to_owned(),
+            )),
+            Err(_) => Err(PredictError::Timeout),
+        }
+    }
+}
+
+/// Decodes images, divides texts into tokens and applies the networks of `data.embed` on another thread, so that the server stays responsive.
+async fn encode_slowly(encoder: Arc<RequestEncoder>, rows: Rows) -> Result<Batch, Problem> {
+    static TURNS: Semaphore = Semaphore::const_new(ENCODING_MAX);
+    let turn = tokio::time::timeout(PREDICT_TIMEOUT, TURNS.acquire()).await;
+    let turn = turn.map_err(|_| PredictError::Timeout)?;
+    let encoded = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        encoder.encode(rows)
+    });
+    let encoded = encoded
+        .await
+        .map_err(|e| PredictError::Failed(e.to_string()))?;
+    encoded.map_err(|e| Problem::bad_request(e.to_string()))
+}
+
+fn run_batches(
+    mut engine: Engine,
+    width: usize,
+    mut queue: mpsc::Receiver<Job>,
+    limits: BatchLimits,
+) {
+    while let Some(first) = queue.blocking_recv() {
+        let deadline = Instant::now() + limits.delay;
+        let mut jobs = vec![first];
+        let mut count = jobs[0].rows;
+        while count < limits.rows {
+            match queue.try_recv() {
+                Ok(job) => {
+                    count += job.rows;
+                    jobs.push(job);
+                }
+                Err(mpsc::error::TryRecvError::Empty) if Instant::now() < deadline => {
+                    std::thread::sleep(Duration::from_micros(100));
+                }
+                Err(_) => break,
+            }
+        }
+        let sizes: Vec<usize> = jobs.iter().map(|job| job.rows).collect();
+        let (inputs, replies): (Vec<_>, Vec<_>) =
+            jobs.into_iter().map(|job| (job.input, job.reply)).unzip();
+        match engine.predict(&inputs) {
+            Ok(predictions) => {
+                let mut rest = &predictions[..];
+                for (rows, reply) in sizes.into_iter().zip(replies) {
+                    let (values, remaining) = rest.split_at((rows * width).min(rest.len()));
+                    rest = remaining;
+                    // The caller may be gone.
+                    let _ = reply.send(Ok(values.to_vec()));
+                }
+            }
+            Err(text) => {
+                // Only one of the requests may be invalid. A program that has ended would have to start again for each of them.
+                let tries_each = inputs.len() > 1
+                    && matches!(&engine, Engine::Program(program) if program.is_running());
+                for (input, reply) in inputs.iter().zip(replies) {
+                    let _ = reply.send(match tries_each {
+                        true => engine.predict(std::slice::from_ref(input)),
+                        false => Err(text.clone()),
+                    });
+                }
+            }
+        }
+    }
+}
+
+impl Engine {
+    fn predict(&mut self, inputs: &[Input]) -> Result<Vec<f64>, String> {
+        let (mut batches, mut rows) = (Vec::new(), Vec::new());
+        for input in inputs {
+            match input {
+                Input::Encoded(batch) => batches.push(batch.clone()),
+                Input::Raw(more) => rows.extend_from_slice(more),
+            }
+        }
+        match self {
+            Engine::Weights(predictor) => {
+                let predictions = predictor.predict(concat(batches));
+                predictions.map_err(|error| error.to_string())
+            }
+            Engine::Program(program) => program.predict(&rows),
+        }
+    }
+}
+
+/// Joins all rows into one batch.
+fn concat(batches: Vec<Batch>) -> Batch {
+    let mut batches = batches.into_iter();
+    let mut all = batches.next().unwrap_or_default();
+    for batch in batches {
+        all.rows += batch.rows;
+        match (&mut all.input, batch.input) {
+            (BatchInput::Values(all), BatchInput::Values(values)) => all.extend(values),
+            (BatchInput::Tokens(all), BatchInput::Tokens(tokens)) => all.extend(tokens),
+            _ => {}
+        }
+        match (&mut all.target, batch.target) {
+            (BatchTarget::Classes(all), BatchTarget::Classes(ids)) => all.extend(ids),
+            (BatchTarget::Values(all), BatchTarget::Values(values)) => all.extend(values),
+            _ => {}
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_request_does_not_affect_others() {
+        let script = r#"
+            echo '{"columns": {"x": "text"}}'
+            while read -r line; do
+                case "$line" in
+                    *bad*) echo '{"error": "bad"}' ;;
+                    *) echo '{"answers": [7]}' ;;
+                esac
+            done"#;
+        let engine = Engine::Program(Box::new(Program::of_script(script)));
+        let (jobs, queue) = mpsc::channel(2);
+        let replies = ["bad", "good"].map(|x| {
+            let input = Input::Raw(vec![Map::from_iter([("x".to_owned(), json!(x))])]);
+            let (reply, received) = oneshot::channel();
+            let job = Job {
+                rows: 1,
+                input,
+                reply,
+            };
+            assert!(jobs.try_send(job).is_ok());
+            received
+        });
+        drop(jobs);
+        let limits = BatchLimits {
+            rows: 2,
+            delay: Duration::ZERO,
+        };
+        run_batches(engine, 1, queue, limits);
+        let found = replies.map(oneshot::Receiver::blocking_recv);
+        assert_eq!(found, [Ok(Err("bad".to_owned())), Ok(Ok(vec![7.0]))]);
+    }
+}
