@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bonfire_client::Error;
 use bonfire_client::dataset::feature::View;
+use bonfire_client::sweep::spec_file::{SpecFile, problems_failure};
 use bonfire_domain::spec::{BrokenRule, DeploymentSpec, FileKind, check_file, json_schema};
 use serde::Serialize;
 
@@ -16,9 +17,9 @@ use crate::model::in_use;
 use crate::output::errors::{Exit, Outcome};
 use crate::output::{json, print_result};
 use crate::sweep::foreground::Foreground;
-use crate::sweep::spec_file::{SpecFile, problems_failure, read_text};
 use crate::sweep::validate::{check_data, show_memory};
-use crate::sweep::{resume, run};
+use crate::sweep::{resume, run, spec};
+use crate::{dataset, deployment};
 
 /// A file without problems of its own.
 enum File {
@@ -32,11 +33,17 @@ impl File {
     /// Reads and checks a file, without asking a fleet or a source.
     fn read(args: &SpecArgs) -> Result<File, Error> {
         let path = args.path();
-        let text = read_text(args)?;
+        let text = spec::read_text(args)?;
         let failure = |problems: Vec<_>| problems_failure(&problems, path, &text);
         let kind = FileKind::of(&text).map_err(failure)?;
         let file = match kind {
-            FileKind::Sweep => return Ok(File::Sweep(Box::new(SpecFile::of_text(args, text)?))),
+            FileKind::Sweep => {
+                return Ok(File::Sweep(Box::new(SpecFile::of_text(
+                    path,
+                    text,
+                    &args.overrides,
+                )?)));
+            }
             _ if !args.overrides.is_empty() => {
                 let text = format!("--set is only for sweeps, and this is a {}", kind.name());
                 let failure = Error::invalid(text).context(path.display());
@@ -122,7 +129,7 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
         File::Dataset(file) => print_valid(args, &file.resolved()),
         File::FeatureView(view) => print_valid(args, &view),
         File::Sweep(file) => {
-            file.warn();
+            spec::warn(&file);
             if let Some(dataset) = check_data(global, &file).await? {
                 show_memory(&file, &dataset);
             }
@@ -130,7 +137,7 @@ pub async fn validate(global: &Global, args: &Validate) -> Outcome {
         }
         File::Deployment(spec) => {
             if let Some((file, _)) = deployment::sweep_file(args.spec.path(), &spec)? {
-                file.warn();
+                spec::warn(&file);
                 check_data(global, &file).await?;
             }
             print_valid(args, &spec.resolved())

@@ -1,34 +1,26 @@
 //! The `sweep` commands.
 
-mod baseline;
 pub mod edit;
 pub mod export;
-pub mod files;
-mod findings;
 pub mod foreground;
 pub mod importance;
 pub mod init;
-pub mod left_out;
 pub mod logs;
-pub mod origin;
 pub mod plot;
-mod pretrained;
 pub mod preview;
-pub mod program;
 pub mod refit;
 pub mod resume;
 pub mod retry;
 pub mod run;
-mod secrets;
 pub mod sim;
-pub mod spec_file;
-pub mod submit;
+pub mod spec;
 pub mod suggest;
 pub mod unfinished;
 pub mod validate;
 
 use std::time::Duration;
 
+use bonfire_client::sweep::baseline;
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;

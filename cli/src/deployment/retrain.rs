@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, ErrorKind, RECONNECTING, documents, text};
 use bonfire_domain::retraining::{Retraining, State};
 use bonfire_domain::spec::DeploymentSpec;
@@ -16,8 +17,7 @@ use crate::connect::signals::Signals;
 use crate::model;
 use crate::output::errors::Outcome;
 use crate::output::{note, print_result, table};
-use crate::sweep::spec_file::SpecFile;
-use crate::sweep::submit;
+use crate::sweep::spec;
 
 /// `deployment retrain -o json`.
 #[derive(Serialize)]
@@ -42,7 +42,7 @@ pub async fn prepare(
         return Ok(None);
     };
     let _signals = Signals::watch()?;
-    let submission = submit::prepare(link, &file).await?;
+    let submission = spec::prepare(link, &file).await?;
     crate::sweep::validate::show_submission(&submission);
     Ok(Some(Retrain {
         spec: Some(submission.spec.canonical()),
@@ -62,7 +62,7 @@ pub fn sweep_file(
     let Some(on_drift) = deployment.on_drift() else {
         return Ok(None);
     };
-    let file = SpecFile::read(&SpecArgs {
+    let file = spec::read(&SpecArgs {
         spec: path.with_file_name(&on_drift.run),
         overrides: Vec::new(),
     })?;

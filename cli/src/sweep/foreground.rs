@@ -6,7 +6,8 @@ mod pools;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bonfire_client::{Error, ErrorKind, RECONNECTING, documents, is_unreachable};
+use bonfire_client::sweep::follow::Followed;
+use bonfire_client::{Error, ErrorKind, RECONNECTING, documents};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SweepDocument, SweepRow};
@@ -19,7 +20,7 @@ use crate::connect::local::{Owner, Workers, worker_failure};
 use crate::connect::signals::{Signals, stop_now};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Exit;
-use crate::output::progress::{Display, SweepProgress};
+use crate::output::progress::Display;
 use crate::output::{hint, note};
 use crate::sweep::logs;
 
@@ -29,8 +30,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const POLL_EVERY: Duration = Duration::from_secs(5);
 /// How long to wait for the last log lines.
 const LAST_LINES_MAX: Duration = Duration::from_secs(2);
-/// For sweeps with more trials, only their counts are shown.
-const TRIALS_MAX: u32 = 256;
 
 /// A fleet, the local workers, and signals of the user.
 pub struct Foreground {
@@ -236,38 +235,31 @@ impl Foreground {
             self.link.set_pool_file(sweep, Some(file));
         }
         let mut display = Display::new();
-        let spec = documents::spec(&self.link.fleet, sweep).await.ok();
-        let mut followed = FollowedSweep {
-            sweep,
-            limit,
-            time_limit: spec.and_then(|spec| Some(spec.search?.limit.time?.0 as f64 / 1e3)),
+        let mut following = Following {
+            followed: Followed::new(&self.link.fleet, sweep, limit).await,
             interrupt,
             deadline: None,
         };
         loop {
-            match self.link.fleet.watch(&followed.path()).await {
-                Ok(watch) => {
-                    if let Some(why) = self.watch(watch, &mut followed, &mut display).await? {
-                        let rest = async {
-                            while let Some(line) = next_line(&mut self.log).await {
-                                display.log(&line.trial, &line.text);
-                            }
-                        };
-                        let _ = timeout(LAST_LINES_MAX, rest).await;
-                        match documents::sweep(&self.link.fleet, sweep).await {
-                            // The coordinator may have ended with the sweep. The next one has the document.
-                            Err(failure)
-                                if failure.kind == ErrorKind::Unreachable
-                                    && why != EndReason::Detached => {}
-                            document => {
-                                let document = document?;
-                                return Ok(Ending { why, document });
-                            }
-                        }
+            if let Some(watch) = following.followed.watch(&self.link.fleet).await?
+                && let Some(why) = self.watch(watch, &mut following, &mut display).await?
+            {
+                let rest = async {
+                    while let Some(line) = next_line(&mut self.log).await {
+                        display.log(&line.trial, &line.text);
+                    }
+                };
+                let _ = timeout(LAST_LINES_MAX, rest).await;
+                match documents::sweep(&self.link.fleet, sweep).await {
+                    // The coordinator may have ended with the sweep. The next one has the document.
+                    Err(failure)
+                        if failure.kind == ErrorKind::Unreachable && why != EndReason::Detached => {
+                    }
+                    document => {
+                        let document = document?;
+                        return Ok(Ending { why, document });
                     }
                 }
-                Err(error) if is_unreachable(&error) => {}
-                Err(error) => return Err(error.into()),
             }
             display.note(RECONNECTING);
             tokio::select! {
@@ -284,7 +276,7 @@ impl Foreground {
     async fn watch(
         &mut self,
         mut watch: Watch,
-        followed: &mut FollowedSweep<'_>,
+        following: &mut Following<'_>,
         display: &mut Display,
     ) -> Result<Option<EndReason>, Error> {
         let mut poll = tokio::time::interval(POLL_EVERY);
@@ -295,31 +287,28 @@ impl Foreground {
                 () = self.signals.next() => {
                     // Workers of another process continue after the terminal was closed.
                     let continues = self.signals.is_terminal_closed() && self.workers.is_none();
-                    if followed.interrupt == Interrupt::Detach || continues {
+                    if following.interrupt == Interrupt::Detach || continues {
                         return Ok(Some(EndReason::Detached));
                     }
-                    self.pause(followed, display).await?;
+                    self.pause(following, display).await?;
                 }
                 failure = worker_failure(&mut self.workers) => return Err(failure),
                 Some(line) = next_line(&mut self.log) => display.log(&line.trial, &line.text),
-                () = sleep_until(followed.deadline) => {
+                () = sleep_until(following.deadline) => {
                     display.warn("not everything was saved in time; trials will continue from their last checkpoints");
                     return Ok(Some(EndReason::Paused));
                 }
-                _ = poll.tick() => match self.refresh(followed, display).await {
+                _ = poll.tick() => match self.refresh(following, display).await {
                     Ok(true) => return Ok(Some(EndReason::Idle)),
                     Ok(false) => {}
                     Err(failure) if failure.kind == ErrorKind::Unreachable => return Ok(None),
                     Err(failure) => return Err(failure),
                 },
-                next = watch.next() => {
-                    let json = match next {
-                        Ok(Some(document)) => document.json,
-                        Ok(None) | Err(ClientError::Unreachable { .. }) => return Ok(None),
-                        Err(error) => return Err(error.into()),
+                next = following.followed.next(&mut watch) => {
+                    let Some(progress) = next? else {
+                        return Ok(None);
                     };
-                    let mut progress = followed.read(&json)?;
-                    display.show(&mut progress);
+                    display.show(&progress);
                     match (progress.state.as_str(), progress.count(TrialState::Running)) {
                         ("running", _) | ("paused", 1..) => {}
                         ("paused", 0) => return Ok(Some(EndReason::Paused)),
@@ -336,36 +325,40 @@ impl Foreground {
     /// The coordinator does not answer, or all local workers are quarantined.
     async fn refresh(
         &mut self,
-        followed: &FollowedSweep<'_>,
+        following: &mut Following<'_>,
         display: &mut Display,
     ) -> Result<bool, Error> {
-        // The reason why a sweep waits is not sent as a change.
-        let document = self.link.fleet.get(&followed.path()).await?;
-        let mut progress = followed.read(&document.json)?;
-        display.show(&mut progress);
+        let progress = following.followed.get(&self.link.fleet).await?;
+        display.show(&progress);
         if progress.state == "running" {
             // The command that had the workers may have ended.
-            if followed.interrupt == Interrupt::Pause {
-                self.start_workers(Some(followed.sweep)).await?;
-            } else if self.is_idle(followed.sweep).await? {
+            if following.interrupt == Interrupt::Pause {
+                self.start_workers(Some(following.followed.sweep)).await?;
+            } else if self.is_idle(following.followed.sweep).await? {
                 return Ok(true);
             } else {
                 self.link.share();
             }
         }
-        self.check_workers(followed.sweep).await?;
+        self.check_workers(following.followed.sweep).await?;
         Ok(false)
     }
 
     /// Handles the first Ctrl-C.
     async fn pause(
         &mut self,
-        followed: &mut FollowedSweep<'_>,
+        following: &mut Following<'_>,
         display: &Display,
     ) -> Result<(), Error> {
         display.note("pausing: running trials are being saved; press Ctrl-C again to stop at once");
-        followed.deadline = Some(Instant::now() + PAUSE_MAX);
-        match documents::control(&self.link.fleet, followed.sweep, SweepAction::Pause).await {
+        following.deadline = Some(Instant::now() + PAUSE_MAX);
+        match documents::control(
+            &self.link.fleet,
+            following.followed.sweep,
+            SweepAction::Pause,
+        )
+        .await
+        {
             // The sweep has just ended, which the next document will show.
             Ok(_) | Err(ClientError::Rejected(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -390,38 +383,10 @@ async fn sleep_until(deadline: Option<Instant>) {
     }
 }
 
-/// A sweep that is followed.
-struct FollowedSweep<'a> {
-    sweep: &'a str,
-    /// `limit.trials`.
-    limit: Option<u32>,
-    /// `limit.time` in seconds.
-    time_limit: Option<f64>,
+/// A sweep that this command shows.
+struct Following<'a> {
+    followed: Followed<'a>,
     interrupt: Interrupt,
     /// When to stop waiting for a pause that the user has requested.
     deadline: Option<Instant>,
-}
-
-impl FollowedSweep<'_> {
-    /// Whether all trials are shown. For large sweeps, only the counts are.
-    fn is_small(&self) -> bool {
-        self.limit.is_some_and(|limit| limit <= TRIALS_MAX)
-    }
-
-    fn path(&self) -> String {
-        if self.is_small() {
-            documents::sweep_path(self.sweep)
-        } else {
-            documents::summary_path(self.sweep)
-        }
-    }
-
-    fn read(&self, json: &[u8]) -> Result<SweepProgress, Error> {
-        let mut progress = match self.is_small() {
-            true => SweepProgress::of(&documents::read::<SweepDocument>(json)?, self.limit),
-            false => SweepProgress::of_row(&documents::read::<SweepRow>(json)?),
-        };
-        progress.time_limit = self.time_limit;
-        Ok(progress)
-    }
 }

@@ -5,6 +5,8 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use bonfire_client::Error;
+use bonfire_client::sweep::findings;
+use bonfire_client::sweep::spec_file::rows_of;
 use bonfire_data::{ImportOptions, image_sets, peek};
 use bonfire_domain::draft::{Draft, DraftError, Table, draft};
 use bonfire_domain::spec::{Reading, check};
@@ -13,8 +15,6 @@ use serde_json::json;
 use crate::args::{Example, Init};
 use crate::output::errors::Outcome;
 use crate::output::{notices, print_result};
-use crate::sweep::findings;
-use crate::sweep::spec_file::rows_of;
 
 const DIGITS: &str = include_str!("init/digits.yaml");
 const DIGITS_DATA: &[u8] = include_bytes!("init/digits.parquet");

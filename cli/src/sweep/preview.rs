@@ -8,13 +8,12 @@ use crate::args::{Global, SpecArgs};
 use crate::output::errors::Outcome;
 use crate::output::print_result;
 use crate::output::table::{self, Right};
-use crate::sweep::spec_file::SpecFile;
-use crate::sweep::validate;
+use crate::sweep::{spec, validate};
 
 /// # Errors
 /// All problems of the spec, alone and with its data.
 pub async fn run(global: &Global, args: &SpecArgs) -> Outcome {
-    let file = SpecFile::read(args)?;
+    let file = spec::read(args)?;
     let plan = preview(&file.spec);
     let dataset = validate::check_data(global, &file).await?;
     let size = dataset.as_ref().map(|dataset| Size {

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use bonfire_client::sweep::origin;
+use bonfire_client::sweep::submit::{Submission, submit};
 use bonfire_client::{Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::Notices;
@@ -13,8 +15,7 @@ use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::note;
 use crate::sweep::foreground::{Foreground, Interrupt};
-use crate::sweep::submit::{Submission, submit};
-use crate::sweep::{origin, run};
+use crate::sweep::run;
 
 const SUFFIX: &str = "-refit";
 /// Maximum length of a spec's name.

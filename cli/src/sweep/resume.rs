@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bonfire_client::dataset::feature;
+use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
+use bonfire_client::sweep::submit;
 use bonfire_client::{Conflict, Error, documents};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::completed;
@@ -16,8 +18,7 @@ use bonfire_proto::wire::{Action, Change, ControlSweep};
 use crate::connect::Link;
 use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
-use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{self, edit, run, submit, validate};
+use crate::sweep::{edit, run, spec, validate};
 
 /// A sweep with the same spec, except for some limits, the ranges of parameters and `search.confirm`.
 struct Match {
@@ -284,7 +285,7 @@ async fn with_same_data(
     }
     file.check_data()?;
     let link = &front.link;
-    let submission = submit::prepare(link, file).await?;
+    let submission = spec::prepare(link, file).await?;
     let is_same = |matched: &Match| matched.dataset == submission.dataset;
     Ok(matches.into_iter().filter(is_same).collect())
 }

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use bonfire_client::sweep::spec_file::SpecFile;
+use bonfire_client::sweep::{files, program};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
@@ -13,8 +15,7 @@ use crate::connect::IfMissing;
 use crate::output::errors::Outcome;
 use crate::output::{note, print_result};
 use crate::sweep::foreground::Foreground;
-use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{program, run};
+use crate::sweep::{run, spec};
 
 /// How deep below the current folder a spec is looked for, and among how many files and folders.
 const DEPTH_MAX: usize = 3;
@@ -75,7 +76,7 @@ async fn corrected_spec(
         _ => return Ok(None),
     };
     let read = |spec| {
-        SpecFile::read(&SpecArgs {
+        spec::read(&SpecArgs {
             spec,
             overrides: args.overrides.clone(),
         })
@@ -95,7 +96,7 @@ async fn corrected_spec(
         return Err(Error::invalid(text)
             .hint("repeat the --set options of the sweep, or start a new one with bonfire run"));
     }
-    file.warn();
+    spec::warn(&file);
     program::check(&file)?;
     let new = program::upload(&front.link, &file).await?;
     if let Some(new) = &new {
@@ -111,7 +112,7 @@ async fn corrected_spec(
 fn yaml_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
     let mut walk = WalkBuilder::new(folder);
     walk.max_depth(Some(DEPTH_MAX))
-        .filter_entry(|entry| entry.depth() == 0 || !super::files::is_excluded(entry.path()));
+        .filter_entry(|entry| entry.depth() == 0 || !files::is_excluded(entry.path()));
     let entries = walk.build().take(ENTRIES_MAX).filter_map(Result::ok);
     let paths = entries.map(|entry| {
         entry

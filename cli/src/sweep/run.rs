@@ -1,5 +1,7 @@
 //! `run`: runs a sweep and shows its best trials.
 
+use bonfire_client::sweep::spec_file::SpecFile;
+use bonfire_client::sweep::{baseline, submit};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SuggestionsDocument, SweepDocument, SweepRow};
@@ -11,16 +13,15 @@ use crate::output::leaderboard::{BEST_MAX, leaderboard, not_kept};
 use crate::output::message::{Kind, tell};
 use crate::output::{hint, is_json, json, print, table};
 use crate::sweep::foreground::{EndReason, Ending, Foreground, Interrupt, ask_hint};
-use crate::sweep::spec_file::SpecFile;
-use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, submit, unfinished};
+use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, spec, unfinished};
 
 /// Runs a sweep to its end.
 ///
 /// # Errors
 /// The spec is invalid, the fleet cannot be reached, or there is nothing to resume.
 pub async fn run(global: &Global, args: &Run) -> Outcome {
-    let file = SpecFile::read(&args.spec)?;
-    file.warn();
+    let file = spec::read(&args.spec)?;
+    spec::warn(&file);
     if !args.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
     }
@@ -66,7 +67,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
         };
         return self::run(global, &run).await;
     }
-    submit_file(global, &SpecFile::read(&args.spec)?, args.local).await
+    submit_file(global, &spec::read(&args.spec)?, args.local).await
 }
 
 /// Submits a spec and prints the name of its sweep, without following it.
@@ -74,7 +75,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
 /// # Errors
 /// As [`run`].
 pub async fn submit_file(global: &Global, file: &SpecFile, local: LocalArgs) -> Outcome {
-    file.warn();
+    spec::warn(file);
     file.check_data()?;
     Foreground::with(global, IfMissing::Create, local, async |front| {
         front.check_fit(&file.spec).await?;
@@ -128,7 +129,7 @@ fn on_interrupt(external: bool) -> Interrupt {
 }
 
 async fn create(front: &mut Foreground, file: &SpecFile) -> Result<String, Error> {
-    let submission = submit::prepare(&front.link, file).await?;
+    let submission = spec::prepare(&front.link, file).await?;
     super::validate::show_submission(&submission);
     submit::submit(&front.link.fleet, &submission).await
 }
@@ -203,7 +204,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         return ending.exit();
     }
     print(&leaderboard(document, BEST_MAX));
-    if let Some(baseline) = super::baseline::describe(&front.link, document).await {
+    if let Some(baseline) = baseline::describe(&front.link, document).await {
         print(&format!("\nbaseline: {baseline}"));
     }
     // A program without a search has no objective, and so no table and no best trial.

@@ -9,7 +9,7 @@ use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::progress::Transfer;
 use crate::output::{print_result, table};
-use crate::sweep::spec_file::SpecFile;
+use crate::sweep::spec;
 
 /// Number of events between two progress updates.
 const EVENTS_PER_UPDATE: u32 = 256;
@@ -28,7 +28,7 @@ pub fn sim(args: &Sim) -> Outcome {
 }
 
 fn simulate(args: &Sim) -> Result<SimDocument, Error> {
-    let spec = SpecFile::read(&args.spec)?.spec;
+    let spec = spec::read(&args.spec)?.spec;
     let from = spec.search.as_ref().map(|search| &search.from);
     if from.is_some_and(|from| !from.is_empty()) {
         let text = "search.from: a simulation has no other sweeps to learn from";

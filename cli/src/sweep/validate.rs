@@ -2,16 +2,17 @@
 
 use bonfire_client::Error;
 use bonfire_client::dataset::files::total_bytes;
+use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
+use bonfire_client::sweep::submit::{self, Submission, admit_file};
+use bonfire_client::sweep::{cut, findings};
 use bonfire_domain::admit::{Data, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
+use bonfire_sources::pretrained;
 
 use crate::args::Global;
 use crate::connect::{IfMissing, Link};
-use crate::output::{note, notices, warn};
-use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
-use crate::sweep::submit::{self, Submission, admit_file};
-use crate::sweep::{findings, pretrained};
+use crate::output::{REPORTER, note, notices, warn};
 
 /// The dataset of a spec.
 pub struct DatasetSummary {
@@ -25,7 +26,7 @@ pub struct DatasetSummary {
 /// # Errors
 /// All problems.
 pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<DatasetSummary>, Error> {
-    let found = pretrained::find(file).await?;
+    let found = pretrained::find(file, REPORTER).await?;
     let file = &found.file;
     let summary = match file.check_data()? {
         Some(summary) => {
@@ -36,8 +37,9 @@ pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<Datas
             )
             .await?;
             notices(&file.notices(&summary));
-            notices(&pretrained::cut::of_sample(
-                &found,
+            notices(&cut::of_sample(
+                &file.spec,
+                |blob| found.tokenizer(blob),
                 &summary.sample,
                 summary.rows_expected,
             ));

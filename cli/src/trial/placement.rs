@@ -1,5 +1,6 @@
 //! `--set` of `trial resume` and `trial fork` for the workers and the device. These belong to the sweep, so it is edited.
 
+use bonfire_client::{Error, text};
 use bonfire_domain::spec::is_placement_key;
 use bonfire_proto::wire::{Action, Change};
 

@@ -11,6 +11,7 @@ mod error;
 pub mod password;
 mod report;
 pub mod scratch;
+pub mod sweep;
 pub mod text;
 
 pub use connect::{Client, Connection, Location, RECONNECTING, connect, has_too_many_connections};

@@ -1,5 +1,5 @@
 //! Sources of data: files on the web, buckets, databases, streams and commands. Their rows are fetched, checked, and merged into versions of
-//! a dataset.
+//! a dataset. Also the hub of pretrained networks.
 //!
 //! This crate does not print, and knows no exit codes. It tells the reporter of its client what it is doing.
 
@@ -10,6 +10,7 @@ mod deletes;
 mod ingest;
 mod ingestion;
 mod merge;
+pub mod pretrained;
 pub mod remote;
 
 pub use checks::Check;

@@ -51,7 +51,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "headers of inference requests",
     ),
     (
-        "cli/src/sweep/pretrained.rs",
+        "crates/sources/src/pretrained.rs",
         "the model card of a downloaded network",
     ),
 ];

@@ -2,15 +2,13 @@
 
 use std::path::Path;
 
-use bonfire_client::Error;
-use bonfire_client::dataset::files;
 use bonfire_data::{RowSample, Tokenizer};
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::network::{Network, NetworkInput};
 use bonfire_domain::spec::Spec;
 
-use super::WithNetwork;
-use crate::connect::Link;
+use crate::dataset::files;
+use crate::{Client, Error};
 
 /// A column of texts that a network reads.
 struct Texts<'a> {
@@ -48,9 +46,16 @@ fn texts_of(spec: &Spec) -> Vec<Texts<'_>> {
 }
 
 /// The notes for some of the `rows` rows of a file.
-pub fn of_sample(found: &WithNetwork, sample: &RowSample, rows: u64) -> Vec<String> {
-    let note = |texts: &Texts<'_>| texts.note(found.tokenizer(texts.tokenizer)?, sample, rows);
-    texts_of(&found.file.spec).iter().filter_map(note).collect()
+///
+/// - `tokenizer`: the content of a tokenizer of the spec.
+pub fn of_sample<'a>(
+    spec: &Spec,
+    tokenizer: impl Fn(BlobRef) -> Option<&'a [u8]>,
+    sample: &RowSample,
+    rows: u64,
+) -> Vec<String> {
+    let note = |texts: &Texts<'_>| texts.note(tokenizer(texts.tokenizer)?, sample, rows);
+    texts_of(spec).iter().filter_map(note).collect()
 }
 
 /// The notes for some files of a dataset with `rows` rows, which are in `folder`.
@@ -58,7 +63,7 @@ pub fn of_sample(found: &WithNetwork, sample: &RowSample, rows: u64) -> Vec<Stri
 /// # Errors
 /// A file cannot be read.
 pub async fn of_dataset(
-    link: &Link,
+    client: &Client,
     spec: &Spec,
     part: &DatasetManifest,
     rows: u64,
@@ -67,7 +72,7 @@ pub async fn of_dataset(
     let mut notes = Vec::new();
     for texts in texts_of(spec) {
         let BlobRef { digest, bytes } = texts.tokenizer;
-        let json = link.fleet.blobs().get(digest, bytes).await?;
+        let json = client.fleet.blobs().get(digest, bytes).await?;
         let sample =
             RowSample::read_texts(part, texts.column, &|digest| files::path(folder, digest))?;
         notes.extend(sample.and_then(|sample| texts.note(&json, &sample, rows)));

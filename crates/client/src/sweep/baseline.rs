@@ -1,7 +1,5 @@
 //! The baseline of a sweep: the value of its objective if the same class, or the mean, is always predicted.
 
-use bonfire_client::dataset::prepared::{Parts, PreparedRows};
-use bonfire_client::{documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::batch::{Target, weight_of};
 use bonfire_domain::classes::{ClassTotals, Positive};
@@ -11,7 +9,8 @@ use bonfire_domain::scoring::{Counts, Errors, Formula, Metric};
 use bonfire_domain::spec::Task;
 use bonfire_domain::view::SweepDocument;
 
-use crate::connect::Link;
+use crate::dataset::prepared::{Parts, PreparedRows};
+use crate::{Client, documents, text};
 
 /// Larger validation data is not downloaded for the baseline.
 const BYTES_MAX: u64 = 256 << 20;
@@ -149,9 +148,9 @@ fn of_values(metric: Metric, std: f64, values: &[f32], weights: &[f32]) -> Optio
 }
 
 /// Describes the baseline on the validation rows of the best trial, as the mean over its folds. `None` if there is none, or the fleet cannot tell.
-pub async fn describe(link: &Link, sweep: &SweepDocument) -> Option<String> {
+pub async fn describe(client: &Client, sweep: &SweepDocument) -> Option<String> {
     let (best, metric) = (sweep.best.as_ref()?, &sweep.objective.metric);
-    let trial = documents::trial(&link.fleet, &best.trial).await.ok()?;
+    let trial = documents::trial(&client.fleet, &best.trial).await.ok()?;
     let spec = documents::trial_spec(&trial.spec, &best.trial).ok()?;
     spec.data
         .as_ref()
@@ -160,7 +159,7 @@ pub async fn describe(link: &Link, sweep: &SweepDocument) -> Option<String> {
     let bytes_max = BYTES_MAX / folds.len() as u64;
     let mut baselines = Vec::new();
     for fold in &folds {
-        let rows = PreparedRows::fetch_for(link, fold, Parts::Validation, bytes_max);
+        let rows = PreparedRows::fetch_for(client, fold, Parts::Validation, bytes_max);
         let rows = rows.await.ok()??;
         let labels = rows.validation().map(|batch| (batch.target, batch.weights));
         // As for a trial, a fold in which the metric is undefined does not count.

@@ -5,10 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
 
-use bonfire_client::text;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::Program;
 use ignore::WalkBuilder;
+
+use crate::text;
 
 /// Maximum total size of the files.
 const BYTES_MAX: u64 = 512 << 20;

@@ -3,9 +3,6 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use bonfire_client::dataset::feature;
-use bonfire_client::dataset::name::dataset_name;
-use bonfire_client::{Error, text};
 use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
 use bonfire_domain::dataset::Column;
 use bonfire_domain::spec::{
@@ -13,10 +10,11 @@ use bonfire_domain::spec::{
 };
 use bonfire_domain::validate::{Rows, complete, validate, validate_validation_rows};
 
-use crate::args::SpecArgs;
-use crate::output::{warn, warn_at};
+use crate::dataset::feature;
+use crate::dataset::name::dataset_name;
 use crate::sweep::files::Files;
 use crate::sweep::program;
+use crate::{Error, text};
 
 /// Fields for the training rows and the validation rows.
 pub const DATASET: &str = "data.dataset";
@@ -52,21 +50,19 @@ pub enum SpecRows {
 }
 
 impl SpecFile {
-    /// Reads and checks a spec with its overrides.
+    /// Checks the text of a spec with its overrides.
     ///
-    /// # Errors
-    /// The file cannot be read, or all problems with their positions.
-    pub fn read(args: &SpecArgs) -> Result<SpecFile, Error> {
-        SpecFile::of_text(args, read_text(args)?)
-    }
-
-    /// As [`SpecFile::read`], for a file that was already read.
+    /// - `path`: for messages; the paths in the spec are relative to its folder.
     ///
     /// # Errors
     /// All problems with their positions.
-    pub fn of_text(args: &SpecArgs, text: Vec<u8>) -> Result<SpecFile, Error> {
-        let path = args.path().to_owned();
-        let mut spec = check(&text, &args.overrides)
+    pub fn of_text(
+        path: &Path,
+        text: Vec<u8>,
+        overrides: &[(String, String)],
+    ) -> Result<SpecFile, Error> {
+        let path = path.to_owned();
+        let mut spec = check(&text, overrides)
             .map_err(|problems| problems_failure(&problems, &path, &text))?;
         let folder = path.parent().unwrap_or(Path::new(""));
         let environment = spec
@@ -78,7 +74,7 @@ impl SpecFile {
             let source = written.map_or(Ok(SpecRows::None), |written| find_source(&path, written));
             source.map_err(|message| {
                 let problems = vec![Problem::at_path(key, message)];
-                data_problems(problems, &path, &text, &args.overrides)
+                data_problems(problems, &path, &text, overrides)
             })
         };
         let source = find(DATASET, data.map(|data| &data.dataset))?;
@@ -90,7 +86,7 @@ impl SpecFile {
             valid,
             environment,
             text,
-            overrides: args.overrides.clone(),
+            overrides: overrides.to_vec(),
         })
     }
 
@@ -160,18 +156,19 @@ impl SpecFile {
         SpecText::of(&self.text, &self.overrides)
     }
 
-    /// Warns about probable mistakes.
-    pub fn warn(&self) {
+    /// Probable mistakes. Those in a field have their problem, and their text shows its line.
+    pub fn warnings(&self) -> Vec<(Option<Problem>, String)> {
         let mut problems = warnings(&self.spec);
         place(&mut problems, &self.text);
         let text = String::from_utf8_lossy(&self.text);
-        for problem in problems {
+        let in_fields = problems.into_iter().map(|problem| {
             let rendered = problem.render(&self.path.display().to_string(), &text);
-            warn_at(&[problem], rendered.trim_end());
-        }
-        for warning in program::warnings(self) {
-            warn(&text::visible(&warning));
-        }
+            (Some(problem), rendered.trim_end().to_owned())
+        });
+        let others = program::warnings(self).into_iter();
+        in_fields
+            .chain(others.map(|warning| (None, text::visible(&warning))))
+            .collect()
     }
 
     /// Reads the first rows of the validation files, if there are any, and compares them with the columns of the dataset. Returns the
@@ -337,15 +334,6 @@ pub fn problems_failure(problems: &[Problem], path: &Path, text: &[u8]) -> Error
     }
 }
 
-/// The text of a spec, as [`SpecArgs::read`] returns it.
-///
-/// # Errors
-/// The file cannot be read.
-pub fn read_text(args: &SpecArgs) -> Result<Vec<u8>, Error> {
-    let failed = |e| Error::invalid(format!("cannot read {}: {e}", args.path().display()));
-    args.read().map_err(failed)
-}
-
 /// Resolves `data.dataset` or `data.valid`. Paths are relative to the spec file. A single word that is no file is a dataset in the fleet.
 fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
     if written.contains("://") {
@@ -382,6 +370,10 @@ fn find_source(spec: &Path, written: &str) -> Result<SpecRows, String> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    fn read(path: &Path) -> SpecFile {
+        SpecFile::of_text(path, std::fs::read(path).unwrap(), &[]).unwrap()
+    }
 
     #[track_caller]
     fn check_source(written: &str, expected: Result<SpecRows, &str>) {
@@ -426,11 +418,7 @@ mod tests {
         ] {
             std::fs::write(dir.path().join(name), content).unwrap();
         }
-        let args = SpecArgs {
-            spec: dir.path().join("a.yaml"),
-            overrides: vec![],
-        };
-        SpecFile::read(&args).unwrap().check_data().unwrap();
+        read(&dir.path().join("a.yaml")).check_data().unwrap();
     }
 
     #[test]
@@ -443,11 +431,7 @@ mod tests {
         std::fs::write(dir.path().join("a.yaml"), text).unwrap();
         let check = |valid: &str| {
             std::fs::write(dir.path().join("v.csv"), valid).unwrap();
-            let args = SpecArgs {
-                spec: dir.path().join("a.yaml"),
-                overrides: vec![],
-            };
-            let checked = SpecFile::read(&args).unwrap().check_data();
+            let checked = read(&dir.path().join("a.yaml")).check_data();
             checked.err().map_or_else(String::new, |e| e.to_string())
         };
         // The column `name` is not used, since it is different in each row.
@@ -468,25 +452,13 @@ mod tests {
         let path = dir.path().join("a.yaml");
         let text = "kind: sweep\nversion: 1\nname: a\ntask: classification\nmodel: { kind: linear }\ndata:\n  dataset: none.csv\n  label: y\n";
         std::fs::write(&path, text).unwrap();
-        let args = SpecArgs {
-            spec: path.clone(),
-            overrides: vec![],
-        };
-        let found = SpecFile::read(&args)
-            .unwrap()
-            .check_data()
-            .unwrap_err()
-            .to_string();
+        let found = read(&path).check_data().unwrap_err().to_string();
         assert!(
             found.contains("a.yaml:7:12: data.dataset: cannot read"),
             "{found}"
         );
         std::fs::write(dir.path().join("none.csv"), "x,z\n1,a\n2,b\n").unwrap();
-        let found = SpecFile::read(&args)
-            .unwrap()
-            .check_data()
-            .unwrap_err()
-            .to_string();
+        let found = read(&path).check_data().unwrap_err().to_string();
         assert!(found.contains("a.yaml:8:10: data.label"), "{found}");
     }
 }

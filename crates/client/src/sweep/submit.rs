@@ -5,10 +5,6 @@
 
 use std::path::Path;
 
-use bonfire_client::dataset::import::Import;
-use bonfire_client::dataset::name::{dataset_name, derived_name};
-use bonfire_client::dataset::{feature, not_from_files};
-use bonfire_client::{Error, ErrorKind, documents};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
@@ -19,9 +15,12 @@ use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
 
-use crate::connect::Link;
+use crate::dataset::import::Import;
+use crate::dataset::name::{dataset_name, derived_name};
+use crate::dataset::{feature, not_from_files};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, origin, pretrained, program};
+use crate::sweep::{findings, origin, program};
+use crate::{Client, Error, ErrorKind, documents};
 
 /// A spec whose rows are in the fleet.
 #[derive(Clone, Debug)]
@@ -38,14 +37,19 @@ pub struct Submission {
 
 /// Uploads the rows of a spec, adds the dataset version to it, and completes it.
 ///
+/// - `file`: with its pretrained networks in the fleet, and its names checked by [`check_names`].
+/// - `own_class`: finds the numerics class of this machine, if its workers are about to join.
+///
 /// # Errors
 /// Rows cannot be read or do not match the spec, the fleet cannot store them, Ctrl-C.
-pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> {
-    check_names(link, file).await?;
-    let file = &pretrained::upload(link, file).await?;
+pub async fn prepare(
+    client: &Client,
+    file: &SpecFile,
+    own_class: Option<fn() -> String>,
+) -> Result<Submission, Error> {
     let mut spec = file.spec.clone();
     for view in file.join_settings().map_or(&[][..], |data| &data.join) {
-        feature::find(link, view)
+        feature::find(client, view)
             .await
             .map_err(|failure| match failure.kind {
                 ErrorKind::NotFound => {
@@ -58,7 +62,7 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
                 _ => failure,
             })?;
     }
-    spec.program = program::upload(link, file).await?;
+    spec.program = program::upload(client, file).await?;
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
         SpecRows::None => {
@@ -81,41 +85,43 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
                 name: &name,
             };
             let manifest = import
-                .run(link, |m| file.check_columns(&m.columns, Rows::All(m.rows)))
+                .run(client, |m| {
+                    file.check_columns(&m.columns, Rows::All(m.rows))
+                })
                 .await?;
             (name, manifest)
         }
         SpecRows::Registered { name, version } => {
             let manifest =
-                dataset_manifest(&link.fleet, file, DATASET, name, version.as_deref()).await?;
+                dataset_manifest(&client.fleet, file, DATASET, name, version.as_deref()).await?;
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
             (name.clone(), manifest)
         }
     };
-    let valid = prepare_valid(link, file, (&name, &manifest)).await?;
+    let valid = prepare_valid(client, file, (&name, &manifest)).await?;
     let (valid, mut valid_manifest) = valid.unzip();
     if let Some(data) = &mut spec.data {
         data.valid.clone_from(&valid);
         if !data.join.is_empty() {
-            (name, manifest) = feature::join(link, &name, &manifest, data).await?;
+            (name, manifest) = feature::join(client, &name, &manifest, data).await?;
             let joined = data.valid.as_deref().and_then(parse_version);
             if let Some(version) = joined {
-                valid_manifest = Some(documents::manifest(&link.fleet, version).await?);
+                valid_manifest = Some(documents::manifest(&client.fleet, version).await?);
             }
         }
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
     let data = Data::of(&manifest, valid_manifest.as_ref());
-    let admitted = admit_file(file, &spec, Some(data), &workers(link).await?)?;
+    let admitted = admit_file(file, &spec, Some(data), &workers(client, own_class).await?)?;
     // If the rows are damaged, the trials say so, with the remedy.
-    let found = findings::of_dataset(link, &spec, &manifest, valid_manifest.as_ref()).await;
+    let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
     let mut findings = found.unwrap_or_else(|failure| {
         vec![format!(
             "the columns were not checked against the label: {}",
             failure.text
         )]
     });
-    findings.extend(findings::of_earlier_sweeps(link, &admitted.spec).await);
+    findings.extend(findings::of_earlier_sweeps(client, &admitted.spec).await);
     Ok(Submission {
         spec: admitted.spec,
         dataset: Some(manifest.version),
@@ -126,7 +132,7 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
     })
 }
 
-/// Admits the spec of a file. The warnings that need no data are left out, because [`SpecFile::warn`] has them with their positions.
+/// Admits the spec of a file. The warnings that need no data are left out, because [`SpecFile::warnings`] has them with their positions.
 ///
 /// - `spec`: that of the file, with what was uploaded for it.
 ///
@@ -146,21 +152,25 @@ pub fn admit_file(
 }
 
 /// The workers of the fleet.
-async fn workers(link: &Link) -> Result<Workers, Error> {
-    let fleet: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
+async fn workers(client: &Client, own_class: Option<fn() -> String>) -> Result<Workers, Error> {
+    let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
     let joined = fleet
         .workers
         .iter()
         .map(|w| (w.memory, w.numerics.as_str()));
     // The workers of this process may not have joined yet. Only their processor is known then, and not their memory.
-    let is_waiting = link.local().is_some() && fleet.workers.is_empty();
-    let own = is_waiting.then(bonfire_engine::numerics_class);
+    let own = own_class
+        .filter(|_| fleet.workers.is_empty())
+        .map(|class| class());
     let all = joined.chain(own.as_deref().map(|class| (0, class)));
     Ok(Workers::new(all, !fleet.pools.is_empty()))
 }
 
 /// Checks that the files of a spec do not replace a feature view, or a dataset with its own source.
-async fn check_names(link: &Link, file: &SpecFile) -> Result<(), Error> {
+///
+/// # Errors
+/// They would, or the fleet does not answer.
+pub async fn check_names(client: &Client, file: &SpecFile) -> Result<(), Error> {
     let dataset = file.dataset_name().unwrap_or_default();
     let mut names = Vec::new();
     if let SpecRows::Files(_) = &file.source {
@@ -170,7 +180,7 @@ async fn check_names(link: &Link, file: &SpecFile) -> Result<(), Error> {
         names.push((VALID, valid_name(source, &dataset)));
     }
     for (key, name) in names {
-        if let Some(problem) = not_from_files(link, &name).await? {
+        if let Some(problem) = not_from_files(client, &name).await? {
             let message = format!(
                 "{problem}, which the rows of this file would replace; rename the file, or write {name} to use the existing rows"
             );
@@ -191,7 +201,7 @@ fn valid_name(source: &Path, dataset: &str) -> String {
 ///
 /// - `dataset`: name and manifest of the training rows.
 async fn prepare_valid(
-    link: &Link,
+    client: &Client,
     file: &SpecFile,
     dataset: (&str, &DatasetManifest),
 ) -> Result<Option<(String, DatasetManifest)>, Error> {
@@ -210,12 +220,12 @@ async fn prepare_valid(
                 options,
                 name: &name,
             };
-            let manifest = import.run(link, check).await?;
+            let manifest = import.run(client, check).await?;
             (name, manifest)
         }
         SpecRows::Registered { name, version } => {
             let manifest =
-                dataset_manifest(&link.fleet, file, VALID, name, version.as_deref()).await?;
+                dataset_manifest(&client.fleet, file, VALID, name, version.as_deref()).await?;
             check(&manifest)?;
             (name.clone(), manifest)
         }

@@ -1,6 +1,5 @@
 //! Takes a pretrained network from the hub or from a folder, checks it, and uploads it.
 
-pub mod cut;
 mod hub;
 mod settings;
 mod source;
@@ -8,7 +7,9 @@ mod source;
 use std::path::Path;
 
 use bonfire_client::dataset::import::interrupted;
-use bonfire_client::{Error, ErrorKind, text};
+use bonfire_client::sweep::program::send;
+use bonfire_client::sweep::spec_file::SpecFile;
+use bonfire_client::{Client, Error, ErrorKind, Reporter, text};
 use bonfire_data::Tokenizer;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
@@ -17,10 +18,6 @@ use bonfire_domain::spec::{ModelSpec, Precision, PretrainedSpec, Problem, Traine
 
 use self::hub::Snapshot;
 use self::source::{NetworkFile, Source, damaged};
-use crate::connect::Link;
-use crate::output::note;
-use crate::sweep::program::send;
-use crate::sweep::spec_file::SpecFile;
 
 const TOKENIZER: &str = "tokenizer.json";
 const README: &str = "README.md";
@@ -35,7 +32,7 @@ pub struct WithNetwork {
 ///
 /// # Errors
 /// It cannot be found or is not supported, at the position of its name; or the hub cannot be reached.
-pub async fn find(file: &SpecFile) -> Result<WithNetwork, Error> {
+pub async fn find(file: &SpecFile, reporter: Reporter) -> Result<WithNetwork, Error> {
     let (mut found, mut files) = (file.clone(), Vec::new());
     let precision = file.spec.train.precision;
     let at = |path: &str, failure: Error| match failure.kind {
@@ -47,13 +44,13 @@ pub async fn find(file: &SpecFile) -> Result<WithNetwork, Error> {
         _ => failure,
     };
     if let ModelSpec::Pretrained(model) = &mut found.spec.model {
-        files = read(model, file.folder(), precision)
+        files = read(model, file.folder(), precision, reporter)
             .await
             .map_err(|failure| at("model.name", failure))?;
     }
     for (column, embedding) in found.spec.data.iter_mut().flat_map(|data| &mut data.embed) {
         let mut model = embedding.as_model();
-        let read = read(&mut model, file.folder(), precision).await;
+        let read = read(&mut model, file.folder(), precision, reporter).await;
         files.extend(read.map_err(|failure| at(&format!("data.embed.{column}.name"), failure))?);
         (embedding.name, embedding.network) = (model.name, model.network);
     }
@@ -64,23 +61,23 @@ pub async fn find(file: &SpecFile) -> Result<WithNetwork, Error> {
 ///
 /// # Errors
 /// Those of [`find`]; or the spec does not fit the network, the fleet cannot store it, Ctrl-C.
-pub async fn upload(link: &Link, file: &SpecFile) -> Result<SpecFile, Error> {
+pub async fn upload(client: &Client, file: &SpecFile) -> Result<SpecFile, Error> {
     let found = tokio::select! {
-        found = find(file) => found?,
-        () = link.stop.cancelled() => return Err(interrupted()),
+        found = find(file, client.reporter) => found?,
+        () = client.stop.cancelled() => return Err(interrupted()),
     };
     if found.file.spec.model.is_pretrained() || found.file.spec.embeds_columns() {
         found.file.check_data()?;
     }
     for file in found.files {
         if let Some(path) = &file.path {
-            send(link, path, "uploading the pretrained network").await?;
+            send(client, path, "uploading the pretrained network").await?;
             continue;
         }
-        let blobs = link.fleet.blobs();
+        let blobs = client.fleet.blobs();
         tokio::select! {
             uploaded = blobs.put(file.content.into()) => uploaded?,
-            () = link.stop.cancelled() => return Err(interrupted()),
+            () = client.stop.cancelled() => return Err(interrupted()),
         };
     }
     Ok(found.file)
@@ -93,12 +90,13 @@ async fn read(
     model: &mut PretrainedSpec,
     folder: &Path,
     precision: Precision,
+    reporter: Reporter,
 ) -> Result<Vec<NetworkFile>, Error> {
     let (name, revision) = model.name.split_once('@').unwrap_or((&model.name, "main"));
     let source = match folder.join(&model.name) {
         path if path.is_dir() => Source::Folder(path),
         _ if hub::is_name(name) && hub::is_name(revision) => {
-            Source::Hub(Box::new(Snapshot::find(name, revision).await?))
+            Source::Hub(Box::new(Snapshot::find(name, revision, reporter).await?))
         }
         path => {
             let text = format!(
@@ -121,7 +119,7 @@ async fn read(
     })?;
     let unused = configs.unused_layers();
     if !unused.is_empty() {
-        note(&format!(
+        reporter.note(&format!(
             "the head reads the pooled tokens of {name}; its other layers are not used: {}",
             unused.join(", ")
         ));

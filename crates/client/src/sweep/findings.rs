@@ -3,9 +3,6 @@
 
 use std::path::Path;
 
-use bonfire_client::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
-use bonfire_client::dataset::files;
-use bonfire_client::{Error, documents, text};
 use bonfire_data::RowSample;
 use bonfire_domain::admit;
 use bonfire_domain::classes::Positive;
@@ -16,9 +13,11 @@ use bonfire_domain::scoring::Metric;
 use bonfire_domain::spec::{DataSpec, Spec, SplitBy, Task};
 use bonfire_domain::validate::{feature_columns, several_labels};
 
-use crate::connect::Link;
+use crate::dataset::copies::{self, Copies, Equality, MEDIA_BYTES_MAX};
+use crate::dataset::files;
 use crate::sweep::baseline::Baseline;
-use crate::sweep::pretrained::cut;
+use crate::sweep::cut;
+use crate::{Client, Error, documents, text};
 
 /// Of a larger dataset, only some files are read, at least one.
 const BYTES_MAX: u64 = 64 << 20;
@@ -33,7 +32,7 @@ const NAMED_MAX: usize = 10;
 /// # Errors
 /// The files of the dataset cannot be read.
 pub async fn of_dataset(
-    link: &Link,
+    client: &Client,
     spec: &Spec,
     dataset: &DatasetManifest,
     valid: Option<&DatasetManifest>,
@@ -42,8 +41,8 @@ pub async fn of_dataset(
     if spec.program.is_some() {
         return Ok(Vec::new());
     }
-    let (folder, _lock) = link.scratch()?;
-    let copies = copies_note(link, &completed, (dataset, valid), folder.path()).await;
+    let (folder, _lock) = client.scratch()?;
+    let copies = copies_note(client, &completed, (dataset, valid), folder.path()).await;
     let mut notes: Vec<String> = copies.into_iter().collect();
     let Some((data, label)) = labelled(&completed) else {
         return Ok(notes);
@@ -51,8 +50,8 @@ pub async fn of_dataset(
     let features = feature_columns(data, &dataset.columns).into_iter();
     let names: Vec<&str> = features.map(|c| c.name.as_str()).chain([label]).collect();
     let part = part_of(dataset, BYTES_MAX);
-    files::fetch(link, &part, folder.path()).await?;
-    notes.extend(cut::of_dataset(link, &completed, &part, dataset.rows, folder.path()).await?);
+    files::fetch(client, &part, folder.path()).await?;
+    notes.extend(cut::of_dataset(client, &completed, &part, dataset.rows, folder.path()).await?);
     let sample = RowSample::read(&part, &names, &|digest| files::path(folder.path(), digest))?;
     match sample {
         Some(sample) => notes.extend(of_sample(spec, &dataset.columns, dataset.rows, &sample)),
@@ -72,7 +71,7 @@ fn part_of(dataset: &DatasetManifest, bytes: u64) -> DatasetManifest {
 
 /// A note if validation rows are copies of training rows. If the rows cannot be divided, the trials say why.
 async fn copies_note(
-    link: &Link,
+    client: &Client,
     spec: &Spec,
     (dataset, valid): (&DatasetManifest, Option<&DatasetManifest>),
     folder: &Path,
@@ -90,7 +89,7 @@ async fn copies_note(
         part_of(dataset, bytes),
         valid.map(|valid| part_of(valid, bytes)),
     );
-    let found = copies::fingerprints(link, spec, (&part, valid_part.as_ref()), folder);
+    let found = copies::fingerprints(client, spec, (&part, valid_part.as_ref()), folder);
     let found = found.await.ok()?;
     let mut copies = Copies::new(found.training, equality);
     copies.add(found.validation);
@@ -162,7 +161,7 @@ pub fn of_sample(spec: &Spec, columns: &[Column], rows: u64, sample: &RowSample)
 }
 
 /// Notes about sweeps in `search.from` whose average precision may be that of another class. The fleet refuses those that name another one.
-pub async fn of_earlier_sweeps(link: &Link, spec: &Spec) -> Vec<String> {
+pub async fn of_earlier_sweeps(client: &Client, spec: &Spec) -> Vec<String> {
     let metric = &spec.objective.metric;
     let positive = spec
         .positive()
@@ -170,7 +169,7 @@ pub async fn of_earlier_sweeps(link: &Link, spec: &Spec) -> Vec<String> {
     let mut notes = Vec::new();
     for name in spec.search.iter().flat_map(|search| &search.from) {
         if let Some(positive) = positive
-            && let Ok(earlier) = documents::find_sweep(&link.fleet, name).await
+            && let Ok(earlier) = documents::find_sweep(&client.fleet, name).await
             && earlier.objective.class.is_none()
         {
             notes.push(format!(

@@ -11,17 +11,16 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bonfire_client::api::escape;
-use bonfire_client::{Error, ErrorKind, cannot_write};
+use bonfire_client::{Error, ErrorKind, Reporter, cannot_write};
 use bonfire_domain::hex;
 use bonfire_domain::network::CONFIG;
-use bonfire_sources::remote::{HttpServer, credentials};
 use http::HeaderMap;
 use ring::digest::{Context, SHA256};
 use tempfile::NamedTempFile;
 
 use super::README;
 use super::settings::Settings;
-use crate::output::{note, warn_always};
+use crate::remote::{HttpServer, credentials};
 
 /// Number of hexadecimal digits in a commit, and in the SHA-256 digest that the hub gives for large files.
 const COMMIT_DIGITS: usize = 40;
@@ -38,6 +37,7 @@ pub struct Snapshot {
     origin: Origin,
     /// Copies of small files that a read-only cache lacks.
     uncached: Mutex<Vec<NamedTempFile>>,
+    reporter: Reporter,
 }
 
 /// How the commit was found.
@@ -74,7 +74,7 @@ impl Snapshot {
     ///
     /// # Errors
     /// There is no such model or revision, or neither the hub nor the cache can say.
-    pub async fn find(name: &str, revision: &str) -> Result<Snapshot, Error> {
+    pub async fn find(name: &str, revision: &str, reporter: Reporter) -> Result<Snapshot, Error> {
         let settings = Settings::read()?;
         let mut snapshot = Snapshot {
             name: name.to_owned(),
@@ -86,6 +86,7 @@ impl Snapshot {
             settings,
             origin: Origin::Spec,
             uncached: Mutex::default(),
+            reporter,
         };
         if !is_hex(revision, COMMIT_DIGITS) || !snapshot.path(CONFIG).is_file() {
             (snapshot.commit, snapshot.origin) = snapshot.resolve().await?;
@@ -120,7 +121,7 @@ impl Snapshot {
         let Some(commit) = cached else {
             return Err(failure);
         };
-        note(&format!(
+        self.reporter.note(&format!(
             "{}; the copy in {} is used",
             failure.text,
             self.cache.display()
@@ -210,7 +211,7 @@ impl Snapshot {
             }
         }
         // Also with --quiet, because the model may be another one than with the hub.
-        warn_always(&format!(
+        self.reporter.alert(&format!(
             "the cache does not say whether {} has {name}, so the pooling or prompt that this may set is not used; run once with access to the hub",
             self.name
         ));
@@ -302,12 +303,7 @@ impl Snapshot {
         }
         let (endpoint, commit) = (&self.settings.endpoint, escape(&self.commit));
         let url = format!("{endpoint}/{}/resolve/{commit}/{file}", self.name);
-        let server = HttpServer::at(
-            &url,
-            self.settings.token.clone(),
-            name,
-            crate::output::REPORTER,
-        );
+        let server = HttpServer::at(&url, self.settings.token.clone(), name, self.reporter);
         server.map_err(|failure| failure.context("HF_ENDPOINT or HF_TOKEN"))
     }
 

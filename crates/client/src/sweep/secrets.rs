@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
-use bonfire_client::password;
 use bonfire_domain::spec::Program;
+
+use crate::password;
 
 /// The last words in the names of secrets.
 const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";

@@ -4,7 +4,7 @@ use super::SweepProgress;
 
 impl SweepProgress {
     /// Estimates the time until the sweep has done its trials or reaches `limit.time`.
-    pub(super) fn seconds_left(&self) -> Option<f64> {
+    pub fn seconds_left(&self) -> Option<f64> {
         let until_limit = self.time_limit.map(|limit| limit - self.seconds);
         let left = match (self.seconds_for_trials(), until_limit) {
             (Some(trials), Some(limit)) => trials.min(limit),

@@ -3,17 +3,15 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use bonfire_client::Error;
-use bonfire_client::dataset::import::interrupted;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::{Problem, Program};
 
-use crate::connect::Link;
-use crate::output::progress::Transfer;
+use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
 use crate::sweep::left_out::{self, relative_path, words};
 use crate::sweep::secrets;
 use crate::sweep::spec_file::SpecFile;
+use crate::{Client, Error};
 
 /// Maximum number of warnings about files that are left out.
 const WARNINGS_MAX: usize = 5;
@@ -182,7 +180,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
 ///
 /// # Errors
 /// A variable is not set, files cannot be read, the fleet cannot store them, Ctrl-C.
-pub async fn upload(link: &Link, file: &SpecFile) -> Result<Option<Box<Program>>, Error> {
+pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Program>>, Error> {
     let Some(mut program) = file.spec.program.clone() else {
         return Ok(None);
     };
@@ -202,16 +200,16 @@ pub async fn upload(link: &Link, file: &SpecFile) -> Result<Option<Box<Program>>
     }
     let files = file.program_files()?;
     if !files.is_empty() {
-        let (folder, _lock) = link.scratch()?;
+        let (folder, _lock) = client.scratch()?;
         let path = folder.path().join("files.tar.zst");
         File::create(&path)
             .and_then(|archive| files.pack(archive))
             .map_err(|e| Error::failed(format!("cannot pack the files of the command: {e}")))?;
         let title = "uploading the files of the command";
-        program.archive = Some(send(link, &path, title).await?);
+        program.archive = Some(send(client, &path, title).await?);
     }
     if let Some(image) = image_to_upload(file) {
-        program.image_file = Some(send(link, &image, "uploading the image").await?);
+        program.image_file = Some(send(client, &image, "uploading the image").await?);
     }
     Ok(Some(program))
 }
@@ -226,14 +224,14 @@ fn image_to_upload(file: &SpecFile) -> Option<PathBuf> {
 ///
 /// # Errors
 /// It cannot be read, the fleet cannot store it, Ctrl-C.
-pub async fn send(link: &Link, path: &Path, title: &'static str) -> Result<BlobRef, Error> {
+pub async fn send(client: &Client, path: &Path, title: &'static str) -> Result<BlobRef, Error> {
     let blob = File::open(path).and_then(bonfire_store::blob_of);
     let blob = blob.map_err(|e| Error::failed(format!("cannot read {}: {e}", path.display())))?;
-    let mut transfer = Transfer::new(title, "bytes");
-    let blobs = link.fleet.blobs();
+    let mut transfer = client.reporter.transfer(title, "bytes");
+    let blobs = client.fleet.blobs();
     tokio::select! {
         uploaded = blobs.put_file(blob.digest, path) => uploaded?,
-        () = link.stop.cancelled() => return Err(interrupted()),
+        () = client.stop.cancelled() => return Err(interrupted()),
     }
     transfer.update(blob.bytes, Some(blob.bytes));
     Ok(blob)

@@ -1,0 +1,47 @@
+//! Reads the spec that a command names, and brings what it needs into the fleet.
+
+use bonfire_client::Error;
+use bonfire_client::sweep::spec_file::SpecFile;
+use bonfire_client::sweep::submit::{self, Submission};
+use bonfire_sources::pretrained;
+
+use crate::args::SpecArgs;
+use crate::connect::Link;
+use crate::output::warn_at;
+
+/// Reads and checks a spec with its overrides.
+///
+/// # Errors
+/// The file cannot be read, or all problems with their positions.
+pub fn read(args: &SpecArgs) -> Result<SpecFile, Error> {
+    SpecFile::of_text(args.path(), read_text(args)?, &args.overrides)
+}
+
+/// The text of a spec, as [`SpecArgs::read`] returns it.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn read_text(args: &SpecArgs) -> Result<Vec<u8>, Error> {
+    let failed = |e| Error::invalid(format!("cannot read {}: {e}", args.path().display()));
+    args.read().map_err(failed)
+}
+
+/// Prints the probable mistakes of a spec.
+pub fn warn(file: &SpecFile) {
+    for (problem, text) in file.warnings() {
+        warn_at(problem.as_slice(), &text);
+    }
+}
+
+/// Uploads the networks, the program and the rows of a spec, and completes it.
+///
+/// # Errors
+/// As [`pretrained::upload`] and [`submit::prepare`].
+pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> {
+    submit::check_names(link, file).await?;
+    let file = pretrained::upload(link, file).await?;
+    let own_class = link
+        .local()
+        .map(|_| bonfire_engine::numerics_class as fn() -> String);
+    submit::prepare(link, &file, own_class).await
+}

@@ -1,0 +1,14 @@
+//! Sweeps: from the file of a spec to its submission, and the progress of one that runs.
+
+pub mod baseline;
+pub mod cut;
+pub mod files;
+pub mod findings;
+pub mod follow;
+mod left_out;
+pub mod origin;
+pub mod program;
+pub mod progress;
+mod secrets;
+pub mod spec_file;
+pub mod submit;
