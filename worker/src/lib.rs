@@ -15,7 +15,6 @@ pub use config::{ConfigError, ExecutorConfig, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
-pub use machine::disk::free_bytes;
 pub use machine::ports::PortRange;
 pub use machine::{cores, host_name, may_be_shared};
 

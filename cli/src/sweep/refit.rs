@@ -13,7 +13,7 @@ use bonfire_domain::view::TrialDocument;
 use crate::args::{Global, RefitTrial};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
-use crate::output::note;
+use crate::output::{note, notices};
 use crate::sweep::foreground::{Foreground, Interrupt};
 use crate::sweep::run;
 
@@ -37,10 +37,9 @@ pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
             findings: Vec::new(),
         };
         if let Some(parent) = &trial.row.parent {
-            note(&format!(
-                "note: {} was forked from {parent}; the new trial uses the last parameters from its first epoch on",
+            notices(&[format!("{} was forked from {parent}; the new trial uses the last parameters from its first epoch on",
                 best.trial
-            ));
+            )]);
         }
         if let Some((sweep, _)) = best.trial.rsplit_once('/') {
             front.use_pools_of(sweep).await?;

@@ -7,17 +7,6 @@ use std::path::Path;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
-/// The space that users without privileges may still use on the file system of a path. `u64::MAX` if that is not known.
-pub fn free_bytes(path: &Path) -> u64 {
-    match nix::sys::statvfs::statvfs(path) {
-        Ok(found) if found.blocks() > 0 => (found.blocks_available() as u128
-            * found.fragment_size() as u128)
-            .try_into()
-            .unwrap_or(u64::MAX),
-        _ => u64::MAX,
-    }
-}
-
 pub fn blob_of(path: &Path) -> io::Result<BlobRef> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(File::open(path)?)?;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::client::ClientError;
+use bonfire_store::free_bytes;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -22,7 +23,6 @@ use super::cache::Pin;
 use super::fetcher::{BlobFetcher, FetchError};
 use super::on_cache;
 use crate::machine;
-use crate::machine::disk::free_bytes;
 use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
 
 /// Maximum number of connections that are served at a time. An executor has four for each fold.

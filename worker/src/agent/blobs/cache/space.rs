@@ -5,9 +5,9 @@ use std::fs;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_store::free_bytes;
 
 use super::{Cache, Pin, State};
-use crate::machine::disk::free_bytes;
 
 /// The bytes that rows may use of those that are available on a disk. The rest is left for checkpoints.
 pub fn share_for_rows(available: u64) -> u64 {
