@@ -16,7 +16,7 @@ type Names = &'static [(&'static str, &'static str)];
 /// A layer has two branches, attention and the feed-forward layers. The result of each is added to its input.
 struct Rules {
     /// Whether the input of a branch is normalised. Otherwise the sum is.
-    normalises_first: bool,
+    is_pre_norm: bool,
     /// Whether the result of a branch is multiplied by learnt factors.
     scales: bool,
     /// Whether dropout is applied to the result of each branch.
@@ -31,7 +31,7 @@ struct Rules {
 fn rules(family: Family) -> &'static Rules {
     match family {
         Family::Bert | Family::Roberta => &Rules {
-            normalises_first: false, scales: false, drops: [true, true], layers: "encoder.layer",
+            is_pre_norm: false, scales: false, drops: [true, true], layers: "encoder.layer",
             names: &[
                 ("attention.output.", "attention.output.dense."), ("attention.", "attention.self."),
                 ("attention_norm.", "attention.output.LayerNorm."),
@@ -39,7 +39,7 @@ fn rules(family: Family) -> &'static Rules {
             ],
         },
         Family::Distilbert => &Rules {
-            normalises_first: false, scales: false, drops: [false, true], layers: "transformer.layer",
+            is_pre_norm: false, scales: false, drops: [false, true], layers: "transformer.layer",
             names: &[
                 ("attention.query.", "attention.q_lin."), ("attention.key.", "attention.k_lin."), ("attention.value.", "attention.v_lin."),
                 ("attention.output.", "attention.out_lin."), ("attention_norm.", "sa_layer_norm."),
@@ -47,7 +47,7 @@ fn rules(family: Family) -> &'static Rules {
             ],
         },
         Family::Vit => &Rules {
-            normalises_first: true, scales: false, drops: [true, true], layers: "encoder.layer",
+            is_pre_norm: true, scales: false, drops: [true, true], layers: "encoder.layer",
             names: &[
                 ("attention.output.", "attention.output.dense."), ("attention.", "attention.attention."),
                 ("attention_norm.", "layernorm_before."),
@@ -55,7 +55,7 @@ fn rules(family: Family) -> &'static Rules {
             ],
         },
         Family::Dinov2 => &Rules {
-            normalises_first: true, scales: true, drops: [false, false], layers: "encoder.layer",
+            is_pre_norm: true, scales: true, drops: [false, false], layers: "encoder.layer",
             names: &[
                 ("attention.output.", "attention.output.dense."), ("attention.", "attention.attention."),
                 ("attention_norm.", "norm1."), ("attention_scale", "layer_scale1.lambda1"),
@@ -96,12 +96,15 @@ pub(super) fn published_name(family: Family, path: &str) -> String {
     }
 }
 
+/// The names of the fields are those of the stored weights, so they never change.
 #[derive(Module, Debug)]
 pub(super) struct Layer {
     attention: MultiHeadAttention,
     attention_norm: Norm,
     attention_scale: Option<Param<Tensor<1>>>,
+    /// The first feed-forward layer, usually called `fc1`.
     inner: Linear,
+    /// The second one, `fc2`.
     outer: Linear,
     outer_norm: Norm,
     outer_scale: Option<Param<Tensor<1>>>,
@@ -153,7 +156,7 @@ impl Layer {
                 is_padding.map_or(Mask::None, Mask::Padding),
             )
         };
-        let x = self.add(
+        let x = self.residual(
             x,
             attend,
             &self.attention_norm,
@@ -161,7 +164,7 @@ impl Layer {
             dropping[0],
         );
         let dense = |x| linear(&self.outer, gelu(linear(&self.inner, x)));
-        self.add(
+        self.residual(
             x,
             dense,
             &self.outer_norm,
@@ -170,7 +173,8 @@ impl Layer {
         )
     }
 
-    fn add(
+    /// A residual connection: adds the result of a branch to its input.
+    fn residual(
         &self,
         x: Tensor<3>,
         branch: impl FnOnce(Tensor<3>) -> Tensor<3>,
@@ -178,9 +182,9 @@ impl Layer {
         scale: Option<&Param<Tensor<1>>>,
         dropping: Option<&Dropout>,
     ) -> Tensor<3> {
-        let is_first = rules(self.family).normalises_first;
+        let is_pre_norm = rules(self.family).is_pre_norm;
         let normalised = |x, is_now| if is_now { norm.forward(x) } else { x };
-        let mut result = branch(normalised(x.clone(), is_first));
+        let mut result = branch(normalised(x.clone(), is_pre_norm));
         if let Some(dropping) = dropping {
             result = dropout(dropping, result);
         }
@@ -188,7 +192,7 @@ impl Layer {
         if let Some(scale) = scale {
             result = result * scale.val().unsqueeze::<3>();
         }
-        normalised(add(x, result), !is_first)
+        normalised(add(x, result), !is_pre_norm)
     }
 }
 

@@ -14,8 +14,7 @@ pub(super) enum Bins {
     Numbers {
         /// Bin b + 1 begins at threshold b. The first one is minus infinity.
         thresholds: Vec<f32>,
-        /// The bin of the median.
-        usual: usize,
+        median_bin: usize,
     },
     /// Bin b + 1 has category b of this list.
     Categories(Vec<u32>),
@@ -52,8 +51,14 @@ pub(super) fn of_numbers(values: &[f32]) -> Option<(Bins, Vec<u8>)> {
     thresholds.extend(starts(&distinct, sorted.len()).into_iter().map(between));
     let bin = |x: f32| thresholds.partition_point(|threshold| *threshold <= x);
     let of_rows = values.iter().map(|x| bin(*x) as u8).collect();
-    let usual = bin(number(sorted[sorted.len() / 2]));
-    Some((Bins::Numbers { thresholds, usual }, of_rows))
+    let median_bin = bin(number(sorted[sorted.len() / 2]));
+    Some((
+        Bins::Numbers {
+            thresholds,
+            median_bin,
+        },
+        of_rows,
+    ))
 }
 
 /// Turns the bits of an f32 into an integer with the same order, and back.

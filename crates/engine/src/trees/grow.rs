@@ -45,12 +45,12 @@ enum Grown<'a> {
 /// Returns the tree, and the value of the leaf that each row of the table reaches.
 ///
 /// - `sample`: its features are from 0 to [`Table::sources`].
-/// - `first`, `second`: the derivatives of each row's loss.
+/// - `gradients`, `hessians`: the first and second derivatives of each row's loss.
 pub(super) fn grow(
     table: &Table,
     settings: &TreesSpec,
     sample: &Sample<'_>,
-    (first, second): (&[f32], &[f32]),
+    (gradients, hessians): (&[f32], &[f32]),
     output: usize,
 ) -> (Tree, Vec<f32>) {
     let is_used = |index: &usize| {
@@ -59,7 +59,7 @@ pub(super) fn grow(
             && sample.features.binary_search(&column.source).is_ok()
     };
     let columns = Vec::from_iter((0..table.columns.len()).filter(is_used));
-    let (derivatives, noise) = exact(first, second);
+    let (derivatives, noise) = exact(gradients, hessians);
     let grower = Grower {
         table,
         settings,
@@ -86,26 +86,26 @@ pub(super) fn grow(
 }
 
 /// Rounds the derivatives to multiples of 2^-50 of the sum of their sizes. Also returns [`Rules::noise`].
-fn exact(first: &[f32], second: &[f32]) -> (Vec<Sums>, f64) {
+fn exact(gradients: &[f32], hessians: &[f32]) -> (Vec<Sums>, f64) {
     let rows = || {
-        first
+        gradients
             .iter()
-            .zip(second)
-            .map(|(first, second)| (f64::from(*first), f64::from(*second)))
+            .zip(hessians)
+            .map(|(gradient, hessian)| (f64::from(*gradient), f64::from(*hessian)))
     };
     let (mut sizes, mut weights, mut squares) = (0.0, 0.0, 0.0);
-    for (first, second) in rows() {
-        sizes += first.abs();
-        weights += second;
-        squares += first * first;
+    for (gradient, hessian) in rows() {
+        sizes += gradient.abs();
+        weights += hessian;
+        squares += gradient * gradient;
     }
     // Adding a larger number drops the low bits. All results must have its exponent, so it is 1.5 times a power of two.
     let larger = |sum: f64| 6.0 * f64::from_bits(sum.to_bits() & f64::INFINITY.to_bits());
-    let (for_first, for_second) = (larger(sizes), larger(weights));
-    let second_min = for_second.next_up() - for_second;
-    let round = |(first, second): (f64, f64)| Sums {
-        first: (first + for_first) - for_first,
-        second: ((second + for_second) - for_second).max(second_min),
+    let (for_gradient, for_hessian) = (larger(sizes), larger(weights));
+    let hessian_min = for_hessian.next_up() - for_hessian;
+    let round = |(gradient, hessian): (f64, f64)| Sums {
+        gradient: (gradient + for_gradient) - for_gradient,
+        hessian: ((hessian + for_hessian) - for_hessian).max(hessian_min),
     };
     (rows().map(round).collect(), squares / weights)
 }
@@ -140,7 +140,7 @@ impl Grower<'_> {
     fn can_split(&self, node: &Reached<'_>) -> bool {
         node.depth < self.settings.depth
             && node.rows.len() > 1
-            && node.sums.second >= 2.0 * self.rules.leaf_weight_min
+            && node.sums.hessian >= 2.0 * self.rules.leaf_weight_min
     }
 
     fn best_split(&self, node: &Reached<'_>, histogram: &[Sums]) -> Option<Split> {
@@ -204,7 +204,7 @@ impl Grower<'_> {
             };
             match grown {
                 Grown::Leaf(leaf) => {
-                    let step = -leaf.sums.first / (leaf.sums.second + self.rules.l2);
+                    let step = -leaf.sums.gradient / (leaf.sums.hessian + self.rules.l2);
                     node.value = (self.settings.learning_rate * step) as f32;
                     for row in leaf.rows.iter().chain(leaf.other_rows.iter()) {
                         leaves[*row as usize] = node.value;

@@ -16,20 +16,20 @@ const CHANCE_GAIN: f64 = std::f64::consts::FRAC_2_PI;
 /// chance too.
 const FREE_CATEGORIES: usize = 32;
 
-/// The sums of the first and second derivatives of some rows. They are exact, and the second one is only 0 without rows.
+/// The sums of the gradients and hessians of some rows. They are exact, and the hessian is only 0 without rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[repr(align(16))]
 pub(super) struct Sums {
-    pub first: f64,
-    pub second: f64,
+    pub gradient: f64,
+    pub hessian: f64,
 }
 
 impl Add for Sums {
     type Output = Sums;
     fn add(self, other: Sums) -> Sums {
         Sums {
-            first: self.first + other.first,
-            second: self.second + other.second,
+            gradient: self.gradient + other.gradient,
+            hessian: self.hessian + other.hessian,
         }
     }
 }
@@ -38,8 +38,8 @@ impl Sub for Sums {
     type Output = Sums;
     fn sub(self, other: Sums) -> Sums {
         Sums {
-            first: self.first - other.first,
-            second: self.second - other.second,
+            gradient: self.gradient - other.gradient,
+            hessian: self.hessian - other.hessian,
         }
     }
 }
@@ -76,7 +76,7 @@ pub(super) struct Search<'a> {
     rules: &'a Rules,
     all: Sums,
     rows: usize,
-    /// What a split must exceed: the sum of `first^2 / (second + l2)` over the leaves.
+    /// What a split must exceed: the sum of `gradient^2 / (hessian + l2)` over the leaves.
     score: f64,
     pub best: Option<Split>,
 }
@@ -84,7 +84,7 @@ pub(super) struct Search<'a> {
 impl<'a> Search<'a> {
     pub fn new(rules: &'a Rules, all: Sums, rows: usize) -> Search<'a> {
         // Rounding must not look like a gain.
-        let score = all.first * all.first / (all.second + rules.l2) * (1.0 + 1e-9);
+        let score = all.gradient * all.gradient / (all.hessian + rules.l2) * (1.0 + 1e-9);
         Search {
             rules,
             all,
@@ -96,14 +96,16 @@ impl<'a> Search<'a> {
 
     pub fn try_column(&mut self, index: usize, column: &Column, histogram: &[Sums]) {
         match &column.bins {
-            Bins::Numbers { usual, .. } => self.try_numbers(index, *usual, histogram),
-            Bins::Categories(_) => self.try_categories(index, column.has_code, histogram),
+            Bins::Numbers { median_bin, .. } => self.try_numbers(index, *median_bin, histogram),
+            Bins::Categories(_) => {
+                self.try_categories(index, column.has_target_encoding, histogram)
+            }
         }
     }
 
-    fn try_numbers(&mut self, column: usize, usual: usize, histogram: &[Sums]) {
+    fn try_numbers(&mut self, column: usize, median_bin: usize, histogram: &[Sums]) {
         let (missing, bins) = (histogram[0], &histogram[1..]);
-        let has_missing = missing.second > 0.0;
+        let has_missing = missing.hessian > 0.0;
         // The first scan leaves the missing values on the right, with at least one bin. The second one begins with them.
         for first in (usize::from(!has_missing)..2).rev() {
             let end = if first == 1 && has_missing {
@@ -119,13 +121,13 @@ impl<'a> Search<'a> {
             let last = first + count - 1;
             let empty = bins[last..]
                 .iter()
-                .take_while(|bin| bin.second == 0.0)
+                .take_while(|bin| bin.hessian == 0.0)
                 .count();
             let (last, missing_goes_left) = match last {
                 0 => (0, true),
                 _ if has_missing => (last + empty / 2, first == 0),
                 // If the node has seen no missing value, one is treated like the median.
-                _ => (last + empty / 2, usual <= last + empty / 2),
+                _ => (last + empty / 2, median_bin <= last + empty / 2),
             };
             self.best = Some(Split {
                 column,
@@ -141,18 +143,18 @@ impl<'a> Search<'a> {
     /// Tries each of a few categories alone. Then sorts the categories by their mean gradient, and divides that list.
     ///
     /// Source: Fisher 1958, <https://doi.org/10.1080/01621459.1958.10501479>.
-    fn try_categories(&mut self, column: usize, has_code: bool, histogram: &[Sums]) {
+    fn try_categories(&mut self, column: usize, has_target_encoding: bool, histogram: &[Sums]) {
         let bins = || histogram[1..].iter().zip(1..=u8::MAX);
-        let half = self.all.second / 2.0;
+        let half = self.all.hessian / 2.0;
         // The mean weight of a row.
-        let row = self.all.second / self.rows as f64;
-        let mean = self.all.first / self.all.second;
+        let row = self.all.hessian / self.rows as f64;
+        let mean = self.all.gradient / self.all.hessian;
         let noise = self.rules.noise;
         let mut try_list = |list: &[(f64, u8)], penalty: f64, weight_min: f64| {
             let mut weight = 0.0;
             let sums = list.iter().map(|(_, bin)| histogram[usize::from(*bin)]);
             let smaller_half = sums.take_while(|sums| {
-                weight += sums.second;
+                weight += sums.hessian;
                 weight <= half
             });
             if let Some((count, left)) = self.scan(smaller_half, penalty, weight_min) {
@@ -163,12 +165,13 @@ impl<'a> Search<'a> {
         if bins().len() <= FEW_CATEGORIES {
             bins().for_each(|(_, bin)| try_list(&[(0.0, bin)], 0.0, 0.0));
         }
-        let frequent = bins().filter(|(sums, _)| sums.second >= CATEGORY_ROWS_MIN as f64 * row);
-        let key =
-            |sums: &Sums| (sums.first - mean * sums.second) / (sums.second + SMOOTHING_ROWS * row);
+        let frequent = bins().filter(|(sums, _)| sums.hessian >= CATEGORY_ROWS_MIN as f64 * row);
+        let key = |sums: &Sums| {
+            (sums.gradient - mean * sums.hessian) / (sums.hessian + SMOOTHING_ROWS * row)
+        };
         let mut sorted: Vec<(f64, u8)> = frequent.map(|(sums, bin)| (key(sums), bin)).collect();
         sorted.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let doubtful = if has_code {
+        let doubtful = if has_target_encoding {
             0
         } else {
             sorted.len().saturating_sub(FREE_CATEGORIES)
@@ -193,17 +196,17 @@ impl<'a> Search<'a> {
         for (index, bin) in bins.enumerate() {
             left = left + bin;
             let right = self.all - left;
-            if right.second < leaf_weight_min {
+            if right.hessian < leaf_weight_min {
                 break;
             }
             // The score as a fraction, because a division in each bin would take most of the time.
-            let (left_weight, right_weight) = (left.second + l2, right.second + l2);
-            let numerator =
-                left.first * left.first * right_weight + right.first * right.first * left_weight;
+            let (left_weight, right_weight) = (left.hessian + l2, right.hessian + l2);
+            let numerator = left.gradient * left.gradient * right_weight
+                + right.gradient * right.gradient * left_weight;
             let denominator = left_weight * right_weight;
             if numerator > to_beat * denominator
-                && left.second >= leaf_weight_min
-                && bin.second > 0.0
+                && left.hessian >= leaf_weight_min
+                && bin.hessian > 0.0
             {
                 to_beat = numerator / denominator;
                 best = Some((index + 1, left));
@@ -218,6 +221,6 @@ impl<'a> Search<'a> {
 
 /// At least 1.
 fn last_with_rows(histogram: &[Sums]) -> usize {
-    let last = histogram.iter().rposition(|bin| bin.second > 0.0);
+    let last = histogram.iter().rposition(|bin| bin.hessian > 0.0);
     last.unwrap_or(0).max(1)
 }

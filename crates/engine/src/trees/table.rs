@@ -34,8 +34,8 @@ pub(super) struct Column {
     pub source: usize,
     /// For a code, the output whose trees use it.
     pub output: Option<usize>,
-    /// Whether its source has a code, which shows that its categories differ.
-    pub has_code: bool,
+    /// Whether its source has a target encoding (a code), which shows that its categories differ.
+    pub has_target_encoding: bool,
     pub bins: Bins,
 }
 
@@ -102,13 +102,13 @@ impl Features {
             let column = |(bins, of_rows)| {
                 let source = code.map_or(feature, |code| self.codes[code].first_input);
                 let output = code.map(|code| self.outputs[code]);
-                let has_code = self.codes.iter().any(|code| code.first_input == source);
+                let has_target_encoding = self.codes.iter().any(|code| code.first_input == source);
                 (
                     Column {
                         feature,
                         source,
                         output,
-                        has_code,
+                        has_target_encoding,
                         bins,
                     },
                     of_rows,
