@@ -5,8 +5,10 @@ use std::time::{Duration, Instant};
 
 /// Maximum time for a process to start or end. Long enough for a machine that is very slow for a while.
 pub(crate) const LIMIT: Duration = Duration::from_secs(300);
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// Repeats `done` every few milliseconds until it returns a value.
+/// Repeats `done` until it returns a value.
 ///
 /// # Panics
 /// There is no value within `limit`. The message contains `what`.
@@ -18,7 +20,9 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut done: impl FnMut() -> Option
             return found;
         }
         assert!(begun.elapsed() < limit, "waited {limit:?} for {what}");
-        std::thread::park_timeout(Duration::from_millis(10));
+        // Most conditions start a process, which takes processor time from what they wait for.
+        let pause = (begun.elapsed() / 4).clamp(PAUSE_MIN, PAUSE_MAX);
+        std::thread::park_timeout(pause);
     }
 }
 
