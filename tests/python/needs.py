@@ -32,6 +32,14 @@ def mounts() -> None:
         pytest.skip("this system does not allow mounts in a user namespace (unshare --map-root-user --mount)")
 
 
+def apptainer() -> None:
+    """Apptainer, and what it needs to mount an image."""
+    program("apptainer")
+    mounts()
+    if not os.access("/dev/fuse", os.R_OK | os.W_OK):
+        pytest.skip("Apptainer needs /dev/fuse, which this user may not open")
+
+
 @functools.cache
 def may_mount() -> bool:
     return subprocess.run([*NAMESPACE, "mount -t tmpfs tmpfs /mnt"], capture_output=True).returncode == 0

@@ -150,7 +150,7 @@ def test_a_program_has_its_parameters_variables_and_secrets(up, tmp_path):
 
 
 def test_a_program_is_served_in_its_image(up, tmp_path):
-    needs.program("apptainer")
+    needs.apptainer()
     (tmp_path / "project").mkdir()
     save(tmp_path / "project" / "train.tar", *image("41"))
     saves = """: > w; echo '{"epoch": 1, "loss": 1, "checkpoint": "w"}' >> $BONFIRE_METRICS"""

@@ -28,7 +28,7 @@ PYTHON = Path(sys.executable).resolve()
 @pytest.fixture(scope="module", autouse=True)
 def apptainer():
     """Without it, a worker would use the Docker of this machine."""
-    needs.program("apptainer")
+    needs.apptainer()
 
 
 def digest(content):
