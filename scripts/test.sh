@@ -52,7 +52,8 @@ if [ $# != 0 ]; then
 fi
 
 status=0
-part "Rust tests" nextest --workspace --no-fail-fast || status=$?
+# Without --tests, it would also build the examples, which no test runs.
+part "Rust tests" nextest --workspace --tests --no-fail-fast || status=$?
 
 export BONFIRE_TORCH="${BONFIRE_TORCH:-$CARGO_TARGET_DIR/torch}"
 # Without a cache of bytecode, each program that imports PyTorch would compile it again.

@@ -1,14 +1,13 @@
 //! The same training gives the same bits: after a resume, with any distribution of the virtual shards, and with any number of threads.
 #![allow(clippy::unwrap_used)]
 
-mod support;
-
 use bonfire_collective::Tree;
 use bonfire_engine::step::train_step;
 use bonfire_engine::{GradientTrainer, Saved, SavedError, ShardGradient, StepReport, TrainError};
 use bonfire_spec::spec::{ModelSpec, OptimizerKind};
 use safetensors::SafeTensors;
-use support::{Toy, every_model, lock_training, mlp, saved};
+
+use crate::support::{Toy, every_model, lock_training, mlp, saved};
 
 /// The result of twelve steps: weights and optimiser state, the reports, and the metrics of an evaluation.
 type Outcome = (Saved, Vec<StepReport>, Vec<(&'static str, u64)>);
@@ -182,7 +181,11 @@ fn members_and_order_of_shards_do_not_change_bits() {
 fn threads_do_not_change_bits() {
     let digest = |threads: &str| {
         let output = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["print_digest_of_all_models", "--exact", "--nocapture"])
+            .args([
+                "exact::print_digest_of_all_models",
+                "--exact",
+                "--nocapture",
+            ])
             .env("RAYON_NUM_THREADS", threads)
             .output()
             .unwrap();

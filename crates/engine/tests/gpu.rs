@@ -1,5 +1,4 @@
 //! Models on a GPU, or on a software driver.
-#![cfg(feature = "gpu")]
 #![allow(clippy::unwrap_used)]
 
 mod autocast;

@@ -1,12 +1,10 @@
 //! Models that compute in half precision.
 
-mod autocast;
-mod support;
-
-use autocast::{check_gradients, record_pytorch};
 use bonfire_engine::GradientTrainer;
 use bonfire_spec::spec::{DeviceSpec, OptimizerKind, Precision};
-use support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
+
+use crate::autocast::{check_gradients, record_pytorch};
+use crate::support::{Toy, check_similar, every_model, lock_training, mlp, saved, without_dropout};
 
 /// Builds the trainer with another precision.
 fn build_with(precision: Precision, toy: &Toy) -> Box<dyn GradientTrainer> {

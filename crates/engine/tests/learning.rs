@@ -1,8 +1,6 @@
 //! Gradients and metrics are correct, and models learn.
 #![allow(clippy::unwrap_used)]
 
-mod support;
-
 use bonfire_engine::{GradientTrainer, ShardGradient, operations_per_second};
 use bonfire_spec::dataset::{InputShape, OutputShape};
 use bonfire_spec::scoring::Metric;
@@ -13,7 +11,8 @@ use bonfire_spec::spec::{
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use safetensors::SafeTensors;
 use safetensors::tensor::TensorView;
-use support::{Toy, classes, every_model, lock_training, mlp, saved, toy};
+
+use crate::support::{Toy, classes, every_model, lock_training, mlp, saved, toy};
 
 /// The gradient sum of a batch at step 3.
 fn gradient_sum(trainer: &mut dyn GradientTrainer, batch: Batch) -> ShardGradient {

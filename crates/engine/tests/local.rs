@@ -1,14 +1,13 @@
 //! Local updates: copies of a model train separately for a round, then their changes are summed.
 #![allow(clippy::unwrap_used)]
 
-mod support;
-
 use bonfire_collective::Tree;
 use bonfire_engine::step::{each_shard, train_step};
 use bonfire_engine::{GradientTrainer, ShardGradient, StepReport};
 use bonfire_spec::Batch;
 use bonfire_spec::spec::{Codec, LocalUpdates};
-use support::{Toy, every_model, lock_training, mlp, saved};
+
+use crate::support::{Toy, every_model, lock_training, mlp, saved};
 
 const SHARDS: u32 = 4;
 const INNER_STEPS: u64 = 2;

@@ -1,13 +1,12 @@
 //! Predictions with trained models.
 #![allow(clippy::unwrap_used)]
 
-mod support;
-
 use bonfire_engine::Predictor;
 use bonfire_spec::dataset::{InputShape, OutputShape, PAD};
 use bonfire_spec::spec::{Activation, ModelSpec, Norm};
 use bonfire_spec::{Batch, BatchInput, BatchTarget};
-use support::{classes, lock_training, saved, toy};
+
+use crate::support::{classes, lock_training, saved, toy};
 
 /// A row of four numbers, some of which are zero.
 fn row(number: usize) -> Vec<f32> {

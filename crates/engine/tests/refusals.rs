@@ -1,8 +1,6 @@
 //! Invalid input gives an error and changes nothing.
 #![allow(clippy::unwrap_used)]
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use bonfire_engine::step::train_step;
@@ -13,7 +11,8 @@ use bonfire_spec::{Batch, BatchInput, BatchTarget};
 use burn::module::Module;
 use burn::nn::{Linear, LinearConfig};
 use burn::tensor::{Device, Tensor};
-use support::{Toy, classes, every_model, lock_training, mlp, saved, toy};
+
+use crate::support::{Toy, classes, every_model, lock_training, mlp, saved, toy};
 
 /// Checks the error for an invalid batch, and that the trainer is unchanged and can continue.
 #[track_caller]

@@ -1,5 +1,4 @@
 //! Models that LibTorch trains.
-#![cfg(feature = "torch")]
 
 mod support;
 

@@ -6,14 +6,14 @@
 // A test fails with a panic, and so do its helpers.
 #![allow(clippy::unwrap_used)]
 
-mod test_functions;
-
 use std::f64::consts::PI;
 
 use bonfire_search::{
     Assignment, Ending, Event, Goal, Parameter, Range, Sampler, SamplerKind, Space, Suggestion,
     Value,
 };
+
+use crate::test_functions;
 
 fn real(name: &str, min: f64, max: f64, log: bool) -> Parameter {
     Parameter {

@@ -8,6 +8,7 @@ mod keys;
 mod links;
 mod manifests;
 mod reference;
+mod test_files;
 mod text;
 pub mod tree;
 

@@ -5,7 +5,7 @@ use bonfire_domain::leader::Input;
 use bonfire_domain::view;
 use bonfire_domain::{Leader, LeaderConfig, SweepId, WallMs};
 
-use crate::story::Story;
+use super::story::Story;
 
 const HEAD: &str = "kind: sweep\nversion: 1\nname: story\ntrials: external\n";
 

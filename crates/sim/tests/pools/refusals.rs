@@ -2,8 +2,8 @@
 
 use bonfire_domain::pool::{ClusterError, JobState};
 
-use crate::world::{MINUTE, SECOND, World};
-use crate::{HOUR, behaviour, check_completes, explanation, settings};
+use super::world::{MINUTE, SECOND, World};
+use super::{HOUR, behaviour, check_completes, explanation, settings};
 
 /// A pool of at most eight jobs, in a cluster that takes this many.
 fn limited(jobs_max: usize) -> World {

@@ -13,7 +13,7 @@ use bonfire_domain::pool::JobState;
 use bonfire_domain::session::{ExecutorEvent, SessionAction, SessionConfig, SessionInput};
 use bonfire_domain::{AttemptId, Now, Session, Slot, WallMs, WorkerId};
 
-use crate::world::{MINUTE, SECOND, World};
+use super::world::{MINUTE, SECOND, World};
 
 pub struct Worker {
     pub info: WorkerInfo,

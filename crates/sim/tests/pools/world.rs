@@ -15,7 +15,7 @@ use bonfire_domain::{
     spec,
 };
 
-use crate::workers::Worker;
+use super::workers::Worker;
 
 pub const SECOND: u64 = 1_000;
 pub const MINUTE: u64 = 60_000;

@@ -1,0 +1,8 @@
+//! The tests of this folder. They are one binary, because each binary would compile and link the same generic code again.
+
+mod deployments;
+mod fleet;
+mod limits;
+mod pools;
+mod requirements;
+mod table_fleet;
