@@ -57,6 +57,8 @@ required 'Python 3.11 or newer' python3 is_at_least 3.11 python3 --version
 if [ "${1:-}" != rust ]; then
   required "Python's module venv" python3-venv python3 -c 'import ensurepip, venv'
   required openssl openssl openssl version
+  required perl perl perl --version
+  required readelf binutils readelf --version
 fi
 if [ ${#missing[@]} != 0 ]; then
   printf 'the tests cannot run without:\n' >&2
@@ -74,6 +76,7 @@ fi
 optional ip iproute2 ''
 if [ "${1:-}" != rust ]; then
   scripts/python.sh -c ''
+  BONFIRE_PYTHON=package scripts/python.sh -c ''
   has chromium-browser || has google-chrome || optional chromium chromium ''
   optional initdb postgresql postgresql
   optional mariadbd mariadb-server ''
