@@ -1,5 +1,5 @@
 # One coordinator, which starts workers as Jobs: kubectl apply -k configs/kubernetes/one
-# docs/reference/clusters.md says how to set the image first.
+# docs/guides/kubernetes.md says how to set the image first.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: bonfire
