@@ -168,7 +168,12 @@ fn stacks_of_all_ranks_are_logged_before_a_silent_trial_is_ended() {
 #[test]
 fn the_startup_module_of_python_is_not_hidden() {
     let fleet = Fleet::new();
-    let setup = "setup: echo 'import sys; sys.own = 7' > $(python3 -c 'import site; print(site.getsitepackages()[0])')/sitecustomize.py\n";
+    // Debian has such a module in the standard library, so first.pth puts the packages before that.
+    let setup = r"setup: |
+  cd $(python3 -c 'import site; print(site.getsitepackages()[0])')
+  echo 'import sys; sys.own = 7' > sitecustomize.py
+  echo 'import os, site, sys; sys.path.insert(sys.path.index(os.path.dirname(os.__file__)), site.getsitepackages()[0])' > first.pth
+";
     let rest = format!("command: [python3, -c, 'import sys; print(\"own\", sys.own)']\n{setup}");
     fleet.run(["run", &folder(&fleet, &rest, &[])]).exits(0);
     assert!(log_of(&fleet, "last").contains(&"own 7".to_owned()));
