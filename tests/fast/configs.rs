@@ -57,7 +57,8 @@ fn the_specs_of_examples_load() {
 #[test]
 fn the_sweeps_in_the_manual_load() {
     let mut count = 0;
-    let is_page = |path: &str| path.starts_with("docs/") && path.ends_with(".md");
+    let is_page =
+        |path: &str| path == "README.md" || (path.starts_with("docs/") && path.ends_with(".md"));
     for page in tree::files().iter().filter(|file| is_page(&file.path)) {
         let blocks = page.text.split("```yaml\n");
         let blocks = blocks.filter_map(|rest| rest.split("```").next());

@@ -148,7 +148,6 @@ def customers(numbers):
 
 
 def test_a_table_with_a_leak_leads_to_predictions_and_to_a_deployment(reader):
-    needs.program("curl")
     reader.open("docs/guides/table.md")
     header, new = reader.block("csv").splitlines()[0], list(customers(range(1000, 1300)))
     reader.path("customers.csv").write_text("\n".join([header, *customers(range(1000))]))
@@ -158,6 +157,7 @@ def test_a_table_with_a_leak_leads_to_predictions_and_to_a_deployment(reader):
     spec = reader.path("customers.yaml")
     edited = re.sub(r"(?s)\ndata:\n.*\ntask:", f"\n{reader.block('yaml')}task:", spec.read_text())
     spec.write_text(edited.replace("trials: 40", "trials: 4"))
+    assert 'baseline: always predicting "no" has valid.average_precision 0.0' in reader.follow(until="explain")
     explained = reader.follow(until="refit")
     assert explained.index("days_since_login") < min(explained.index("plan"), explained.index("logins"))
     reader.follow()
@@ -168,12 +168,19 @@ def test_a_table_with_a_leak_leads_to_predictions_and_to_a_deployment(reader):
     named = {row["customer_id"] for row in predicted if row["prediction"] == "yes"}
     assert 2 * len(left & named) / (len(left) + len(named)) > 0.6
 
+    needs.program("curl")
     reader.open("docs/guides/serve.md")
     reader.follow()
     assert re.search(r"^ +2 +production ", reader.run("bonfire model show churn"), re.M)
 
 
 def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
+    def both_are_ready():
+        return [worker["state"] for worker in document(reader, "fleet list")] == ["ready"] * 2
+
+    def values(sweep):
+        return {trial["parameters"]["x"]: trial["value"] for trial in sweep["trials"] if trial["value"] is not None}
+
     changes = {"submit digits.yaml": "submit digits.yaml --set search.limit.trials=6", " --name": " --slots 1 --name"}
     reader.open("docs/guides/team.md", changes)
     reader.follow(until="fleet list")
@@ -184,29 +191,52 @@ def test_a_fleet_for_a_team_is_backed_up_and_restarted(reader, tmp_path):
     assert {start["worker"] for start in starts} == {"second", "third"}
     assert digits["best"]["value"] > 0.95
 
-    reader.open("docs/guides/backups.md")
+    reader.open("docs/guides/backups.md", {" --name": " --slots 1 --name"})
     coordinator = reader.servers["first"]
     reader.follow(until="--listen")
     assert (stop(reader.servers["first"]), stop(coordinator)) == (0, 0)
     reader.follow(until="bonfire worker")
-    wait_until(lambda: [worker["state"] for worker in document(reader, "fleet list")] == ["ready"] * 2)
+    wait_until(both_are_ready)
     assert stop(reader.servers["second"]) == 0
     reader.follow()
 
     # What the README says of Ctrl-C also holds on a fleet whose coordinator crashes meanwhile.
-    waits = ["sh", "-c", f"until [ -e {tmp_path}/go ]; do sleep 0.1; done"]
-    spec = {"kind": "sweep", "version": 1, "name": "waits", "command": waits, "files": ["waits.yaml"]}
+    # Two trials end, two wait before their last epoch, and two have not begun.
+    # A printed epoch counts as soon as the next is printed, and else only after 5 s.
+    script = f"echo 1 $0; echo 2 $0; until [ $0 -le 2 ] || [ -e {tmp_path}/go ]; do sleep 0.1; done; echo 3 $0.5"
+    spec = {
+        "kind": "sweep",
+        "version": 1,
+        "name": "waits",
+        "command": ["sh", "-c", script, "{x}"],
+        "files": ["waits.yaml"],
+        "metrics": {"epoch": r"^(\d) ", "score": r"^\d (\S+)"},
+        "search": {
+            "objective": {"metric": "score", "goal": "maximize"},
+            "sampler": {"kind": "grid"},
+            "parameters": {"x": {"values": [1, 2, 3, 4, 5, 6]}},
+        },
+    }
+    reader.home = "first"
     reader.path("waits.yaml").write_text(json.dumps(spec))
+    wait_until(both_are_ready)
     run = reader.start("bonfire run waits.yaml")
     sweep = submitted(run)
-    wait_until(lambda: "1 running" in run.log.read_text(), process=run, details=run.log.read_text)
-    assert stop(run) == 1
-    assert document(reader, "sweep show last")["state"] == "paused"
+    wait_until(lambda: len(values(document(reader, "sweep show last"))) == 4, process=run, details=run.log.read_text)
+    assert stop(run) == 1 and "--resume" in run.log.read_text()
+    paused = document(reader, "sweep show last")
+    assert (paused["state"], values(paused)) == ("paused", {1: 1.5, 2: 2.5, 3: 3, 4: 4})
     stop(reader.servers["first"], signal.SIGKILL)
     again = reader.start("bonfire coordinator --listen 0.0.0.0", "first")
     wait_until(lambda: "join " in again.log.read_text(), process=again, details=again.log.read_text)
     (tmp_path / "go").touch()
     assert f"{sweep} completed" in reader.run("bonfire run waits.yaml --resume")
+    done = document(reader, "sweep show last")
+    assert (done["sweep"], done["state"], len(done["trials"])) == (paused["sweep"], "completed", 6)
+    assert values(done) == {x: x + 0.5 for x in range(1, 7)} and done["best"]["value"] == 6.5
+    ended = [trial for trial in paused["trials"] if trial["state"] == "completed"]
+    assert len(ended) == 2 and all(trial in done["trials"] for trial in ended)
+    assert {trial["worker"] for trial in done["trials"]} == {"second", "third"}
     assert document(reader, f"sweep show {digits['sweep']}")["trials"] == digits["trials"]
 
 
