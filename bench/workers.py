@@ -80,7 +80,7 @@ def slow_member(folder: Path, args: argparse.Namespace) -> None:
     even, divided, theirs = [], [], []
     for pair in range(args.pairs):
         with workers(folder / f"fleet-{pair}", 2) as running:
-            wait_until(lambda: len(executors(running)) == 2)
+            wait_until(lambda: len(executors(running)) == 2, 600)
             with slowed(executors(running)[1], 1 / 3):
                 running.run("run", spec)
             ends = [seconds(point) for point in points(running, "lr")]
@@ -134,7 +134,7 @@ def in_fleet(data: Path, prefixes: list[list[str]], spec: str, strategy: str, se
             stack.callback(process.terminate)
 
         start(prefixes[0], "coordinator", "--listen", "0.0.0.0", "--data", str(data))
-        wait_until((data / "address").exists)
+        wait_until((data / "address").exists, 600)
         for number, prefix in enumerate(prefixes):
             start(prefix, "worker", "--slots", "1", "--data", f"{data}-{number}", *place)
         run("run", spec, "--quiet", f"--set=train.strategy={strategy}", f"--set=train.seed={seed}")

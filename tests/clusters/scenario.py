@@ -51,7 +51,7 @@ class Coordinator:
                 stdout=log,
                 stderr=log,
             )
-        wait_until(lambda: (self.data / "address").exists() or self.process.poll() is not None)
+        wait_until(lambda: (self.data / "address").exists() or self.process.poll() is not None, 120)
         assert self.process.poll() is None, (self.folder / "coordinator.log").read_text()
         return self
 
@@ -85,7 +85,7 @@ class Coordinator:
 
     def wait_for_reason(self, text):
         """Until both the sweep and the list of workers show it."""
-        wait_until(lambda: text in (self.json("sweep", "show", "last")["reason"] or ""))
+        wait_until(lambda: text in (self.json("sweep", "show", "last")["reason"] or ""), 120)
         assert text in self.run("fleet", "list")
 
     def completed(self):
@@ -136,23 +136,23 @@ def undisturbed(folder, seconds):
 
 def disturbed_sweep(coordinator, cluster, spec, expected):
     """`cluster.jobs()` has the names of all jobs, each with its node or None. `cluster.cancel(NAME)` ends one."""
-    wait_until(lambda: all(p["state"] == "ready" for p in coordinator.json("fleet", "status")["pools"]))
+    wait_until(lambda: all(p["state"] == "ready" for p in coordinator.json("fleet", "status")["pools"]), 120)
     assert cluster.jobs() == {} and coordinator.json("fleet", "list") == []
     sweep = coordinator.submit(spec)
     began = time.monotonic()
-    wait_until(cluster.jobs)
+    wait_until(cluster.jobs, 120)
     listed = time.monotonic() - began
     asked = coordinator.logged_at("asking for a worker") - coordinator.logged_at("a sweep started")
     print(f"a job is asked for after {asked.total_seconds():.1f} s, and listed after {listed:.1f} s")
 
-    wait_until(lambda: len(coordinator.busy_workers()) == 4)
+    wait_until(lambda: len(coordinator.busy_workers()) == 4, 120)
     first = cluster.jobs()
     assert len(first) == 4 and len(set(first.values())) == 4, first
     workers = [line for line in output("ps", "-eww", "-o", "args").splitlines() if "cluster-job=" in line]
     assert len(workers) >= 4 and not any(re.search("[0-9a-f]{64}", line) for line in workers)
 
     coordinator.kill_and_start()
-    wait_until(lambda: [job["state"] for job in coordinator.jobs()] == ["working"] * 4)
+    wait_until(lambda: [job["state"] for job in coordinator.jobs()] == ["working"] * 4, 120)
     assert cluster.jobs() == first
 
     cancelled = coordinator.busy_workers()[0]["worker"]
@@ -167,6 +167,6 @@ def disturbed_sweep(coordinator, cluster, spec, expected):
     assert saved_on - {cancelled}, f"no job has reached its time limit: {attempts}"
     assert weights(coordinator.data) == expected
 
-    wait_until(lambda: not cluster.jobs() and not coordinator.jobs())
+    wait_until(lambda: not cluster.jobs() and not coordinator.jobs(), 120)
     assert "job:" not in coordinator.run("token", "list")
     assert list((coordinator.data / "pools").iterdir()) == []

@@ -64,7 +64,7 @@ class Kubernetes:
             subprocess.run([*self.kubectl, "delete", "resourcequota", "--all"], capture_output=True)
             if coordinator.json("sweep", "show", "last")["state"] == "running":
                 coordinator.run("sweep", "cancel", "last")
-            wait_until(lambda: not self.jobs() and not coordinator.jobs())
+            wait_until(lambda: not self.jobs() and not coordinator.jobs(), 120)
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +96,7 @@ def test_the_reason_of_the_scheduler_is_passed_on(tmp_path, kubernetes):
 def test_the_reason_of_a_quota_is_passed_on(tmp_path, kubernetes):
     with kubernetes.fleet(tmp_path) as coordinator:
         kubernetes.run("create", "quota", "small", "--hard=requests.cpu=2")
-        wait_until(lambda: "used" in kubernetes.run("get", "quota", "small", "--output=json"))
+        wait_until(lambda: "used" in kubernetes.run("get", "quota", "small", "--output=json"), 120)
         coordinator.submit("command: ['true']")
         coordinator.wait_for_reason("exceeded quota: small")
 
@@ -110,6 +110,6 @@ def test_a_pool_pauses_and_shows_the_last_lines(tmp_path, kubernetes):
 
 
 def test_the_pods_of_one_and_of_three_coordinators_are_admitted(kubernetes):
-    wait_until(lambda: len(kubernetes.get("pods", "app=bonfire")) == 1)
+    wait_until(lambda: len(kubernetes.get("pods", "app=bonfire")) == 1, 120)
     kubernetes.apply(CONFIGS / "kubernetes/three")
-    wait_until(lambda: len(kubernetes.get("pods", "app=bonfire")) == 3)
+    wait_until(lambda: len(kubernetes.get("pods", "app=bonfire")) == 3, 120)

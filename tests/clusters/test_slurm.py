@@ -44,7 +44,7 @@ class Slurm:
 def slurm():
     yield Slurm()
     output("scancel", "--me")
-    wait_until(lambda: not Slurm().jobs())
+    wait_until(lambda: not Slurm().jobs(), 120)
 
 
 @contextmanager
@@ -62,7 +62,7 @@ def limit(name, value):
 @contextmanager
 def controller_away():
     output("scontrol", "shutdown", "slurmctld")
-    wait_until(lambda: subprocess.run(["pgrep", "-x", "-r", "RSD", "slurmctld"]).returncode)
+    wait_until(lambda: subprocess.run(["pgrep", "-x", "-r", "RSD", "slurmctld"]).returncode, 120)
     try:
         yield
     finally:
@@ -77,7 +77,7 @@ def running(folder, spec, **variables):
         process = subprocess.Popen(command, cwd=folder, env=os.environ | variables, stdout=file, stderr=file)
 
     def shows(text):
-        wait_until(lambda: text in log.read_text() or process.poll() is not None)
+        wait_until(lambda: text in log.read_text() or process.poll() is not None, 120)
         assert process.poll() is None, log.read_text()
 
     try:
@@ -131,8 +131,8 @@ def test_run_continues_after_a_kill_and_after_ctrl_c(tmp_path, slurm):
             )
             return found.returncode == 0 and any(point["step"] >= step for point in json.loads(found.stdout))
 
-        wait_until(lambda: any("submitted" in line or "continues" in line for line in process.stderr))
-        wait_until(has_step)
+        wait_until(lambda: any("submitted" in line or "continues" in line for line in process.stderr), 120)
+        wait_until(has_step, 120)
 
     with subprocess.Popen(run, cwd=tmp_path, stderr=subprocess.PIPE, text=True) as killed:
         wait_for_step(killed, 5)
@@ -164,12 +164,12 @@ search:
     # None of these may change what the pool's commands do.
     variables = {"SCANCEL_PARTITION": "other", "SBATCH_WAIT": "1", "SBATCH_ARRAY_INX": "1-3"}
     with limit("MaxSubmitJobsPerUser", 1), running(tmp_path, spec, **variables):
-        wait_until((tmp_path / "begun").exists)
+        wait_until((tmp_path / "begun").exists, 120)
         status = [BONFIRE, "fleet", "status", "--data", str(tmp_path / "bonfire-data")]
-        wait_until(lambda: "QOSMaxSubmitJobPerUserLimit" in output(*status))
+        wait_until(lambda: "QOSMaxSubmitJobPerUserLimit" in output(*status), 120)
         [first] = slurm.jobs()
         slurm.cancel(first)
-        wait_until(lambda: set(slurm.jobs()) - {first})
+        wait_until(lambda: set(slurm.jobs()) - {first}, 120)
         (tmp_path / "go").touch()
     assert slurm.jobs() == {}
 
@@ -204,14 +204,14 @@ def test_the_reason_of_a_job_that_waits_is_passed_on(tmp_path, slurm, option, re
         coordinator.submit("command: ['true']")
         coordinator.wait_for_reason(f"1 job waiting ({reason})")
         coordinator.run("sweep", "cancel", "last")
-        wait_until(lambda: not slurm.jobs())
+        wait_until(lambda: not slurm.jobs(), 120)
 
 
 def test_a_group_gets_all_its_members(tmp_path, slurm):
     with Coordinator(tmp_path, pool(["--cpus-per-task=2"], idle="2s")) as coordinator:
         output("sbatch", "--nodes=2", "--exclusive", "--output=/dev/null", "--wrap", "sleep 15")
         coordinator.submit("command: [sh, -c, 'test $WORLD_SIZE = 4']\nresources: { workers: 4 }")
-        wait_until(lambda: len(coordinator.json("fleet", "list")) == 2)
+        wait_until(lambda: len(coordinator.json("fleet", "list")) == 2, 120)
         early = {worker["worker"] for worker in coordinator.json("fleet", "list")}
         coordinator.completed()
         log = (tmp_path / "coordinator.log").read_text()
@@ -229,15 +229,15 @@ def test_the_job_script_saves_when_slurm_signals_all_processes(tmp_path, slurm, 
         }
         sbatch = ["sbatch", "--parsable", "--mem=1000", CONFIGS / "slurm/workers.sbatch"]
         job = output(*sbatch, cwd=tmp_path, env=environment).strip()
-        wait_until(lambda: len(coordinator.json("fleet", "list")) == 4)
+        wait_until(lambda: len(coordinator.json("fleet", "list")) == 4, 120)
         assert {(w["slots"], w["memory"] >> 20) for w in coordinator.json("fleet", "list")} == {(1, 1000)}
         coordinator.submit(counting(tmp_path, 100_000))
-        wait_until(lambda: coordinator.busy_workers() and coordinator.json("trial", "metrics", "last"))
+        wait_until(lambda: coordinator.busy_workers() and coordinator.json("trial", "metrics", "last"), 120)
         if end == "scancel":
             output("scancel", job)
         else:
             output("scontrol", "update", f"JobId={job}", "EndTime=now+2")
-        wait_until(lambda: not slurm.jobs() and not coordinator.busy_workers())
+        wait_until(lambda: not slurm.jobs() and not coordinator.busy_workers(), 120)
         why = coordinator.json("trial", "why", "last")
         assert why["state"] == "pending" and why["attempts"][0]["end"] == "saved and yielded its slot", why
         assert coordinator.json("trial", "show", "last")["checkpoints"]

@@ -51,8 +51,8 @@ def fleet(machine):
         command = [machine.binary, "up", "--port", "0"]
         process = subprocess.Popen(command, cwd=machine.folder, env=machine.variables, stdout=log, stderr=log)
     try:
-        wait_until((machine.folder / "bonfire-data/address").exists)
-        wait_until(lambda: json.loads(machine.output("fleet", "list", "-o", "json")))
+        wait_until((machine.folder / "bonfire-data/address").exists, 600)
+        wait_until(lambda: json.loads(machine.output("fleet", "list", "-o", "json")), 600)
         yield
     finally:
         process.terminate()
@@ -237,7 +237,7 @@ def test_a_missing_compiler_is_named_with_its_command(machine):
         assert problem in machine.output("fleet", "list")
         assert problem in (machine.folder / "log").read_text()
         sweep = machine.output("sweep", "submit", spec).strip()
-        wait_until(lambda: problem in machine.run("trial", "why", f"{sweep}/0").stderr)
+        wait_until(lambda: problem in machine.run("trial", "why", f"{sweep}/0").stderr, 600)
     checked = machine.run("worker", "check")
     assert checked.returncode == 1 and INSTALL in checked.stdout
 

@@ -103,7 +103,7 @@ class History(RealFleet):
             assert shown["state"] != "failed", shown
             return shown["state"] in states and all(trial["state"] != "running" for trial in shown["trials"])
 
-        wait_until(is_there)
+        wait_until(is_there, 180)
 
     def completed(self, number: int) -> str | None:
         return pick((name for name, weights in self.known.sweeps.items() if weights), number)
@@ -134,7 +134,7 @@ class History(RealFleet):
     def pause(self, number: int) -> None:
         """Edits and pauses a sweep that replaces its checkpoints all the time. A backup may come in between."""
         sweep = self.submit(number, epochs=1_000_000)
-        wait_until(lambda: self.run("checkpoint", "list", sweep))
+        wait_until(lambda: self.run("checkpoint", "list", sweep), 180)
         self.known.sweeps[sweep] = None
         self.run("sweep", "edit", sweep, "--set", "search.limit.parallel=1")
         if number % 2:
@@ -165,7 +165,9 @@ class History(RealFleet):
         (self.folder / "spec.yaml").write_text(json.dumps(spec))
         sweep = self.run("sweep", "submit", "spec.yaml")["sweep"]
         self.known.pooled.append(sweep)
-        wait_until(lambda: any(trial["state"] == "running" for trial in self.run("sweep", "show", sweep)["trials"]))
+        wait_until(
+            lambda: any(trial["state"] == "running" for trial in self.run("sweep", "show", sweep)["trials"]), 180
+        )
 
     def log(self, number: int) -> None:
         run = self.mlflow("runs/create", experiment_id="0")["run"]["info"]["run_id"]
@@ -209,7 +211,7 @@ class History(RealFleet):
         self.request("POST", f"/v1/deployments/{name}/retrainings")
         time.sleep(number % 7 / 4)
         [self.kill, self.rotate, self.restart][number % 3](number // 3)
-        wait_until(lambda: self.run("deployment", "show", name)["retrainings"][0]["state"] == "ended")
+        wait_until(lambda: self.run("deployment", "show", name)["retrainings"][0]["state"] == "ended", 180)
         [record] = self.run("deployment", "show", name)["retrainings"]
         assert record["version"] == len(self.run("model", "show", name)["versions"]) == 2, record
         # There are too few rows for a comparison, so the new version is refitted only if the served one was.
@@ -217,7 +219,7 @@ class History(RealFleet):
         for new in filter(None, [record["sweep"], record["refit"]]):
             self.known.sweeps[new] = self.weights(new)
         self.known.models[f"{name}@2"] = self.predictions(f"{record['refit'] or record['sweep']}/0")
-        wait_until(lambda: not [row for row in self.run("sweep", "list") if "bonfire.retraining" in row["tags"]])
+        wait_until(lambda: not [row for row in self.run("sweep", "list") if "bonfire.retraining" in row["tags"]], 180)
         self.run("deployment", "delete", name)
 
     def deletions(self) -> list[Callable[[], None]]:
@@ -266,7 +268,7 @@ class History(RealFleet):
 
     def rotate(self, number: int) -> None:
         self.run("token", "rotate", data=self.data[self.ports[number % len(self.ports)]])
-        wait_until(lambda: len({(data / "token").read_text() for data in self.data.values()}) == 1)
+        wait_until(lambda: len({(data / "token").read_text() for data in self.data.values()}) == 1, 180)
         time.sleep(3)  # each coordinator notices its new file within a second, and then ends its role
         self.leader()
 
@@ -382,7 +384,7 @@ class History(RealFleet):
         for name, predictions in known.models.items():
             assert self.predictions(name) == predictions, name
         for name in known.deployments:
-            wait_until(lambda name=name: self.run("deployment", "show", name)["replicas"])
+            wait_until(lambda name=name: self.run("deployment", "show", name)["replicas"], 180)
 
     def jobs_of_copies(self) -> set[str]:
         """The jobs that a copy has started itself."""

@@ -83,7 +83,7 @@ class RealFleet:
         token = [] if key == self.ports[0] else ["--token-file", first / "token"]
         (self.data[key] / "address").unlink(missing_ok=True)
         self.spawn(key, "coordinator", "--data", self.data[key], "--port", key, *self.config(), *group, *token, *more)
-        wait_until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None)
+        wait_until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None, 180)
 
     def start_all(self, *first_flags: str) -> None:
         for port in self.ports:
@@ -143,7 +143,7 @@ class RealFleet:
                 return None if "away" in roles else roles.get("leader")
             return None
 
-        return int(wait_until(find))
+        return int(wait_until(find, 180))
 
     def running(self, *marks: str) -> list[int]:
         """The processes that were started for this history, and have `marks` in their environment."""

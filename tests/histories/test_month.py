@@ -71,16 +71,18 @@ def test_accuracy_recovers_without_a_command(tmp_path):
         assert accuracy(1000) < 0.82
 
         for has_begun in ["number", "comparison"]:
-            wait_until(lambda key=has_begun: retraining().get(key))
+            wait_until(lambda key=has_begun: retraining().get(key), 180)
             leader = fleet.leader()
             fleet.end(leader, is_kill=True)
             fleet.start(leader)
-        wait_until(lambda: retraining().get("state") == "ended")
+        wait_until(lambda: retraining().get("state") == "ended", 180)
 
         [record] = fleet.run("deployment", "show", "d")["retrainings"]
         assert (record["cause"], record["version"], record["replaced"]) == ("quality", 2, True), record
         assert [version["aliases"] for version in fleet.run("model", "show", "m")["versions"]] == [["production"], []]
-        wait_until(lambda: [server["version"] for server in fleet.run("deployment", "show", "d")["replicas"]] == ["2"])
+        wait_until(
+            lambda: [server["version"] for server in fleet.run("deployment", "show", "d")["replicas"]] == ["2"], 180
+        )
         assert accuracy(1000) > 0.93
     finally:
         fleet.close()

@@ -32,7 +32,7 @@ def write_spec(folder: Path, rows: int, batch: int, model: dict[str, Any], **mor
 def workers(data: Path, count: int) -> Iterator[Fleet]:
     """A new fleet whose workers have one slot each."""
     with fleet(data, "--workers", str(count), "--slots", "1") as running:
-        wait_until(lambda: running.run("fleet", "list").count("ready") == count)
+        wait_until(lambda: running.run("fleet", "list").count("ready") == count, 600)
         yield running
 
 
@@ -133,11 +133,11 @@ def memory_peaks(folder: Path, model: dict[str, Any]) -> dict[str, int]:
             settings = ["resources.workers={min: 1, max: 2}", "train.epochs=9999", "checkpoint.every=never"]
             settings += ["train.evaluate=never"]
             running.run("sweep", "submit", spec, *[f"--set={setting}" for setting in settings])
-            wait_until(lambda: len(points(running, "lr")) >= 2)
+            wait_until(lambda: len(points(running, "lr")) >= 2, 600)
             os.kill(executors(running)[1], signal.SIGKILL)
-            wait_until(lambda: "continues from step" in running.run("trial", "logs", "last/0"))
+            wait_until(lambda: "continues from step" in running.run("trial", "logs", "last/0"), 600)
             steps = len(points(running, "lr"))
-            wait_until(lambda: len(points(running, "lr")) >= steps + 3)
+            wait_until(lambda: len(points(running, "lr")) >= steps + 3, 600)
 
         peaks["join"] = peak_bytes(running, join)
         running.run("sweep", "cancel", "last")

@@ -64,7 +64,7 @@ def seaweed(folder: Path) -> Iterator[int]:
 
     with log.open("w") as output, subprocess.Popen(command, cwd=folder, stdout=output, stderr=output) as server:
         try:
-            wait_until(accepts_writes, process=server, details=log.read_text)
+            wait_until(accepts_writes, 120, process=server, details=log.read_text)
             yield ports["s3"]
         finally:
             server.kill()

@@ -172,7 +172,7 @@ class StoreFleet:
         (self.data / "address").unlink(missing_ok=True)
         place = ["--data", self.data, "--port", str(self.port), "--config", self.config(orphan_seconds)]
         self.spawn("coordinator", self.credentials, "coordinator", *place)
-        wait_until(lambda: (self.data / "address").exists() or self.processes["coordinator"].poll() is not None)
+        wait_until(lambda: (self.data / "address").exists() or self.processes["coordinator"].poll() is not None, 180)
         assert (self.data / "address").exists(), self.logs()
         self.token = (self.data / "token").read_text().strip()
 

@@ -91,7 +91,7 @@ class Machines:
             return None
 
     def wait(self, is_so):
-        wait_until(is_so, details=lambda: "\n".join(map(self.log, self.processes)))
+        wait_until(is_so, 120, details=lambda: "\n".join(map(self.log, self.processes)))
 
 
 @pytest.fixture

@@ -98,7 +98,7 @@ def serving(up, folder, model, token=None):
         arguments = command(up, "serve", model, "--listen", "127.0.0.1:0", token=token)
         process = subprocess.Popen(arguments, stdout=file, stderr=file)
     try:
-        wait_until(lambda: "served at" in log.read_text() or process.poll() is not None)
+        wait_until(lambda: "served at" in log.read_text() or process.poll() is not None, 60)
         assert process.poll() is None, log.read_text()
         yield re.search(r"served at (\S+)", log.read_text())[1]
     finally:
@@ -138,10 +138,12 @@ def test_a_program_has_its_parameters_variables_and_secrets(up, tmp_path):
     assert "not set in the environment of this server: MODEL_KEY" in refusal(up, "serve", "own@2")
     up.run("deploy", "own@2")
     up.run("rollout", "promote", "own")
-    wait_until(lambda: value(up, url) == 9)
+    wait_until(lambda: value(up, url) == 9, 60)
     assert value(up, url, show="len(os.environ['MODEL_KEY'])") == len("first-secret")
     assert value(up, url, x=-1) == "ValueError: *** *** None"
-    wait_until(lambda: json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"][0]["version"] == "2")
+    wait_until(
+        lambda: json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"][0]["version"] == "2", 60
+    )
     before = json.loads(up.run("deployment", "show", "own", "-o", "json"))
     assert "MODEL_KEY" in deploy(up, tmp_path, "own@production", secrets=["OTHER_KEY"])
     assert json.loads(up.run("deployment", "show", "own", "-o", "json"))["replicas"] == before["replicas"]
@@ -178,10 +180,10 @@ def test_a_server_that_may_only_read_follows_versions_not_numbers(up, tmp_path):
     )
     with serving(up, tmp_path, "read@production", re.search(r"[0-9a-f]{32,}[.0-9a-f]*", created)[0]) as url:
         assert value(up, url) == 3
-        wait_until(lambda: "sends no statistics" in (tmp_path / "server.log").read_text())
+        wait_until(lambda: "sends no statistics" in (tmp_path / "server.log").read_text(), 60)
         up.run("model", "delete", "read")
         up.run("model", "register", first, "read", "--alias", "production")
-        wait_until(lambda: value(up, url) == 2)
+        wait_until(lambda: value(up, url) == 2, 60)
         assert ask(up, url, {"x": 1})["version"] == "1"
 
 
@@ -201,7 +203,7 @@ def test_apply_warns_of_limits_that_cannot_be_passed(up, tmp_path):
     up.run("model", "register", train(up, tmp_path, [1], data={"dataset": rows(tmp_path)}), "watched")
     assert "monitor.drift" not in deploy(up, tmp_path, "watched@2", monitor=monitor)
     assert "error" not in ask(up, f"{up.url}/serve/watched", *[{"x": 900}] * 300)
-    wait_until(lambda: "drift" in json.loads(up.run("deployment", "show", "watched", "-o", "json"))["alerts"])
+    wait_until(lambda: "drift" in json.loads(up.run("deployment", "show", "watched", "-o", "json"))["alerts"], 60)
     up.run("deployment", "delete", "watched")
 
 
@@ -226,7 +228,7 @@ def test_a_feature_view_stays_as_a_version_needs_it(up, tmp_path):
     with serving(up, tmp_path, "churn@1") as url:
         assert ask(up, url, {"customer": 180})["predictions"][0]["class"] == "yes"
         up.run("apply", view("amount / 100"))
-        wait_until(lambda: "activity has changed since churn@1" in ask(up, url, {"customer": 180}).get("error", ""))
+        wait_until(lambda: "activity has changed since churn@1" in ask(up, url, {"customer": 180}).get("error", ""), 60)
         for refused in [
             ("serve", "churn@1"),
             ("predict", "churn@1", new),

@@ -57,7 +57,7 @@ def test_a_killed_restore_cannot_be_started_and_can_be_repeated(backup, tmp_path
     command = [BONFIRE, "coordinator", "restore", pipe, "--data", data]
     with subprocess.Popen(command) as restoring, pipe.open("wb", buffering=0) as source:
         source.write(backup.read_bytes()[:-4])
-        wait_until((data / "format").exists)
+        wait_until((data / "format").exists, 180)
         assert "another restore" in attempt("coordinator", "restore", backup, "--data", data).stderr
         restoring.kill()
     for words in (["coordinator", "--port", "0"], ["sweep", "list"], ["coordinator", "backup", tmp_path / "new"]):

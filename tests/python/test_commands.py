@@ -142,10 +142,10 @@ def test_the_command_ends_with_bonfire(server, how):
     command = [BONFIRE, "apply", file, "--coordinator", server.url, "--token", server.token]
     environment = os.environ | {"TMPDIR": str(server.folder)}
     with subprocess.Popen(command, start_new_session=True, env=environment) as process:
-        wait_until(mark.exists)
+        wait_until(mark.exists, 120)
         process.send_signal(how)
     assert process.returncode != 0
-    wait_until(has_ended)
+    wait_until(has_ended, 120)
     assert "slow" not in server.run("dataset", "list")
 
 

@@ -77,9 +77,9 @@ def test_training_goes_on_while_leaders_are_killed(three, tmp_path, monkeypatch)
         hold.at(60)  # in the second epoch
         leader = three.leader()
         with subprocess.Popen(three.command("run", str(spec), "--quiet"), stdout=subprocess.DEVNULL) as training:
-            wait_until(lambda number=number: len(sweeps()) > number)
-            wait_until(lambda: json.loads(three.run("checkpoint", "list", "last", "-o", "json")))
-            wait_until(hold.is_reached)
+            wait_until(lambda number=number: len(sweeps()) > number, 180)
+            wait_until(lambda: json.loads(three.run("checkpoint", "list", "last", "-o", "json")), 180)
+            wait_until(hold.is_reached, 180)
             assert training.poll() is None
             if number % 3 == 1:
                 three.pause(leader, meanwhile=hold.release)

@@ -192,7 +192,7 @@ def test_a_store_renews_its_credentials_in_time(cloud, tmp_path):
                 assert store.request("HEAD", f"/v1/blobs/{'0' * 64}").status == 404, store.logs()
                 return used[-1][0] != "key0"
 
-            wait_until(has_renewed)
+            wait_until(has_renewed, 180)
         finally:
             store.close()
     assert all(at < ends[name] for name, at in used)

@@ -194,7 +194,7 @@ def test_what_changes_is_seen_and_told(server, hook):
     found = wait_until(rollout)
     assert (found["version"], found["before"], found["alias"]) == (2, 1, "production")
     # The leader deletes the sweep of the last job after it has started the rollout.
-    wait_until(lambda: not [row for row in call(server, "/v1/sweeps") if "bonfire.retraining" in row["tags"]])
+    wait_until(lambda: not [row for row in call(server, "/v1/sweeps") if "bonfire.retraining" in row["tags"]], 180)
     # The next version could not be rolled out now, so it is not trained.
     sweeps = len(call(server, "/v1/sweeps"))
     with pytest.raises(AssertionError, match="version 2 of digits is being rolled out"):

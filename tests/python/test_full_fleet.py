@@ -73,9 +73,9 @@ def test_the_version_changes_and_no_request_is_refused(server):
 def test_the_change_goes_on_if_apply_is_killed(server):
     def change():
         with subprocess.Popen([BONFIRE, "apply", write(server, 1), "--data", server.data]) as apply:
-            wait_until(lambda: document(server)["spec"]["model"] == "sign@1")
+            wait_until(lambda: document(server)["spec"]["model"] == "sign@1", 180)
             apply.kill()
-        wait_until(lambda: document(server)["status"]["done"])
+        wait_until(lambda: document(server)["status"]["done"], 180)
 
     answers = answers_during(server, change)
     assert (answers[0], answers[-1]) == ("yes", "no")
@@ -90,4 +90,4 @@ def test_it_becomes_smaller_without_a_restart_and_ends_when_deleted(server):
     [left] = document(server)["replicas"]
     assert left["address"] in before
     server.run("deployment", "delete", "d")
-    wait_until(lambda: all(one["state"] != "running" for one in call(server, "/v1/sweeps")))
+    wait_until(lambda: all(one["state"] != "running" for one in call(server, "/v1/sweeps")), 180)

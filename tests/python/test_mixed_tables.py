@@ -249,4 +249,4 @@ def test_a_retraining_keeps_the_networks(tmp_path):
         served.add(rows(300, 90, "blue"))
         record = served.retrain()
         assert record["comparison"]["new"] == 1 and record["comparison"]["served"] < 0.5
-        wait_until(lambda: served.columns(2) == ["x", "text"])
+        wait_until(lambda: served.columns(2) == ["x", "text"], 180)

@@ -66,7 +66,7 @@ def wait_for_collector(fleet):
     put(fleet, "passing", random.randbytes(16))
     new = set(fleet.objects("files/")) - before
     assert fleet.request("DELETE", f"{FILES}/0/passing").status == 200
-    wait_until(lambda: not new & set(fleet.objects("files/")))
+    wait_until(lambda: not new & set(fleet.objects("files/")), 180)
 
 
 def test_a_copy_is_refused_however_far_its_log_has_got(fleet):
@@ -129,10 +129,10 @@ def test_a_backup_keeps_the_checkpoints_of_a_running_trial_until_gc_frees_them(f
     fleet.worker()
     put(fleet, "model", b"weights")
     fleet.run("sweep", "submit", program(fleet, 1000, epochs=100_000, pause=0.05))
-    wait_until(lambda: fleet.json("checkpoint", "list", "last"))
+    wait_until(lambda: fleet.json("checkpoint", "list", "last"), 180)
     offline(fleet, "data", "backup", "fleet.backup")
     (fleet.folder / "end").touch()
-    wait_until(lambda: fleet.json("sweep", "show", "last")["state"] == "completed")
+    wait_until(lambda: fleet.json("sweep", "show", "last")["state"] == "completed", 180)
     fleet.run("sweep", "delete", "last")
     assert fleet.request("DELETE", f"{FILES}/0/model").status == 200
     wait_for_collector(fleet)
@@ -146,7 +146,7 @@ def test_a_backup_keeps_the_checkpoints_of_a_running_trial_until_gc_frees_them(f
     assert fleet.json("gc", "--backups", "--older-than", "1h")["backups"] == kept
     assert fleet.json("gc", "--backups", "--dry-run")["backups"]["freed_bytes"] == kept["bytes"]
     assert fleet.json("gc", "--backups")["backups"]["freed_bytes"] == kept["bytes"]
-    wait_until(lambda: list(fleet.objects()) == ["fleet.json"])
+    wait_until(lambda: list(fleet.objects()) == ["fleet.json"], 180)
 
 
 def test_files_of_deleted_models_and_deployments_are_freed_and_no_others(fleet):
@@ -177,7 +177,7 @@ def test_files_of_deleted_models_and_deployments_are_freed_and_no_others(fleet):
 
     fleet.run("deployment", "delete", "d")
     fleet.run("model", "delete", "kept")
-    wait_until(lambda: not fleet.objects(archive) and not fleet.objects("files/"))
+    wait_until(lambda: not fleet.objects(archive) and not fleet.objects("files/"), 180)
 
 
 @pytest.mark.parametrize("is_database_ahead", [False, True])
@@ -203,7 +203,7 @@ def test_a_fleet_restored_from_busy_coordinators_stores_what_it_confirms(tmp_pat
         run = call(three, "runs/create", {"experiment_id": "0"})["run"]["info"]["run_id"]
         loggers = [threads.submit(keep_logging) for _ in range(4)]
         try:
-            wait_until(lambda: len(confirmed) > 50)
+            wait_until(lambda: len(confirmed) > 50, 180)
             before = set(confirmed)
             subprocess.run(
                 [BONFIRE, "coordinator", "backup", backup, "--data", tmp_path / str(three.leader())], check=True
@@ -245,23 +245,23 @@ stop = 'echo $BONFIRE_JOB >> {folder}/stopped'
         return (folder / "stopped").read_text().split() if (folder / "stopped").exists() else []
 
     start("data", fleet.port)
-    wait_until((fleet.data / "address").exists)
+    wait_until((fleet.data / "address").exists, 180)
     fleet.token = (fleet.data / "token").read_text().strip()
     (folder / "long.yaml").write_text(
         "kind: sweep\nversion: 1\nname: long\nmodel: { kind: noop, sleep: 1s }\ntrain: { epochs: 600 }\n"
     )
     fleet.run("sweep", "submit", "long.yaml")
-    job = wait_until(lambda: fleet.json("fleet", "list"))[0]["worker"]
+    job = wait_until(lambda: fleet.json("fleet", "list"), 180)[0]["worker"]
     try:
-        wait_until(lambda: "has_joined" in (fleet.data / "tokens.json").read_text())
+        wait_until(lambda: "has_joined" in (fleet.data / "tokens.json").read_text(), 180)
         offline(fleet, "data", "backup", "fleet.backup")
         offline(fleet, "restored", "restore", "fleet.backup")
         shutil.copytree(fleet.data, folder / "copied")
         for name in ("restored", "copied"):
             start(name)
         for name in ("restored", "copied"):
-            wait_until(lambda log=folder / f"{name}.log": "left alone" in log.read_text() or job in stopped())
+            wait_until(lambda log=folder / f"{name}.log": "left alone" in log.read_text() or job in stopped(), 180)
         assert job not in stopped()
     finally:
         fleet.run("sweep", "cancel", "long")
-    wait_until(lambda: job in stopped())
+    wait_until(lambda: job in stopped(), 180)

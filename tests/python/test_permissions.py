@@ -90,7 +90,7 @@ def server(tmp_path_factory):
 
     try:
         start("coordinator", "--data", data, "--port", "0")
-        wait_until((data / "address").exists)
+        wait_until((data / "address").exists, 120)
         running = Fleet(data)
         running.folder = folder
         running.user = Fleet(data)
@@ -137,7 +137,7 @@ def test_a_deployment_serves_reports_and_retrains_without_showing_addresses(serv
     # A server sends its counts every ten seconds, and while it is being stopped.
     server.run("deployment", "delete", "digits")
     monitor = ["model", "monitor", "digits@1", "-o", "json", "--data", server.data]
-    wait_until(lambda: b'"p10"' in subprocess.run([BONFIRE, *monitor], capture_output=True).stdout)
+    wait_until(lambda: b'"p10"' in subprocess.run([BONFIRE, *monitor], capture_output=True).stdout, 120)
 
 
 def test_worker_folders_are_private(server):

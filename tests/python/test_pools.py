@@ -39,13 +39,13 @@ search: { limit: { trials: 2 }, parameters: { model.x: { min: 0.0, max: 1.0 } } 
         try:
             leader = three.leader()
             three.run("sweep", "submit", str(spec))
-            wait_until(lambda: len(lines("started")) == 2, details=three.logs)
+            wait_until(lambda: len(lines("started")) == 2, 120, details=three.logs)
             three.kill(leader)
             three.leader()
-            wait_until(jobs, details=three.logs)
+            wait_until(jobs, 120, details=three.logs)
             assert jobs() == lines("started")
         finally:
             (tmp_path / "go").touch()
-        wait_until(lambda: not jobs(), details=three.logs)
+        wait_until(lambda: not jobs(), 120, details=three.logs)
         assert json.loads(three.run("sweep", "show", "last", "-o", "json"))["state"] == "completed"
         assert len(lines("started")) == 2 and lines("stopped") == lines("started")

@@ -119,10 +119,10 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     rollout = served.json("rollout", "status", served.name)
     assert (rollout["version"], rollout["differ"], record["state"]) == (2, 1.0, "rolling out")
     server.run("rollout", "abort", served.name)
-    wait_until(lambda: served.last()["state"] == "ended")
+    wait_until(lambda: served.last()["state"] == "ended", 180)
     shown = server.run("deployment", "show", served.name)
     assert "accuracy on the newest 240 rows" in shown and "was aborted" in shown and "1200 rows" in shown, shown
-    wait_until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]])
+    wait_until(lambda: not [row for row in served.json("sweep", "list") if "bonfire.retraining" in row["tags"]], 180)
 
 
 def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
@@ -264,7 +264,7 @@ def test_each_version_gets_its_own_views(server, tmp_path):
             def ask():
                 return json.load(urllib.request.urlopen(f"{address}/v1/predict", body))
 
-            wait_until(lambda: ask()["version"] == "2")
+            wait_until(lambda: ask()["version"] == "2", 180)
             assert [row["class"] for row in ask()["predictions"]] == new
         finally:
             process.terminate()
@@ -331,8 +331,8 @@ def test_it_goes_on_without_its_command_and_with_the_settings_of_the_file(server
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         process.stderr.readline()
         process.kill()
-    wait_until(lambda: served.last()["state"] == "rolling out")
+    wait_until(lambda: served.last()["state"] == "rolling out", 180)
     rollout = served.json("rollout", "status", served.name)
     assert [rollout[key] for key in ("steps", "differ", "shadow", "step_time")] == [[50, 100], 0.3, True, 3_600_000]
     server.run("rollout", "promote", served.name)
-    wait_until(lambda: served.last()["replaced"])
+    wait_until(lambda: served.last()["replaced"], 180)

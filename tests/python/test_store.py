@@ -102,7 +102,7 @@ def check_checkpoints(fleet, size, run=None):
 
 
 def wait_for_end(fleet):
-    state = wait_until(lambda: (state := fleet.json("sweep", "show", "last")["state"]) != "running" and state)
+    state = wait_until(lambda: (state := fleet.json("sweep", "show", "last")["state"]) != "running" and state, 180)
     trial = fleet.json("trial", "why", "last/0")
     assert (state, trial["state"]) == ("completed", "completed"), trial
     # An attempt that finds its checkpoint missing fails, and the next one starts from an earlier checkpoint.
@@ -145,7 +145,7 @@ def test_a_store_in_azure(fleet):
         fleet.run("run", program(fleet, 5 * MIB, epochs=2))
         check_checkpoints(fleet, 5 * MIB)
         fleet.run("sweep", "delete", "last")
-        wait_until(lambda: list(container.list_blob_names()) == ["a/fleet.json"])
+        wait_until(lambda: list(container.list_blob_names()) == ["a/fleet.json"], 180)
         assert "pass through" not in fleet.logs()
 
 
@@ -212,16 +212,16 @@ def test_outages_delay_and_are_explained(fleet):
     fleet.coordinator()
     fleet.worker()
     fleet.run("sweep", "submit", program(fleet, 1000, epochs=10_000, pause=0.5))
-    wait_until(lambda: fleet.json("checkpoint", "list", "last"))
+    wait_until(lambda: fleet.json("checkpoint", "list", "last"), 180)
     # At first, only the worker is throttled.
     fleet.proxy.fault = lambda request: request.is_signed and request.respond(503, SLOW_DOWN)
-    wait_until(lambda: "SlowDown" in fleet.run("trial", "why", "last/0"))
+    wait_until(lambda: "SlowDown" in fleet.run("trial", "why", "last/0"), 180)
     fleet.proxy.fault = lambda request: request.respond(503, SLOW_DOWN)
     (fleet.folder / "end").touch()
     fleet.end("coordinator", kill=True)
     fleet.coordinator()
     time.sleep(OUTAGE_SECONDS)
-    wait_until(lambda: "wait for the store" in fleet.run("trial", "why", "last/0"))
+    wait_until(lambda: "wait for the store" in fleet.run("trial", "why", "last/0"), 180)
     fleet.proxy.heal()
     wait_for_end(fleet)
     check_checkpoints(fleet, 1000)
@@ -326,7 +326,7 @@ def test_a_deletion_of_the_previous_leader_does_not_hit_a_new_upload(fleet, monk
         three.run("sweep", "delete", "last")
         assert held.wait(180)
         three.kill(three.leader())
-        wait_until(lambda: not fleet.objects("blobs/"))
+        wait_until(lambda: not fleet.objects("blobs/"), 180)
         three.leader()
         three.run("run", spec)
         assert {name[:70] for name in first} & {name[:70] for name in fleet.objects("blobs/")}
@@ -402,7 +402,7 @@ def test_kills_lose_nothing_and_leave_nothing(fleet):
     assert fleet.request("PUT", f"{FILES}/0/notes.txt", b"notes").status == 200
     assert fleet.request("PUT", f"{FILES}/0/notes.txt", b"newer").status == 200
     assert fleet.request("PUT", f"{FILES}/0/again.txt", b"newer").status == 200
-    wait_until(lambda: len(fleet.objects()) == 2)
+    wait_until(lambda: len(fleet.objects()) == 2, 180)
     assert "fleet.json" in fleet.objects()
     assert fleet.request("GET", f"{FILES}/0/notes.txt").content == b"newer"
     assert not fleet.s3.list_multipart_uploads(Bucket=BUCKET).get("Uploads")
