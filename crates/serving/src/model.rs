@@ -1,7 +1,7 @@
 //! Finds trained models in files, checkpoints and the registry, and reads what they need.
 
 pub mod checkpoint_data;
-pub mod needs;
+pub mod dependencies;
 pub mod networks;
 pub mod origin;
 pub mod rollout;

@@ -88,7 +88,7 @@ enum Input {
     Raw(Rows),
 }
 
-struct Job {
+struct QueuedRequest {
     rows: usize,
     input: Input,
     reply: oneshot::Sender<Result<Vec<f64>, String>>,
@@ -112,7 +112,7 @@ pub struct BatchLimits {
 /// A model that predicts on its own thread, which ends with the last clone.
 #[derive(Clone)]
 pub struct ServedModel {
-    jobs: mpsc::Sender<Job>,
+    requests: mpsc::Sender<QueuedRequest>,
     /// Predicts a few rows without the thread.
     quick: Option<Arc<FastPredictor>>,
     pub model: Arc<ModelMetadata>,
@@ -161,7 +161,7 @@ impl ServedModel {
             Engine::Weights(predictor) => predictor.fast(),
             Engine::Program(_) => None,
         };
-        let (jobs, queue) = mpsc::channel(QUEUE_MAX);
+        let (requests, queue) = mpsc::channel(QUEUE_MAX);
         let width = width(&model.columns.output);
         std::thread::Builder::new()
             .name("model".into())
@@ -170,7 +170,11 @@ impl ServedModel {
                 run_batches(engine, width, queue, limits);
             })
             .map_err(|e| Error::failed(format!("cannot start a thread: {e}")))?;
-        Ok(ServedModel { jobs, quick, model })
+        Ok(ServedModel {
+            requests,
+            quick,
+            model,
+        })
     }
 
     /// Predicts some rows, and counts them for monitoring. Also returns notes about their values.
@@ -224,8 +228,8 @@ impl ServedModel {
             return Ok(predictions);
         }
         let (reply, received) = oneshot::channel();
-        self.jobs
-            .try_send(Job { rows, input, reply })
+        self.requests
+            .try_send(QueuedRequest { rows, input, reply })
             .map_err(|_| PredictError::QueueFull)?;
         match tokio::time::timeout(PREDICT_TIMEOUT, received).await {
             Ok(Ok(received)) => received.map_err(PredictError::Failed),
@@ -255,18 +259,18 @@ async fn encode_slowly(encoder: Arc<RequestEncoder>, rows: Rows) -> Result<Batch
 fn run_batches(
     mut engine: Engine,
     width: usize,
-    mut queue: mpsc::Receiver<Job>,
+    mut queue: mpsc::Receiver<QueuedRequest>,
     limits: BatchLimits,
 ) {
     while let Some(first) = queue.blocking_recv() {
         let deadline = Instant::now() + limits.delay;
-        let mut jobs = vec![first];
-        let mut count = jobs[0].rows;
+        let mut requests = vec![first];
+        let mut count = requests[0].rows;
         while count < limits.rows {
             match queue.try_recv() {
-                Ok(job) => {
-                    count += job.rows;
-                    jobs.push(job);
+                Ok(request) => {
+                    count += request.rows;
+                    requests.push(request);
                 }
                 Err(mpsc::error::TryRecvError::Empty) if Instant::now() < deadline => {
                     std::thread::sleep(Duration::from_micros(100));
@@ -274,9 +278,11 @@ fn run_batches(
                 Err(_) => break,
             }
         }
-        let sizes: Vec<usize> = jobs.iter().map(|job| job.rows).collect();
-        let (inputs, replies): (Vec<_>, Vec<_>) =
-            jobs.into_iter().map(|job| (job.input, job.reply)).unzip();
+        let sizes: Vec<usize> = requests.iter().map(|request| request.rows).collect();
+        let (inputs, replies): (Vec<_>, Vec<_>) = requests
+            .into_iter()
+            .map(|request| (request.input, request.reply))
+            .unzip();
         match engine.predict(&inputs) {
             Ok(predictions) => {
                 let mut rest = &predictions[..];
@@ -356,19 +362,19 @@ mod tests {
                 esac
             done"#;
         let engine = Engine::Program(Box::new(Program::of_script(script)));
-        let (jobs, queue) = mpsc::channel(2);
+        let (requests, queue) = mpsc::channel(2);
         let replies = ["bad", "good"].map(|x| {
             let input = Input::Raw(vec![Map::from_iter([("x".to_owned(), json!(x))])]);
             let (reply, received) = oneshot::channel();
-            let job = Job {
+            let request = QueuedRequest {
                 rows: 1,
                 input,
                 reply,
             };
-            assert!(jobs.try_send(job).is_ok());
+            assert!(requests.try_send(request).is_ok());
             received
         });
-        drop(jobs);
+        drop(requests);
         let limits = BatchLimits {
             rows: 2,
             delay: Duration::ZERO,

@@ -14,7 +14,7 @@ use bonfire_domain::meaning::Accepted;
 use bonfire_domain::view::{CheckpointDocument, TrialDocument};
 use serde_json::{Map, Value, json};
 
-use crate::model::{checkpoint_data, needs};
+use crate::model::{checkpoint_data, dependencies};
 
 /// Maximum number of columns with statistics.
 const COLUMNS_MAX: usize = 1_024;
@@ -68,7 +68,7 @@ pub async fn describe(
         program: None,
         unknown: Map::new(),
     };
-    needs::record(client, &mut description).await?;
+    dependencies::record(client, &mut description).await?;
     Ok(description)
 }
 
