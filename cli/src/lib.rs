@@ -22,10 +22,11 @@ pub use bonfire_worker::{
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bonfire_client::Error;
+use bonfire_domain::password;
 use clap::CommandFactory;
 
 use args::{Cli, Command, CoordinatorCommand, ImportCommand, OutputForm, WorkerCommand};
-use bonfire_client::{Error, password};
 use output::errors::{Exit, Outcome};
 
 /// Time for background tasks to end after a command is done.

@@ -9,7 +9,8 @@ mod server;
 use std::path::Path;
 
 use bonfire_client::api::{self, Api, artifact_path, mlflow_path};
-use bonfire_client::{Error, ErrorKind, password, text};
+use bonfire_client::{Error, ErrorKind, text};
+use bonfire_domain::password;
 use bonfire_proto::bodies::mlflow::{CreatedExperiment, ExperimentResponse, RunResponse};
 use bytes::Bytes;
 use http::Method;

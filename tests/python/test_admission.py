@@ -92,6 +92,15 @@ def test_a_program_is_submitted_with_curl_and_tar(running, tmp_path):
     assert (sweep["state"], sweep["best"]["parameters"], sweep["best"]["value"]) == ("completed", {"x": 2}, 0)
 
 
+def test_a_secret_in_env_gets_the_same_warning_from_each_client(running, tmp_path):
+    write_project(tmp_path, PROGRAM + "env: { HF_TOKEN: abc, DATA_DIR: /data }\nresources: { labels: { room: none } }\n")
+    status, answer = shell(running, tmp_path, WITH_FILES)
+    [warning] = answer["warnings"]
+    assert status == 201 and "HF_TOKEN looks like a secret" in warning
+    submitted = attempt(running, "sweep", "submit", str(tmp_path / "sweep.yaml"))
+    assert submitted.returncode == 0 and submitted.stderr.count(warning) == 1, submitted.stderr
+
+
 def test_the_files_of_a_program_go_to_the_store_of_a_fleet(tmp_path):
     write_project(tmp_path)
     with moto() as port, closing(StoreFleet(tmp_path, port)) as stores:

@@ -1,8 +1,9 @@
 //! Reads runs from an MLflow server.
 
 use base64::Engine as _;
+use bonfire_client::Error;
 use bonfire_client::api::{self, artifact_path, escape};
-use bonfire_client::{Error, password};
+use bonfire_domain::password;
 use bonfire_sources::remote::credentials;
 use bonfire_web::{Body, Client, Problem, Response, reason};
 use bytes::Bytes;

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use bonfire_client::{Conflict, Error, password};
+use bonfire_client::{Conflict, Error};
+use bonfire_domain::password;
 use bonfire_domain::spec::Problem;
 use bonfire_domain::view::BestDocument;
 use serde::Serialize;

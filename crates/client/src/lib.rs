@@ -8,7 +8,6 @@ mod connect;
 pub mod dataset;
 pub mod documents;
 mod error;
-pub mod password;
 mod report;
 pub mod scratch;
 pub mod sweep;

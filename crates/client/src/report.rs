@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 /// Receives the messages and the progress of work that is under way. Texts may quote passwords, so whoever shows them must hide those, see
-/// [`crate::password::hide_in`].
+/// [`bonfire_domain::password::hide_in`].
 pub trait Report: Debug + Send + Sync {
     /// What is being done, or what has been decided.
     fn note(&self, text: &str);

@@ -9,6 +9,5 @@ mod left_out;
 pub mod origin;
 pub mod program;
 pub mod progress;
-mod secrets;
 pub mod spec_file;
 pub mod submit;

@@ -5,6 +5,7 @@
 //! findings that need rows, such as a column that gives the label away, are left to clients.
 
 mod memory;
+mod secrets;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use crate::validate::{
     validate_validation_rows,
 };
 pub use memory::describe_memory;
+pub use secrets::secret_warnings;
 
 /// Where a spec comes from. That decides what is filled in, and which problems count.
 #[derive(Clone, Debug)]
@@ -170,9 +172,18 @@ pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     spec
 }
 
+/// The warnings of [`admit`] that need neither data nor workers.
+pub fn own_warnings(spec: &Spec) -> Vec<String> {
+    let mut found = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
+    if let Some(program) = &spec.program {
+        found.extend(secret_warnings(program, |_| false));
+    }
+    found
+}
+
 /// The problems and the warnings of a spec.
 fn judge(spec: &Spec, data: Option<Data<'_>>, workers: &Workers) -> (Vec<Problem>, Vec<String>) {
-    let mut warnings = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
+    let mut warnings = own_warnings(spec);
     let mut problems = Vec::new();
     let Some(data) = data else {
         return (problems, warnings);

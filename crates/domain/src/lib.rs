@@ -20,6 +20,7 @@ pub mod metric;
 pub mod order;
 pub mod origin;
 pub mod pace;
+pub mod password;
 pub mod placement;
 pub mod pool;
 pub mod reason;

@@ -118,7 +118,7 @@ impl Job {
         };
         if let Err(failure) = result {
             ended["run"]["facets"] = json!({ "errorMessage": facet("1-0-1", "ErrorMessageRunFacet", json!({
-                "message": crate::password::hide_in(&failure.text), "programmingLanguage": "none",
+                "message": bonfire_domain::password::hide_in(&failure.text), "programmingLanguage": "none",
             })) });
         }
         [began, ended]

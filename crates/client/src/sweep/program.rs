@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use bonfire_domain::admit::secret_warnings;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::{Problem, Program};
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
 use crate::sweep::left_out::{self, relative_path, words};
-use crate::sweep::secrets;
 use crate::sweep::spec_file::SpecFile;
 use crate::{Client, Error};
 
@@ -156,7 +156,8 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
             folder.display()
         )
     }));
-    warnings.extend(secrets::warnings(program));
+    let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
+    warnings.extend(secret_warnings(&with_shell(program).0, is_file));
     let left_out = left_out::find(&files, &program.command);
     for (path, source) in left_out.iter().take(WARNINGS_MAX) {
         let source = source
@@ -181,20 +182,10 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
 /// # Errors
 /// A variable is not set, files cannot be read, the fleet cannot store them, Ctrl-C.
 pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Program>>, Error> {
-    let Some(mut program) = file.spec.program.clone() else {
+    let Some(program) = &file.spec.program else {
         return Ok(None);
     };
-    let mut problems = Vec::new();
-    for name in program.env_names.clone() {
-        match std::env::var(&name) {
-            Ok(value) => _ = program.env.insert(name, value),
-            Err(_) => {
-                let message =
-                    format!("{name} is not set in this shell: export it, or write {name}=VALUE");
-                problems.push(Problem::at_path("env", message));
-            }
-        }
-    }
+    let (mut program, problems) = with_shell(program);
     if !problems.is_empty() {
         return Err(file.problems(problems));
     }
@@ -211,7 +202,23 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<Option<Box<Progr
     if let Some(image) = image_to_upload(file) {
         program.image_file = Some(send(client, &image, "uploading the image").await?);
     }
-    Ok(Some(program))
+    Ok(Some(Box::new(program)))
+}
+
+/// A program with the values of the variables that it takes from this shell, and a problem for each one that is not set.
+fn with_shell(written: &Program) -> (Program, Vec<Problem>) {
+    let (mut program, mut problems) = (written.clone(), Vec::new());
+    for name in &written.env_names {
+        match std::env::var(name) {
+            Ok(value) => _ = program.env.insert(name.clone(), value),
+            Err(_) => {
+                let message =
+                    format!("{name} is not set in this shell: export it, or write {name}=VALUE");
+                problems.push(Problem::at_path("env", message));
+            }
+        }
+    }
+    (program, problems)
 }
 
 /// The file of the image, unless workers get it from a registry, or from an absolute path on a shared disk.

@@ -6,10 +6,10 @@
 use std::path::Path;
 
 use bonfire_domain::Digest;
-use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit};
+use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit, own_warnings};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
-use bonfire_domain::spec::{Problem, Spec, warnings};
+use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::client::Fleet;
@@ -146,7 +146,7 @@ pub fn admit_file(
 ) -> Result<Admitted, Error> {
     let admitted = admit(spec, &Stage::Written, data, workers);
     let mut admitted = admitted.map_err(|problems| file.problems(problems))?;
-    let known = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
+    let known = own_warnings(spec);
     admitted.notices.warnings.retain(|one| !known.contains(one));
     Ok(admitted)
 }

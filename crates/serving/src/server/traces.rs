@@ -126,7 +126,7 @@ async fn send(address: String, service: String, mut queue: mpsc::Receiver<Value>
             .post(&address)
             .timeout(RESPONSE_TIMEOUT)
             .header(header::CONTENT_TYPE, "application/json");
-        let address = bonfire_client::password::shown(&address);
+        let address = bonfire_domain::password::shown(&address);
         let problem = match request.body(body.to_string()).send().await {
             Ok(response) if response.status().is_success() => None,
             Ok(response) => Some(format!("it answered {}", response.status())),

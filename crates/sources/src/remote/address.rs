@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bonfire_client::password;
+use bonfire_domain::password;
 
 use super::Remote;
 

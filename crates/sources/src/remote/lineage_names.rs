@@ -3,7 +3,7 @@
 //! See <https://openlineage.io/docs/spec/naming>.
 
 use bonfire_client::dataset::lineage::CatalogName;
-use bonfire_client::password;
+use bonfire_domain::password;
 use percent_encoding::percent_decode_str;
 
 use super::Remote;

@@ -1,6 +1,7 @@
 //! Checks that the settings of a source are complete and go together, without contacting it.
 
-use bonfire_client::{Error, password};
+use bonfire_client::Error;
+use bonfire_domain::password;
 
 use super::http::header_problem;
 use super::{Kind, Remote};

@@ -1,10 +1,7 @@
 //! Warns about variables in `env` that look like secrets. Their values are stored with the sweep.
 
-use std::path::Path;
-
-use bonfire_domain::spec::Program;
-
 use crate::password;
+use crate::spec::Program;
 
 /// The last words in the names of secrets.
 const ENDINGS: &str = "APIKEY AUTH CREDENTIALS CREDS DSN KEY NKEY PASS PAT PW PWD TOKEN";
@@ -18,18 +15,15 @@ const SIGNS: [&str; 3] = ["Bearer ", "&sig=", "-Signature="];
 /// The last words of names that say where a secret is.
 const REFERENCES: &str = "DIR FILE ID NAME PATH";
 
-/// A warning for each variable whose value looks like a secret, whether it is in the spec or comes from this shell.
-pub fn warnings(program: &Program) -> Vec<String> {
-    let value = |name: &String| match program.env_names.contains(name) {
-        true => std::env::var(name).ok(),
-        false => program.env.get(name).cloned(),
-    };
-    let written = program
-        .env
-        .keys()
-        .filter(|name| !program.env_names.contains(name));
+/// A warning for each variable whose value looks like a secret. One that is still to be taken from a shell is judged by its name.
+///
+/// - `is_file`: whether a value is the path of a file, and so only says where a secret is. Only a client can know that.
+pub fn secret_warnings(program: &Program, is_file: fn(&str) -> bool) -> Vec<String> {
+    let written = program.env.keys();
+    let written = written.filter(|name| !program.env_names.contains(name));
     let names = program.env_names.iter().chain(written);
-    let secrets = names.filter(|name| is_secret(name, value(name).as_deref()));
+    let value = |name: &String| program.env.get(name).map(String::as_str);
+    let secrets = names.filter(|name| is_secret(name, value(name), is_file));
     let warning = |name| {
         format!(
             "env: {name} looks like a secret, and its value would be stored with the sweep, where all readers of the fleet see it; write secrets: [{name}] instead, and set it in the environment of the workers"
@@ -39,8 +33,7 @@ pub fn warnings(program: &Program) -> Vec<String> {
 }
 
 /// - `value`: `None` if the variable is not set.
-fn is_secret(name: &str, value: Option<&str>) -> bool {
-    let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
+fn is_secret(name: &str, value: Option<&str>, is_file: fn(&str) -> bool) -> bool {
     match value {
         Some(value) if password::hide_in(value) != value => true,
         Some(value) if SIGNS.iter().any(|sign| value.contains(sign)) => true,
@@ -60,7 +53,9 @@ fn is_name_of_secret(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    fn is_secret(name: &str, value: Option<&str>) -> bool {
+        super::is_secret(name, value, |value| value == "/bin/sh")
+    }
 
     #[test]
     fn names_show_secrets() {
