@@ -115,9 +115,13 @@ pub(super) fn start(
         }
     }
     let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
-    let socket = local.blobs.clone().filter(|_| all_upload);
     let group = others.map(|others| others.group);
-    let shards = Shards::start(launch.folder.shards.clone(), group, socket);
+    let shards = Shards::start(
+        launch.folder.shards.clone(),
+        group,
+        local.blobs.clone(),
+        all_upload,
+    );
     let shards = shards.map_err(io_failed("start a thread"))?;
     let watched = launch
         .watch(origin)

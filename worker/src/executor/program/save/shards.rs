@@ -3,6 +3,7 @@
 //! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first one reports the
 //! checkpoint. If one of the workers cannot do that, the first worker collects all files.
 
+mod offer;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
 
+use self::offer::{Agreed, Offer, agree};
 use super::checkpoint::{PendingCheckpoint, append};
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{BESIDE, copy, remove};
@@ -51,7 +53,7 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// `group`: the other workers of the program. `socket`: for uploads; `None` if the first worker must collect all files.
+    /// `group`: the other workers of the program. `socket`: for uploads. `all_upload`: the leader has said that all workers can upload.
     ///
     /// # Errors
     /// No thread can be started.
@@ -59,11 +61,20 @@ impl Shards {
         folder: PathBuf,
         group: Option<Group>,
         socket: Option<BlobSocket>,
+        all_upload: bool,
     ) -> io::Result<Shards> {
         let workers = group.as_ref().map_or(1, Group::size) as u64;
+        let others = match group {
+            Some(group) => OtherWorkers::Connected {
+                group,
+                socket,
+                all_upload,
+            },
+            None => OtherWorkers::None,
+        };
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("shards".to_owned());
-        let thread = thread.spawn(move || write_all(group, socket, &receiver))?;
+        let thread = thread.spawn(move || write_all(others, &receiver))?;
         Ok(Shards {
             folder,
             incomplete: BTreeMap::new(),
@@ -182,23 +193,16 @@ enum OtherWorkers {
     None,
     Connected {
         group: Group,
-        /// Set if all of them upload their own files.
         socket: Option<BlobSocket>,
+        /// Whether all of them are known to upload their own files.
+        all_upload: bool,
     },
     /// Sending or receiving has failed.
     Lost,
 }
 
 /// Returns whether another worker is gone.
-fn write_all(
-    group: Option<Group>,
-    socket: Option<BlobSocket>,
-    received: &Receiver<WriteTask>,
-) -> bool {
-    let mut others = group.map_or(OtherWorkers::None, |group| OtherWorkers::Connected {
-        group,
-        socket,
-    });
+fn write_all(mut others: OtherWorkers, received: &Receiver<WriteTask>) -> bool {
     for task in received {
         task(&mut others);
     }
@@ -228,13 +232,36 @@ fn gather(others: &mut OtherWorkers, files: &LocalFiles) -> io::Result<Gathered>
     match others {
         OtherWorkers::None => Ok(Gathered::Archives(files.is_complete.then(Vec::new))),
         OtherWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
-        OtherWorkers::Connected { group, socket } => {
-            let Some(socket) = socket else {
-                return gather_archives(group, files).map(Gathered::Archives);
-            };
+        OtherWorkers::Connected {
+            group,
+            socket,
+            all_upload,
+        } => {
             let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
-            upload::upload(group, socket, &files.folder, files.is_complete, tag)
-                .map(Gathered::Uploaded)
+            let archive = (!*all_upload).then(|| pack(group, files)).transpose()?;
+            let offer = match &archive {
+                None => Offer::Upload,
+                Some(_) if !files.is_complete => Offer::Incomplete,
+                Some(archive) => Offer::Archive(archive.metadata()?.len()),
+            };
+            let offers = group
+                .all_gather(tag, &[offer.encode()])
+                .map_err(group_error)?;
+            match (agree(&offers.concat()), archive) {
+                (Agreed::Nothing, _) => Ok(Gathered::Archives(None)),
+                (Agreed::Archives(sizes), Some(archive)) => {
+                    let archives = gather_archives(group, files, archive, &sizes, tag)?;
+                    Ok(Gathered::Archives(Some(archives)))
+                }
+                _ => {
+                    *all_upload = true;
+                    let socket = socket
+                        .as_ref()
+                        .ok_or_else(|| io::Error::other("this worker cannot upload"))?;
+                    upload::upload(group, socket, &files.folder, files.is_complete, tag)
+                        .map(Gathered::Uploaded)
+                }
+            }
         }
     }
 }
@@ -279,9 +306,8 @@ fn group_error(error: GroupError) -> io::Error {
     io::Error::other(text)
 }
 
-/// Sends the files of this worker to the first worker as an archive. On the first worker, returns the archives of the others. `None` if a
-/// process could not save its files.
-fn gather_archives(group: &mut Group, files: &LocalFiles) -> io::Result<Option<Vec<PathBuf>>> {
+/// The files of this worker as an archive. It is empty on the first worker, and if files are missing.
+fn pack(group: &Group, files: &LocalFiles) -> io::Result<File> {
     let is_first = group.rank() == 0;
     let archive = files.folder.with_extension("tar");
     let mut file = File::options()
@@ -301,16 +327,21 @@ fn gather_archives(group: &mut Group, files: &LocalFiles) -> io::Result<Option<V
         drop(writer);
         file.rewind()?;
     }
-    let size = if is_first { 0 } else { file.metadata()?.len() };
-    let tag = files.checkpoint_number * TAGS_PER_CHECKPOINT;
-    // If files are missing on any worker, nothing is sent.
-    let announced = if files.is_complete { size as f64 } else { -1.0 };
-    let sizes = group.all_gather(tag, &[announced]).map_err(group_error)?;
-    if sizes.iter().flatten().any(|size| *size < 0.0) {
-        return Ok(None);
-    }
-    // Workers of version 0.2.0 add a fraction to their size, which is cut off here.
-    let sizes: Vec<u64> = sizes.iter().flatten().map(|size| *size as u64).collect();
+    Ok(file)
+}
+
+/// Sends the archive of this worker to the first worker. On the first worker, returns the archives of the others.
+///
+/// - `sizes`: of the archives of all workers.
+fn gather_archives(
+    group: &mut Group,
+    files: &LocalFiles,
+    mut file: File,
+    sizes: &[u64],
+    tag: u64,
+) -> io::Result<Vec<PathBuf>> {
+    let is_first = group.rank() == 0;
+    let size = file.metadata()?.len();
     let largest = sizes.iter().copied().max().unwrap_or(0);
     let mut archives = Vec::new();
     for member in 1..sizes.len() {
@@ -343,7 +374,7 @@ fn gather_archives(group: &mut Group, files: &LocalFiles) -> io::Result<Option<V
     group
         .barrier(tag + TAGS_PER_CHECKPOINT - 1)
         .map_err(group_error)?;
-    Ok(Some(archives.into_iter().map(|(path, _)| path).collect()))
+    Ok(archives.into_iter().map(|(path, _)| path).collect())
 }
 
 /// Moves a file or the content of a folder into another folder.
