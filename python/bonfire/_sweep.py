@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from ._command import Call, Message, find_binary, render
+from ._command import Call, Message, find_binary, render, show_warning
 
 _PROGRESS_SECONDS = 5
 
@@ -53,13 +53,13 @@ def run(
     command += [
         f"--{name}={value}" for name, value in options.items() if value is not None
     ]
-    command += ["--resume"] * resume + ["--quiet"] * quiet
+    command += ["--resume"] * resume
     if isinstance(spec, Mapping):
         text = json.dumps(dict(spec), default=_plain, ensure_ascii=False, indent=1)
         call = Call([*command, "-"], stdin=text, path=_path())
     else:
         call = Call([*command, "--", os.fspath(spec)], path=_path())
-    if call.wait(_printer()) != 0:
+    if call.wait(show_warning if quiet else _printer()) != 0:
         raise RuntimeError(_reason(call))
     sweep = call.document
     return Result(sweep["sweep"], sweep["best"], sweep["trials"])

@@ -128,6 +128,13 @@ def test_tune_shows_each_warning_once_and_no_advice_about_commands(bonfire, caps
     assert "--resume" not in printed and printed.endswith(", completed\n")
 
 
+def test_a_quiet_run_shows_only_warnings(bonfire, capsys):
+    spec = {"kind": "sweep", "version": 1, "name": "a", "command": ["true"], "files": [], "env": ["HF_TOKEN=abc"]}
+    bonfire.run(spec, quiet=True)
+    [secret] = capsys.readouterr().err.splitlines()
+    assert secret.startswith("warning: env: HF_TOKEN looks like a secret")
+
+
 def test_an_older_command_is_named(bonfire, tmp_path):
     old = tmp_path / "bonfire"
     old.write_text("#!/bin/sh\necho \"error: invalid value 'jsonl' for '--output <FORMAT>'\" >&2; exit 2")

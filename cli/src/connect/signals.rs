@@ -10,8 +10,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::output;
 use crate::output::errors::Exit;
-use crate::output::say;
 
 /// A second signal within this time is ignored. For example, `timeout` sends each signal twice: to the process and to its group. A user who
 /// presses Ctrl-C twice is slower.
@@ -131,7 +131,7 @@ async fn receive(mut interrupt: Signal, mut terminate: Signal, mut hangup: Optio
 
 /// Ends this process. Executors end when their pipes are closed.
 pub fn stop_now() -> ! {
-    say("stopped");
+    output::error(&Error::failed("stopped"));
     std::process::exit(i32::from(Exit::Failed as u8))
 }
 
