@@ -93,7 +93,7 @@ def test_a_program_is_submitted_with_curl_and_tar(running, tmp_path):
 
 
 def test_a_secret_in_env_gets_the_same_warning_from_each_client(running, tmp_path):
-    write_project(tmp_path, PROGRAM + "env: { HF_TOKEN: abc, DATA_DIR: /data }\nresources: { labels: { room: none } }\n")
+    write_project(tmp_path, PROGRAM + "env: { HF_TOKEN: abc, DATA_DIR: /data }\n")
     status, answer = shell(running, tmp_path, WITH_FILES)
     [warning] = answer["warnings"]
     assert status == 201 and "HF_TOKEN looks like a secret" in warning
@@ -114,7 +114,7 @@ def test_the_files_of_a_program_go_to_the_store_of_a_fleet(tmp_path):
 
 def test_an_archive_gives_the_files_that_the_command_would_upload(running, tmp_path):
     project = tmp_path / "project"
-    write_project(project, PROGRAM + "resources: { labels: { room: none } }\n")
+    write_project(project)
     private = {".env": "KEY=1", ".git/HEAD": "a", "venv/pyvenv.cfg": "", "venv/a.py": "a"}
     private |= {"results/format": "bonfire-data 1\n", "results/token": "a"}
     for name, text in (private | {"lib/" + "long" * 40 + ".py": "a = 1", "lib/format": "json"}).items():
@@ -133,6 +133,19 @@ def test_an_archive_gives_the_files_that_the_command_would_upload(running, tmp_p
     done = subprocess.run([BONFIRE, "sweep", "submit", "project/sweep.yaml", "--data", "alone"], cwd=tmp_path)
     assert done.returncode == 0
     assert archives == {blob.name for blob in (tmp_path / "alone/blobs").iterdir()}
+
+
+def test_a_program_gets_its_listed_files_whole_and_a_warning_of_the_others(running, tmp_path):
+    spec = "kind: sweep\nversion: 1\nname: size\n"
+    spec += "command: [sh, -c, 'cksum < holes.bin > sum; cmp sum expected', unlisted.txt]\n"
+    write_project(tmp_path, spec + "files: [holes.bin, expected, empty]\n")
+    make = (
+        "mkdir empty; touch unlisted.txt; truncate -s 1M holes.bin; echo x >> holes.bin; cksum < holes.bin > expected"
+    )
+    status, answer = shell(running, tmp_path, f"{make}; " + WITH_FILES.replace("cz sweep.yaml train.py", "czS ."))
+    [warning] = answer["warnings"]
+    assert status == 201 and "unlisted.txt is in the archive, but is not stored" in warning
+    assert [trial["state"] for trial in finished(running, answer["sweep"])["trials"]] == ["completed"]
 
 
 def test_a_built_in_model_gets_the_spec_that_the_command_submits(running, tmp_path):
@@ -171,6 +184,8 @@ def test_a_refused_spec_gets_all_problems_with_their_positions(running, tmp_path
         (MODEL.replace("left", "left, join: [a], entity: id, time: t"), WITHOUT_FILES, [("data.join", 5)]),
         (PROGRAM, WITHOUT_FILES, [("files", None)]),
         (PROGRAM + "env: [HOME]\nfiles: [train.py, lib]\n", WITH_FILES, [("env", 10), ("files[1]", 11)]),
+        (PROGRAM + "files: [sweep.yaml]\n", WITH_FILES, [("command", 4)]),
+        (PROGRAM + "resources: { labels: { room: none } }\n", WITH_FILES, [("resources", 10)]),
     ]:
         write_project(tmp_path, spec)
         status, answer = shell(running, tmp_path, command)
@@ -181,6 +196,8 @@ def test_a_refused_spec_gets_all_problems_with_their_positions(running, tmp_path
 def test_a_wrong_request_says_what_to_do(running, tmp_path):
     write_project(tmp_path)
     (tmp_path / "link.py").symlink_to("train.py")
+    later = PROGRAM.replace("sampler: { kind: grid }", "limit: { trials: 1 }\n  sampler: { kind: tpe }\n  from: [nope]")
+    (tmp_path / "later.yaml").write_text(later)
     (tmp_path / "long.yaml").write_text("#" * (2**20 + 1))
     for name, path, size in [("outside.tar", "../a.py", 0), ("huge.tar", "a.bin", 2**29 + 1)]:
         entry = tarfile.TarInfo(path)
@@ -198,6 +215,9 @@ def test_a_wrong_request_says_what_to_do(running, tmp_path):
         (f"cat sweep.yaml | {post}", 400, "no tar archive"),
         (f"tar c sweep.yaml train.py | head -c 1024 | {post}", 400, "its end is missing"),
         (f"tar cz sweep.yaml train.py | head -c -4 | {post}", 400, "cannot read the archive"),
+        (f"truncate -s 1M w.bin; echo >> w.bin; tar cS --format=pax sweep.yaml w.bin | {post}", 400, "sparse"),
+        (WITH_FILES.replace("?", "?request=&"), 400, "request is empty"),
+        (WITH_FILES.replace("sweep.yaml", "later.yaml"), 400, "nope"),
         (f"cat outside.tar | {post}", 400, "has .. in it"),
         (f"cat huge.tar | {post}", 413, "more than 512 MiB"),
     ]:

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bonfire_domain::admit::Stage;
-use bonfire_domain::change::PlanError;
+use bonfire_domain::change::{PlanError, try_command};
 use bonfire_domain::cluster::check_artifact_name;
 use bonfire_domain::command::{Admission, Command};
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
@@ -97,14 +97,43 @@ pub(crate) async fn requested_sweep(
     context.app.read_local(find).await
 }
 
+/// Makes the command that creates a sweep under a name.
+async fn submit_command(
+    context: &Context,
+    request: &Submit,
+) -> Result<impl Fn(String) -> Command, CommandError> {
+    check_name(&request.name)?;
+    let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
+    let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    Ok(move |name| Command::SubmitSweep {
+        request: request.request_id,
+        name,
+        spec: spec.clone(),
+        dataset: request.dataset,
+        origin: request.origin.clone(),
+        at: context.clock.wall(),
+    })
+}
+
+/// Checks that [`create_sweep`] would succeed now. It also depends on other sweeps, such as those of `search.from`.
+pub(crate) async fn try_sweep(context: &Context, request: &Submit) -> Result<(), CommandError> {
+    let name = format!("{}-{}", request.name, random_suffix(SUFFIX_CHARS)?);
+    let command = submit_command(context, request).await?(name);
+    let mut copy = context.app.snapshot().await?;
+    let tried = tokio::task::spawn_blocking(move || try_command(&mut copy, command)).await;
+    match tried.map_err(|_| AppError::Stopping)? {
+        // Another suffix would be tried.
+        Ok(()) | Err(Refusal::NameTaken { .. }) => Ok(()),
+        Err(refusal) => Err(AppError::Refused(refusal).into()),
+    }
+}
+
 /// Creates a sweep whose spec is admitted. Returns its name, which usually gets a random suffix of three characters.
 pub(crate) async fn create_sweep(
     context: &Context,
     request: Submit,
 ) -> Result<String, CommandError> {
-    check_name(&request.name)?;
-    let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
-    let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
+    let command = submit_command(context, &request).await?;
     for attempt in 0..NAME_ATTEMPTS_MAX {
         let name = if request.fixed_name {
             request.name.clone()
@@ -115,15 +144,7 @@ pub(crate) async fn create_sweep(
                 random_suffix(SUFFIX_CHARS + attempt)?
             )
         };
-        let command = Command::SubmitSweep {
-            request: request.request_id,
-            name,
-            spec: spec.clone(),
-            dataset: request.dataset,
-            origin: request.origin.clone(),
-            at: context.clock.wall(),
-        };
-        match context.app.propose(command).await {
+        match context.app.propose(command(name)).await {
             Ok(effects) => return created_sweep(context, &effects).await,
             Err(AppError::Refused(Refusal::NameTaken { .. })) if !request.fixed_name => {}
             Err(error) => return Err(error.into()),

@@ -392,6 +392,15 @@ fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentEr
 }
 
 async fn fleet(context: &Context) -> Result<Document, DocumentError> {
+    let (document, revision) = fleet_document(context).await?;
+    Ok(Document {
+        json: encode(&document)?,
+        revision,
+    })
+}
+
+/// The document of the fleet, and its revision.
+pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, u64), AppError> {
     let own_id = context.node();
     let nodes = match &context.nodes {
         Some(nodes) => nodes.addresses.clone(),
@@ -430,11 +439,7 @@ async fn fleet(context: &Context) -> Result<Document, DocumentError> {
         };
         (document, view.cluster.applied().0)
     });
-    let (document, revision) = read.await?;
-    Ok(Document {
-        json: encode(&document)?,
-        revision,
-    })
+    read.await
 }
 
 async fn logs(context: &Context, text: &str, from: usize) -> Result<Document, DocumentError> {

@@ -4,7 +4,9 @@
 //! rules of a later version. Clients call it to show problems at their positions in a file. It only knows the statistics of columns, so
 //! findings that need rows, such as a column that gives the label away, are left to clients.
 
+pub mod fit;
 mod memory;
+pub mod paths;
 mod secrets;
 #[cfg(test)]
 mod tests;

@@ -81,13 +81,9 @@ pub fn plan(
         let mut planned = plan_step(&cluster, id, &stored, step, at)?;
         planned.specs.retain(|(old, new)| **old != *new);
         if let Some(command) = planned.command.clone().filter(|_| steps.len() > 1) {
-            let index = LogIndex(cluster.applied().0 + 1);
-            for effect in cluster.apply(index, command) {
-                if let Effect::Refused(refusal) = effect {
-                    let is_edit = matches!(step, Step::Edit(_));
-                    return Err(PlanError::Refused { refusal, is_edit });
-                }
-            }
+            let is_edit = matches!(step, Step::Edit(_));
+            let tried = try_command(&mut cluster, command);
+            tried.map_err(|refusal| PlanError::Refused { refusal, is_edit })?;
         }
         match &mut first {
             Some(first) => first.specs.extend(planned.specs),
@@ -95,6 +91,20 @@ pub fn plan(
         }
     }
     Ok(first.unwrap_or_default())
+}
+
+/// Applies a command to a copy of the state.
+///
+/// # Errors
+/// The log would refuse it now.
+pub fn try_command(copy: &mut Cluster, command: Command) -> Result<(), Refusal> {
+    let index = LogIndex(copy.applied().0 + 1);
+    for effect in copy.apply(index, command) {
+        if let Effect::Refused(refusal) = effect {
+            return Err(refusal);
+        }
+    }
+    Ok(())
 }
 
 fn find(cluster: &Cluster, id: SweepId) -> Result<&Sweep, PlanError> {

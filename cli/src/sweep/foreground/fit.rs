@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bonfire_client::{Error, ErrorKind, documents};
-use bonfire_domain::placement::{Skip, check_fit};
-use bonfire_domain::spec::{DeviceSpec, EngineSpec, ModelSpec, Spec};
+use bonfire_domain::admit::fit;
+use bonfire_domain::placement::Skip;
+use bonfire_domain::spec::{DeviceSpec, Spec};
 use bonfire_domain::view::{FleetDocument, PoolDocument};
 use tokio::time::Instant;
 
@@ -27,9 +28,7 @@ impl Foreground {
             return self.check_own_pools(spec).await;
         }
         let resources = &spec.resources;
-        let needs_special_worker = spec.program.is_some()
-            || matches!(spec.model, ModelSpec::Custom { .. })
-            || spec.train.engine == EngineSpec::Torch;
+        let needs_special_worker = fit::needs_special_worker(spec);
         let runs_anywhere = resources.gpu == 0.0
             && resources.slots == 1
             && resources.memory.is_none()
@@ -51,12 +50,9 @@ impl Foreground {
         };
         loop {
             let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
-            if fleet.pools.iter().any(|pool| pool.check_fit(spec).is_ok()) {
+            let Some(fits) = fit::room_on_workers(spec, &fleet) else {
                 return Ok(());
-            }
-            let workers = fleet.workers.iter().filter(|w| w.state != "unreachable");
-            let fits = workers.map(|w| check_fit(spec, &w.labels, w.memory, &w.devices));
-            let fits: Vec<_> = fits.collect();
+            };
             let possible: usize = fits.iter().flatten().sum();
             let wanted = usize::from(resources.workers);
             if possible >= wanted || (possible > 0 && self.workers.is_none()) {
@@ -77,7 +73,7 @@ impl Foreground {
                 return Err(Error::invalid(text)
                     .hint("use fewer workers, or a fleet that has more (--coordinator ADDR)"));
             }
-            if let Some(skip) = fits.into_iter().filter_map(Result::err).max() {
+            if let Some(skip) = fit::lack(fits) {
                 let hint = match &skip {
                     Skip::NoWorkerWithModel { .. } => {
                         "run the program that contains this model instead of bonfire"

@@ -2,6 +2,7 @@
 //! program.
 
 mod archive;
+mod select;
 mod written;
 
 use std::fs::File;
@@ -13,7 +14,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, FromRef, Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use bonfire_domain::Digest;
-use bonfire_domain::admit::{Admitted, Notices, Stage};
+use bonfire_domain::admit::{Admitted, Notices, Stage, fit};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::origin::Origin;
 use bonfire_domain::spec::{Problem, Spec, TEXT_BYTES_MAX, check, place};
@@ -31,6 +32,7 @@ use super::{error_response, stored_blobs};
 use crate::access::caller::caller;
 use crate::api::commands::{self, CommandError, no_random_bytes};
 use crate::api::context::Context;
+use crate::api::documents::fleet_document;
 use crate::app::AppError;
 use crate::duties::admit::admit;
 
@@ -51,7 +53,7 @@ struct Received {
     files: Option<(BlobRef, File)>,
     /// What it needs and has not got.
     problems: Vec<Problem>,
-    notes: Vec<String>,
+    notices: Notices,
 }
 
 /// Why a submission is refused.
@@ -91,6 +93,12 @@ async fn submit(
     options: Options,
     body: Body,
 ) -> Result<(StatusCode, Submitted), Refused> {
+    // A variable that is not set would make all such requests look like repeats.
+    if options.request.as_deref() == Some("") {
+        return Err(invalid(
+            "request is empty: give it a text that identifies this request, or leave it out",
+        ));
+    }
     let mut received = receive(context, options.spec, body).await?;
     let request_id = request_id(options.request.as_deref(), &received.spec)?;
     if let Some(sweep) = commands::requested_sweep(context, request_id).await? {
@@ -98,7 +106,8 @@ async fn submit(
         return Ok((StatusCode::OK, Submitted { sweep, notices }));
     }
     let (Admitted { spec, mut notices }, dataset) = admit_received(context, &mut received).await?;
-    notices.notes.splice(..0, received.notes);
+    notices.warnings.extend(received.notices.warnings);
+    notices.notes.splice(..0, received.notices.notes);
     let submit = Submit {
         request_id,
         name: spec.name.clone(),
@@ -109,6 +118,7 @@ async fn submit(
     };
     let mut blobs = Vec::new();
     if let Some((blob, file)) = received.files {
+        commands::try_sweep(context, &submit).await?;
         store(context, blob, file).await?;
         blobs.push(blob);
     }
@@ -166,12 +176,13 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         }
         CommandError::Problems(problems)
     })?;
-    let (mut problems, mut notes) = (written::needs_of_client(&spec), Vec::new());
+    let (mut problems, mut notices) = (written::needs_of_client(&spec), Notices::default());
     let mut files = None;
     match (&mut spec.program, archive) {
         (Some(program), Some(mut archive)) => {
-            notes.extend(archive.leave_out_private());
-            problems.extend(archive.select(&program.files));
+            let selection = select::select(&mut archive, program);
+            problems.extend(selection.problems);
+            notices = selection.notices;
             files = archive.pack().map_err(archive_error)?;
             program.archive = files.as_ref().map(|(blob, _)| *blob);
         }
@@ -186,7 +197,7 @@ fn parse(text: Vec<u8>, archive: Option<Archive>) -> Result<Received, Refused> {
         spec,
         files,
         problems,
-        notes,
+        notices,
     })
 }
 
@@ -220,13 +231,30 @@ async fn admit_received(
         Ok(dataset) => {
             let fleet = (&context.app, &context.pools);
             match admit(fleet, spec, Stage::Written, dataset).await? {
-                Ok(admitted) => return Ok((admitted, dataset)),
+                Ok(admitted) => match lack_of_workers(context, &admitted.spec).await? {
+                    None => return Ok((admitted, dataset)),
+                    Some(problem) => problems.push(problem),
+                },
                 Err(found) => problems = found,
             }
         }
     }
     place(&mut problems, &received.text);
     Err(CommandError::Problems(problems))
+}
+
+/// The problem of a spec that none of the workers can run, as the command refuses it.
+async fn lack_of_workers(context: &Context, spec: &Spec) -> Result<Option<Problem>, AppError> {
+    if !fit::needs_special_worker(spec) {
+        return Ok(None);
+    }
+    let (fleet, _) = fleet_document(context).await?;
+    let lack = fit::room_on_workers(spec, &fleet).and_then(fit::lack);
+    Ok(
+        lack.map(|lack| {
+            Problem::at_path("resources", format!("no worker here can run it: {lack}"))
+        }),
+    )
 }
 
 /// Stores the files of a program in the same way as a blob that a client uploads.

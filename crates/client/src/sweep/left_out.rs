@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
+use bonfire_domain::admit::paths::{relative_path, words};
 use ignore::WalkBuilder;
 use ignore::gitignore::Gitignore;
 
@@ -75,25 +76,6 @@ fn named_in(file: &Path) -> Option<Vec<PathBuf>> {
         }
     });
     Some(texts.filter_map(relative_path).collect())
-}
-
-/// Splits a line of a shell or a configuration file.
-pub fn words(line: &str) -> impl Iterator<Item = &str> {
-    line.split(|c: char| c.is_whitespace() || "\"'=,;[]()<>".contains(c))
-}
-
-/// A text as a path below the working directory. Of a pattern such as `data/{name}.csv`, only the folder is known.
-pub fn relative_path(text: &str) -> Option<PathBuf> {
-    let text = match text.split_once(['{', '*', '%', '$']) {
-        Some((start, _)) => start.rsplit_once('/')?.0,
-        None => text,
-    };
-    let parts = Path::new(text).components();
-    let path: PathBuf = parts.filter(|part| *part != Component::CurDir).collect();
-    let is_below = path
-        .components()
-        .all(|part| matches!(part, Component::Normal(_)));
-    (is_below && !path.as_os_str().is_empty()).then_some(path)
 }
 
 /// Whether a file is not uploaded, or most bytes of a folder are not.

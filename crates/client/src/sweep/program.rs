@@ -3,13 +3,14 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use bonfire_domain::admit::paths::script_of;
 use bonfire_domain::admit::secret_warnings;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::{Problem, Program};
 
 use crate::dataset::import::interrupted;
 use crate::sweep::files::{Files, IGNORE_FILE, is_environment, root_of};
-use crate::sweep::left_out::{self, relative_path, words};
+use crate::sweep::left_out;
 use crate::sweep::spec_file::SpecFile;
 use crate::{Client, Error};
 
@@ -99,27 +100,6 @@ pub fn check(file: &SpecFile) -> Result<(), Error> {
         )
     };
     problem("command", message)
-}
-
-/// The relative path of the script or program that a command starts.
-fn script_of(command: &[String]) -> Option<PathBuf> {
-    let words: Vec<&str> = command
-        .iter()
-        .flat_map(|argument| words(argument))
-        .collect();
-    // The paths after it are relative to another folder.
-    if words.contains(&"cd") {
-        return None;
-    }
-    let is_script = |word: &&&str| {
-        [".py", ".sh", ".R", ".jl"]
-            .iter()
-            .any(|end| word.ends_with(end))
-    };
-    let first = words.iter().find(|word| !word.is_empty());
-    let program = first.filter(|word| word.contains('/') && !word.starts_with('/'));
-    let word = program.or_else(|| words.iter().find(is_script))?;
-    relative_path(word).filter(|_| !word.contains('{'))
 }
 
 /// Why a path is not uploaded, and how to change that.

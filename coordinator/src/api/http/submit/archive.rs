@@ -2,7 +2,7 @@
 //! contents wait in one temporary file.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Cursor, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use axum::body::Body;
 use bonfire_domain::dataset::BlobRef;
-use bonfire_domain::spec::{Problem, TEXT_BYTES_MAX};
+use bonfire_domain::spec::TEXT_BYTES_MAX;
 use bytes::Bytes;
 use tar::EntryType;
 use tokio::runtime::Handle;
@@ -28,10 +28,6 @@ const PATH_BYTES_MAX: usize = 1_024;
 const HEADERS_BYTES_MAX: u64 = 64 << 10;
 /// Maximum size of the zeros after the last entry.
 const PADDING_BYTES_MAX: u64 = 1 << 20;
-/// Names of files and folders that are never stored.
-const PRIVATE: [&str; 3] = [".git", "__pycache__", ".env"];
-/// Maximum number of paths that a note names.
-const NAMED_MAX: usize = 5;
 /// The time of all files, and the level of zstd. With those of the command line, equal files give the same blob from both.
 const MODIFIED: u64 = 946_684_800;
 const COMPRESSION: i32 = 3;
@@ -39,15 +35,23 @@ const COMPRESSION: i32 = 3;
 /// The files of an archive.
 pub(super) struct Archive {
     contents: File,
-    /// By their paths. `None` for a symbolic link.
-    files: BTreeMap<PathBuf, Option<Content>>,
+    /// By their paths.
+    pub(super) files: BTreeMap<PathBuf, Entry>,
     /// An empty file for the result.
     packed: File,
 }
 
+#[derive(Clone, Copy)]
+pub(super) enum Entry {
+    File(Content),
+    Folder,
+    /// A symbolic link, or a hard link to something that the archive lacks.
+    Link,
+}
+
 /// Where a file is in [`Archive::contents`].
 #[derive(Clone, Copy)]
-struct Content {
+pub(super) struct Content {
     offset: u64,
     bytes: u64,
     is_executable: bool,
@@ -76,6 +80,12 @@ impl Archive {
                 (0, ErrorKind::Other) => invalid("it is no tar archive"),
                 _ => error,
             })?;
+            if is_sparse_in_pax(&mut entry)? {
+                return Err(unsupported(
+                    &entry.path()?,
+                    "is a sparse file in the format pax",
+                ));
+            }
             let size = entry.size();
             if count >= ENTRIES_MAX {
                 return Err(too_large(&format!("{ENTRIES_MAX} files and folders")));
@@ -94,14 +104,20 @@ impl Archive {
             allowed.set(HEADERS_BYTES_MAX);
             let content = match entry.header().entry_type() {
                 EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                    Some(Content {
+                    Entry::File(Content {
                         offset,
                         bytes: size,
                         is_executable: entry.header().mode()? & 0o111 != 0,
                     })
                 }
-                EntryType::Link | EntryType::Symlink => original,
-                _ => continue,
+                EntryType::Link | EntryType::Symlink => original.map_or(Entry::Link, Entry::File),
+                EntryType::Directory => Entry::Folder,
+                // These have no content. The command skips pipes and devices, too.
+                EntryType::XGlobalHeader | EntryType::Fifo | EntryType::Char | EntryType::Block => {
+                    continue;
+                }
+                // Such as the rest of a file from another volume.
+                _ => return Err(unsupported(&entry.path()?, "is not an ordinary file")),
             };
             archive.files.insert(inner_path(&entry.path()?)?, content);
         }
@@ -119,7 +135,10 @@ impl Archive {
         let Some(target) = entry.link_name()?.filter(|_| is_hard) else {
             return Ok(None);
         };
-        Ok(self.files.get(&inner_path(&target)?).copied().flatten())
+        match self.files.get(&inner_path(&target)?) {
+            Some(Entry::File(content)) => Ok(Some(*content)),
+            _ => Ok(None),
+        }
     }
 
     /// The text of the spec at a path. Only the files in its folder remain, with paths that are relative to it.
@@ -128,7 +147,7 @@ impl Archive {
     /// There is no such file.
     pub(super) fn take_spec(&mut self, path: &str) -> io::Result<Vec<u8>> {
         let path = inner_path(Path::new(path))?;
-        let Some(Some(content)) = self.files.get(&path).copied() else {
+        let Some(Entry::File(content)) = self.files.get(&path).copied() else {
             let mut paths = self.files.keys();
             let other = paths.find(|other| **other != path && other.ends_with(&path));
             let hint = other.map_or_else(String::new, |other| format!("; did you mean {other:?}?"));
@@ -146,67 +165,19 @@ impl Archive {
         Ok(text)
     }
 
-    /// Removes repositories, caches, secrets, virtual environments, and data directories with their tokens. All readers of the fleet can
-    /// download the files of a program. Returns a note that names what was removed.
-    pub(super) fn leave_out_private(&mut self) -> Option<String> {
-        let mut private: BTreeSet<PathBuf> = BTreeSet::new();
-        for (path, content) in &self.files {
-            for part in path.ancestors() {
-                let name = part.file_name().and_then(|name| name.to_str());
-                let found = match name.unwrap_or_default() {
-                    name if PRIVATE.contains(&name) => Some(part),
-                    "pyvenv.cfg" | "conda-meta" => part.parent(),
-                    "format" if part == path && self.is_format_of_data(*content) => part.parent(),
-                    _ => None,
-                };
-                let found = found.filter(|found| !found.as_os_str().is_empty());
-                private.extend(found.map(Path::to_owned));
-            }
-        }
-        let is_private = |path: &Path| path.ancestors().any(|part| private.contains(part));
-        self.files.retain(|path, _| !is_private(path));
-        let is_outermost = |path: &&PathBuf| !path.parent().is_some_and(is_private);
-        let names = private.iter().filter(is_outermost);
-        let mut names = Vec::from_iter(names.map(|path| path.display().to_string()));
-        if names.len() > NAMED_MAX {
-            let more = names.split_off(NAMED_MAX).len();
-            names.push(format!("and {more} more"));
-        }
-        (!names.is_empty()).then(|| format!("these files are not stored: {}", names.join(", ")))
-    }
-
-    fn is_format_of_data(&self, content: Option<Content>) -> bool {
+    /// Whether an entry has the content of the file `format` in a data directory.
+    pub(super) fn is_format_of_data(&self, entry: Entry) -> bool {
         const START: &[u8] = b"bonfire-data ";
         let mut start = [0; START.len()];
-        let content = content.filter(|content| content.bytes >= START.len() as u64);
-        content.is_some_and(|c| self.contents.read_exact_at(&mut start, c.offset).is_ok())
+        let Entry::File(content) = entry else {
+            return false;
+        };
+        content.bytes >= START.len() as u64
+            && self
+                .contents
+                .read_exact_at(&mut start, content.offset)
+                .is_ok()
             && start == START
-    }
-
-    /// Keeps only what `files` of a spec lists. Returns the problems of its entries.
-    pub(super) fn select(&mut self, entries: &[String]) -> Vec<Problem> {
-        let (mut listed, mut problems) = (BTreeSet::new(), Vec::new());
-        for (i, entry) in entries.iter().enumerate() {
-            let message = match inner_path(Path::new(entry)) {
-                // The paths in a folder follow its own.
-                Ok(path) => match self.files.range(path.clone()..).next() {
-                    Some((first, _)) if first.starts_with(&path) => {
-                        listed.insert(path);
-                        continue;
-                    }
-                    _ => "the archive has no such file or folder beside the spec",
-                },
-                Err(_) => "must be in the folder of the spec: move the spec up in the archive",
-            };
-            problems.push(Problem::at_path(format!("files[{i}]"), message));
-        }
-        let is_listed = |path: &Path| path.ancestors().any(|part| listed.contains(part));
-        self.files.retain(|path, _| is_listed(path));
-        if let Some((link, _)) = self.files.iter().find(|(_, content)| content.is_none()) {
-            let message = format!("{link:?} is a link: put its target in the archive (tar -h)");
-            problems.push(Problem::at_path("files", message));
-        }
-        problems
     }
 
     /// The files as a compressed archive, which only depends on names, contents and permissions. `None` if there are none.
@@ -217,7 +188,9 @@ impl Archive {
         let encoder = zstd::Encoder::new(BufWriter::new(&self.packed), COMPRESSION)?;
         let mut tar = tar::Builder::new(encoder);
         for (path, content) in &self.files {
-            let Some(content) = content else { continue };
+            let Entry::File(content) = content else {
+                continue;
+            };
             let mut header = tar::Header::new_gnu();
             header.set_size(content.bytes);
             header.set_mtime(MODIFIED);
@@ -234,7 +207,7 @@ impl Archive {
 }
 
 /// A path without `.`, which stays inside the archive.
-fn inner_path(path: &Path) -> io::Result<PathBuf> {
+pub(super) fn inner_path(path: &Path) -> io::Result<PathBuf> {
     if path.as_os_str().len() > PATH_BYTES_MAX {
         let text = format!("a path has more than {PATH_BYTES_MAX} bytes");
         return Err(invalid(&text));
@@ -245,6 +218,22 @@ fn inner_path(path: &Path) -> io::Result<PathBuf> {
         _ => Err(invalid(&format!("{path:?} is absolute, or has .. in it"))),
     });
     checked.collect()
+}
+
+/// The library does not know such entries: it would return the map of their holes as their content, under another name.
+fn is_sparse_in_pax(entry: &mut tar::Entry<'_, impl Read>) -> io::Result<bool> {
+    // The extensions of a global header are its content, which is read later.
+    if entry.header().entry_type() == EntryType::XGlobalHeader {
+        return Ok(false);
+    }
+    let mut extensions = entry.pax_extensions()?.into_iter().flatten().flatten();
+    Ok(extensions.any(|extension| extension.key_bytes().starts_with(b"GNU.sparse.")))
+}
+
+fn unsupported(path: &Path, what: &str) -> io::Error {
+    invalid(&format!(
+        "{path:?} {what}; make the archive with tar c --format=gnu"
+    ))
 }
 
 /// Recognises the compression by the first bytes.

@@ -1,0 +1,29 @@
+//! Whether a fleet has a worker for a spec. A new sweep without one would wait for ever, so its user is told at once.
+
+use crate::placement::{Skip, check_fit};
+use crate::spec::{EngineSpec, ModelSpec, Spec};
+use crate::view::FleetDocument;
+
+/// Whether a sweep is refused if no worker can run it. Built-in models wait instead, as they do for a fleet without workers.
+pub fn needs_special_worker(spec: &Spec) -> bool {
+    spec.program.is_some()
+        || matches!(spec.model, ModelSpec::Custom { .. })
+        || spec.train.engine == EngineSpec::Torch
+}
+
+/// For each worker that can be reached: how many members of a trial fit on it, or what it lacks. `None` if a pool can bring a suitable one.
+pub fn room_on_workers(spec: &Spec, fleet: &FleetDocument) -> Option<Vec<Result<usize, Skip>>> {
+    if fleet.pools.iter().any(|pool| pool.check_fit(spec).is_ok()) {
+        return None;
+    }
+    let workers = fleet.workers.iter().filter(|w| w.state != "unreachable");
+    let room = workers.map(|w| check_fit(spec, &w.labels, w.memory, &w.devices));
+    Some(room.collect())
+}
+
+/// What the workers lack, if there are some and none of them has room.
+pub fn lack(room: Vec<Result<usize, Skip>>) -> Option<Skip> {
+    let has_room = room.iter().flatten().any(|members| *members > 0);
+    let lacks = room.into_iter().filter_map(Result::err);
+    lacks.max().filter(|_| !has_room)
+}
