@@ -95,6 +95,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
                 Period::Epochs(period)
             },
             keep_last: 1,
+            keep_trials: None,
             keep_best: 1,
         },
         retry: RetrySpec {

@@ -86,7 +86,7 @@ pub use pretrained::{PretrainedSpec, TrainedPart};
 pub(crate) use probe::{candidates, meet_conditions};
 pub use problem::{Pos, Problem, render_problems};
 pub use program::{
-    EPOCHS, Piece, PrintedMetrics, Program, RESUME, parameter_names, pieces, prefix_of_all,
+    EPOCHS, Piece, PrintedMetrics, Program, RESUME, Workdir, parameter_names, pieces, prefix_of_all,
 };
 pub use schema::json_schema;
 pub use shards::{LARGE_MODEL_PARAMETERS, normalisation_notice};
@@ -324,6 +324,9 @@ pub struct CheckpointSpec {
     /// Number of latest checkpoints that are kept.
     pub keep_last: u32,
     pub keep_best: u32,
+    /// Number of best trials that keep their checkpoints after they have ended. `None`: all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_trials: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

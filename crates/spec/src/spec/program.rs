@@ -62,6 +62,22 @@ pub struct Program {
     /// Patterns for the checkpoints that the program writes. It continues from the newest match of the first one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checkpoint_files: Vec<String>,
+    /// Whether metrics are read from the event files that the program writes for TensorBoard. `metrics` is then empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tensorboard: bool,
+    /// `None`: separate, with a warning if the program seems to need a shared one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub workdir: Option<Workdir>,
+}
+
+/// The working directory of the processes that run one trial on one machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Workdir {
+    /// Each process has its own.
+    Separate,
+    /// They have the same, as under `torchrun`.
+    Shared,
 }
 
 impl Program {
@@ -87,7 +103,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 24] = [
+pub(super) const KEYS: [&str; 25] = [
     "kind",
     "version",
     "name",
@@ -99,6 +115,7 @@ pub(super) const KEYS: [&str; 24] = [
     "keep",
     "metrics",
     "image",
+    "workdir",
     "serve",
     "data.dataset",
     "search",

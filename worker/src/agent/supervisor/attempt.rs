@@ -29,6 +29,7 @@ pub(super) const NO_CHECKPOINTS: (CheckpointSpec, Goal) = (
         every: Period::Never,
         keep_last: 0,
         keep_best: 0,
+        keep_trials: None,
     },
     Goal::Minimize,
 );

@@ -3,6 +3,8 @@
 use super::super::field::{Field, get};
 use super::super::field_type::FieldType;
 
+const TENSORBOARD: &str = "tensorboard";
+
 const TEXTS: FieldType = FieldType::List {
     of: &FieldType::Text,
     min: 0,
@@ -63,13 +65,32 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "files that the program writes and that become artifacts of the trial, as patterns like those in .gitignore; at most 1,000 files and 10 GB. Default: the newest files, at most 100 and 100 MB; the best trial has the higher limits",
         accessors!(program?.keep),
     ),
-    Field::new(
+    Field::custom(
         "metrics",
-        FieldType::Map {
-            of: &FieldType::Text,
+        FieldType::ScalarOrMap {
+            scalar: &FieldType::choice(&[TENSORBOARD]),
+            map: &FieldType::Map {
+                of: &FieldType::Text,
+            },
         },
-        "metrics that the program prints: for each name, a regular expression with parentheses around the number",
-        accessors!(program?.metrics),
+        "tensorboard: the scalars in the program's event files are its metrics. A map: metrics that the program prints; for each name, a regular expression with parentheses around the number",
+        |s| match s.program.as_ref()? {
+            program if program.tensorboard => get(&TENSORBOARD),
+            program => get(&program.metrics),
+        },
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                program.tensorboard = v == TENSORBOARD;
+                program.metrics = serde_json::from_value(v).unwrap_or_default();
+            }
+        },
+    ),
+    Field::custom(
+        "workdir",
+        FieldType::choice(&["separate", "shared"]),
+        "shared: the processes of a trial on one machine have the same working directory, as under torchrun. Default: separate, with a warning if the program seems to need a shared one",
+        |s| get(&s.program.as_ref()?.workdir?),
+        accessors!(program?.workdir).1,
     ),
     Field::new(
         "image",

@@ -165,6 +165,13 @@ pub(in super::super) const TAIL: &[Field] = &[
         "number of best checkpoints to keep for each trial",
         accessors!(checkpoint.keep_best),
     ),
+    Field::custom(
+        "checkpoint.keep.trials",
+        FieldType::Or("all", &FieldType::int(1, 1_000_000)),
+        "number of best trials that keep their checkpoints; default: all. Trials that can still continue, be copied or be confirmed keep theirs, too",
+        |s| get(&s.checkpoint.keep_trials?),
+        accessors!(checkpoint.keep_trials).1,
+    ),
     Field::new(
         "retry.attempts",
         FieldType::int(1, 1_000),
