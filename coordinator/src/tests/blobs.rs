@@ -200,17 +200,21 @@ async fn checkpoints_with_missing_blobs_are_not_published() {
         id: order.id,
         checkpoint: Box::new(checkpoint),
     };
+    let later = WorkerEvent::evaluation(order.id, (2, 2), 0.5, Default::default(), None);
     worker
         .sender
-        .send(FromWorker::Events(vec![(1, event.clone())]))
+        .send(FromWorker::Events(vec![(1, event.clone()), (2, later)]))
         .await
         .unwrap();
-    loop {
-        if let Some(ToWorker::Order(Order::UploadAgain { chunks, .. })) = worker.receive().await {
-            assert_eq!(chunks, [chunk.digest]);
-            break;
+    let (mut missing, mut acknowledged) = (None, None);
+    while missing.is_none() || acknowledged.is_none() {
+        match worker.receive().await {
+            Some(ToWorker::Order(Order::UploadAgain { chunks, .. })) => missing = Some(chunks),
+            Some(ToWorker::Order(Order::Acknowledge { sequence })) => acknowledged = Some(sequence),
+            _ => {}
         }
     }
+    assert_eq!((missing, acknowledged), (Some(vec![chunk.digest]), Some(2)));
     assert_eq!(
         coordinator
             .json("/v1/trials/noops/0/checkpoints")

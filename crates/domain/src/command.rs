@@ -226,6 +226,12 @@ pub enum Command {
         what: String,
         at: WallMs,
     },
+    /// Lets the later events of a worker go on without this one, whose blobs cannot be confirmed now. The worker sends it again.
+    PostponeEvent {
+        worker: WorkerId,
+        sequence: u64,
+        attempt: Option<AttemptId>,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

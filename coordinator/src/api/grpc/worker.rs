@@ -1,6 +1,7 @@
 //! The gRPC service `Worker`: control streams, report streams and manifests.
 
 mod blobs;
+mod events;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,7 +11,6 @@ use std::time::Duration;
 
 use bonfire_domain::job::JOB_LABEL;
 use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
-use bonfire_domain::order::{Order, WorkerEvent};
 use bonfire_domain::{Digest, WallMs, WorkerId, leader};
 use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::{Request, Response, Status, Streaming};
 
-use self::blobs::{Numbered, blobs_of, separate_incomplete};
+use self::events::EventChecks;
 use crate::access::caller::caller;
 use crate::access::tokens::jobs::job_of;
 use crate::api::context::Context;
@@ -29,8 +29,6 @@ use crate::app::{AppError, Input, Stream, View};
 
 /// Timeout for the first message of a control stream.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// While blobs are checked, the main loop is told at this interval that the worker is connected.
-const ALIVE_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of batches of a report stream that wait for their acknowledgement.
 const UNACKNOWLEDGED_MAX: usize = 16;
 
@@ -76,6 +74,8 @@ impl Worker for WorkerService {
             let text = format!("this token is only for the worker of the job {job}");
             return Err(Status::permission_denied(text));
         }
+        // A leader that was stopped for a while may not know yet that it is replaced. It would stop the attempts of its successor.
+        self.context.app.read(|_| ()).await?;
         let number = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let (orders, queue) = mpsc::channel(self.context.limits.orders_max + 2);
         let replaced = CancellationToken::new();
@@ -217,6 +217,7 @@ impl tokio_stream::Stream for Orders {
 }
 
 /// Handles the messages on a control stream.
+#[derive(Clone)]
 struct Session {
     context: Context,
     worker: WorkerId,
@@ -231,7 +232,7 @@ impl Session {
     /// Receives messages until the stream ends. Must not stop reading before, because an unread stream blocks other streams of the
     /// connection.
     async fn receive(self, mut inbound: Streaming<pb::FromWorker>) {
-        let worker = self.worker;
+        let (worker, mut checks) = (self.worker, EventChecks::default());
         loop {
             let next = tokio::select! {
                 next = inbound.message() => next,
@@ -250,16 +251,10 @@ impl Session {
             };
             match FromWorker::try_from(message) {
                 Ok(FromWorker::Heartbeat(status)) => {
+                    checks.forget_before(status.first_unacknowledged);
                     self.pass_on(leader::Input::Heartbeat { worker, status });
                 }
-                Ok(FromWorker::Events(events)) => {
-                    let check = async {
-                        let guard = self.context.blobs.checks.begin().await;
-                        (guard, self.check_blobs(events).await)
-                    };
-                    let (_guard, events) = self.keep_alive_during(check).await;
-                    self.pass_on(leader::Input::Events { worker, events });
-                }
+                Ok(FromWorker::Events(events)) => checks.pass_on(&self, events).await,
                 Ok(FromWorker::Stacks(reply)) => self.context.stack_requests.answer(worker, reply),
                 Ok(FromWorker::Goodbye) => break,
                 Ok(FromWorker::Hello { .. }) => {
@@ -290,54 +285,6 @@ impl Session {
         if let Err(error) = self.context.app.try_send(self.input(message)) {
             tracing::debug!(worker = %self.worker, %error, "a message of a worker was dropped");
         }
-    }
-
-    /// Waits for `check`, which may read huge checkpoints. Meanwhile, heartbeats are not received, but the worker must not count as lost.
-    async fn keep_alive_during<T>(&self, check: impl Future<Output = T>) -> T {
-        let mut check = std::pin::pin!(check);
-        loop {
-            if let Ok(result) = tokio::time::timeout(ALIVE_PAUSE, &mut check).await {
-                return result;
-            }
-            if !self.orders.is_closed() {
-                let (worker, events) = (self.worker, Vec::new());
-                self.pass_on(leader::Input::Events { worker, events });
-            }
-        }
-    }
-
-    /// Checks the blobs to which events refer. Events about checkpoints with missing blobs are removed: the worker is told to upload the
-    /// blobs again, and repeats the event later. Events about prepared data with missing blobs remain, but without the manifest: they are
-    /// acknowledged, and the data will be prepared again. Kept files without a blob are left out.
-    ///
-    /// While the store is away, all events with blobs are removed. The worker repeats them.
-    async fn check_blobs(&self, mut events: Vec<Numbered>) -> Vec<Numbered> {
-        let has_blobs = |(_, event): &Numbered| {
-            matches!(
-                event,
-                WorkerEvent::Checkpointed { .. }
-                    | WorkerEvent::Prepared { .. }
-                    | WorkerEvent::Kept { .. }
-                    | WorkerEvent::KeptLarge { .. }
-            )
-        };
-        if !events.iter().any(has_blobs) {
-            return events;
-        }
-        let blobs = events.iter().filter_map(|(_, event)| blobs_of(event));
-        let blobs = blobs.flatten().collect();
-        let Ok(mut missing) = self.context.blobs.missing(blobs).await else {
-            events.retain(|event| !has_blobs(event));
-            return events;
-        };
-        missing.sort_unstable();
-        let (complete, incomplete) = separate_incomplete(events, &missing);
-        for (id, chunks) in incomplete {
-            tracing::info!(worker = %self.worker, chunks = chunks.len(), "blobs of a checkpoint are missing");
-            let order = Order::UploadAgain { id, chunks };
-            let _ = self.orders.try_send(ToWorker::Order(order));
-        }
-        complete
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::postponed::Postponed;
 use super::{Cluster, Outcome};
 use crate::command::Admission;
 use crate::effect::{Effect, Refusal};
@@ -31,6 +32,9 @@ pub struct WorkerState {
     pub next_event: u64,
     /// Trials whose executors crashed here, newest last.
     pub crashes: Vec<(TrialId, WallMs)>,
+    /// Events before `next_event` that are not applied yet.
+    #[serde(skip)]
+    pub postponed: Postponed,
 }
 
 impl WorkerState {
@@ -70,6 +74,7 @@ impl Fleet {
             Some(state) => {
                 state.info = info;
                 state.next_event = state.next_event.max(first_unacknowledged);
+                state.postponed = state.postponed.split_off(&first_unacknowledged);
             }
             None => {
                 let slots = (0..info.slots.len() as u16)
@@ -84,6 +89,7 @@ impl Fleet {
                         slots,
                         crashes: Vec::new(),
                         next_event: first_unacknowledged,
+                        postponed: Postponed::new(),
                     },
                 );
             }

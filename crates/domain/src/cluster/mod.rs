@@ -24,6 +24,7 @@ mod history;
 mod kept;
 mod library;
 mod population;
+mod postponed;
 mod preempt;
 mod program;
 mod reopen;
@@ -54,6 +55,8 @@ pub use group::MEMBERS_MAX;
 pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, not_kept_note};
 pub use library::Library;
 pub use population::Move;
+pub use postponed::POSTPONED_MAX;
+pub(crate) use postponed::Turn;
 pub use snapshot::SnapshotError;
 pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};
@@ -182,6 +185,14 @@ impl Cluster {
                 event,
                 at,
             } => Ok(self.report(worker, sequence, event, at)),
+            Command::PostponeEvent {
+                worker,
+                sequence,
+                attempt,
+            } => {
+                self.postpone(worker, sequence, attempt);
+                Ok(vec![])
+            }
             Command::ControlSweep { sweep, action, at } => self.control_sweep(sweep, action, at),
             Command::ControlTrial { trial, action, at } => self.control_trial(trial, action, at),
             Command::Fork {

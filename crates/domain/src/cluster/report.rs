@@ -7,15 +7,14 @@ use bonfire_search::Verdict;
 
 use super::trial::{Observation, StopRequest};
 use super::trial_metrics::Metrics;
-use super::{Cluster, Outcome};
+use super::{Cluster, Outcome, Turn};
 use crate::checkpoint::{Checkpoint, decide_retention};
 use crate::effect::{Effect, Refusal};
 use crate::id::{AttemptId, Digest, TrialId, WallMs, WorkerId};
 use crate::order::{Order, WorkerEvent};
 
 impl Cluster {
-    /// Applies an event if it is the next one of its worker. Events are applied in order. Otherwise the end of an attempt could be applied
-    /// before its last value.
+    /// Applies an event if it is its turn (see `postponed.rs`). Otherwise the end of an attempt could be applied before its last value.
     pub(super) fn report(
         &mut self,
         worker: WorkerId,
@@ -26,10 +25,14 @@ impl Cluster {
         let order = |order| Effect::Order { worker, order };
         let acknowledgement = order(Order::Acknowledge { sequence });
         // A lost worker must join again first. An event after a gap is ignored; the worker sends it again.
-        match self.fleet.workers.get(&worker).map(|w| w.next_event) {
-            Some(next) if sequence < next => return vec![acknowledgement],
-            Some(next) if sequence == next => {}
-            _ => return vec![],
+        match self.worker(worker).map(|w| w.turn_of(sequence, &event)) {
+            Some(Turn::Past) => return vec![acknowledgement],
+            Some(Turn::Now) => {}
+            Some(Turn::Behind) => {
+                self.postpone(worker, sequence, event.attempt());
+                return vec![];
+            }
+            Some(Turn::AfterGap) | None => return vec![],
         }
         let index = self.applied;
         let observation = |step, epoch, value| Observation {
@@ -101,7 +104,7 @@ impl Cluster {
             }
         };
         if let Some(state) = self.fleet.workers.get_mut(&worker) {
-            state.next_event = sequence + 1;
+            state.note_applied(sequence);
         }
         effects.push(acknowledgement);
         effects

@@ -19,6 +19,8 @@ const WITH_SECTIONS: u16 = 9;
 const SHIFTS: u16 = 1;
 /// Tag of the section with the large files of trials, and the notes on files that were not kept.
 const KEPT: u16 = 2;
+/// Tag of the section with the postponed events of workers.
+const POSTPONED: u16 = 9;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -71,7 +73,8 @@ impl Cluster {
         let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
         let kept = self.sweeps().filter(|s| s.kept != Kept::default());
         let kept: Vec<(SweepId, &Kept)> = kept.map(|s| (s.id, &s.kept)).collect();
-        let format = if !kept.is_empty() {
+        let postponed = self.postponed();
+        let format = if !kept.is_empty() || !postponed.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
             WITHOUT_STEERING
@@ -90,10 +93,16 @@ impl Cluster {
         });
         let shifts: Vec<(TrialId, i64)> = shifts.collect();
         if format == WITH_SECTIONS {
-            let sections = [
+            let mut sections = vec![
                 (SHIFTS, postcard::to_stdvec(&shifts).unwrap_or_default()),
                 (KEPT, postcard::to_stdvec(&kept).unwrap_or_default()),
             ];
+            if !postponed.is_empty() {
+                sections.push((
+                    POSTPONED,
+                    postcard::to_stdvec(&postponed).unwrap_or_default(),
+                ));
+            }
             bytes.extend(postcard::to_stdvec(&sections[..]).unwrap_or_default());
         } else if !shifts.is_empty() {
             bytes.extend(postcard::to_stdvec(&shifts).unwrap_or_default());
@@ -139,6 +148,7 @@ impl Cluster {
                 match tag {
                     SHIFTS => cluster.set_shifts(decode_whole(bytes)?),
                     KEPT => cluster.set_kept(decode_whole(bytes)?),
+                    POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }

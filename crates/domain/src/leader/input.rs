@@ -37,6 +37,12 @@ pub enum Input {
         worker: WorkerId,
         events: Vec<(u64, WorkerEvent)>,
     },
+    /// In place of an event whose blobs cannot be confirmed now.
+    EventWaits {
+        worker: WorkerId,
+        sequence: u64,
+        event: WorkerEvent,
+    },
     /// The control stream ended.
     Disconnected { worker: WorkerId },
     /// A log entry was applied to the cluster. `tag` is set if this leader has proposed it.

@@ -2,13 +2,16 @@
 
 use super::{Action, Leader, Loss, Pending, Time, orders};
 use crate::ability::Abilities;
-use crate::cluster::{Cluster, WorkerState};
+use crate::cluster::{Cluster, Turn, WorkerState};
 use crate::command::{Admission, Command};
 use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{Now, WorkerId};
 use crate::job::JOB_LABEL;
 use crate::order::{Order, WorkerEvent, WorkerInfo, WorkerStatus};
 use crate::placement::is_server;
+
+/// The least time to connect again. The last message may be old already when a stream breaks, if a coordinator on its way has hung.
+const RECONNECT_MS_MIN: u64 = 2_000;
 
 /// What the leader knows about the connection of a worker.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +23,8 @@ pub struct Contact {
     pub abilities: Option<Abilities>,
     /// When it last sent something. A new leader starts with a time in the future, which gives workers longer to connect.
     pub last_message: Now,
+    /// For how long it had been silent when its stream broke.
+    pub silent_before_ms: u64,
     pub status: WorkerStatus,
     pub disk_full_since: Option<Now>,
     /// Whether it runs as a job of a cluster.
@@ -35,6 +40,7 @@ impl Contact {
             info: None,
             abilities: None,
             last_message,
+            silent_before_ms: 0,
             status: WorkerStatus::default(),
             is_job: false,
             is_replaced: false,
@@ -71,6 +77,7 @@ impl Leader {
             info: Some(info.clone()),
             abilities: Some(abilities),
             last_message: time.now,
+            silent_before_ms: 0,
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),
             is_replaced: false,
@@ -199,6 +206,7 @@ impl Leader {
             return vec![];
         };
         contact.connected = false;
+        contact.silent_before_ms = time.now.since(contact.last_message);
         if contact.status.leaving && contact.status.attempts.is_empty() {
             // It has left as planned, so there is no need to wait for it.
             self.forget_loss(worker);
@@ -220,7 +228,10 @@ impl Leader {
                 (self.config.silent_ms_max, self.config.reconnect_ms_max);
             let (limit, loss) = match (contact.connected, &contact.info) {
                 (true, _) => (silent_ms, Loss::Silent { ms: silent_ms }),
-                (false, Some(_)) => (reconnect_ms, Loss::Disconnected),
+                (false, Some(_)) => {
+                    let least_ms = silent_ms.min(contact.silent_before_ms + RECONNECT_MS_MIN);
+                    (reconnect_ms.max(least_ms), Loss::Disconnected)
+                }
                 (false, None) => (reconnect_ms, Loss::NeverConnected),
             };
             let is_silent = time.now.since(contact.last_message) >= limit;
@@ -251,6 +262,32 @@ impl Leader {
         self.change_worker(worker, Command::Lose { worker, at })
     }
 
+    /// Lets the worker's later events go on without one whose blobs cannot be confirmed now.
+    pub(super) fn event_waits(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        (sequence, event): (u64, WorkerEvent),
+    ) -> Vec<Action> {
+        // Two events change nothing, so their blobs do not matter: one that is repeated, and a checkpoint of an outdated attempt.
+        let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
+        let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());
+        if turn == Some(Turn::Past) || is_outdated {
+            return self.events(time, cluster, worker, vec![(sequence, event)]);
+        }
+        let is_postponed = |state: &WorkerState| state.postponed.contains_key(&sequence);
+        if cluster.worker(worker).is_some_and(is_postponed) {
+            return vec![];
+        }
+        let command = Command::PostponeEvent {
+            worker,
+            sequence,
+            attempt: event.attempt(),
+        };
+        vec![self.propose(vec![command], Pending::default())]
+    }
+
     /// Proposes the events of one message as one log entry.
     pub(super) fn events(
         &mut self,
@@ -275,8 +312,10 @@ impl Leader {
             {
                 *cause = LostCause::JobEnded;
             }
+            let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
             // Servers are left out, because they may restart on the same slot.
             if let WorkerEvent::Ended { id, .. } = event
+                && turn != Some(Turn::Behind)
                 && let Some(slot) = cluster.current(id).and_then(|trial| trial.slot)
                 && id.attempt.member() == 0
                 && let Some(sweep) = cluster.sweep(id.trial.sweep)

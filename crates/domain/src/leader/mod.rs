@@ -201,6 +201,11 @@ impl Leader {
             } => self.connected(time, cluster, info, abilities, status),
             Input::Heartbeat { worker, status } => self.heartbeat(time, cluster, worker, status),
             Input::Events { worker, events } => self.events(time, cluster, worker, events),
+            Input::EventWaits {
+                worker,
+                sequence,
+                event,
+            } => self.event_waits(time, cluster, worker, (sequence, event)),
             Input::Disconnected { worker } => self.disconnected(time, worker),
             Input::Applied { tag, effects } => {
                 if let Some(applied) = tag.and_then(|t| self.pending.remove(&t))

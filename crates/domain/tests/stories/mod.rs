@@ -12,6 +12,7 @@ mod external;
 mod gpus;
 mod groups;
 mod population;
+mod postponed;
 mod preempt;
 mod programs;
 mod story;

@@ -1,0 +1,112 @@
+//! Passes the events of a worker to the main loop, each after the check of its blobs.
+//!
+//! The stream does not wait long for a check, because the store may be away, or a checkpoint huge. The event is postponed instead
+//! (`crates/domain/src/cluster/postponed.rs`), and its check goes on. If that fails, it begins again when the worker repeats the event.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bonfire_domain::cluster::POSTPONED_MAX;
+use bonfire_domain::leader;
+use bonfire_domain::order::{Order, WorkerEvent};
+use bonfire_proto::ToWorker;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Session;
+use super::blobs::{Numbered, blobs_of, separate_incomplete};
+
+/// How long the stream waits for the checks of one message.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The checks of one control stream.
+#[derive(Default)]
+pub(super) struct EventChecks {
+    /// The last check of each postponed event, by its number.
+    postponed: BTreeMap<u64, AbortOnDropHandle<bool>>,
+}
+
+impl EventChecks {
+    pub(super) async fn pass_on(&mut self, session: &Session, events: Vec<Numbered>) {
+        let (worker, deadline) = (session.worker, Instant::now() + WAIT_MAX);
+        let mut without_blobs = Vec::new();
+        for (sequence, event) in events {
+            if blobs_of(&event).is_some_and(|blobs| blobs.is_empty()) {
+                without_blobs.push((sequence, event));
+                continue;
+            }
+            if !without_blobs.is_empty() {
+                let events = std::mem::take(&mut without_blobs);
+                session.pass_on(leader::Input::Events { worker, events });
+            }
+            let numbered = (sequence, event.clone());
+            if !self.check(session, numbered, deadline).await {
+                session.pass_on(leader::Input::EventWaits {
+                    worker,
+                    sequence,
+                    event,
+                });
+            }
+        }
+        if !without_blobs.is_empty() {
+            let events = without_blobs;
+            session.pass_on(leader::Input::Events { worker, events });
+        }
+    }
+
+    /// Forgets the events that the worker no longer repeats.
+    pub(super) fn forget_before(&mut self, first_unacknowledged: u64) {
+        self.postponed = self.postponed.split_off(&first_unacknowledged);
+    }
+
+    /// Starts the check of an event, unless one runs. Returns whether that has passed the event on by now.
+    async fn check(&mut self, session: &Session, event: Numbered, deadline: Instant) -> bool {
+        let sequence = event.0;
+        let earlier = self.postponed.get(&sequence);
+        if earlier.is_some_and(|check| !check.is_finished()) {
+            return false;
+        }
+        // Waiting for each repetition would let the stream fall behind during an outage.
+        let is_first = earlier.is_none();
+        let check = tokio::spawn(check_and_pass_on(session.clone(), event));
+        let mut check = AbortOnDropHandle::new(check);
+        if is_first && matches!(timeout_at(deadline, &mut check).await, Ok(Ok(true))) {
+            return true;
+        }
+        self.postponed.insert(sequence, check);
+        if self.postponed.len() > POSTPONED_MAX {
+            self.postponed.pop_last();
+        }
+        false
+    }
+}
+
+/// Returns whether the event was passed on. It is not while the store is away, or if blobs of its checkpoint are missing: the worker is
+/// told to upload these again. An event about prepared data with missing blobs is passed on without the manifest, so the data will be
+/// prepared again. Kept files without a blob are left out.
+async fn check_and_pass_on(session: Session, event: Numbered) -> bool {
+    let (context, worker) = (&session.context, session.worker);
+    let _guard = context.blobs.checks.begin().await;
+    let blobs = blobs_of(&event.1).unwrap_or_default();
+    // The log would refuse a checkpoint with these, and their deletion needs the store.
+    let digests = blobs.iter().map(|blob| blob.digest);
+    let is_checkpoint = matches!(event.1, WorkerEvent::Checkpointed { .. });
+    let condemned = digests.filter(|digest| is_checkpoint && context.app.is_condemned(*digest));
+    let condemned: Vec<_> = condemned.collect();
+    let Ok(mut missing) = context.blobs.missing(blobs).await else {
+        return false;
+    };
+    missing.extend(condemned);
+    missing.sort_unstable();
+    let (events, incomplete) = separate_incomplete(vec![event], &missing);
+    for (id, chunks) in incomplete {
+        tracing::info!(%worker, chunks = chunks.len(), "blobs of a checkpoint are missing");
+        let order = Order::UploadAgain { id, chunks };
+        let _ = session.orders.try_send(ToWorker::Order(order));
+    }
+    let is_complete = !events.is_empty();
+    if is_complete {
+        session.pass_on(leader::Input::Events { worker, events });
+    }
+    is_complete
+}
