@@ -8,6 +8,7 @@ mod forward;
 mod pieces;
 mod retry;
 pub mod signed;
+mod silence;
 
 use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
@@ -244,7 +245,8 @@ impl HttpClient {
     /// The next bytes of a response body; `None` at its end.
     async fn next_chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, ClientError> {
         loop {
-            match tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
+            let frame = tokio::time::timeout(STALL_TIMEOUT, body.frame());
+            match self.unless_silent(0, frame).await? {
                 Ok(None) => return Ok(None),
                 Ok(Some(Ok(frame))) => {
                     if let Ok(data) = frame.into_data() {
@@ -304,7 +306,15 @@ impl HttpClient {
             ClientError::InvalidRequest("the token cannot be sent in a header".to_owned())
         })?;
         request.headers_mut().insert(header::AUTHORIZATION, bearer);
-        match tokio::time::timeout(timeout, self.http.request(request)).await {
+        // A file is sent as a stream, whose length only the header has.
+        let length = request.headers().get(header::CONTENT_LENGTH);
+        let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+        let length = length.or(hyper::body::Body::size_hint(request.body()).exact());
+        let response = tokio::time::timeout(timeout, self.http.request(request));
+        match self
+            .unless_silent(length.unwrap_or(u64::MAX), response)
+            .await?
+        {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(self.unreachable(root_cause(&error))),
             Err(_) => {

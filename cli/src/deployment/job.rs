@@ -19,7 +19,7 @@ use crate::model;
 use crate::output::errors::{Exit, Outcome};
 use crate::output::{REPORTER, note};
 
-/// A job that fails this often while the coordinator answers ends the retraining.
+/// A job that fails this often while the coordinator and its store answer ends the retraining.
 const FAILURES_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -64,7 +64,11 @@ pub async fn run(name: &str, number: u32) -> Outcome {
             match api.change(Method::POST, &path, &result).await {
                 Ok(()) => return Ok(Exit::Done),
                 Err(failure) if failure.kind == ErrorKind::Invalid => return Err(failure),
-                Err(failure) => note(&failure.to_string()),
+                // The coordinator or the store is away, which may also be why the work has failed.
+                Err(failure) => {
+                    note(&failure.to_string());
+                    failures = 0;
+                }
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;

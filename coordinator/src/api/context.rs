@@ -17,7 +17,7 @@ use crate::config::Limits;
 use crate::duties::pools::PoolsHandle;
 use crate::duties::replicas::Replicas;
 use crate::observe::clock::Clock;
-use crate::observe::health::Health;
+use crate::observe::health::{Health, Notice};
 use crate::observe::metrics::{Levels, Metrics};
 use crate::replication::group::Coordinators;
 use crate::replication::replicator::Replicator;
@@ -80,6 +80,8 @@ impl Context {
     /// The metrics for Prometheus.
     pub(crate) async fn scrape(&self) -> Result<String, AppError> {
         let ready = self.health.is_ready();
+        let store_failing = self.health.has_notice(Notice::Store);
+        let store_failures = self.health.store_failures();
         let uptime_seconds = self.clock.now().now.0 as f64 / 1e3;
         let since = self.milliseconds() - 3_600_000;
         let drift = self.runs.read(move |db| bonfire_records::drifts(db, since));
@@ -125,6 +127,8 @@ impl Context {
                 sweeps: states.map(sweeps_in).to_vec(),
                 trials: TrialState::ALL.map(trials_in).to_vec(),
                 ready,
+                store_failing,
+                store_failures,
                 uptime_seconds,
                 drift,
                 failed_checks,

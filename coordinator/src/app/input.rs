@@ -14,8 +14,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Everything that the main loop reacts to.
 pub(crate) enum Input {
-    /// Every 100 ms.
+    /// Every 100 ms, while this coordinator serves workers and clients.
     Tick,
+    /// Every 100 ms before that: while it follows, or prepares to lead.
+    RaftTick,
     Log(LogDone),
     SnapshotEncoded {
         index: u64,
@@ -60,6 +62,8 @@ pub(crate) enum Input {
     },
     /// Transfer the leadership to another coordinator.
     HandOver,
+    /// The same, to the one with this node id.
+    HandOverTo(u64),
     /// A Raft message from another coordinator.
     Peer {
         from: u64,

@@ -140,6 +140,7 @@ impl RunningLoop {
             group: parts.group,
             pending_reads: BTreeMap::new(),
             has_lost_lead: false,
+            is_serving: false,
         };
         let builder = std::thread::Builder::new().name("coordinator".into());
         let (ended, end) = oneshot::channel();
@@ -199,6 +200,8 @@ struct MainLoop {
     pending_reads: BTreeMap<u64, StateReader>,
     /// This coordinator no longer leads. The loop ends, and the coordinator starts again as a follower.
     has_lost_lead: bool,
+    /// Workers can connect. Until then, their time for that does not run.
+    is_serving: bool,
 }
 
 impl MainLoop {
@@ -213,6 +216,9 @@ impl MainLoop {
         let mut inputs = Vec::with_capacity(BATCH_INPUTS_MAX);
         let mut is_running = result.is_ok();
         while is_running && queue.blocking_recv_many(&mut inputs, BATCH_INPUTS_MAX) > 0 {
+            if !self.is_serving {
+                loop_time.leave_out(self.clock.now());
+            }
             let time = loop_time.advance(self.clock.now()); // the same for the whole batch
             for input in inputs.drain(..) {
                 match self.handle(time, input) {
@@ -245,7 +251,12 @@ impl MainLoop {
     /// Handles one input. Returns false for `Stop`.
     fn handle(&mut self, time: Time, input: Input) -> Result<bool, RunError> {
         match input {
+            Input::RaftTick => {
+                self.queued.push(HostInput::Tick);
+                self.follow_system_clock();
+            }
             Input::Tick => {
+                self.is_serving = true;
                 self.queued.push(HostInput::Tick);
                 self.follow_system_clock();
                 self.step_leader(time, leader::Input::Tick);
@@ -316,6 +327,7 @@ impl MainLoop {
             }
             Input::Read(read) | Input::ReadLocal(read) => self.run_read(time, read),
             Input::HandOver => self.queued.push(HostInput::HandOver),
+            Input::HandOverTo(node) => self.queued.push(HostInput::HandOverTo { node }),
             Input::Peer { from, message } => self.queued.push(HostInput::Peer { from, message }),
             Input::Stop => return Ok(false),
         }

@@ -90,7 +90,7 @@ impl App {
     async fn append(&self, data: Vec<u8>) -> Result<Vec<Effect>, AppError> {
         let (reply, answer) = oneshot::channel();
         self.try_send(Input::Propose { data, reply })?;
-        answer.await.map_err(|_| AppError::Stopping)?
+        self.wait_for_answer(answer).await?
     }
 
     /// Reads the state in the main loop, after the other coordinators have confirmed that this one leads (a linearizable read). `read` must
@@ -121,7 +121,38 @@ impl App {
             // The caller may have stopped waiting.
             let _ = reply.send(read(view));
         })))?;
-        answer.await.map_err(|_| AppError::Stopping)
+        self.wait_for_answer(answer).await
+    }
+
+    /// An input that is sent while the loop ends can stay in the closed queue for ever, and with it the sender of its answer. So the
+    /// loop's end counts, too.
+    async fn wait_for_answer<T>(&self, mut answer: oneshot::Receiver<T>) -> Result<T, AppError> {
+        match self.unless_ended(&mut answer).await {
+            Ok(answer) => answer.map_err(|_| AppError::Stopping),
+            // The loop may have answered just before its end.
+            Err(error) => answer.try_recv().map_err(|_| error),
+        }
+    }
+
+    /// Waits for `work`, but not beyond the end of the main loop.
+    pub(crate) async fn unless_ended<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, AppError> {
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            () = self.ended() => Err(AppError::Stopping),
+        }
+    }
+
+    /// Waits until the main loop has ended.
+    pub(crate) async fn ended(&self) {
+        self.inputs.closed().await;
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.inputs.is_closed()
     }
 
     /// A copy of the state, for work that takes longer. Finished trials are shared, but each sweep is copied.
@@ -171,5 +202,37 @@ impl App {
 
     pub(crate) fn attempts(&self) -> &Attempts {
         &self.attempts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn callers_stop_waiting_if_their_inputs_stay_in_the_closed_queue() {
+        let (inputs, mut queue) = mpsc::channel(INPUTS_MAX);
+        let app = App {
+            inputs,
+            changes: watch::channel(0).1,
+            condemned: Arc::default(),
+            attempts: Attempts::default(),
+            next_client: Arc::default(),
+        };
+        let (read, appended, asked, ()) = tokio::join!(
+            app.read_local(|_| ()),
+            app.append(Vec::new()),
+            app.ask_trial(SweepId(0), 1),
+            async {
+                while queue.len() < 3 {
+                    tokio::task::yield_now().await;
+                }
+                queue.close();
+            },
+        );
+        assert!(matches!(read, Err(AppError::Stopping)));
+        assert!(matches!(appended, Err(AppError::Stopping)));
+        assert!(matches!(asked, Err(AppError::Stopping)));
+        assert!(app.has_ended());
     }
 }

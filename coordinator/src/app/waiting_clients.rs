@@ -103,7 +103,7 @@ impl App {
             key,
             client,
         };
-        let answer = answer.await.map_err(|_| AppError::Stopping)?;
+        let answer = self.wait_for_answer(answer).await?;
         std::mem::forget(cancel_on_drop); // the client has its answer
         answer
     }

@@ -86,6 +86,11 @@ pub(crate) struct LoopTime {
 }
 
 impl LoopTime {
+    /// Leaves out the time since the last iteration. `time`: what the clock shows.
+    pub(crate) fn leave_out(&mut self, time: Time) {
+        self.last = time.now;
+    }
+
     /// The time of an iteration. `time`: what the clock shows.
     pub(crate) fn advance(&mut self, time: Time) -> Time {
         self.now.0 += time.now.since(self.last).min(ITERATION_MS_MAX);

@@ -3,6 +3,7 @@
 //! Notices are conditions that may delay trials, although the coordinator is ready.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,8 @@ pub(crate) struct Health {
     problems: Arc<RwLock<BTreeMap<Component, String>>>,
     /// Each with the time at which it was last set.
     notices: Arc<RwLock<BTreeMap<Notice, (Instant, String)>>>,
+    /// How often [`Notice::Store`] was set.
+    store_failures: Arc<AtomicU64>,
 }
 
 impl Health {
@@ -59,9 +62,23 @@ impl Health {
 
     /// Records the cause and remedy of a condition. Returns true if it is not shown already, so that the caller logs it once.
     pub(crate) fn set_notice(&self, notice: Notice, text: impl Into<String>) -> bool {
+        if notice == Notice::Store {
+            self.store_failures.fetch_add(1, Ordering::Relaxed);
+        }
         let mut notices = self.notices.write().unwrap_or_else(|e| e.into_inner());
         let earlier = notices.insert(notice, (Instant::now(), text.into()));
         earlier.is_none_or(|(set, _)| set.elapsed() >= NOTICE_SHOWN)
+    }
+
+    /// Whether a notice is shown now.
+    pub(crate) fn has_notice(&self, notice: Notice) -> bool {
+        let notices = self.notices.read().unwrap_or_else(|e| e.into_inner());
+        let found = notices.get(&notice);
+        found.is_some_and(|(set, _)| set.elapsed() < NOTICE_SHOWN)
+    }
+
+    pub(crate) fn store_failures(&self) -> u64 {
+        self.store_failures.load(Ordering::Relaxed)
     }
 
     /// The notices that are shown at this time.

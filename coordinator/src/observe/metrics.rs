@@ -37,6 +37,8 @@ pub(crate) struct Metrics {
     sweeps: Family<State, Gauge<i64>>,
     trials: Family<State, Gauge<i64>>,
     ready: Gauge<i64>,
+    store_failing: Gauge<i64>,
+    store_failures: Counter,
     uptime: Gauge<f64, AtomicU64>,
     drift: Family<ModelColumn, Gauge<f64, AtomicU64>>,
     failed_checks: Family<DatasetCheck, Gauge<i64>>,
@@ -77,6 +79,8 @@ pub(crate) struct Levels {
     pub(crate) sweeps: Vec<(&'static str, u64)>,
     pub(crate) trials: Vec<(&'static str, u64)>,
     pub(crate) ready: bool,
+    pub(crate) store_failing: bool,
+    pub(crate) store_failures: u64,
     pub(crate) uptime_seconds: f64,
     /// Model, version, column and population stability index in the last hour.
     pub(crate) drift: Vec<(String, i64, String, f64)>,
@@ -146,6 +150,16 @@ impl Metrics {
                 "Workers with an open control stream",
             ),
             ready: add(to, "ready", "1 if the coordinator can do its work"),
+            store_failing: add(
+                to,
+                "store_failing",
+                "1 if a request to the object store has failed in the last 30 seconds",
+            ),
+            store_failures: add(
+                to,
+                "store_failures",
+                "Requests to the object store that have failed after their retries",
+            ),
             sweeps: add(to, "sweeps", "Sweeps by state"),
             trials: add(to, "trials", "Trials by state"),
             drift: add(
@@ -186,6 +200,9 @@ impl Metrics {
                 .set(n.cast_signed());
         }
         self.ready.set(i64::from(levels.ready));
+        self.store_failing.set(i64::from(levels.store_failing));
+        let store_failures = self.store_failures.inner();
+        store_failures.store(levels.store_failures, Ordering::Relaxed);
         self.uptime.set(levels.uptime_seconds);
         // Removes models that are no longer served.
         self.drift.clear();

@@ -44,6 +44,9 @@ pub(crate) struct PeerStatus {
     /// Its object store.
     #[serde(default)]
     pub(crate) store: Option<Record>,
+    /// Its main loop has ended, so it neither votes nor stores the log.
+    #[serde(default)]
+    pub(crate) has_ended: bool,
 }
 
 /// Files that all coordinators must have: the certificate authority, and the last time at which the fleet ran.

@@ -40,7 +40,7 @@ use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
 use crate::replication::group::{Coordinators, peer_port};
 use crate::replication::messages::split_messages;
-use crate::replication::replicator::FILES_PATH;
+use crate::replication::replicator::{FILES_PATH, REACHES_STORE};
 use crate::server::accept;
 use crate::server::connections::Acceptor;
 use crate::server::disk::Disk;
@@ -176,6 +176,7 @@ pub(super) async fn listen(
         .merge(access::routes(disk.tokens.clone()))
         .route("/v1/peers/reports", get(reports))
         .route("/v1/peers/runs", get(runs))
+        .route(REACHES_STORE, get(reaches_store))
         .route("/v1/peers/state/{generation}", get(state))
         .route("/v1/peers/join", post(join))
         .route("/v1/peers/whole", post(has_all_blobs))
@@ -220,7 +221,15 @@ async fn status(State(peer_server): State<PeerServer>) -> Json<PeerStatus> {
         generation: nodes.generation,
         has_state: peer_server.0.has_state,
         store: peer_server.0.object_store.as_ref().map(Attachment::record),
+        has_ended: peer_server.app().is_some_and(|app| app.has_ended()),
     })
+}
+
+async fn reaches_store(State(peer_server): State<PeerServer>) -> StatusCode {
+    match &peer_server.0.object_store {
+        Some(store) if store.is_reachable().await => StatusCode::NO_CONTENT,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
 }
 
 async fn authority(State(peer_server): State<PeerServer>) -> Json<Authority> {

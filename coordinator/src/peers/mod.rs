@@ -47,7 +47,7 @@ use crate::server::leader_services::{
 use crate::server::listen::{bind, log_listening};
 use crate::tracking::tracker::merge;
 
-use forwarding::forward;
+use forwarding::{forward, wait_until_replaced};
 use interface::PeerServer;
 pub(crate) use start::start;
 
@@ -250,11 +250,16 @@ impl Node {
                     break false;
                 }
                 (client, permit) = acceptor.accept(&listener) => {
-                    let to = leader.borrow().and_then(|id| nodes.addresses.get(&id).cloned());
+                    let id = *leader.borrow();
+                    let to = id.and_then(|id| nodes.addresses.get(&id).cloned());
+                    let replaced = wait_until_replaced(id, leader.clone());
                     let forwarding = forward(client, to, limits.clone(), encryption.clone());
                     forwarded.spawn(async move {
                         let _permit = permit;
-                        forwarding.await;
+                        tokio::select! {
+                            () = forwarding => {}
+                            () = replaced => {}
+                        }
                     });
                 }
                 Some(_) = forwarded.join_next() => {}
@@ -329,6 +334,33 @@ impl Node {
         }
         let journals = self.peer_server.journals();
         journals.set_closed(true);
+        let is_new_group = self.is_new_group.load(Ordering::Relaxed);
+        let copied = app.unless_ended(self.copy_blobs(app, replicator)).await;
+        copied.map_err(|e| e.to_string())??;
+        let cluster = Arc::new(app.snapshot().await.map_err(|e| e.to_string())?);
+        let reports = replicator.fetch_reports(is_new_group).await;
+        let reports = reports.ok_or("too few of the other coordinators respond")?;
+        let (dir, blobs) = (journals.dir().to_owned(), self.disk.blobs.clone());
+        let merging = tokio::task::spawn_blocking(move || {
+            std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
+            let merged = merge(&dir, &blobs, &cluster, reports);
+            let (journal, all) = merged.map_err(|e| e.to_string())?;
+            let body = postcard::to_stdvec(&all).map_err(|e| e.to_string())?;
+            Ok::<_, String>((journal, body))
+        });
+        let (journal, body) = merging.await.map_err(|e| e.to_string())??;
+        if !replicator.copy_reports(journal, true, body.into()).await {
+            return Err("too few of the other coordinators store the reports".to_owned());
+        }
+        let runs = &self.disk.runs;
+        let caught_up = app.unless_ended(runs.catch_up()).await;
+        caught_up.map_err(|e| e.to_string())?;
+        runs.replicate(Some(app.clone()));
+        Ok(())
+    }
+
+    /// Copies the blobs that are missing here. This may take long, and may be given up at any time.
+    async fn copy_blobs(&self, app: &App, replicator: &Replicator) -> Result<(), String> {
         // The database refers to blobs, too.
         self.disk.runs.catch_up().await;
         let stores = self.disk.blob_stores();
@@ -358,24 +390,6 @@ impl Node {
             tokio::time::sleep(COPIES_CHECK_PAUSE).await;
         }
         self.is_new_group.store(false, Ordering::Relaxed);
-        let cluster = Arc::new(app.snapshot().await.map_err(|e| e.to_string())?);
-        let reports = replicator.fetch_reports().await;
-        let reports = reports.ok_or("too few of the other coordinators respond")?;
-        let (dir, blobs) = (journals.dir().to_owned(), self.disk.blobs.clone());
-        let merging = tokio::task::spawn_blocking(move || {
-            std::fs::create_dir_all(&dir).map_err(|e| e.to_string())?;
-            let merged = merge(&dir, &blobs, &cluster, reports);
-            let (journal, all) = merged.map_err(|e| e.to_string())?;
-            let body = postcard::to_stdvec(&all).map_err(|e| e.to_string())?;
-            Ok::<_, String>((journal, body))
-        });
-        let (journal, body) = merging.await.map_err(|e| e.to_string())??;
-        if !replicator.copy_reports(journal, true, body.into()).await {
-            return Err("too few of the other coordinators store the reports".to_owned());
-        }
-        let runs = &self.disk.runs;
-        runs.catch_up().await;
-        runs.replicate(Some(app.clone()));
         Ok(())
     }
 
@@ -419,7 +433,7 @@ async fn send_ticks(app: App) {
     loop {
         ticks.tick().await;
         // Skipped if the main loop is busy.
-        let _ = app.try_send(Input::Tick);
+        let _ = app.try_send(Input::RaftTick);
     }
 }
 

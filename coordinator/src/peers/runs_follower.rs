@@ -16,6 +16,8 @@ use crate::tracking::runs::Runs;
 
 /// Time before another attempt to copy the database of the leader.
 const PAUSE: Duration = Duration::from_millis(500);
+/// A copy is given up after this time without data, because its sender may hang.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A file that exists while the database lacks changes that are no longer in the log. They must be copied from another coordinator.
 fn incomplete_mark(runs: &Runs) -> PathBuf {
@@ -78,7 +80,7 @@ pub(super) async fn copy_database(runs: &Runs, from: &str, token: &Token) -> Res
 
 async fn write_file(mut body: Incoming, to: &Path) -> std::io::Result<()> {
     let mut file = tokio::fs::File::create(to).await?;
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await? {
         if let Ok(data) = frame.map_err(std::io::Error::other)?.into_data() {
             file.write_all(&data).await?;
         }

@@ -26,6 +26,8 @@ use crate::access::tokens::NamedToken;
 pub(crate) const FILES_PATH: &str = "/files";
 /// The path under which coordinators exchange named tokens.
 pub(crate) const NAMED_TOKENS: &str = "/v1/peers/tokens";
+/// The path under which a coordinator checks whether it reaches the object store.
+pub(crate) const REACHES_STORE: &str = "/v1/peers/store";
 /// Timeout for storing reports on another coordinator.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the status of another coordinator.
@@ -61,10 +63,12 @@ struct Peer {
     runs_client: HttpClient,
 }
 
-/// The part of the status of a coordinator that says which one has responded.
+/// The part of the status of a coordinator that says which one has responded, and whether it takes part.
 #[derive(Deserialize)]
 struct Identity {
     id: u64,
+    #[serde(default)]
+    has_ended: bool,
 }
 
 impl Peer {
@@ -186,17 +190,23 @@ impl Replicator {
         missing: Vec<(Digest, PathBuf)>,
     ) -> Vec<(Digest, usize)> {
         let mut unavailable = Vec::new();
+        // A coordinator that hangs would delay each blob.
+        let mut away = match missing.is_empty() {
+            true => BTreeSet::new(),
+            false => self.unreachable_peers().await,
+        };
         for (digest, path) in missing {
             // Not the name of a partial upload, because the blob may be uploaded at the same time.
             let part = path.with_file_name(format!("{}-copy", digest.hex()));
             let (mut is_here, mut lacking) = (false, 0);
             for peer in self.0.peers.iter() {
-                if is_here {
-                    break;
+                if is_here || away.contains(&peer.id) {
+                    continue;
                 }
                 match peer.client_for(store).get_file(digest, &part).await {
                     Ok(()) => is_here = tokio::fs::rename(&part, &path).await.is_ok(),
                     Err(ClientError::NotFound(_)) => lacking += 1,
+                    Err(ClientError::Unreachable { .. }) => away.extend([peer.id]),
                     Err(_) => {}
                 }
             }
@@ -235,14 +245,14 @@ impl Replicator {
         self.majority(request).await
     }
 
-    /// Node ids of coordinators that do not respond. If a coordinator with another id responds at an address, the expected one counts as
-    /// unreachable.
+    /// Node ids of coordinators that do not respond, or whose main loop has ended. If a coordinator with another id responds at an
+    /// address, the expected one counts as unreachable.
     pub(crate) async fn unreachable_peers(&self) -> BTreeSet<u64> {
         let check = |peer: Peer| async move {
             let request = async {
                 let response = peer.client.call(Method::GET, "/v1/peers", Bytes::new());
                 let status: Identity = serde_json::from_slice(&response.await.ok()?.1).ok()?;
-                Some(status.id)
+                (!status.has_ended).then_some(status.id)
             };
             let id = tokio::time::timeout(STATUS_TIMEOUT, request).await;
             (id != Ok(Some(peer.id))).then_some(peer.id)
@@ -251,20 +261,49 @@ impl Replicator {
         checks.join_all().await.into_iter().flatten().collect()
     }
 
-    /// The reports that the other coordinators have. `None` if too few of them respond.
-    pub(crate) async fn fetch_reports(&self) -> Option<Vec<ReportBatch>> {
-        let mut all = Vec::new();
-        let mut responses = 0;
-        for peer in &self.0.peers {
-            let path = "/v1/peers/reports";
-            let response = peer.client.call(Method::GET, path, Bytes::new()).await;
-            if let Ok((StatusCode::OK, body)) = response
-                && let Ok(batches) = postcard::from_bytes::<Vec<ReportBatch>>(&body)
-            {
-                all.extend(batches);
-                responses += 1;
+    /// The node id of a coordinator that reaches the object store, if there is one.
+    pub(crate) async fn peer_with_store(&self) -> Option<u64> {
+        let check = |peer: Peer| async move {
+            let response = peer.client.call(Method::GET, REACHES_STORE, Bytes::new());
+            let (status, _) = response.await.ok()?;
+            (status == StatusCode::NO_CONTENT).then_some(peer.id)
+        };
+        let mut checks: JoinSet<Option<u64>> = self.0.peers.iter().cloned().map(check).collect();
+        loop {
+            if let Ok(Some(id)) = checks.join_next().await? {
+                return Some(id);
             }
         }
-        (responses >= self.0.peers.len().div_ceil(2)).then_some(all)
+    }
+
+    /// The reports that the other coordinators have. `None` if too few of them respond.
+    ///
+    /// - `waits_for_all`: also waits for those that seem to be away, although the others are a majority.
+    pub(crate) async fn fetch_reports(&self, waits_for_all: bool) -> Option<Vec<ReportBatch>> {
+        let fetch = |peer: Peer| async move {
+            let path = "/v1/peers/reports";
+            let batches = match peer.client.call(Method::GET, path, Bytes::new()).await {
+                Ok((StatusCode::OK, body)) => postcard::from_bytes::<Vec<ReportBatch>>(&body).ok(),
+                _ => None,
+            };
+            (peer.id, batches)
+        };
+        let peers = &self.0.peers;
+        let mut fetches: JoinSet<_> = peers.iter().cloned().map(fetch).collect();
+        let mut awaited: BTreeSet<u64> = peers.iter().map(|peer| peer.id).collect();
+        if !waits_for_all {
+            awaited = &awaited - &self.unreachable_peers().await;
+        }
+        let (mut all, mut still_needed) = (Vec::new(), peers.len().div_ceil(2));
+        while (still_needed > 0 || !awaited.is_empty())
+            && let Some(Ok((id, batches))) = fetches.join_next().await
+        {
+            awaited.remove(&id);
+            if let Some(batches) = batches {
+                all.extend(batches);
+                still_needed = still_needed.saturating_sub(1);
+            }
+        }
+        (still_needed == 0).then_some(all)
     }
 }

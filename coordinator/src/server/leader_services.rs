@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::full_disk::hand_over_when_full;
+use super::store_away::hand_over_without_store;
 use crate::api::auth::{AuthRules, guard};
 use crate::api::context::Context;
 use crate::api::grpc::{self, Readiness};
@@ -50,6 +51,8 @@ pub(crate) const TICK: Duration = Duration::from_millis(100);
 const TRACKER_TICK: Duration = Duration::from_millis(500);
 /// Interval at which the current time is stored. After a crash, up to this much time does not count towards time limits.
 const STORE_TIME_PAUSE: Duration = Duration::from_secs(1);
+/// How long the services may take to end after the main loop.
+const END_SECONDS_MAX: u32 = 60;
 
 /// Parameters of [`LeaderServices::open`].
 pub(crate) struct LeaderServicesParts<'a> {
@@ -196,6 +199,7 @@ impl LeaderServices {
                 stop,
             )),
             tokio::spawn(hand_over_when_full(context.clone())),
+            tokio::spawn(hand_over_without_store(context.clone(), disk.store.clone())),
             tokio::spawn(pools),
         ]);
         Ok(LeaderServices {
@@ -217,6 +221,29 @@ impl LeaderServices {
     /// # Errors
     /// Why the services have ended.
     pub(crate) async fn run(
+        self,
+        end: MainLoopEnd,
+        shutdown: &CancellationToken,
+        remove_address: impl FnOnce(),
+    ) -> Result<(), RunError> {
+        let app = self.context.app.clone();
+        let overdue = async {
+            app.ended().await;
+            // In steps, so that the time in which the process is stopped does not count.
+            for _ in 0..END_SECONDS_MAX {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        };
+        tokio::select! {
+            result = self.serve_and_end(end, shutdown, remove_address) => result,
+            // Without its loop the coordinator is of no use, and only a new process gets rid of a task that hangs.
+            () = overdue => Err(RunError::Fatal(format!(
+                "a task of the coordinator has not ended {END_SECONDS_MAX} s after its main loop: start the coordinator again"
+            ))),
+        }
+    }
+
+    async fn serve_and_end(
         self,
         mut end: MainLoopEnd,
         shutdown: &CancellationToken,

@@ -9,7 +9,7 @@ use bonfire_proto::bodies::{ErrorBody, ErrorCode};
 use bonfire_proto::client::Fleet;
 use bonfire_web::Client;
 use bytes::{Bytes, BytesMut};
-use http::{Method, Request, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body, Incoming};
 use serde::Serialize;
@@ -85,7 +85,7 @@ impl Api {
         })
     }
 
-    /// Sends a request and returns the body of the response. `path` starts with a slash.
+    /// Sends a request and returns the body of the response. `path` starts with a slash. Waits for a store that is away.
     ///
     /// # Errors
     /// The coordinator refuses it or cannot be reached.
@@ -95,10 +95,12 @@ impl Api {
         path: &str,
         body: impl Into<Bytes>,
     ) -> Result<Bytes, Error> {
-        self.send_body(method, path, Full::new(body.into())).await
+        let request = json_request(method, Full::new(body.into()))?;
+        let path = format!("{}{path}", self.prefix);
+        successful_body(self.http.forward_patiently(request, &path).await?).await
     }
 
-    /// Like [`Api::send`], with a body that is sent as a stream.
+    /// Like [`Api::send`], with a body that is sent as a stream, and so only once.
     ///
     /// # Errors
     /// As [`Api::send`].
@@ -107,20 +109,9 @@ impl Api {
         B: Body<Data = Bytes> + Send + Sync + 'static,
         B::Error: std::error::Error + Send + Sync + 'static,
     {
-        let request = Request::builder()
-            .method(method)
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(body);
-        let request = request.map_err(|e| Error::failed(e.to_string()))?;
+        let request = json_request(method, body)?;
         let path = format!("{}{path}", self.prefix);
-        let response = self.http.forward(request, &path).await?;
-        let status = response.status();
-        let body = read_body(response.into_body()).await;
-        let body = body.map_err(|e| Error::failed(format!("the response was cut off: {e}")))?;
-        if status.is_success() {
-            return Ok(body);
-        }
-        Err(refusal(status, &body))
+        successful_body(self.http.forward(request, &path).await?).await
     }
 
     /// Writes the body of a response to a file, without keeping it in memory.
@@ -131,7 +122,7 @@ impl Api {
         let cut_off = |why: String| Error::failed(format!("the response was cut off: {why}"));
         let request = Request::new(Full::<Bytes>::default());
         let path = format!("{}{path}", self.prefix);
-        let response = self.http.forward(request, &path).await?;
+        let response = self.http.forward_patiently(request, &path).await?;
         let (status, mut body) = (response.status(), response.into_body());
         if !status.is_success() {
             return Err(refusal(status, &read_body(body).await.map_err(cut_off)?));
@@ -212,6 +203,24 @@ pub fn mlflow_path(call: &str) -> String {
 pub fn artifact_path(file: &str) -> String {
     let parts: Vec<String> = file.split('/').map(escape).collect();
     format!("/api/2.0/mlflow-artifacts/artifacts/{}", parts.join("/"))
+}
+
+fn json_request<B>(method: Method, body: B) -> Result<Request<B>, Error> {
+    let request = Request::builder()
+        .method(method)
+        .header(header::CONTENT_TYPE, "application/json")
+        .body(body);
+    request.map_err(|e| Error::failed(e.to_string()))
+}
+
+async fn successful_body(response: Response<Incoming>) -> Result<Bytes, Error> {
+    let status = response.status();
+    let body = read_body(response.into_body()).await;
+    let body = body.map_err(|e| Error::failed(format!("the response was cut off: {e}")))?;
+    if status.is_success() {
+        return Ok(body);
+    }
+    Err(refusal(status, &body))
 }
 
 fn parse<T: DeserializeOwned>(response: &[u8]) -> Result<T, Error> {

@@ -32,6 +32,8 @@ pub enum Input {
     Persisted { batch: u64 },
     /// Transfers leadership to the node with the most complete log. [`Output::Role`] reports the result.
     HandOver,
+    /// Like [`Input::HandOver`], to this node.
+    HandOverTo { node: u64 },
     /// The response to [`Output::Encode`].
     SnapshotEncoded { index: u64, bytes: Vec<u8> },
     /// The response to [`Output::StoreSnapshot`].

@@ -179,7 +179,8 @@ impl<S: StateMachine> Host<S> {
             Input::Tick => self.tick(outputs),
             Input::Peer { from, message } => self.receive(from, &message, outputs),
             Input::Persisted { batch } => self.complete_turns(batch, outputs),
-            Input::HandOver => self.transfer_leadership(),
+            Input::HandOver => self.transfer_leadership(None),
+            Input::HandOverTo { node } => self.transfer_leadership(Some(node)),
             Input::SnapshotEncoded { index, bytes } => self.on_encoded(index, bytes, outputs),
             Input::SnapshotStored { index } => self.on_stored(index),
             Input::Propose { .. } | Input::Read { .. } => {
@@ -229,10 +230,13 @@ impl<S: StateMachine> Host<S> {
     }
 
     /// Transfers leadership to the node with the most complete log.
-    fn transfer_leadership(&mut self) {
+    fn transfer_leadership(&mut self, to: Option<u64>) {
         let node = self.config.node;
         let others = self.raw.raft.prs().iter().filter(|(id, _)| **id != node);
-        let successor = others.max_by_key(|(id, progress)| (progress.matched, **id));
+        let others = others.filter(|(id, _)| to.is_none_or(|to| to == **id));
+        // A node that is away has the whole log, too, if nothing was added since.
+        let successor =
+            others.max_by_key(|(id, progress)| (progress.matched, progress.recent_active, **id));
         let successor = successor.map(|(id, _)| *id);
         if let Some(successor) = successor.filter(|_| self.is_leading()) {
             self.raw.transfer_leader(successor);

@@ -1,12 +1,15 @@
 //! Forwards any HTTP request to the coordinator.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 
+use super::retry::Retries;
+use super::signed::PROBLEM_HEADER;
 use super::{HttpClient, STALL_TIMEOUT};
 use crate::client::ClientError;
 
@@ -48,9 +51,34 @@ impl HttpClient {
         *request.method_mut() = method;
         let response = self.forward(request, path).await?;
         let status = response.status();
-        match response.into_body().collect().await {
-            Ok(body) => Ok((status, body.to_bytes())),
-            Err(error) => Err(self.unreachable(error.to_string())),
+        let mut body = BytesMut::new();
+        self.read(response, &mut body, u64::MAX).await?;
+        Ok((status, body.freeze()))
+    }
+
+    /// Like [`HttpClient::forward`], but repeats the request while it is refused because the coordinator's store is away.
+    ///
+    /// # Errors
+    /// The coordinator does not respond, or the store stays away.
+    pub async fn forward_patiently(
+        &self,
+        request: Request<Full<Bytes>>,
+        path: &str,
+    ) -> Result<Response<Incoming>, ClientError> {
+        let mut retries = Retries::default();
+        loop {
+            let response = self.forward(request.clone(), path).await?;
+            let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE;
+            let problem = response.headers().get(PROBLEM_HEADER);
+            let Some(problem) = problem.filter(|_| is_unavailable) else {
+                return Ok(response);
+            };
+            self.store.is_offered.store(true, Ordering::Relaxed);
+            let error = ClientError::Failed {
+                reason: String::from_utf8_lossy(problem.as_bytes()).into_owned(),
+                retry: true,
+            };
+            retries.pause(self, error).await?;
         }
     }
 }

@@ -18,9 +18,11 @@ pub use receiver::Receiver;
 pub use report::{ReportReceiver, ReportSender};
 pub use session::{SessionReceiver, SessionSender};
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::{Interceptor, interceptor::InterceptedService};
 use tonic::transport::{Channel, Endpoint};
@@ -34,14 +36,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a call without streams.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each connection gets a ping at this interval. It is closed if the coordinator does not answer within the timeout.
-const PING_INTERVAL: Duration = Duration::from_secs(3);
-const PING_TIMEOUT: Duration = Duration::from_secs(4);
+/// A worker behind a follower that hangs must notice that, and connect again, before the leader gives it up.
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(4);
+/// The next address is tried as well if a coordinator has not responded within this time.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// Time before an address is tried again, while another one has neither responded nor failed.
+const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of unread bytes in a stream, and in a connection. The limit of a connection is much higher, so that one unread stream
 /// does not block the others.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
-/// Connects to the first address at which a coordinator responds.
+/// Connects to the first address at which a coordinator responds. One that hangs does not hold up the others.
 ///
 /// # Errors
 /// [`ClientError::Unreachable`] if there is none, or the error with which the first coordinator responds.
@@ -75,34 +82,54 @@ fn is_loopback(address: &str) -> bool {
 /// # Errors
 /// As [`connect`].
 pub async fn reconnect(addresses: &[String], token: &Token) -> Result<Fleet, ClientError> {
-    // The first address, and the reasons for all of them.
-    let mut unreachable: Option<(String, String)> = None;
-    let mut greatest_cause = None;
-    for address in addresses {
-        let fleet = Fleet::at(address, token)?;
-        match fleet.hello().await {
+    let (mut calls, mut untried) = (JoinSet::new(), addresses.iter().enumerate());
+    // The last reason and cause of each address, by its position.
+    let mut failures = BTreeMap::new();
+    while failures.len() < addresses.len() {
+        if let Some((position, address)) = untried.next() {
+            calls.spawn(greet(position, Fleet::at(address, token)?, Duration::ZERO));
+        }
+        let Ok(Some(joined)) = tokio::time::timeout(HEAD_START, calls.join_next()).await else {
+            continue;
+        };
+        let interrupted = |e| ClientError::Local(format!("connecting was interrupted: {e}"));
+        let (position, fleet, result) = joined.map_err(interrupted)?;
+        match result {
             Ok(_) => return Ok(fleet),
-            Err(ClientError::Unreachable {
-                address,
-                reason,
-                cause,
-            }) => {
-                greatest_cause = greatest_cause.max(cause);
-                unreachable = Some(match unreachable {
-                    None => (address, reason),
-                    Some((first, reasons)) => (first, format!("{reasons}; {address}: {reason}")),
-                });
+            Err(ClientError::Unreachable { reason, cause, .. }) => {
+                failures.insert(position, (reason, cause));
+                // This one may have no leader, because that is the one that hangs. Then it soon has another.
+                calls.spawn(greet(position, fleet, REPEAT_PAUSE));
             }
             Err(error) => return Err(error),
         }
     }
-    let none = || (String::new(), "no address was given".to_owned());
-    let (address, reason) = unreachable.unwrap_or_else(none);
+    let describe = |(position, (reason, _)): (&usize, &(String, _))| match position {
+        0 => reason.clone(),
+        _ => format!("{}: {reason}", addresses[*position]),
+    };
+    let reasons: Vec<String> = failures.iter().map(describe).collect();
     Err(ClientError::Unreachable {
-        address,
-        reason,
-        cause: greatest_cause,
+        address: addresses.first().cloned().unwrap_or_default(),
+        reason: match reasons.is_empty() {
+            true => "no address was given".to_owned(),
+            false => reasons.join("; "),
+        },
+        cause: failures.values().filter_map(|(_, cause)| *cause).max(),
     })
+}
+
+/// Calls a coordinator after a pause.
+async fn greet(
+    position: usize,
+    fleet: Fleet,
+    pause: Duration,
+) -> (usize, Fleet, Result<Hello, ClientError>) {
+    if !pause.is_zero() {
+        tokio::time::sleep(pause).await;
+    }
+    let result = fleet.hello().await;
+    (position, fleet, result)
 }
 
 pub(crate) type AuthorizedChannel = InterceptedService<Channel, AddToken>;

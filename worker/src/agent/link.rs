@@ -322,15 +322,21 @@ impl SharedReports {
             let Some(coordinator) = current_coordinator(&mut upstream).await else {
                 return;
             };
-            let error = match coordinator.fleet.report_stream().await {
-                Ok((sender, receiver)) => {
-                    backoff.reset();
-                    tokio::select! {
-                        error = self.send_all(sender) => error,
-                        error = self.receive_all(receiver) => error,
+            let transfer = async {
+                match coordinator.fleet.report_stream().await {
+                    Ok((sender, receiver)) => {
+                        backoff.reset();
+                        tokio::select! {
+                            error = self.send_all(sender) => error,
+                            error = self.receive_all(receiver) => error,
+                        }
                     }
+                    Err(error) => error,
                 }
-                Err(error) => error,
+            };
+            let error = tokio::select! {
+                error = transfer => error,
+                () = coordinator_left(upstream.clone()) => continue,
             };
             let reason = error.to_string();
             if reason != last_logged {
@@ -385,4 +391,16 @@ pub async fn current_coordinator(
 ) -> Option<Upstream> {
     let coordinator = upstream.wait_for(Option::is_some).await.ok()?;
     coordinator.clone()
+}
+
+/// Waits until the worker has moved from its current coordinator to another one. Calls to the first one may hang then.
+pub async fn coordinator_left(mut upstream: watch::Receiver<Option<Upstream>>) {
+    if let Some(first) = current_coordinator(&mut upstream).await {
+        let is_other = |now: &Upstream| now.fleet.address() != first.fleet.address();
+        let moved = upstream.wait_for(|now| now.as_ref().is_some_and(is_other));
+        if moved.await.is_ok() {
+            return;
+        }
+    }
+    std::future::pending().await
 }

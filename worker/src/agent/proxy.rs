@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::steps::StepNumbers;
-use super::link::{Upstream, current_coordinator};
+use super::link::{Upstream, coordinator_left, current_coordinator};
 use crate::machine;
 
 /// Maximum size of a call that logs metrics.
@@ -172,7 +172,13 @@ async fn serve(
         let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
         let service = service_fn(move |request| {
             let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
-            async move { Ok::<_, Infallible>(respond(request, &clients, upstream).await) }
+            async move {
+                Ok::<_, Infallible>(tokio::select! {
+                    biased;
+                    response = respond(request, &clients, upstream.clone()) => response,
+                    () = coordinator_left(upstream.clone()) => unavailable(),
+                })
+            }
         });
         // The client may disconnect at any time.
         tokio::spawn(async move {
@@ -209,6 +215,15 @@ fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Bod
     response
 }
 
+fn unavailable() -> Response<Body> {
+    let message = "the coordinator cannot be reached; the worker keeps trying";
+    error_response(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "TEMPORARILY_UNAVAILABLE",
+        message,
+    )
+}
+
 async fn respond(
     mut request: Request<Incoming>,
     clients: &Clients,
@@ -237,14 +252,6 @@ async fn respond(
         let message = "only calls of MLflow's client and of bonfire serve are forwarded";
         return error_response(StatusCode::NOT_FOUND, "ENDPOINT_NOT_FOUND", message);
     }
-    let unavailable = || {
-        let message = "the coordinator cannot be reached; the worker keeps trying";
-        error_response(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "TEMPORARILY_UNAVAILABLE",
-            message,
-        )
-    };
     let coordinator = current_coordinator(&mut upstream);
     let coordinator = tokio::time::timeout(COORDINATOR_TIMEOUT, coordinator).await;
     let Ok(Some(coordinator)) = coordinator else {

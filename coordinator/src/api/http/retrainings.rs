@@ -1,15 +1,18 @@
 //! `/v1/deployments/NAME/retrainings`: users start a retraining, and its jobs send their results.
 
 use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use bonfire_domain::retraining::{JobResult, Retraining};
 use bonfire_records::{self as runs, Code, Refusal, RunsError};
-use serde_json::{Value, json};
+use http::StatusCode;
+use serde_json::json;
 
-use super::HttpError;
+use super::{HttpError, error_response};
 use crate::api::context::Context;
 use crate::duties::retrain::Stored;
+use crate::observe::health::Notice;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -65,7 +68,12 @@ async fn report(
     State(context): State<Context>,
     Path((name, number)): Path<(String, u32)>,
     Json(result): Json<JobResult>,
-) -> Result<Json<Value>, HttpError> {
+) -> Result<Response, HttpError> {
+    // The store may be the reason, whatever the error says. The job then does its work again.
+    if matches!(result, JobResult::Failed(_)) && context.health.has_notice(Notice::Store) {
+        let text = "the retraining waits for the store";
+        return Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, text));
+    }
     loop {
         let stored = read(&context, name.clone()).await?;
         let last = stored
@@ -74,10 +82,10 @@ async fn report(
             .filter(|last| last.number == number);
         let next = last.and_then(|last| last.accept(result.clone(), context.milliseconds()));
         let Some(next) = next else {
-            return Ok(Json(json!({})));
+            return Ok(Json(json!({})).into_response());
         };
         if stored.write(&context.runs, next, None).await? {
-            return Ok(Json(json!({})));
+            return Ok(Json(json!({})).into_response());
         }
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod kept;
 mod lease;
 mod objects;
 mod owner;
+mod reach;
 mod restore;
 mod stamps;
 mod transfer;

@@ -337,7 +337,8 @@ impl Follower {
         if rejected.is_some_and(|rejected| !rejected.is_for_view) {
             return Ok(None);
         }
-        if let Some((_, description)) = find_description(&self.api, &self.model, number).await? {
+        let found = find_description(&self.api, &self.model, number);
+        if let Some((_, description)) = self.announce_during(found).await? {
             let name = format!("{}@{number}", self.model);
             match feature::check_unchanged(&self.api, &name, &description).await {
                 Err(failure)

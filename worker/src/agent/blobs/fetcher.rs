@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::cache::Cache;
-use crate::agent::link::{Upstream, current_coordinator};
+use crate::agent::link::{Upstream, coordinator_left, current_coordinator};
 use crate::machine::remedy;
 
 /// Time between two deletions of cached blobs that the coordinator no longer uses.
@@ -74,7 +74,12 @@ impl BlobFetcher {
             let coordinator = current_coordinator(&mut upstream)
                 .await
                 .ok_or(FetchError::ShuttingDown)?;
-            match request(coordinator).await {
+            let result = tokio::select! {
+                biased;
+                result = request(coordinator) => result,
+                () = coordinator_left(upstream.clone()) => continue,
+            };
+            match result {
                 Err(error) if error.is_temporary() => {
                     if let ClientError::Full { is_local, .. } = error {
                         self.make_room(is_local).await;

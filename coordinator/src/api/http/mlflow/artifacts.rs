@@ -9,6 +9,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_proto::blobs::header_text;
+use bonfire_proto::blobs::signed::PROBLEM_HEADER;
 use bonfire_proto::bodies::ErrorCode;
 use bonfire_records::{self as runs, Write};
 use bonfire_store::StoreError;
@@ -25,6 +27,8 @@ use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
 use crate::api::http::blobs::{READ_BYTES, Upload, too_large, write_body};
+use crate::blobs::store::Store;
+use crate::config::store::{FaultKind, StoreFault};
 use crate::replication::replicator::BlobStore;
 
 const PATH_BYTES_MAX: usize = 4_096;
@@ -59,6 +63,17 @@ fn unavailable(error: impl std::fmt::Display) -> Failure {
     }
 }
 
+/// Like [`unavailable`], with a header that tells commands and servers to wait, if that can help.
+fn store_failure(store: &Store, fault: &StoreFault) -> Response {
+    if fault.kind == FaultKind::Damaged {
+        return unavailable(fault).into_response();
+    }
+    store.report(&fault.text);
+    let problem = [(PROBLEM_HEADER, header_text(&fault.text))];
+    let problem = store.is_temporary(fault).then_some(problem);
+    (problem, unavailable(fault)).into_response()
+}
+
 async fn upload(
     State(context): State<Context>,
     Path(path): Path<String>,
@@ -77,10 +92,12 @@ async fn upload(
     let stored = match &context.blobs.store {
         Some(store) => stored_files::upload(&context, store, body)
             .await
-            .map_err(unavailable),
-        None => store_on_disk(&context, body).await,
+            .map_err(|fault| store_failure(store, &fault)),
+        None => store_on_disk(&context, body)
+            .await
+            .map_err(IntoResponse::into_response),
     };
-    let blob = match stored.map_err(IntoResponse::into_response)? {
+    let blob = match stored? {
         Ok(blob) => blob,
         Err(Upload::TooLarge) => return Err(too_large(context.limits.blob_bytes_max)),
         Err(_) => return Err(Failure::invalid("the request body is incomplete").into_response()),
@@ -154,9 +171,10 @@ async fn download(
     let (digest, bytes) = context.runs.read(move |db| runs::file(db, &path)).await?;
     let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;
     let body = match &context.blobs.store {
-        Some(store) => stored_files::download(store, digest)
-            .await
-            .map_err(unavailable)?,
+        Some(store) => match stored_files::download(store, digest).await {
+            Ok(body) => body,
+            Err(fault) => return Ok(store_failure(store, &fault)),
+        },
         None => {
             let files = context.runs.files().clone();
             let verified =

@@ -38,8 +38,7 @@ pub(super) async fn upload(
         digest: Digest(*hash.finalize().as_bytes()),
         bytes: hash.count(),
     };
-    let stored = store.put_file(Area::Files, blob, file).await;
-    stored.inspect_err(|fault| store.report(&fault.to_string()))?;
+    store.put_file(Area::Files, blob, file).await?;
     Ok(Ok(blob))
 }
 

@@ -1,0 +1,19 @@
+//! Checks whether this coordinator, leader or not, reaches the store.
+
+use std::time::Duration;
+
+use super::owner::{Attachment, Marker};
+
+/// A store that needs longer counts as away.
+const TIMEOUT: Duration = Duration::from_secs(4);
+
+impl Attachment {
+    /// Only reads, so that it leaves nothing behind.
+    pub(crate) async fn is_reachable(&self) -> bool {
+        let Some(client) = &self.client else {
+            return false;
+        };
+        let read = tokio::time::timeout(TIMEOUT, Marker::read(client)).await;
+        matches!(read, Ok(Ok(_)))
+    }
+}

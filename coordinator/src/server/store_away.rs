@@ -1,0 +1,34 @@
+//! Hands over the lead if another coordinator reaches the store, and this one does not.
+
+use std::time::Duration;
+
+use crate::api::context::Context;
+use crate::app::Input;
+use crate::blobs::store::Attachment;
+use crate::observe::health::Notice;
+
+/// Time between two checks. They send requests only while the store fails.
+const PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) async fn hand_over_without_store(context: Context, store: Option<Attachment>) {
+    let (Some(store), Some(replicator)) = (store, &context.replicator) else {
+        return;
+    };
+    let checks = async {
+        loop {
+            tokio::time::sleep(PAUSE).await;
+            // The notice may also come from a worker that cannot reach the store.
+            if context.health.has_notice(Notice::Store)
+                && !store.is_reachable().await
+                && let Some(node) = replicator.peer_with_store().await
+                // Otherwise the store has just come back for all.
+                && !store.is_reachable().await
+            {
+                tracing::warn!("handing over the lead to a coordinator that reaches the store");
+                // Fails only while this coordinator ends.
+                let _ = context.app.send(Input::HandOverTo(node)).await;
+            }
+        }
+    };
+    context.stop.run_until_cancelled(checks).await;
+}
