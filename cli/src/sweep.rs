@@ -182,6 +182,9 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         table::facts(&facts),
         table::trials(trials, &metrics)
     ));
+    for warning in &document.warnings {
+        print(&format!("\nwarning: {}", text::visible(&warning.line())));
+    }
     if let Some(confirmation) = confirmation::describe(&document) {
         print(&format!("\n{confirmation}"));
     }

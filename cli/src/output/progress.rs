@@ -2,21 +2,25 @@
 
 mod transfer;
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use bonfire_client::sweep::progress::SweepProgress;
 use bonfire_client::text;
 use bonfire_domain::cluster::TrialState;
+use bonfire_domain::view::WarningDocument;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::message::{Kind, tell};
-use super::{is_json_lines, is_quiet, note, warn};
+use super::{is_json_lines, is_quiet, note, warn, warn_always};
 
 pub use transfer::Transfer;
 
 /// Time between two plain lines.
 const LINE_EVERY: Duration = Duration::from_secs(5);
+/// A warning that is older than this may have scrolled away, so it is repeated before the result.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
 enum Mode {
     Quiet,
@@ -44,6 +48,8 @@ pub struct Display {
     bars: Option<(MultiProgress, ProgressBar, ProgressBar)>,
     /// The progress in the last message.
     told: Option<SweepProgress>,
+    /// When the warning of each topic was shown.
+    warned: BTreeMap<String, Instant>,
 }
 
 impl Display {
@@ -52,10 +58,12 @@ impl Display {
             mode: mode(),
             bars: None,
             told: None,
+            warned: BTreeMap::new(),
         }
     }
 
     pub fn show(&mut self, progress: &SweepProgress) {
+        self.show_warnings(&progress.warnings, false);
         match &mut self.mode {
             Mode::Quiet => {}
             Mode::Lines { last } => {
@@ -78,6 +86,18 @@ impl Display {
                 bar.set_position(u64::from(progress.done()));
                 bar.set_message(progress.pace());
                 trials.set_message(table(progress));
+            }
+        }
+    }
+
+    /// Prints the new warnings of trials, also with `--quiet`. Those about the spec were printed when it was read.
+    pub fn show_warnings(&mut self, warnings: &[WarningDocument], is_end: bool) {
+        let repeats = is_end && !is_json_lines() && !is_quiet();
+        for warning in warnings.iter().filter(|one| !one.trials.is_empty()) {
+            let shown = self.warned.get(&warning.topic);
+            if shown.is_none_or(|at| repeats && at.elapsed() >= REPEAT_AFTER) {
+                self.warned.insert(warning.topic.clone(), Instant::now());
+                self.above_bars(|| warn_always(&text::visible(&warning.line())));
             }
         }
     }

@@ -257,6 +257,7 @@ impl Foreground {
                     }
                     document => {
                         let document = document?;
+                        display.show_warnings(&document.warnings, true);
                         return Ok(Ending { why, document });
                     }
                 }

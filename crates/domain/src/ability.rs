@@ -23,6 +23,11 @@ const KNOWN: &[Ability] = &[
         lack: "train with data.embed, data.weight, data.dates or train.trees_version 2: upgrade them, or set the last two to [] and 1",
     },
     Ability::optional(DIRECT_UPLOADS),
+    Ability {
+        name: "tensorboard",
+        is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.tensorboard),
+        lack: "read event files (metrics: tensorboard): upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

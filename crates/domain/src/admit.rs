@@ -4,6 +4,7 @@
 //! rules of a later version. Clients call it to show problems at their positions in a file. It only knows the statistics of columns, so
 //! findings that need rows, such as a column that gives the label away, are left to clients.
 
+mod arguments;
 pub mod fit;
 mod memory;
 pub mod paths;
@@ -23,6 +24,7 @@ use crate::validate::{
     Rows, complete, name_positive, notices, unused_notices, valid_notices, validate,
     validate_validation_rows,
 };
+pub use arguments::argument_warnings;
 pub use memory::describe_memory;
 pub use secrets::secret_warnings;
 
@@ -177,6 +179,7 @@ pub fn completed(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
 /// The warnings of [`admit`] that need neither data nor workers.
 pub fn own_warnings(spec: &Spec) -> Vec<String> {
     let mut found = Vec::from_iter(warnings(spec).iter().map(ToString::to_string));
+    found.extend(argument_warnings(spec).iter().map(ToString::to_string));
     if let Some(program) = &spec.program {
         found.extend(secret_warnings(program, |_| false));
     }

@@ -62,6 +62,20 @@ pub struct StartOrder {
     pub members: Vec<Member>,
     /// A program also keeps its files beyond the usual limit if it reports a value that is at least this good. Infinite: in any case.
     pub large_files_from: Option<f64>,
+    pub first_epoch: FirstEpoch,
+    /// If `from` is the checkpoint of another trial: the parameters that this one has changed.
+    pub changed_parameters: Vec<String>,
+}
+
+/// What a program calls its first epoch in its output or its event files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FirstEpoch {
+    /// Its epochs are taken as they are.
+    #[default]
+    One,
+    Zero,
+    /// The worker finds that out, and reports [`WorkerEvent::CountsEpochs`].
+    Unknown,
 }
 
 /// One of several workers that run an attempt together.
@@ -179,6 +193,17 @@ pub enum WorkerEvent {
         large: Vec<String>,
         not_kept: Vec<String>,
     },
+    /// See [`Warning`](crate::cluster::Warning).
+    Warned {
+        id: AttemptId,
+        topic: String,
+        text: String,
+    },
+    /// Whether the program calls its first epoch 0. Without this event, it does not.
+    CountsEpochs {
+        id: AttemptId,
+        from_zero: bool,
+    },
 }
 
 impl WorkerEvent {
@@ -192,6 +217,8 @@ impl WorkerEvent {
             | WorkerEvent::Replaced { id, .. }
             | WorkerEvent::Kept { id, .. }
             | WorkerEvent::KeptLarge { id, .. }
+            | WorkerEvent::Warned { id, .. }
+            | WorkerEvent::CountsEpochs { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => Some(*id),
             WorkerEvent::Prepared { .. } => None,
         }

@@ -11,6 +11,7 @@ mod reported;
 mod row;
 mod suggestions;
 mod text;
+mod warnings;
 
 use std::collections::BTreeMap;
 
@@ -39,6 +40,7 @@ pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
 pub use text::{run_id, time_of, time_text};
+pub use warnings::WarningDocument;
 
 /// Maximum number of running trials that are listed with a sweep.
 pub const RUNNING_MAX: usize = 12;
@@ -113,6 +115,9 @@ pub struct SweepDocument {
     /// Who did what, for callers with named tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<ActDocument>,
+    /// Signs that its results are not what its user wants.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<WarningDocument>,
     /// Earlier sweeps whose trials it has used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<SourceDocument>,
@@ -175,6 +180,9 @@ pub struct SweepRow {
     /// Version of its dataset.
     #[serde(default)]
     pub dataset: Option<String>,
+    /// Those that its trials have reported.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<WarningDocument>,
     /// Some of the running trials.
     #[serde(default)]
     pub running: Vec<TrialRow>,
@@ -357,6 +365,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         origin: cluster.origin(id).cloned(),
         rungs: rungs(sweep),
         history: cluster.acts(id).iter().map(act).collect(),
+        warnings: warnings::all(sweep),
         from: sweep.sources().iter().map(source).collect(),
         confirmation: confirmation::of(sweep),
     })
@@ -399,6 +408,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         experiment: sweep.spec.tracking.experiment.clone(),
         tags: sweep.spec.tracking.tags.clone(),
         dataset: sweep.dataset.map(|version| version.hex()),
+        warnings: warnings::reported(sweep),
         running: running(sweep),
     }
 }

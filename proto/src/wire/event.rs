@@ -83,6 +83,16 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 large,
                 not_kept,
             } => kept(id, files, large, not_kept),
+            WorkerEvent::Warned { id, topic, text } => Event::Kept(pb::Kept {
+                attempt: Some(id.into()),
+                warning: Some(pb::kept::Warning { topic, text }),
+                ..pb::Kept::default()
+            }),
+            WorkerEvent::CountsEpochs { id, from_zero } => Event::Kept(pb::Kept {
+                attempt: Some(id.into()),
+                counts_from_zero: Some(from_zero),
+                ..pb::Kept::default()
+            }),
             WorkerEvent::ImageResolved { id, digest } => Event::ImageResolved(pb::ImageResolved {
                 attempt: Some(id.into()),
                 digest,
@@ -128,6 +138,23 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
                     MANIFEST_BYTES_MAX,
                 )?,
             },
+            Event::Kept(pb::Kept {
+                attempt,
+                warning: Some(warning),
+                ..
+            }) => WorkerEvent::Warned {
+                id: attempt_id("kept.attempt", attempt)?,
+                topic: cut(warning.topic, NAME_BYTES_MAX),
+                text: cut(warning.text, DETAIL_BYTES_MAX),
+            },
+            Event::Kept(pb::Kept {
+                attempt,
+                counts_from_zero: Some(from_zero),
+                ..
+            }) => WorkerEvent::CountsEpochs {
+                id: attempt_id("kept.attempt", attempt)?,
+                from_zero,
+            },
             Event::Kept(m) => {
                 check_max("kept.files", m.files.len(), ARTIFACTS_MAX)?;
                 check_max("kept.large", m.large.len(), ARTIFACTS_MAX)?;
@@ -168,6 +195,7 @@ fn kept(
         files: files.into_iter().map(file).collect(),
         large,
         not_kept,
+        ..pb::Kept::default()
     })
 }
 

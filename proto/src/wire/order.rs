@@ -2,8 +2,8 @@
 
 use bonfire_domain::job::JobTime;
 use bonfire_domain::order::{
-    GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder, Unreachable,
-    WorkerInfo, WorkerStatus,
+    FirstEpoch, GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder,
+    Unreachable, WorkerInfo, WorkerStatus,
 };
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
@@ -56,6 +56,12 @@ impl From<StartOrder> for pb::Start {
             dataset: order.dataset.map(digest_bytes).unwrap_or_default(),
             members: order.members.into_iter().map(Into::into).collect(),
             large_files_from: order.large_files_from,
+            first_epoch: match order.first_epoch {
+                FirstEpoch::One => pb::start::FirstEpoch::One,
+                FirstEpoch::Zero => pb::start::FirstEpoch::Zero,
+                FirstEpoch::Unknown => pb::start::FirstEpoch::Unknown,
+            } as i32,
+            changed_parameters: order.changed_parameters,
         }
     }
 }
@@ -66,6 +72,11 @@ impl TryFrom<pb::Start> for StartOrder {
         let id = attempt_id("start.attempt", m.attempt)?;
         let slot = to_u16("start.slot", m.slot)?;
         check_max("start.members", m.members.len(), MEMBERS_MAX)?;
+        let first_epoch = match m.first_epoch() {
+            pb::start::FirstEpoch::One => FirstEpoch::One,
+            pb::start::FirstEpoch::Zero => FirstEpoch::Zero,
+            pb::start::FirstEpoch::Unknown => FirstEpoch::Unknown,
+        };
         let members = m.members.into_iter().map(TryInto::try_into);
         Ok(StartOrder {
             id,
@@ -78,6 +89,8 @@ impl TryFrom<pb::Start> for StartOrder {
             dataset: digest_or_none("start.dataset", &m.dataset)?,
             members: members.collect::<Result<_, _>>()?,
             large_files_from: m.large_files_from,
+            first_epoch,
+            changed_parameters: m.changed_parameters,
         })
     }
 }
@@ -428,6 +441,8 @@ mod tests {
             parameters: parameters.into_iter().collect(),
             target_epoch: 9,
             large_files_from: Some(f64::INFINITY),
+            first_epoch: FirstEpoch::Unknown,
+            changed_parameters: vec!["a".into()],
             from: None,
             dataset: Some(Digest([3; 32])),
             members: vec![Member {

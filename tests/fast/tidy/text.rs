@@ -59,6 +59,7 @@ const CONFINED: &[Confined] = &[
             "coordinator/src/api/auth.rs",
             "coordinator/src/api/http/mod.rs",
             "worker/src/agent/link.rs",
+            "worker/src/executor/program/report/tensorboard/event.rs", // a file format
         ],
         reason: "the wire stops at the door",
     },

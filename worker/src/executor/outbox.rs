@@ -50,6 +50,14 @@ impl Outbox {
         self.flush();
     }
 
+    /// Logs a warning, and has it shown with the sweep. A sweep keeps the first text of each `topic`. Each call is an entry in the
+    /// coordinator's log.
+    pub fn warn(&self, topic: &str, text: &str) {
+        eprintln!("warning: {text}");
+        let (topic, text) = (topic.to_owned(), text.to_owned());
+        self.send(&ExecutorMessage::Warning { topic, text });
+    }
+
     pub fn flush(&self) {
         self.shared
             .lock()

@@ -258,6 +258,15 @@ pub enum ExecutorMessage {
         step: u64,
         value: f64,
     },
+    /// See [`Warning`](bonfire_domain::cluster::Warning).
+    Warning {
+        topic: String,
+        text: String,
+    },
+    /// Whether the program calls its first epoch 0.
+    CountsEpochs {
+        from_zero: bool,
+    },
     /// The program starts in the image with this digest.
     ImageResolved {
         digest: String,

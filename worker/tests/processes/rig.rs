@@ -234,6 +234,8 @@ pub fn start_order(number: u32, yaml: &str, until: u64, from: Option<Checkpoint>
     StartOrder {
         members: Vec::new(),
         large_files_from: None,
+        first_epoch: bonfire_domain::order::FirstEpoch::One,
+        changed_parameters: Vec::new(),
         id: id(number),
         label: format!("test/{number}"),
         slot: Slot(0),

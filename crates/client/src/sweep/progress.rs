@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::{
-    BestDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow,
+    BestDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow, WarningDocument,
 };
 
 use crate::text;
@@ -27,6 +27,7 @@ pub struct SweepProgress {
     pub best: Option<BestDocument>,
     pub seconds: f64,
     pub running: Vec<TrialRow>,
+    pub warnings: Vec<WarningDocument>,
     /// Empty if only counts are known.
     pub rungs: Vec<RungDocument>,
     /// Epochs of all trials.
@@ -52,6 +53,7 @@ impl SweepProgress {
             best: document.best.clone(),
             seconds: document.seconds,
             running: running.take(RUNNING_MAX).cloned().collect(),
+            warnings: document.warnings.clone(),
             rungs: document.rungs.clone(),
             epochs: document.trials.iter().map(|t| t.epochs).sum(),
             time_limit: None,
@@ -71,6 +73,7 @@ impl SweepProgress {
             best: row.best.clone(),
             seconds: row.seconds,
             running: row.running.clone(),
+            warnings: row.warnings.clone(),
             rungs: Vec::new(),
             epochs: 0,
             time_limit: None,
@@ -212,6 +215,7 @@ mod tests {
             best: Some(best),
             seconds: 10.0,
             running: vec![],
+            warnings: vec![],
             rungs: vec![],
             epochs: 0,
             time_limit: None,

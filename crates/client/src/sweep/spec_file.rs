@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bonfire_data::{COMPRESSED, DataError, EXTENSIONS, ImportOptions, Peek};
+use bonfire_domain::admit::argument_warnings;
 use bonfire_domain::dataset::Column;
 use bonfire_domain::spec::{
     ColumnKind, DataSpec, Problem, Spec, SpecText, check, place, render_problems, warnings,
@@ -159,6 +160,7 @@ impl SpecFile {
     /// Probable mistakes. Those in a field have their problem, and their text shows its line.
     pub fn warnings(&self) -> Vec<(Option<Problem>, String)> {
         let mut problems = warnings(&self.spec);
+        problems.extend(argument_warnings(&self.spec));
         place(&mut problems, &self.text);
         let text = String::from_utf8_lossy(&self.text);
         let in_fields = problems.into_iter().map(|problem| {

@@ -16,6 +16,7 @@ mod early;
 mod edit;
 mod extend;
 mod external;
+mod findings;
 mod fleet;
 mod fork;
 mod front;
@@ -49,6 +50,7 @@ pub use artifacts::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_arti
 pub use blobs::Blobs;
 pub use edit::{PlannedEdit, plan_edit};
 pub use external::INTERMEDIATE_VALUES_MAX;
+pub use findings::{UNTRAINED_EPOCH, Warning};
 pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
 pub(crate) use fork::check_program_parameters;
 pub use group::MEMBERS_MAX;

@@ -98,6 +98,14 @@ impl Cluster {
                 self.pin_image(id, digest);
                 vec![]
             }
+            WorkerEvent::Warned { id, topic, text } => {
+                self.add_warning(id, topic, text);
+                vec![]
+            }
+            WorkerEvent::CountsEpochs { id, from_zero } => {
+                self.set_first_epoch(id, from_zero);
+                vec![]
+            }
             WorkerEvent::Prepared { key, manifest } => {
                 self.library.add_prepared(key, &manifest);
                 vec![]

@@ -35,6 +35,10 @@ impl Cluster {
         self.library.blobs.release(&old_blobs);
         let sweep = self.sweep_mut(id)?;
         sweep.set_spec(spec);
+        if corrected.is_some() {
+            let is_retried = |number| failed.iter().any(|trial| trial.number == number);
+            sweep.findings.forget_warnings(is_retried);
+        }
         let mut effects = Vec::new();
         if sweep.state == SweepState::Failed && sweep.scheduler.kind().population().is_none() {
             // If that is refused, for example because its time is used up, only the failed trials run.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::findings::Findings;
 use super::kept::Kept;
 use super::steering::Steering;
 use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
@@ -19,6 +20,8 @@ const WITH_SECTIONS: u16 = 9;
 const SHIFTS: u16 = 1;
 /// Tag of the section with the large files of trials, and the notes on files that were not kept.
 const KEPT: u16 = 2;
+/// Tag of the section with the warnings of sweeps, and how their programs count epochs.
+const FINDINGS: u16 = 6;
 /// Tag of the section with the postponed events of workers.
 const POSTPONED: u16 = 9;
 /// The last format without sections.
@@ -73,8 +76,13 @@ impl Cluster {
         let steering: Vec<(SweepId, &Steering)> = steered.map(|s| (s.id, &s.steering)).collect();
         let kept = self.sweeps().filter(|s| s.kept != Kept::default());
         let kept: Vec<(SweepId, &Kept)> = kept.map(|s| (s.id, &s.kept)).collect();
-        let postponed = self.postponed();
-        let format = if !kept.is_empty() || !postponed.is_empty() {
+        let found = self.sweeps().filter(|s| s.findings != Findings::default());
+        let findings: Vec<(SweepId, &Findings)> = found.map(|s| (s.id, &s.findings)).collect();
+        // Version 0.2.0 does not know these, so each is only written if it has data.
+        let mut newer = Vec::new();
+        newer.extend(section(FINDINGS, &findings));
+        newer.extend(section(POSTPONED, &self.postponed()));
+        let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
             WITHOUT_STEERING
@@ -97,12 +105,7 @@ impl Cluster {
                 (SHIFTS, postcard::to_stdvec(&shifts).unwrap_or_default()),
                 (KEPT, postcard::to_stdvec(&kept).unwrap_or_default()),
             ];
-            if !postponed.is_empty() {
-                sections.push((
-                    POSTPONED,
-                    postcard::to_stdvec(&postponed).unwrap_or_default(),
-                ));
-            }
+            sections.extend(newer);
             bytes.extend(postcard::to_stdvec(&sections[..]).unwrap_or_default());
         } else if !shifts.is_empty() {
             bytes.extend(postcard::to_stdvec(&shifts).unwrap_or_default());
@@ -148,6 +151,7 @@ impl Cluster {
                 match tag {
                     SHIFTS => cluster.set_shifts(decode_whole(bytes)?),
                     KEPT => cluster.set_kept(decode_whole(bytes)?),
+                    FINDINGS => cluster.set_findings(decode_whole(bytes)?),
                     POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
                     tag => return Err(SnapshotError::Section { tag }),
                 }
@@ -177,6 +181,14 @@ impl Cluster {
         }
     }
 
+    fn set_findings(&mut self, findings: Vec<(SweepId, Findings)>) {
+        for (id, findings) in findings {
+            if let Some(sweep) = self.sweeps.all.get_mut(&id) {
+                sweep.findings = findings;
+            }
+        }
+    }
+
     fn set_shifts(&mut self, shifts: Vec<(TrialId, i64)>) {
         for (id, shifted_ms) in shifts {
             if let Ok(sweep) = self.sweep_mut(id.sweep)
@@ -186,6 +198,11 @@ impl Cluster {
             }
         }
     }
+}
+
+/// A section with these entries, if there are any.
+fn section<T: serde::Serialize>(tag: u16, entries: &[T]) -> Option<(u16, Vec<u8>)> {
+    (!entries.is_empty()).then(|| (tag, postcard::to_stdvec(entries).unwrap_or_default()))
 }
 
 /// Decodes a value, and refuses leftover bytes.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bonfire_search::{Scheduler, SchedulerKind};
 use serde::{Deserialize, Serialize};
 
+use super::findings::Findings;
 use super::history::{History, PACKED_TRIALS, PackedTrials};
 use super::kept::Kept;
 use super::source::EarlierSweep;
@@ -112,6 +113,9 @@ pub struct Sweep {
     /// For external trials, the units and times of intermediate values. Stored in the same way, and shared by copies of the state.
     #[serde(skip)]
     pub(crate) report_times: BTreeMap<u32, Arc<Vec<(u64, WallMs)>>>,
+    /// Stored in the same way.
+    #[serde(skip)]
+    pub(crate) findings: Findings,
     /// Stored in the same way.
     #[serde(skip)]
     pub(crate) steering: Steering,
@@ -407,6 +411,7 @@ impl Cluster {
             sources: sources.into(),
             promoted_early: BTreeSet::new(),
             report_times: BTreeMap::new(),
+            findings: Findings::default(),
             steering: Steering::default(),
             kept: Kept::default(),
         };

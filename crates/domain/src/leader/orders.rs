@@ -32,6 +32,8 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         dataset: sweep.dataset,
         members: members(cluster, sweep, id),
         large_files_from: sweep.large_files_from(trial),
+        first_epoch: sweep.first_epoch(trial),
+        changed_parameters: sweep.changed_parameters(trial),
     };
     Some(Action::Order {
         worker: slot.worker,

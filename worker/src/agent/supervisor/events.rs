@@ -115,6 +115,13 @@ impl SlotSupervisors {
             (ExecutorMessage::ImageResolved { digest }, Some(id)) => {
                 return vec![event_input(slot, WorkerEvent::ImageResolved { id, digest })];
             }
+            (ExecutorMessage::Warning { topic, text }, Some(id)) => {
+                return vec![event_input(slot, WorkerEvent::Warned { id, topic, text })];
+            }
+            (ExecutorMessage::CountsEpochs { from_zero }, Some(id)) => {
+                let event = WorkerEvent::CountsEpochs { id, from_zero };
+                return vec![event_input(slot, event)];
+            }
             (ExecutorMessage::Pace(pace), Some(id)) => self.report_pace(slot, id, pace),
             (ExecutorMessage::Points(points), Some(id)) => {
                 if let Some((attempt, last)) = self.attempt(slot, id).zip(points.last()) {

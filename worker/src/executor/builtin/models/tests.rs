@@ -60,6 +60,8 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
             dataset: None,
             members: Vec::new(),
             large_files_from: None,
+            first_epoch: bonfire_domain::order::FirstEpoch::One,
+            changed_parameters: Vec::new(),
         },
         data: Vec::new(),
         resume: None,

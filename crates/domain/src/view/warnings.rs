@@ -1,0 +1,47 @@
+//! The documents of a sweep's warnings.
+
+use serde::{Deserialize, Serialize};
+
+use crate::admit::argument_warnings;
+use crate::cluster::{Sweep, Warning};
+
+/// A sign that the results of a sweep are not what its user wants.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WarningDocument {
+    pub topic: String,
+    pub text: String,
+    /// The first trials that have had it. Empty if the spec alone shows it.
+    pub trials: Vec<String>,
+}
+
+impl WarningDocument {
+    /// The text after the name of its first trial.
+    pub fn line(&self) -> String {
+        match &self.trials[..] {
+            [] => self.text.clone(),
+            [trial] => format!("{trial}: {}", self.text),
+            [trial, ..] => format!("{trial} and others: {}", self.text),
+        }
+    }
+}
+
+/// Those that workers have reported.
+pub(super) fn reported(sweep: &Sweep) -> Vec<WarningDocument> {
+    let document = |warning: &Warning| WarningDocument {
+        topic: warning.topic.clone(),
+        text: warning.text.clone(),
+        trials: warning.trials.iter().map(|n| sweep.label_of(*n)).collect(),
+    };
+    sweep.warnings().iter().map(document).collect()
+}
+
+/// Also those about the command.
+pub(super) fn all(sweep: &Sweep) -> Vec<WarningDocument> {
+    let problems = argument_warnings(&sweep.spec).into_iter();
+    let of_spec = problems.map(|problem| WarningDocument {
+        topic: "option-without-value".to_owned(),
+        text: problem.to_string(),
+        trials: Vec::new(),
+    });
+    of_spec.chain(reported(sweep)).collect()
+}
