@@ -17,6 +17,7 @@
 #   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;
 #          `trial stacks` on a rank that hangs, and the examples of
 #          docs/reference/programs.md (needs huggingface.co). Here and for ddp, BONFIRE_TORCH may name an environment with tests/ddp/requirements.txt
+#   tensorboard  the event files of PyTorch, Lightning and Keras, and those from BONFIRE_EVENT_SEEDS seeds (100), beside TensorBoard's reader
 #   pretrained  docs/reference/pretrained.md with published networks, compared with timm, transformers and scikit-learn (needs huggingface.co, and
 #          installs Debian's fortunes). BONFIRE_FASHION_MNIST may name a Parquet file with that data, to use in place of the photographs
 #   judges  the figures and exports of each kind of model beside scikit-learn, LightGBM, ONNX Runtime and PyTorch, with BONFIRE_JUDGE_SEEDS seeds (50)
@@ -109,6 +110,11 @@ ddp | programs)
   export BONFIRE_TORCH
   [ "$name" != ddp ] || exec scripts/ddp.sh
   exec scripts/python.sh -m pytest tests/ddp/test_{programs,checkpoints}.py tests/python/test_scripts.py "$@"
+  ;;
+tensorboard)
+  BONFIRE_TORCH="$(scripts/pytorch.sh)"
+  export BONFIRE_TORCH BONFIRE_EVENT_SEEDS="${BONFIRE_EVENT_SEEDS:-100}"
+  exec scripts/python.sh -m pytest tests/event_files tests/python/test_tensorboard.py "$@"
   ;;
 pools)
   export BONFIRE_SIM_WORKERS="${BONFIRE_SIM_WORKERS:-1000}"

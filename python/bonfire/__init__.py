@@ -24,6 +24,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> Any:
+        if name == "params" and _copy_of_plan:
+            return _use_params()
         if name not in _LAZY:
             raise AttributeError(f"module 'bonfire' has no attribute {name!r}")
         return getattr(importlib.import_module(f".{_LAZY[name]}", __name__), name)
@@ -92,12 +95,32 @@ def _path(variable: str) -> Path | None:
     return Path(value) if value else None
 
 
-def _read() -> dict[str, Any]:
+def _find_copy_of_plan() -> Path | None:
+    """The worker warns of parameters that reach no program. So it watches whether their file is
+    opened, and offers a copy for all else."""
     path = _path("BONFIRE_PARAMS")
+    with suppress(OSError):
+        # A wrapper script may have changed the file.
+        if path and path.with_suffix(".copy").stat().st_mtime >= path.stat().st_mtime:
+            return path.with_suffix(".copy")
+    return None
+
+
+def _use_params() -> dict[str, Any]:
+    with suppress(KeyError, OSError):
+        Path(os.environ["BONFIRE_PARAMS"]).read_bytes()
+    globals()["params"] = _params
+    return _params
+
+
+def _read() -> dict[str, Any]:
+    path = _copy_of_plan or _path("BONFIRE_PARAMS")
     return json.loads(path.read_text("utf-8")) if path else {}
 
 
+_copy_of_plan = _find_copy_of_plan()
 _plan = _read()
+_params = _Params(_plan.get("parameters", {}))
 _metrics = _path("BONFIRE_METRICS")
 _stop = _path("BONFIRE_STOP")
 _saves = _path("BONFIRE_SAVES")
@@ -108,8 +131,10 @@ _shards = 0
 _last_epoch: float | None = None
 _skipped: set[str] = set()
 
-params: dict[str, Any] = _Params(_plan.get("parameters", {}))
+params: dict[str, Any] = _params
 """The parameters of this trial."""
+if _copy_of_plan:
+    globals().pop("params")  # until its first use
 
 seed: int = _plan.get("seed", 17)
 """The seed for random numbers: the parameter `seed` if there is one; else `train.seed`, or a new one from `search.confirm`."""

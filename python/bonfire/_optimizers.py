@@ -20,7 +20,7 @@ Settings = dict[str, Any]
 def read(optimizers: Iterable[Any], schedulers: Iterable[Any]) -> Settings:
     """The settings of new optimisers and schedulers, in a form that JSON does not change."""
     settings = {
-        "parameters": bonfire.params,
+        "parameters": bonfire._params,
         "groups": [_numbers(group) for group in _groups(optimizers)],
         "schedulers": [_numbers(vars(one)) for one in _nested(schedulers)],
     }
@@ -34,7 +34,7 @@ def apply(
     schedulers: Iterable[Any],
 ) -> None:
     """Change loaded optimisers and schedulers where `wanted` differs from `saved`."""
-    if saved and saved["parameters"] == bonfire.params:
+    if saved and saved["parameters"] == bonfire._params:
         return
     groups = _groups(optimizers)
     nested = list(_nested(schedulers))

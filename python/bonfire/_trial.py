@@ -25,6 +25,8 @@ def run(plan: dict[str, Any], load: Callable[[], Any]) -> NoReturn:
     code: object = 0
     try:
         _adapt_lightning()
+        if "BONFIRE_OBSERVE" in os.environ:
+            importlib.import_module("bonfire_observe")
         function, choices = load()
         arguments = dict(bonfire.params)
         for name in arguments.keys() & choices.keys():

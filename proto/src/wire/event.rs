@@ -370,6 +370,10 @@ mod tests {
             replaces,
         ));
         let digest = "sha256:1f".to_owned();
+        let (id, topic, text) = (ID, "a".to_owned(), "b".to_owned());
+        check_round_trip(WorkerEvent::Warned { id, topic, text });
+        let from_zero = false;
+        check_round_trip(WorkerEvent::CountsEpochs { id, from_zero });
         check_round_trip(WorkerEvent::ImageResolved { id: ID, digest });
         let failures = [
             Failure::Unusable,

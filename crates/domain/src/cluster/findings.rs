@@ -49,7 +49,7 @@ impl Sweep {
     }
 
     /// How the next attempt of a trial counts.
-    pub(crate) fn first_epoch(&self, trial: &Trial) -> FirstEpoch {
+    pub fn first_epoch(&self, trial: &Trial) -> FirstEpoch {
         let Findings {
             warnings,
             from_zero,

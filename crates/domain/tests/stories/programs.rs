@@ -1,10 +1,11 @@
 //! Sweeps of users' programs: kept files, images, retries, misspelt objectives and changing numbers of workers.
 
+use bonfire_domain::cluster::{Cluster, UNTRAINED_EPOCH};
 use bonfire_domain::command::{Command, SweepAction};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::{GpuLoad, WorkerEvent, WorkerStatus};
+use bonfire_domain::order::{FirstEpoch, GpuLoad, WorkerEvent, WorkerStatus};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{Digest, SweepId, WorkerId, spec, view};
 
@@ -261,4 +262,60 @@ fn a_program_is_not_complete_if_rank_0_exits_with_0_because_another_worker_leave
     check([&leaves, &exits], "running", 2);
     check([&exits, &leaves], "running", 2);
     check([&exits, &(2, 1, AttemptEnd::Reached)], "completed", 1);
+}
+
+/// How the running trials would count if they started now.
+fn first_epochs(story: &Story) -> Vec<FirstEpoch> {
+    let running = document(story).trials.into_iter();
+    let running = running.filter(|trial| trial.state == "running");
+    let sweep = story.cluster.sweep(SweepId(0)).unwrap();
+    let first = |row: view::TrialRow| sweep.first_epoch(&sweep.trial(row.number).unwrap());
+    running.map(first).collect()
+}
+
+fn warn(story: &mut Story, number: u32, topic: &str) {
+    let (id, topic) = (story.current(number), topic.to_owned());
+    let text = format!("of {number}");
+    story.report(1, "warning", WorkerEvent::Warned { id, topic, text });
+}
+
+#[test]
+fn trials_count_their_epochs_like_their_checkpoints_and_the_earlier_trials() {
+    use FirstEpoch::{One, Unknown, Zero};
+    // A worker of version 0.2.0 reports values, but not how the program counts.
+    let mut story = start(2, SEARCH);
+    assert_eq!(first_epochs(&story), [Unknown, Unknown]);
+    story.observe(1, 0, 0, 0.5);
+    story.save(1, 0, 0, 0.5);
+    assert_eq!(first_epochs(&story), [One, One]);
+
+    let mut story = start(2, SEARCH);
+    let (id, from_zero) = (story.current(0), true);
+    story.report(1, "from 0", WorkerEvent::CountsEpochs { id, from_zero });
+    story.observe(1, 0, 1, 0.5);
+    story.save(1, 0, 1, 0.5);
+    assert_eq!(first_epochs(&story), [Zero, Unknown]);
+    warn(&mut story, 0, UNTRAINED_EPOCH);
+    assert_eq!(first_epochs(&story), [Zero, One]);
+    let decoded = Cluster::decode(&story.cluster.encode()).unwrap();
+    assert_eq!(decoded, story.cluster);
+}
+
+#[test]
+fn a_sweep_has_one_warning_for_each_topic_until_its_trials_are_corrected() {
+    let mut story = start(2, SEARCH);
+    for (number, topic) in [(0, "a"), (1, "a"), (1, "a"), (1, "b")] {
+        warn(&mut story, number, topic);
+    }
+    let lines =
+        |story: &Story| Vec::from_iter(document(story).warnings.iter().map(|one| one.line()));
+    let name = document(&story).sweep;
+    let both = [
+        format!("{name}/0 and others: of 0"),
+        format!("{name}/1: of 1"),
+    ];
+    assert_eq!(lines(&story), both);
+    run_out(&mut story, |number| number == 1);
+    retry(&mut story, "corrected");
+    assert_eq!(lines(&story), [format!("{name}/0: of 0")]);
 }

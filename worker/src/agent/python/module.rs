@@ -30,6 +30,8 @@ pub fn install(worker_dir: &Path) -> io::Result<()> {
     for (name, text) in FILES {
         std::fs::write(package.join(name), text)?;
     }
+    let observe = python_dir(worker_dir).join("bonfire_observe.py");
+    std::fs::write(observe, include_str!("observe.py"))?;
     // `sitecustomize` imports this one.
     std::fs::write(
         python_dir(worker_dir).join("bonfire_restored_paths.py"),

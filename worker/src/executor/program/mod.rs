@@ -18,8 +18,9 @@ use bonfire_domain::spec::{Program, Spec};
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
+use self::report::checks::Checks;
 use self::report::evaluations::Evaluations;
-use self::report::metrics::{MetricsFile, MetricsLine, Shard};
+use self::report::metrics::{MetricsLine, Shard};
 use self::report::objective_values::ObjectiveValues;
 use self::report::position::ReportedPosition;
 use self::report::reported::Reported;
@@ -101,7 +102,7 @@ struct Run<'a> {
     started: Started,
     /// Whether Docker or Podman has started the program, so that its processes may not be descendants of this one.
     is_detached: bool,
-    metrics: MetricsFile,
+    checks: Checks,
     /// Number of invalid lines so far.
     problems: u32,
     reported: Reported,
@@ -133,7 +134,7 @@ impl<'a> Run<'a> {
         Ok(Run {
             trial,
             program,
-            metrics: MetricsFile::new(started.folder.metrics.clone()),
+            checks: Checks::new(trial, sweep),
             started,
             is_detached: local.runtime.is_some_and(Runtime::is_detached),
             problems: 0,
@@ -224,6 +225,7 @@ impl<'a> Run<'a> {
             Some((save, _)) => AttemptEnd::on_order(save),
             None => self.decide_end(&status, kernel_oom, &lines),
         };
+        self.check_end(&end);
         self.fail_if_diverged(end)
     }
 
@@ -251,7 +253,9 @@ impl<'a> Run<'a> {
             return group::wait_for_restart(self.trial, misses_worker).unwrap_or(end);
         }
         match end == AttemptEnd::Reached && self.lacks_objective() {
-            true => self.reported.end_without(&self.trial.spec.objective.metric),
+            true => self
+                .reported
+                .end_without(&self.trial.spec.objective.metric, self.advice_on_files()),
             false => end,
         }
     }
@@ -264,7 +268,7 @@ impl<'a> Run<'a> {
 
     /// Reads and reports new metrics.
     fn read_metrics(&mut self, has_ended: bool) {
-        let mut lines = self.metrics.read(has_ended);
+        let mut lines = self.started.sources.read(has_ended);
         if !self.trial.is_reporter() {
             lines.retain(|line| line.as_ref().is_ok_and(|line| line.shard.is_some()));
         }
@@ -272,6 +276,9 @@ impl<'a> Run<'a> {
         for line in lines {
             match line {
                 Ok(line) => {
+                    let Some(line) = self.check_line(line) else {
+                        continue;
+                    };
                     let metric = &self.trial.spec.objective.metric;
                     let value = line
                         .metrics
@@ -280,9 +287,12 @@ impl<'a> Run<'a> {
                         .map(|(_, value)| *value);
                     let is_evaluation = value.is_some() || line.not_finite.contains(metric);
                     let is_only_position = line == MetricsLine::default();
+                    let (first, time) = (line.metrics.first().map(|one| one.1), line.time);
                     self.handle_line(line);
-                    if is_evaluation {
-                        self.note_evaluation(value);
+                    if metric.is_empty() {
+                        self.note_evaluation(first, time);
+                    } else if is_evaluation {
+                        self.note_evaluation(value, time);
                     } else if is_only_position {
                         self.note_move();
                     }
@@ -295,6 +305,7 @@ impl<'a> Run<'a> {
                 }
             }
         }
+        self.check_lines();
         if has_ended {
             self.evaluations.close();
             if self.problems > LOGGED_PROBLEMS_MAX {

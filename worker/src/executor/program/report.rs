@@ -1,6 +1,8 @@
-//! Reads what a program reports: its metrics file and its output.
+//! Reads what a program reports: its metrics file, its output and its event files.
 
 pub mod advice;
+pub mod checks;
+pub mod counting;
 pub mod evaluations;
 pub mod exception;
 pub mod log;
@@ -10,3 +12,5 @@ pub mod objective_values;
 pub mod position;
 pub mod printed;
 pub mod reported;
+pub mod sources;
+pub mod tensorboard;

@@ -32,6 +32,7 @@ use self::preloader::Preloader;
 use self::variables::Variables;
 use super::folder::{self, Folder, Origin};
 use super::report::printed::Printed;
+use super::report::sources::Sources;
 use super::save::shards::Shards;
 use super::save::watch::Watcher;
 use super::save::watched::Watched;
@@ -59,6 +60,7 @@ pub(super) struct Started {
     /// Texts that must not be shown.
     pub secrets: Vec<String>,
     pub child: Child,
+    pub sources: Sources,
     pub shards: Shards,
     /// Set if this worker saves what `checkpoint.files` names.
     pub watched: Option<Watched>,
@@ -126,6 +128,8 @@ pub(super) fn start(
     let watched = launch
         .watch(origin)
         .map_err(io_failed("watch checkpoint.files"))?;
+    let variables = &mut launch.variables.0;
+    let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
     let cores = Cores::claim(local.threads, trial.spec.resources.gpu > 0.0);
     let mut command = match &image {
         Some((runtime, image)) => launch.container(*runtime, image, &cores)?.command(command),
@@ -139,6 +143,7 @@ pub(super) fn start(
         variables: launch.variables,
         secrets: launch.secrets,
         child,
+        sources,
         shards,
         watched,
         _environment: environment,
@@ -408,7 +413,9 @@ impl<'a> Launch<'a> {
         cores: &Cores,
     ) -> Result<Child, AttemptEnd> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
-        let mut printed = Printed::new(metrics.map_err(|e| failed(Failure::Unusable, e))?);
+        let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
+        let has_objective = !self.trial.spec.objective.metric.is_empty();
+        let mut printed = Printed::new(metrics, self.trial.begin.order.first_epoch, has_objective);
         let file = File::options().append(true).open(&self.folder.metrics);
         let mut file = file.map_err(io_failed("open the file for metrics"))?;
         let on_line = move |line: &str| {

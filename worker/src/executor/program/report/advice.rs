@@ -1,8 +1,11 @@
 //! Finds common mistakes in what a program has printed and reported. No I/O.
 
+use std::path::Path;
+
 use bonfire_domain::spec::nearest;
 
 use super::exception::reason_line;
+use super::tensorboard::is_event_file;
 
 /// Number of lines at the end of the output in which a traceback is looked for. Launchers print their own report after it.
 const TRACEBACK_LINES: usize = 200;
@@ -40,6 +43,26 @@ pub fn missing_variable(
     });
     let names = names.filter(|name| says_so || (name.contains('_') && is_on_worker(name)));
     names.max_by_key(|name| name.contains('_'))
+}
+
+/// How to get the metrics of a program that has reported none, but has written these files.
+///
+/// - `reads_events`: whether the spec has `metrics: tensorboard`.
+pub fn from_files<'a>(
+    mut written: impl Iterator<Item = &'a Path> + Clone,
+    reads_events: bool,
+) -> Option<String> {
+    let events = written.clone().find(|path| is_event_file(path));
+    let is_of_wandb = |path: &Path| path.extension().is_some_and(|end| end == "wandb");
+    Some(match events {
+        Some(path) if reads_events => {
+            format!("{} has no new scalars; close the writer before the program ends", path.display())
+        }
+        Some(path) => format!("it has written {}; to read the scalars in such files, set metrics: tensorboard", path.display()),
+        None if written.any(is_of_wandb) => "it logs to W&B, whose files are not read; pass the same values to bonfire.log, or print them and set metrics in the spec".to_owned(),
+        None if reads_events => "it has written no event file for TensorBoard in its working directory".to_owned(),
+        None => return None,
+    })
 }
 
 /// The reported metric that was probably meant by the name of the objective.

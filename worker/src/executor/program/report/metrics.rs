@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bonfire_domain::json::{NON_FINITE, quote_non_finite};
 use bonfire_domain::metric::METRIC_NAME_BYTES_MAX;
@@ -28,6 +29,37 @@ pub struct MetricsLine {
     pub checkpoint: Option<String>,
     /// Set if `checkpoint` is only the part of one process.
     pub shard: Option<Shard>,
+    /// A line with a note has nothing else.
+    pub note: Option<Note>,
+    /// For the scalars of event files: when the program wrote them, counted from 1970.
+    pub time: Option<Duration>,
+    /// Whether their step may count something else than that of the objective, so that it must not move the position.
+    pub is_beside: bool,
+    /// Whether `epoch` is only the number of the objective's values.
+    pub is_epoch_counted: bool,
+}
+
+/// What bonfire itself has seen of the program. In the file, it is `{"bonfire": {"from_zero": true}}` and so on.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Note {
+    /// Whether it calls its first epoch 0. The epochs of lines are already counted from 1.
+    FromZero(bool),
+    /// It has opened this event file.
+    EventFile(PathBuf),
+    /// Whether an optimiser has made a step while `observe.py` was watching.
+    Optimizer(bool),
+    /// A topic and a text.
+    Warning(String, String),
+}
+
+impl From<Note> for MetricsLine {
+    fn from(note: Note) -> MetricsLine {
+        MetricsLine {
+            note: Some(note),
+            ..MetricsLine::default()
+        }
+    }
 }
 
 impl MetricsLine {
@@ -142,6 +174,9 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
     let quoted = quote_non_finite(line.as_bytes());
     let values: Map<String, Value> =
         serde_json::from_slice(&quoted).map_err(|e| format!("not a JSON object: {e}"))?;
+    if let Some(Ok(note)) = values.get("bonfire").map(Note::deserialize) {
+        return Ok(note.into());
+    }
     let mut parsed = MetricsLine::default();
     for (name, value) in values {
         match (name.as_str(), value) {
@@ -202,6 +237,7 @@ mod tests {
                 not_numbers,
                 checkpoint,
                 shard,
+                ..
             } = parsed;
             not_finite.extend(not_numbers.iter().map(|name| format!("no {name}")));
             let shard = shard.map_or_else(String::new, |shard| {

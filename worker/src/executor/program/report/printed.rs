@@ -1,26 +1,40 @@
 //! Turns what a program prints into lines of its metrics file.
 
+use std::ops::Range;
+
+use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
+
+use super::counting::{Counting, OF_TRAINER};
 
 /// The metrics that give the position of the others.
 const POSITION: [&str; 2] = ["epoch", "step"];
+/// Maximum number of different lines with epoch 0 that are remembered.
+const HEADINGS_MAX: usize = 16;
 
 pub struct Printed {
     metrics: PrintedMetrics,
     /// The last epoch and step. Many programs print them in a line of their own.
     position: Map<String, Value>,
+    has_objective: bool,
+    counting: Counting,
+    /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
+    headings: Option<Vec<String>>,
 }
 
 impl Printed {
-    pub fn new(metrics: PrintedMetrics) -> Printed {
+    pub fn new(metrics: PrintedMetrics, first_epoch: FirstEpoch, has_objective: bool) -> Printed {
         Printed {
             metrics,
             position: Map::new(),
+            has_objective,
+            counting: Counting::new(first_epoch),
+            headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
         }
     }
 
-    /// The line for the metrics file, if this line of the output has metrics or a new position.
+    /// The lines for the metrics file, if this line of the output has metrics or a new position.
     pub fn read(&mut self, line: &str) -> Option<String> {
         if self.metrics.is_empty() {
             return None;
@@ -28,7 +42,12 @@ impl Printed {
         let line = without_colours(line.trim_end());
         let mut values = Map::new();
         let position = self.position.clone();
+        let mut epoch = None;
         for (name, text) in self.metrics.find(&line) {
+            if name == "epoch" {
+                let start = text.as_ptr().addr() - line.as_ptr().addr();
+                epoch = Some(start..start + text.len());
+            }
             match POSITION.contains(&name) {
                 true => self.position.insert(name.to_owned(), value_of(text)),
                 false => values.insert(name.to_owned(), value_of(text)),
@@ -37,12 +56,48 @@ impl Printed {
         for name in self.not_finite(&line) {
             values.insert(name, "NaN".into());
         }
-        if values.is_empty() {
-            // An empty line says that the values so far are final. The position stays, since their checkpoint may still come.
-            return (position != self.position).then(|| "{}\n".to_owned());
+        let mut lines = String::new();
+        if let Some(epoch) = epoch {
+            self.count_epoch(&line, epoch);
+            if let Some(from_zero) = self.counting.take_change() {
+                lines = format!("{}\n", json!({ "bonfire": { "from_zero": from_zero } }));
+            }
         }
-        values.extend(self.position.clone());
-        Some(format!("{}\n", Value::Object(values)))
+        if !values.is_empty() {
+            self.headings.take_if(|headings| !headings.is_empty());
+        } else if position == self.position {
+            return (!lines.is_empty()).then_some(lines);
+        }
+        // An empty line says that the values of the objective are final. The position stays, since their checkpoint may still come.
+        if !values.is_empty() || !self.has_objective {
+            values.extend(self.position.clone());
+        }
+        Some(format!("{lines}{}\n", Value::Object(values)))
+    }
+
+    /// Counts the epoch at this place of a line from 1.
+    fn count_epoch(&mut self, line: &str, place: Range<usize>) {
+        let text = &line[place.clone()];
+        let Some(epoch) = value_of(text).as_f64().filter(|epoch| *epoch >= 0.0) else {
+            return;
+        };
+        let mut heading = line[..place.start].to_owned();
+        heading.retain(char::is_alphabetic);
+        // "Starting from epoch 0" is no epoch, if the next one is printed in other words.
+        let is_other = |known: Vec<String>| !known.is_empty() && !known.contains(&heading);
+        let was_no_epoch = self.headings.take_if(|_| epoch > 0.0).is_some_and(is_other);
+        let is_fraction = text.trim().trim_end_matches('.').contains('.');
+        if was_no_epoch || is_fraction || line.contains(OF_TRAINER) {
+            self.counting.take_as_they_are();
+        }
+        if let Some(known) = &mut self.headings
+            && known.len() < HEADINGS_MAX
+            && !known.contains(&heading)
+        {
+            known.push(heading);
+        }
+        let epoch = self.counting.count(epoch);
+        self.position.insert("epoch".to_owned(), epoch.into());
     }
 
     /// The metrics whose value in a line is a word such as `nan`. Patterns for numbers do not match such words, so they are replaced by two
@@ -98,14 +153,46 @@ fn without_colours(line: &str) -> String {
 mod tests {
     use super::*;
 
+    fn printed(patterns: &[(&str, &str)], first_epoch: FirstEpoch) -> Printed {
+        let owned = |(name, pattern): &(&str, &str)| ((*name).to_owned(), (*pattern).to_owned());
+        let metrics = PrintedMetrics::new(&patterns.iter().map(owned).collect());
+        Printed::new(metrics.unwrap(), first_epoch, true)
+    }
+
+    #[test]
+    fn epochs_are_counted_from_one() {
+        use FirstEpoch::{One, Unknown, Zero};
+        // The lines of the output, and the epochs of its values.
+        for (first_epoch, output, expected) in [
+            (Unknown, "epoch 0 loss 1;epoch 1 loss 1", [1.0, 2.0]),
+            (Unknown, "epoch 1 loss 1;epoch 2 loss 1", [1.0, 2.0]),
+            (Unknown, "epoch 0.;loss 1;best epoch 1;loss 1", [1.0, 2.0]),
+            (
+                Unknown,
+                "epoch 0;epoch 4;loss 1;epoch 9;loss 1",
+                [5.0, 10.0],
+            ),
+            (Unknown, "at epoch 0;epoch 1 loss 1;loss 1", [1.0, 1.0]),
+            (Unknown, "epoch 0.0 loss 1;epoch 1.0 loss 1", [0.0, 1.0]),
+            (Zero, "from epoch 2;epoch 3 loss 1;loss 1", [4.0, 4.0]),
+            (One, "epoch 0 loss 1;epoch 1 loss 1", [0.0, 1.0]),
+        ] {
+            let patterns = [("epoch", r"epoch (\S+)"), ("loss", r"loss (\S+)")];
+            let mut printed = printed(&patterns, first_epoch);
+            let lines: String = output.split(';').filter_map(|l| printed.read(l)).collect();
+            let epoch = |line| serde_json::from_str::<Value>(line).unwrap()["epoch"].as_f64();
+            let found: Vec<f64> = lines.lines().filter_map(epoch).collect();
+            assert_eq!(found, expected, "{output}");
+        }
+    }
+
     #[test]
     fn a_pattern_for_digits_also_finds_nan() {
         let patterns = [
             ("loss", r"loss: ([0-9.eE+-]+)"),
             ("rate", r"rate=(\d+\.\d+)%"),
         ];
-        let patterns = patterns.map(|(name, pattern)| (name.to_owned(), pattern.to_owned()));
-        let mut printed = Printed::new(PrintedMetrics::new(&patterns.into()).unwrap());
+        let mut printed = printed(&patterns, FirstEpoch::One);
         for (line, expected) in [
             ("loss: nan.", Some(r#"{"loss":"NaN"}"#)),
             ("loss: 2 rate=Inf%", Some(r#"{"loss":2.0,"rate":"NaN"}"#)),
@@ -124,11 +211,10 @@ mod tests {
     #[test]
     fn metrics_get_the_last_printed_position() {
         let patterns = [("epoch", r"Epoch (\d+)"), ("loss", r"loss: (\S+)$")];
-        let patterns = patterns.map(|(name, pattern)| (name.to_owned(), pattern.to_owned()));
-        let mut printed = Printed::new(PrintedMetrics::new(&patterns.into()).unwrap());
+        let mut printed = printed(&patterns, FirstEpoch::One);
         for (line, expected) in [
             ("loss: 1e-3\r\n", Some(r#"{"loss":0.001}"#)),
-            ("Epoch 2/9", Some("{}")),
+            ("Epoch 2/9", Some("{\"bonfire\":{\"from_zero\":false}}\n{}")),
             ("Epoch 2/9", None),
             (
                 "\x1b[1mloss: \x1b[32m0.5\x1b[0m.",

@@ -54,9 +54,13 @@ impl Reported {
         self.has_warned.then(text)
     }
 
-    /// The end of a program that has not reported a value of the objective.
-    pub fn end_without(&self, objective: &str) -> AttemptEnd {
-        let text = self.describe(objective);
+    /// The end of a program that has not reported a value of the objective. `advice`: for one that has reported nothing at all.
+    pub fn end_without(&self, objective: &str, advice: Option<String>) -> AttemptEnd {
+        let is_empty = self.last_values.is_empty() && self.left_out.is_empty();
+        let text = match advice.filter(|_| is_empty) {
+            Some(advice) => format!("{objective}; it reported no metrics: {advice}"),
+            None => self.describe(objective),
+        };
         match self.left_out.contains_key(objective) {
             // The name is right, and other parameters may give a value.
             true => failed(
@@ -131,7 +135,7 @@ mod tests {
         assert!(warning.ends_with(end), "{warning}");
         assert_eq!(similar.warning("val_accuracy", 5.0), None);
         assert_eq!(
-            similar.end_without("val_accuracy"),
+            similar.end_without("val_accuracy", None),
             failed(Failure::NoObjective, end)
         );
         let mut other = reported("loss");

@@ -48,15 +48,16 @@ fn time_of_last_line(metrics: &Path) -> Duration {
 }
 
 impl Run<'_> {
-    /// Must be called after a line with the objective was handled. `value`: `None` if it is not finite.
-    pub fn note_evaluation(&mut self, value: Option<f64>) {
+    /// Must be called after a line with the objective was handled. `value`: `None` if it is not finite. Without an objective, that holds for
+    /// all lines and their first metric. `time`: that of the line, unless it is from the metrics file.
+    pub fn note_evaluation(&mut self, value: Option<f64>, time: Option<Duration>) {
         let position = self.current_position();
         let Some(watched) = &mut self.started.watched else {
             return;
         };
         watched.evaluated_before = watched.evaluated.replace(position);
         watched.watcher.add_evaluation(Evaluation {
-            time: time_of_last_line(&self.started.folder.metrics),
+            time: time.unwrap_or_else(|| time_of_last_line(&self.started.folder.metrics)),
             position,
             value,
             is_at_rung: self.is_at_rung,
@@ -116,6 +117,17 @@ impl Run<'_> {
         let watched = self.started.watched.as_mut()?;
         watched.last_found = Some(Instant::now());
         let after = match found.place {
+            // Without an objective, no value has to be at the same step, so any free one will do.
+            place if self.trial.spec.objective.metric.is_empty() => {
+                let free = watched.saved_step.map_or(0, |used| used + 1);
+                let mut at = match place {
+                    Place::At(at) => at.position,
+                    Place::After(_) => self.current_position(),
+                };
+                at.step = at.step.max(free);
+                self.started.watched.as_mut()?.saved_step = Some(at.step);
+                return Some((at, None));
+            }
             // A trial that continued from a later state would skip evaluations which the scheduler has not seen.
             Place::At(at) if at.is_after_rung || (self.is_at_rung && at.value.is_none()) => {
                 return None;

@@ -1,9 +1,12 @@
 //! Finds the evaluation to which a checkpoint belongs: the nearest in time, unless the program has printed another epoch or step between
 //! them. Some programs save before they report a value, others after it.
 
+mod marks;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::marks::Marks;
 use crate::executor::trial::Position;
 
 /// Maximum number of evaluations that are remembered.
@@ -39,6 +42,8 @@ pub(super) struct Evaluations {
     /// The times of moves: printed lines that have a new epoch or step, and no metric.
     moves: VecDeque<Duration>,
     are_expected: bool,
+    /// Takes the place of the others if no evaluations are expected.
+    marks: Marks,
 }
 
 impl Evaluations {
@@ -50,6 +55,9 @@ impl Evaluations {
     }
 
     pub fn add(&mut self, evaluation: Evaluation) {
+        if !self.are_expected {
+            return self.marks.add(evaluation);
+        }
         if self.latest.len() == EVALUATIONS_MAX {
             self.latest.pop_front();
         }
@@ -78,7 +86,7 @@ impl Evaluations {
     /// not known yet: a nearer evaluation may still come, or a nearer checkpoint.
     pub fn place(&self, start: Duration, end: Duration, until: Duration) -> Option<Place> {
         if !self.are_expected {
-            return Some(Place::After(None));
+            return self.marks.place((start, end), until, false);
         }
         let previous = self.latest.iter().rfind(|other| other.time <= end);
         let next = self.latest.iter().find(|other| other.time > end);
@@ -142,7 +150,11 @@ impl Evaluations {
     pub fn final_place(&self, start: Duration, end: Duration, until: Duration) -> Place {
         let previous = self.latest.iter().rfind(|other| other.time <= end);
         let after = Place::After(previous.map(|previous| previous.position.step));
-        self.place(start, end, until).unwrap_or(after)
+        let place = match self.are_expected {
+            true => self.place(start, end, until),
+            false => self.marks.place((start, end), until, true),
+        };
+        place.unwrap_or(after)
     }
 
     /// Whether there is an evaluation after the end of a checkpoint, other than its own. If it has none, a move counts.

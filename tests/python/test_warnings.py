@@ -1,0 +1,115 @@
+"""How programs count their epochs, and the warnings about searches that cannot be right."""
+
+import json
+import subprocess
+
+import pytest
+
+from fleet import BONFIRE
+from own_checkpoints import commands_in, write_spec
+
+PRINTED = {"epoch": r"Epoch (\d+)", "loss": r"loss (\S+)"}
+# It continues if it gets a checkpoint. Its loss is lr divided by the number of epochs that it has trained.
+FROM_ZERO = """lr=$1; first=0; [ -z "$2" ] || first=$(cat "$2")
+for epoch in $(seq $first 3); do
+  echo "Epoch $epoch loss $((lr / (epoch + 1)))"; sleep 0.3
+  echo $((epoch + 1)) > "$BONFIRE_SAVES/$epoch"
+  echo "{\\"checkpoint\\": \\"$BONFIRE_SAVES/$epoch\\"}" >> "$BONFIRE_METRICS"
+  sleep 0.1; [ ! -e "$BONFIRE_STOP" ] || exit 0
+done
+"""
+
+
+def grid(scheduler=None, **parameters):
+    parameters = {name: {"values": values} for name, values in parameters.items()}
+    search = {"objective": {"metric": "loss"}, "sampler": {"kind": "grid"}, "parameters": parameters}
+    return {**search, "scheduler": scheduler} if scheduler else search
+
+
+def warnings_of(folder, *arguments):
+    """The topics of the sweep's warnings. The command must have printed each once, and `sweep show` too."""
+    done = subprocess.run([BONFIRE, *arguments, "--quiet"], cwd=folder, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    bonfire = commands_in(folder)
+    warnings = json.loads(bonfire("sweep", "show", "last", "-o", "json")).get("warnings", [])
+    for warning in warnings:
+        assert done.stderr.count(warning["text"]) == 1, done.stderr
+        assert warning["text"] in bonfire("sweep", "show", "last")
+    return {warning["topic"]: warning["text"] for warning in warnings}
+
+
+def curve(folder, trial):
+    points = json.loads(commands_in(folder)("trial", "metrics", trial, "-o", "json"))
+    return [(point["epoch"], point["value"]) for point in points]
+
+
+def write_paused_sweep(folder, *resume):
+    (folder / "train.sh").write_text(FROM_ZERO)
+    scheduler = {"kind": "asha", "min": 2, "max": 4, "eta": 2, "pause": True}
+    command = ["sh", "train.sh", "{lr}", *resume]
+    write_spec(folder, command=command, metrics=PRINTED, search=grid(scheduler, lr=[12, 24]))
+
+
+def test_epochs_from_zero_are_counted_also_after_a_pause_and_a_fork(tmp_path):
+    write_paused_sweep(tmp_path, "{resume}")
+    assert warnings_of(tmp_path, "run", "tune.yaml", "--slots=2") == {}
+    best = json.loads(commands_in(tmp_path)("trial", "show", "best", "-o", "json"))
+    assert (best["epochs"], best["attempts"]) == (4, 2)
+    assert curve(tmp_path, "best") == [(1, 12), (2, 6), (3, 4), (4, 3)]
+    warnings = warnings_of(tmp_path, "trial", "fork", "last/1@2", "--set", "lr=120")
+    assert curve(tmp_path, "last/2")[2:] == [(3, 40), (4, 30)]
+    assert "lr=120" in warnings.pop("learning-rate") and not warnings
+
+
+def test_a_script_that_ignores_its_checkpoint_gets_a_warning(tmp_path):
+    write_paused_sweep(tmp_path)
+    assert list(warnings_of(tmp_path, "run", "tune.yaml", "--slots=2")) == ["begins-anew"]
+
+
+def test_an_evaluation_before_the_training_is_no_epoch_in_later_trials(tmp_path):
+    command = ["sh", "-c", "for n in 0 1 2; do echo Epoch $n loss {x}; done"]
+    search = {**grid(x=[1, 2]), "limit": {"parallel": 1}}
+    write_spec(tmp_path, files=[], command=command, metrics=PRINTED, train={"epochs": 2}, search=search)
+    assert list(warnings_of(tmp_path, "run", "tune.yaml", "--slots=1")) == ["untrained-epoch"]
+    assert [epoch for epoch, _ in curve(tmp_path, "last/1")] == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("script", "is_unused"),
+    [
+        ("print('loss 1')", True),
+        ("import bonfire; bonfire.log(loss=bonfire.seed)", True),
+        ("import bonfire, time; bonfire.log(loss=1); time.sleep(0.3); bonfire.params['dropout']", False),
+        ("from bonfire import params; print('loss', params['dropout'])", False),
+        ("import os; open(os.environ['BONFIRE_PARAMS']).read(); print('loss 1')", False),
+    ],
+)
+def test_a_parameter_that_reaches_no_program_gets_a_warning(tmp_path, script, is_unused):
+    search = grid(lr=[1], dropout=[0.5], seed=[1])
+    write_spec(tmp_path, files=[], command=["python3", "-c", script, "{lr}"], metrics=PRINTED, search=search)
+    warnings = warnings_of(tmp_path, "run", "tune.yaml")
+    assert list(warnings) == ["unused-parameter"] * is_unused
+    assert all("get dropout from" in text for text in warnings.values())
+
+
+def test_an_option_that_can_lose_its_value_gets_a_warning(tmp_path):
+    search = grid(kind=["sgd", "adam"])
+    search["parameters"]["m"] = {"values": [1], "when": {"kind": ["sgd"]}}
+    write_spec(tmp_path, files=[], command=["echo", "loss 1", "--m", "{m}"], metrics=PRINTED, search=search)
+    for command in ("validate", "run"):
+        done = subprocess.run([BONFIRE, command, "tune.yaml", "-o", "json"], cwd=tmp_path, capture_output=True)
+        assert done.stderr.count(b"--m stays without its value") == 1, done.stderr
+    assert [warning["topic"] for warning in json.loads(done.stdout)["warnings"]] == ["option-without-value"]
+
+
+def test_checkpoints_have_their_epochs_without_a_search(tmp_path):
+    script = "for n in 0 1 2; do sleep 1.2; echo Epoch $n loss 1; echo $n > last; done"
+    checkpoint = {"files": "last", "keep": {"last": 9}}
+    write_spec(tmp_path, files=[], command=["sh", "-c", script], metrics=PRINTED, checkpoint=checkpoint)
+    bonfire = commands_in(tmp_path)
+    bonfire("run", "tune.yaml")
+    saved = json.loads(bonfire("checkpoint", "list", "last", "-o", "json"))
+    assert len(saved) > 1
+    for number, one in enumerate(saved):
+        bonfire("checkpoint", "export", one["checkpoint"], f"exported-{number}")
+        assert int((tmp_path / f"exported-{number}").read_text()) + 1 == one["epoch"]

@@ -1,0 +1,130 @@
+"""Observes the libraries of a program, as far as the worker asks for it in BONFIRE_OBSERVE.
+
+`events`: writers of event files flush each event. Otherwise a value could arrive two minutes after
+its checkpoint, or be lost at a pause.
+`rate`: an optimiser of a fork goes on with the learning rate that it has loaded.
+"""
+
+# ruff: noqa: B905, programs may have a Python without zip(strict=)
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import wraps
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+
+def _note(**note: object) -> None:
+    """See `Note` in metrics.rs."""
+    with suppress(KeyError, OSError), open(os.environ["BONFIRE_METRICS"], "a") as file:
+        file.write(json.dumps({"bonfire": note}) + "\n")
+
+
+def _adapt_writer(module: ModuleType) -> None:
+    write = module.RecordWriter.write
+    known = set()
+
+    @wraps(write)
+    def write_at_once(self: Any, data: bytes) -> None:
+        write(self, data)
+        with suppress(Exception):
+            file = self._writer
+            path = os.fsdecode(getattr(file, "name", None) or file.filename)
+            # In a bucket, each flush would upload the whole file.
+            if "://" not in path:
+                self.flush()
+                if path not in known:
+                    known.add(path)
+                    _note(event_file=os.path.abspath(path))
+
+    module.RecordWriter.write = write_at_once
+
+
+def _rates(optimizer: Any) -> list[tuple[float, float]]:
+    """For each group, the rate with which its schedule began, and the present one."""
+    with suppress(Exception):
+        groups = optimizer.param_groups
+        return [(float(g.get("initial_lr", g["lr"])), float(g["lr"])) for g in groups]
+    return []
+
+
+def _adapt_optimizer(module: ModuleType) -> None:
+    load = module.Optimizer.load_state_dict
+    # For each optimiser that has loaded other rates and made no step since: those before and after.
+    loaded: dict[int, list[Any]] = {}
+    has_stepped = False
+
+    @wraps(load)
+    def load_state_dict(self: Any, *arguments: Any, **options: Any) -> Any:
+        before = _rates(self)
+        result = load(self, *arguments, **options)
+        if before != _rates(self):
+            loaded.setdefault(id(self), list(zip(before, _rates(self))))
+        return result
+
+    def before_step(optimizer: Any, *_: Any) -> None:
+        nonlocal has_stepped
+        if not has_stepped:
+            has_stepped = True
+            _note(optimizer=True)
+        if id(optimizer) not in loaded:
+            return
+        for ((new, _rate), old), now in zip(loaded.pop(id(optimizer)), _rates(optimizer)):
+            # A scheduler that is made after loading begins with the old rate again.
+            if new != old[0] and now[0] == old[0] and now[1] in old:
+                text = (
+                    f"this fork should train with the learning rate {new:g}, but its optimiser "
+                    f"has loaded {old[0]:g} from the checkpoint: set lr in optimizer.param_groups "
+                    "again after load_state_dict, and base_lrs of a scheduler"
+                )
+                _note(warning=["learning-rate", text])
+
+    module.register_optimizer_step_pre_hook(before_step)
+    module.Optimizer.load_state_dict = load_state_dict
+
+
+_ADAPTERS: dict[str, tuple[str, Callable[[ModuleType], None]]] = {
+    "tensorboard.summary.writer.record_writer": ("events", _adapt_writer),
+    "tensorboardX.record_writer": ("events", _adapt_writer),
+    "torch.optim.optimizer": ("rate", _adapt_optimizer),
+}
+
+
+def _is_wanted(name: str) -> bool:
+    wanted = os.environ.get("BONFIRE_OBSERVE", "")
+    return name in _ADAPTERS and _ADAPTERS[name][0] in wanted
+
+
+def _adapt(name: str, module: ModuleType) -> None:
+    # Other versions of the library may lack what is adapted. The program must run all the same.
+    with suppress(AttributeError):
+        _ADAPTERS[name][1](module)
+
+
+class _Finder:
+    """Adapts a module when the program imports it."""
+
+    def find_spec(self, name: str, path: Any, target: Any = None) -> ModuleSpec | None:
+        spec = PathFinder.find_spec(name, path) if _is_wanted(name) else None
+        if spec is None:
+            return None
+        loader: Any = spec.loader
+        run = loader.exec_module
+
+        def exec_module(module: ModuleType) -> None:
+            run(module)
+            _adapt(name, module)
+
+        loader.exec_module = exec_module
+        return spec
+
+
+sys.meta_path.insert(0, _Finder())
+# The preloader of a function has imported its libraries before.
+for _name in filter(_is_wanted, list(sys.modules)):
+    _adapt(_name, sys.modules[_name])

@@ -1,0 +1,252 @@
+//! Notices that a search cannot be right, and warns its user. A program that is right must get no warning.
+
+mod anew;
+pub mod parameters;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bonfire_domain::cluster::UNTRAINED_EPOCH;
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::metric::Point;
+use bonfire_domain::order::{FirstEpoch, StartOrder};
+use bonfire_domain::search::SchedulerKind;
+use bonfire_domain::spec::Spec;
+
+use self::anew::Anew;
+use super::advice;
+use super::metrics::{MetricsLine, Note};
+use crate::executor::program::Run;
+use crate::executor::trial::Trial;
+use crate::machine::clock;
+use crate::protocol::frames::ExecutorMessage;
+use crate::protocol::spool::written_files;
+
+/// Maximum number of warnings of an attempt.
+const WARNINGS_MAX: usize = 16;
+
+#[derive(Default)]
+pub struct Checks {
+    /// Those of the warnings so far.
+    topics: BTreeSet<String>,
+    /// Whether a scheduler compares trials by their epochs.
+    has_scheduler: bool,
+    from_zero: bool,
+    /// Set if the program continues from a checkpoint.
+    anew: Option<Anew>,
+    /// Whether `observe.py` has seen a step of an optimiser, and so would have seen its old learning rate.
+    has_optimizer: bool,
+    /// Number of values of the objective.
+    values: u64,
+    /// Whether the first of them has a step above 0, and whether the last one has no epoch of its own.
+    is_first_trained: bool,
+    is_epoch_counted: bool,
+}
+
+impl Checks {
+    /// `sweep`: the spec with the search.
+    pub fn new(trial: &Trial<'_>, sweep: &Spec) -> Checks {
+        let order = &trial.begin.order;
+        let from_zero = order.first_epoch == FirstEpoch::Zero;
+        // A fork counts like its parent, and may save before it reports an epoch.
+        if from_zero && trial.is_reporter() {
+            let message = ExecutorMessage::CountsEpochs { from_zero };
+            trial.outbox.send(&message);
+        }
+        let scheduler = sweep.search.as_ref().map(|search| search.scheduler);
+        let from = order.from.as_ref();
+        Checks {
+            has_scheduler: !matches!(scheduler, None | Some(SchedulerKind::None)),
+            from_zero,
+            anew: from.map(|from| Anew::new(from.epoch, from.step)),
+            ..Checks::default()
+        }
+    }
+}
+
+/// The learning rates that a fork has changed, with their new values.
+pub fn changed_rates(order: &StartOrder) -> impl Iterator<Item = (&String, f64)> {
+    let names = order.changed_parameters.iter().filter(|name| is_rate(name));
+    names.filter_map(|name| Some((name, order.parameters.get(name)?.as_f64()?)))
+}
+
+fn is_rate(name: &str) -> bool {
+    let name = name.to_lowercase();
+    let words: Vec<&str> = name.split(|c: char| !c.is_alphabetic()).collect();
+    words.contains(&"lr") || words.concat().contains("learningrate")
+}
+
+impl Run<'_> {
+    /// Handles a line that does not move the program's position. Returns all others.
+    pub fn check_line(&mut self, mut line: MetricsLine) -> Option<MetricsLine> {
+        if let Some(note) = line.note.take() {
+            self.handle_note(note);
+            return None;
+        }
+        if line.is_beside {
+            self.report_beside(&line);
+            return None;
+        }
+        let objective = &self.trial.spec.objective.metric;
+        let has_value = line.metrics.iter().any(|(name, _)| name == objective);
+        let is_result = has_value || (objective.is_empty() && !line.metrics.is_empty());
+        let anew = self.checks.anew.as_mut();
+        if let Some(text) = anew.and_then(|anew| anew.add(&line, is_result)) {
+            self.warn("begins-anew", &text);
+        }
+        if has_value {
+            self.checks.values += 1;
+            self.checks.is_epoch_counted = line.is_epoch_counted;
+            if self.checks.values == 1 {
+                self.checks.is_first_trained = line.step > Some(0);
+                self.check_parameters(false);
+            }
+        }
+        Some(line)
+    }
+
+    /// Must be called after the lines that were read together.
+    pub fn check_lines(&mut self) {
+        self.checks.anew.iter_mut().for_each(Anew::pause);
+        // The first value may come before the first step.
+        if self.checks.values >= 2 {
+            self.check_rate();
+        }
+    }
+
+    /// Must be called when the attempt has ended.
+    pub fn check_end(&mut self, end: &AttemptEnd) {
+        if *end != AttemptEnd::Reached || !self.trial.is_reporter() {
+            return;
+        }
+        self.check_rate();
+        if self.is_at_rung {
+            return;
+        }
+        self.check_parameters(true);
+        self.check_epochs();
+        // With an objective, the trial has failed and its reason has this advice.
+        if self.trial.spec.objective.metric.is_empty()
+            && self.reported.last_values.is_empty()
+            && let Some(advice) = self.advice_on_files()
+        {
+            let text = format!("the program has reported no metrics: {advice}");
+            self.warn("no-metrics", &text);
+        }
+    }
+
+    /// For a program that has reported nothing.
+    pub fn advice_on_files(&self) -> Option<String> {
+        let written = written_files(&self.trial.begin.spool).unwrap_or_default();
+        advice::from_files(written.keys().map(Path::new), self.program.tensorboard)
+    }
+
+    fn handle_note(&mut self, note: Note) {
+        match note {
+            Note::FromZero(from_zero) => {
+                let was = std::mem::replace(&mut self.checks.from_zero, from_zero);
+                // An earlier attempt that has left no checkpoint may have counted in another way.
+                let is_again = self.trial.id().attempt.without_member().0 > 1
+                    && self.trial.begin.order.from.is_none();
+                if was != from_zero || is_again {
+                    let message = ExecutorMessage::CountsEpochs { from_zero };
+                    self.trial.outbox.send(&message);
+                }
+                if from_zero && !was {
+                    eprintln!("the program counts from 0, so its epoch 0 is shown as epoch 1");
+                }
+            }
+            Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
+            Note::Warning(topic, text) => self.warn(&topic, &text),
+            Note::EventFile(_) => {}
+        }
+    }
+
+    fn report_beside(&mut self, line: &MetricsLine) {
+        for message in self.reported.add(line) {
+            eprintln!("{message}");
+        }
+        let time = clock::wall();
+        let point = |(key, value): &(String, f64)| Point {
+            key: key.clone(),
+            step: line.step.unwrap_or(self.position.step),
+            epoch: line.epoch.unwrap_or(self.position.epoch),
+            value: *value,
+            time,
+        };
+        if !line.metrics.is_empty() {
+            let points = line.metrics.iter().map(point).collect();
+            self.trial.report_points(points);
+        }
+    }
+
+    fn check_parameters(&mut self, has_ended: bool) {
+        let unread = self.started.sources.unread.as_mut();
+        if let Some(text) = unread.and_then(|unread| unread.warning(has_ended)) {
+            self.warn("unused-parameter", &text);
+        }
+    }
+
+    /// For programs that `observe.py` cannot judge.
+    fn check_rate(&mut self) {
+        let is_confirmed = |rate: f64| {
+            let mut reported = self.reported.last_values.iter();
+            reported.any(|(name, value)| is_rate(name) && (value - rate).abs() <= rate * 1e-3)
+        };
+        let mut rates = changed_rates(&self.trial.begin.order);
+        let doubtful = rates.find(|(_, rate)| !self.checks.has_optimizer && !is_confirmed(*rate));
+        let text = doubtful.map(|(name, rate)| format!(
+            "this fork has {name}={rate}, but the program may load the old learning rate with its checkpoint: set it again after loading, and report it as the metric {name} to confirm that"
+        ));
+        if let Some(text) = text {
+            self.warn("learning-rate", &text);
+        }
+    }
+
+    /// Compares the epochs of a program that has come to its end with the planned ones.
+    fn check_epochs(&mut self) {
+        let (spec, checks) = (&self.trial.spec, &self.checks);
+        if !spec.has_planned_length() || self.program.by_steps || checks.values == 0 {
+            return;
+        }
+        let (planned, epochs) = (spec.budget(), self.position.epoch as u64);
+        if checks.from_zero && !checks.is_first_trained && epochs == planned + 1 {
+            let text = format!(
+                "the program has reported the epochs 0 to {planned}, which is one more than planned, so epoch 0 seems to be an evaluation before the training; it was counted as epoch 1, but not in trials that start from now on: leave it out"
+            );
+            return self.warn(UNTRAINED_EPOCH, &text);
+        }
+        // Without `{epochs}`, a program may train longer than planned. One with fewer values may have stopped early, unless its last
+        // step is the last epoch.
+        let mut arguments = self.program.command.iter();
+        let has_more = epochs > planned + 1 && arguments.any(|text| text.contains("{epochs}"));
+        let last_steps = planned.saturating_sub(1)..=planned;
+        let has_fewer = epochs + 1 < planned && last_steps.contains(&self.position.step);
+        if checks.has_scheduler && checks.is_epoch_counted && (has_more || has_fewer) {
+            let text = format!(
+                "each of the {epochs} values of {} counts as an epoch, but {planned} are planned, so trials are compared at other epochs than the scheduler's: write a scalar named epoch, or set search.scheduler.unit: step",
+                spec.objective.metric
+            );
+            self.warn("counted-epochs", &text);
+        }
+    }
+
+    fn warn(&mut self, topic: &str, text: &str) {
+        let topics = &mut self.checks.topics;
+        if topics.len() < WARNINGS_MAX && topics.insert(topic.to_owned()) {
+            self.trial.outbox.warn(topic, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn learning_rates_are_known_by_their_names() {
+        let rates = ["lr", "lr0", "optim.LR", "learning rate", "learningRate"];
+        assert!(rates.into_iter().all(is_rate));
+        assert!(!["dropout_rate", "clr", "layers"].into_iter().any(is_rate));
+    }
+}

@@ -1,0 +1,117 @@
+//! Notices parameters that reach no program: no argument names them, and nothing opens the file with all parameters.
+//!
+//! The module `bonfire` needs other parts of that file. It reads a copy, and opens the file itself when `bonfire.params` is first used.
+
+use std::ffi::CString;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use bonfire_domain::search::Assignment;
+use bonfire_domain::spec::{Piece, Program, SEED, Spec, pieces, prefix_of_all};
+
+/// Size of an event of inotify without a name. It begins with the number of its watch.
+const EVENT_BYTES: usize = 16;
+
+pub struct Unread {
+    /// The parameters that no argument names.
+    names: Vec<String>,
+    events: File,
+    /// The number of the watch on the file itself.
+    watch: i32,
+    is_read: bool,
+    is_copy_read: bool,
+}
+
+impl Unread {
+    /// Must be called before the program starts. `None` if it needs nothing from the file at `path`, or that cannot be watched.
+    pub fn watch(
+        program: &Program,
+        sweep: &Spec,
+        parameters: &Assignment,
+        path: &Path,
+    ) -> Option<Unread> {
+        let names = outside_arguments(program, sweep, parameters);
+        if names.is_empty() {
+            return None;
+        }
+        let copy = path.with_extension("copy");
+        fs::copy(path, &copy).ok()?;
+        let events = inotify().ok()?;
+        add_watch(&events, &copy).ok()?;
+        Some(Unread {
+            names,
+            watch: add_watch(&events, path).ok()?,
+            events,
+            is_read: false,
+            is_copy_read: false,
+        })
+    }
+
+    /// For a program that has reported its first value, or has ended.
+    pub fn warning(&mut self, has_ended: bool) -> Option<String> {
+        let mut bytes = [0; 8 * EVENT_BYTES];
+        let count = self.events.read(&mut bytes).unwrap_or(0);
+        for event in bytes[..count].chunks(EVENT_BYTES) {
+            match event.starts_with(&self.watch.to_ne_bytes()) {
+                true => self.is_read = true,
+                false => self.is_copy_read = true,
+            }
+        }
+        // A script that has imported the module may use a parameter at any time.
+        if self.is_read || (self.is_copy_read && !has_ended) {
+            return None;
+        }
+        let (names, first) = (self.names.join(", "), self.names.first()?);
+        Some(format!(
+            "the program does not get {names} from search.parameters, so the search has no effect on that: add an argument such as \"--{first}={{{first}}}\" to command, or read bonfire.params (wandb.config does not have the parameters)"
+        ))
+    }
+}
+
+/// The parameters of a trial that its program can only get from the file.
+fn outside_arguments(program: &Program, sweep: &Spec, parameters: &Assignment) -> Vec<String> {
+    let mut names: Vec<&str> = parameters.keys().map(String::as_str).collect();
+    for argument in &program.command {
+        // A function of `bonfire.tune` is called with all of them.
+        if prefix_of_all(argument).is_some() || argument.ends_with("_preload.py") {
+            return Vec::new();
+        }
+        for piece in pieces(argument, |name| parameters.contains_key(name)) {
+            if let Piece::Parameter(name) | Piece::Flag { name, .. } = piece {
+                names.retain(|other| *other != name);
+            }
+        }
+    }
+    // The seed is also in a variable, and a parameter in `when` may only be there to choose among others.
+    let all = sweep.search.iter().flat_map(|one| one.space.parameters());
+    for condition in all.flat_map(|parameter| &parameter.when) {
+        names.retain(|name| *name != condition.parameter);
+    }
+    names.retain(|name| *name != SEED);
+    names.into_iter().map(str::to_owned).collect()
+}
+
+#[allow(unsafe_code)]
+fn inotify() -> io::Result<File> {
+    // SAFETY: the call takes no pointer.
+    match unsafe { libc::inotify_init1(libc::IN_NONBLOCK | libc::IN_CLOEXEC) } {
+        ..0 => Err(io::Error::last_os_error()),
+        // SAFETY: the descriptor is new, so nothing else owns it.
+        descriptor => Ok(unsafe { File::from_raw_fd(descriptor) }),
+    }
+}
+
+/// Asks for an event when the file is first opened, and returns the number of this watch.
+#[allow(unsafe_code)]
+fn add_watch(events: &File, path: &Path) -> io::Result<i32> {
+    let path = CString::new(path.as_os_str().as_bytes())?;
+    let mask = libc::IN_OPEN | libc::IN_ONESHOT;
+    // SAFETY: the path ends with a zero, and is valid during the call.
+    match unsafe { libc::inotify_add_watch(events.as_raw_fd(), path.as_ptr(), mask) } {
+        ..0 => Err(io::Error::last_os_error()),
+        watch => Ok(watch),
+    }
+}

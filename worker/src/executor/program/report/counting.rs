@@ -1,0 +1,48 @@
+//! Turns the epochs of a program, which may begin with 0, into numbers of completed epochs. No I/O.
+
+use bonfire_domain::order::FirstEpoch;
+
+/// Part of a metric's name that shows the Trainer of transformers. It reports how many epochs are done, which is 0 before the first.
+pub const OF_TRAINER: &str = "samples_per_second";
+
+#[derive(Debug)]
+pub struct Counting {
+    /// `None` before the first epoch.
+    from_zero: Option<bool>,
+    /// What [`Counting::take_change`] has last returned.
+    told: Option<bool>,
+}
+
+impl Counting {
+    pub fn new(first: FirstEpoch) -> Counting {
+        let from_zero = match first {
+            FirstEpoch::One => Some(false),
+            FirstEpoch::Zero => Some(true),
+            FirstEpoch::Unknown => None,
+        };
+        Counting {
+            from_zero,
+            told: None,
+        }
+    }
+
+    /// The number of the program's `epoch`, counted from 1.
+    pub fn count(&mut self, epoch: f64) -> f64 {
+        // A fraction says how much of the training is done, so the first epoch ends at 1.
+        if epoch.fract() != 0.0 {
+            self.take_as_they_are();
+        }
+        epoch + f64::from(u8::from(*self.from_zero.get_or_insert(epoch == 0.0)))
+    }
+
+    /// For a program that turns out to count from 1.
+    pub fn take_as_they_are(&mut self) {
+        self.from_zero = Some(false);
+    }
+
+    /// Whether the program counts from 0, if that is new.
+    pub fn take_change(&mut self) -> Option<bool> {
+        let told = std::mem::replace(&mut self.told, self.from_zero);
+        self.from_zero.filter(|_| told != self.from_zero)
+    }
+}

@@ -1,0 +1,123 @@
+//! Finds the position of a checkpoint of a program without an objective, from all lines that it has reported.
+
+use std::cell::OnceCell;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::{DELAY_MAX, Evaluation, MOVES_MAX, Place};
+
+/// How long a checkpoint waits for a line that may never come.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Each line is an [`Evaluation`], whose value is `None` if it has only an epoch or step.
+#[derive(Default)]
+pub(super) struct Marks {
+    lines: VecDeque<Evaluation>,
+    /// Whether the program has reported anything well before its first checkpoint. If not, it prints each epoch at its end.
+    has_headings: OnceCell<bool>,
+}
+
+impl Marks {
+    pub fn add(&mut self, line: Evaluation) {
+        if self.lines.len() == MOVES_MAX {
+            self.lines.pop_front();
+        }
+        self.lines.push_back(line);
+    }
+
+    /// See [`Evaluations::place`](super::Evaluations::place). With `is_final`, nothing more will be known.
+    pub fn place(
+        &self,
+        (start, end): (Duration, Duration),
+        until: Duration,
+        is_final: bool,
+    ) -> Option<Place> {
+        let is_early = |first: &Evaluation| first.time + DELAY_MAX < start;
+        let has_headings = || self.lines.front().is_some_and(is_early);
+        let has_headings = *self.has_headings.get_or_init(has_headings);
+        // A line may arrive a little after the start of the save that follows it.
+        let middle = start + end.saturating_sub(start) / 2;
+        let count = self.lines.partition_point(|line| line.time < middle);
+        let at = |line: &Evaluation| {
+            Place::At(Evaluation {
+                value: None,
+                ..*line
+            })
+        };
+        let next = self.lines.get(count);
+        let Some(previous) = self.lines.range(..count).next_back() else {
+            return Some(next.map_or(Place::After(None), at));
+        };
+        let epoch = previous.position.epoch;
+        let gap = start.saturating_sub(previous.time);
+        let earlier = self.lines.range(..count).rev();
+        let first = earlier.take_while(|one| one.position.epoch == epoch).last();
+        let span = previous.time.saturating_sub(first.unwrap_or(previous).time);
+        // After a heading, or after lines throughout an epoch, that epoch lasts until the next line, however near that is.
+        let is_within = has_headings && (previous.value.is_none() || span > gap);
+        let wait = next.map_or(until, |next| next.time).saturating_sub(end);
+        // A checkpoint that waits can be lost. So it only waits long if the time between the last two epochs shows that a line is due.
+        let mut earlier = self.lines.range(..count).rev();
+        let before = earlier.find(|one| one.position.epoch != epoch);
+        let is_due = before.is_some_and(|before| previous.time.saturating_sub(before.time) >= gap);
+        let may_wait = !is_final && (is_due || wait < WAIT_MAX);
+        match next {
+            Some(next) if wait < gap && (!is_within || next.position.epoch == epoch) => {
+                Some(at(next))
+            }
+            None if wait < gap && !is_within && may_wait => None,
+            _ => Some(at(previous)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::executor::trial::Position;
+
+    /// The epochs of the checkpoints of three epochs that go like `story`: `head` and `loss` are lines, and a number is milliseconds.
+    fn epochs(story: &str) -> Vec<u64> {
+        let (mut marks, mut now, mut saves) = (Marks::default(), Duration::ZERO, Vec::new());
+        for (epoch, word) in (1..=3).flat_map(|n| story.split(' ').map(move |word| (n, word))) {
+            match (word, word.parse()) {
+                ("save", _) => saves.push(now),
+                (_, Ok(ms)) => now += Duration::from_millis(ms),
+                _ => marks.add(Evaluation {
+                    time: now,
+                    position: Position {
+                        step: epoch,
+                        epoch,
+                        epoch_ends: true,
+                        last: false,
+                    },
+                    value: (word == "loss").then_some(0.5),
+                    is_at_rung: false,
+                    is_after_rung: false,
+                }),
+            }
+        }
+        let epoch = |time| match marks.place((time, time), Duration::MAX, true) {
+            Some(Place::At(at)) => at.position.epoch,
+            _ => 0,
+        };
+        saves.into_iter().map(epoch).collect()
+    }
+
+    #[test]
+    fn a_checkpoint_has_the_epoch_in_which_it_was_saved() {
+        for story in [
+            "1500 loss save",
+            "1500 loss 100 save",
+            "1500 save 400 loss",
+            "1500 head save",
+            "1500 save 5 head",
+            "head 1500 save",
+            "head 1500 loss save",
+            "head 1500 save 3000 loss",
+            "5 loss 700 loss 700 loss 500 save",
+        ] {
+            assert_eq!(epochs(story), [1, 2, 3], "{story}");
+        }
+    }
+}
