@@ -287,12 +287,11 @@ impl<'a> Run<'a> {
                         .map(|(_, value)| *value);
                     let is_evaluation = value.is_some() || line.not_finite.contains(metric);
                     let is_only_position = line == MetricsLine::default();
-                    let (first, time) = (line.metrics.first().map(|one| one.1), line.time);
-                    self.handle_line(line);
+                    self.handle_line(line.clone());
                     if metric.is_empty() {
-                        self.note_evaluation(first, time);
+                        self.note_evaluation(line.metrics.first().map(|one| one.1), &line);
                     } else if is_evaluation {
-                        self.note_evaluation(value, time);
+                        self.note_evaluation(value, &line);
                     } else if is_only_position {
                         self.note_move();
                     }

@@ -8,6 +8,7 @@ use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
 use super::watch::{Evaluation, Found, Place, Watcher};
 use crate::executor::program::Run;
+use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
 /// How long SIGTERM may be held back, so that the checkpoint which a program has just written is not lost.
@@ -18,6 +19,8 @@ pub struct Watched {
     /// The positions of the last evaluation, and of the one before it.
     evaluated: Option<Position>,
     evaluated_before: Option<Position>,
+    /// The epoch and the step of the last evaluation, as the program has given them.
+    given: (Option<f64>, Option<u64>),
     /// The step of the last checkpoint. The coordinator keeps only one for each step.
     saved_step: Option<u64>,
     last_found: Option<Instant>,
@@ -31,6 +34,7 @@ impl Watched {
             watcher,
             evaluated: None,
             evaluated_before: None,
+            given: (None, None),
             saved_step,
             last_found: None,
             is_interrupted: false,
@@ -49,17 +53,23 @@ fn time_of_last_line(metrics: &Path) -> Duration {
 
 impl Run<'_> {
     /// Must be called after a line with the objective was handled. `value`: `None` if it is not finite. Without an objective, that holds for
-    /// all lines and their first metric. `time`: that of the line, unless it is from the metrics file.
-    pub fn note_evaluation(&mut self, value: Option<f64>, time: Option<Duration>) {
+    /// all lines and their first metric.
+    pub fn note_evaluation(&mut self, value: Option<f64>, line: &MetricsLine) {
         let position = self.current_position();
         let Some(watched) = &mut self.started.watched else {
             return;
         };
+        let given = (line.epoch, line.step);
+        let is_repeat =
+            std::mem::replace(&mut watched.given, given) == given && given != (None, None);
         watched.evaluated_before = watched.evaluated.replace(position);
         watched.watcher.add_evaluation(Evaluation {
-            time: time.unwrap_or_else(|| time_of_last_line(&self.started.folder.metrics)),
+            time: line
+                .time
+                .unwrap_or_else(|| time_of_last_line(&self.started.folder.metrics)),
             position,
             value,
+            is_repeat,
             is_at_rung: self.is_at_rung,
             is_after_rung: self.is_after_rung,
         });

@@ -14,6 +14,8 @@ const EVALUATIONS_MAX: usize = 1_000;
 const MOVES_MAX: usize = 100_000;
 /// How late a printed value may arrive.
 const DELAY_MAX: Duration = Duration::from_millis(250);
+/// A running mean is taken as final if no further value has come for this long.
+const MEAN_PAUSE: Duration = Duration::from_secs(5);
 
 /// A report of the objective.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -23,6 +25,8 @@ pub struct Evaluation {
     pub position: Position,
     /// `None` if it is not finite.
     pub value: Option<f64>,
+    /// Whether it replaces the one before it, as the next value of a running mean does.
+    pub is_repeat: bool,
     pub is_at_rung: bool,
     pub is_after_rung: bool,
 }
@@ -85,8 +89,18 @@ impl Evaluations {
     /// The place of a checkpoint that was written from `start` to `end`, and was the newest one at least up to `until`. `None` if that is
     /// not known yet: a nearer evaluation may still come, or a nearer checkpoint.
     pub fn place(&self, start: Duration, end: Duration, until: Duration) -> Option<Place> {
+        self.find((start, end), until, false)
+    }
+
+    /// `is_final`: the checkpoint cannot wait for further lines.
+    fn find(
+        &self,
+        (start, end): (Duration, Duration),
+        until: Duration,
+        is_final: bool,
+    ) -> Option<Place> {
         if !self.are_expected {
-            return self.marks.place((start, end), until, false);
+            return self.marks.place((start, end), until, is_final);
         }
         let previous = self.latest.iter().rfind(|other| other.time <= end);
         let next = self.latest.iter().find(|other| other.time > end);
@@ -120,6 +134,33 @@ impl Evaluations {
             .iter()
             .filter(|other| other.time == nearest.time);
         let mut nearest = *together.clone().next_back()?;
+        // An evaluation that begins after the checkpoint may report a running mean first. Its last value counts.
+        if nearest.time >= start && !together.clone().next()?.is_repeat {
+            let began = nearest.time;
+            let later = self.latest.iter().filter(|other| other.time > began);
+            nearest = *later
+                .take_while(|other| other.is_repeat)
+                .last()
+                .unwrap_or(&nearest);
+            let has_means = self.latest.iter().any(|other| other.is_repeat);
+            let has_ended = self.has_any_after(nearest.time)
+                || self.has_move(nearest.time, Duration::MAX)
+                || until.saturating_sub(nearest.time) >= MEAN_PAUSE;
+            if has_means && !has_ended && !is_final {
+                return None;
+            }
+            // A mean that ran for most of the last epoch is one of the training. The checkpoint may then be from the end of that epoch.
+            let mut earlier = self.latest.iter().rev().filter(|other| other.time < began);
+            let (last, first) = (
+                earlier.clone().next(),
+                earlier.find(|other| !other.is_repeat),
+            );
+            if last.zip(first).is_some_and(|(last, first)| {
+                last.time.saturating_sub(first.time) > start.saturating_sub(last.time)
+            }) {
+                nearest.value = None;
+            }
+        }
         let is_other = |other: &Evaluation| other.position.epoch != nearest.position.epoch;
         let is_within =
             |other: &Evaluation| other.time > start + DELAY_MAX && other.time + DELAY_MAX < end;
@@ -136,7 +177,7 @@ impl Evaluations {
         if is_apart && trains_on && self.has_move(start, end + DELAY_MAX) {
             nearest.value = None;
         }
-        // An evaluation that begins after the checkpoint may report a running mean first.
+        // A running mean may also have a new step with each value.
         let mut later = self.latest.iter().filter(|other| other.time > nearest.time);
         if nearest.time > end + DELAY_MAX
             && later.any(|other| other.position.epoch == nearest.position.epoch)
@@ -150,11 +191,7 @@ impl Evaluations {
     pub fn final_place(&self, start: Duration, end: Duration, until: Duration) -> Place {
         let previous = self.latest.iter().rfind(|other| other.time <= end);
         let after = Place::After(previous.map(|previous| previous.position.step));
-        let place = match self.are_expected {
-            true => self.place(start, end, until),
-            false => self.marks.place((start, end), until, true),
-        };
-        place.unwrap_or(after)
+        self.find((start, end), until, true).unwrap_or(after)
     }
 
     /// Whether there is an evaluation after the end of a checkpoint, other than its own. If it has none, a move counts.

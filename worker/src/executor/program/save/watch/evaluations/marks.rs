@@ -92,6 +92,7 @@ mod tests {
                         last: false,
                     },
                     value: (word == "loss").then_some(0.5),
+                    is_repeat: false,
                     is_at_rung: false,
                     is_after_rung: false,
                 }),

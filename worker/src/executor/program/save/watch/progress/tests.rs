@@ -6,15 +6,15 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Runs a story, and compares its complete checkpoints: the path, the sizes of its files, and its place.
 ///
-/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `epoch` a printed
-/// one, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
+/// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `again` its next running mean,
+/// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
 /// exit code 0.
 #[track_caller]
 fn check(story: &str, expected: &[&str]) {
     let mut progress = Progress::new(Files::new(), None, true);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
-    let (mut step, mut appended) = (0, false);
+    let (mut step, mut epoch, mut appended) = (0, 0, false);
     let (mut copy, mut found) = (Vec::new(), Vec::new());
     let show = |complete: Complete, copy: &[u64]| {
         let place = match complete.place {
@@ -38,17 +38,19 @@ fn check(story: &str, expected: &[&str]) {
             files.insert(name.into(), stamp);
         } else if let Some(name) = word.strip_suffix('!') {
             files.get_mut(Path::new(name)).unwrap().bytes = 0;
-        } else if word == "value" {
+        } else if word == "value" || word == "again" {
             step += 1;
+            epoch += u64::from(word == "value");
             progress.add_evaluation(Evaluation {
                 time: now,
                 position: Position {
                     step,
-                    epoch: step,
+                    epoch,
                     epoch_ends: true,
                     last: false,
                 },
                 value: Some(0.5),
+                is_repeat: word == "again",
                 is_at_rung: false,
                 is_after_rung: false,
             });
@@ -90,6 +92,19 @@ fn a_checkpoint_belongs_to_the_evaluation_before_or_after_it() {
     check("a=5 value 500 a=5 value 500 a=2 100", &expected);
     check("a=5 200 value 900 a=5 200 value 900 a=2 100", &expected);
     check("value 200 a=5 900 value 200 a=5 900 value 100", &expected);
+}
+
+#[test]
+fn a_checkpoint_before_a_running_mean_has_its_last_value() {
+    for delay in [1, 400] {
+        let epoch = format!("2000 a=5 {delay} value 300 again 300 again ");
+        let story = format!("{}100 exit", epoch.repeat(2));
+        check(&story, &["a [5] at 3", "a [5] at 6"]);
+    }
+    check("a=5 100 value 100 again 6000", &["a [5] at 2"]);
+    // The mean is one of the training.
+    let story = "value 900 again 900 again 200 a=5 100 value 900 again 100 exit";
+    check(story, &["a [5] near 5"]);
 }
 
 #[test]
