@@ -1,17 +1,19 @@
 //! Requests for the objects below the prefix of a fleet. Each has a timeout, and each error is a [`StoreFault`].
 
+mod conditions;
 mod sign;
 
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bonfire_web::bucket::{self, Bucket};
 use bytes::Bytes;
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path;
-use object_store::{Error, GetOptions, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion};
+use object_store::{Error, GetOptions, ObjectStoreExt, RetryConfig, UpdateVersion};
 use tokio_stream::{Stream, StreamExt};
 
 use self::sign::Signing;
@@ -48,6 +50,8 @@ pub(super) struct Client {
     /// Empty, or with a slash at its end.
     prefix: String,
     signing: Arc<Signing>,
+    /// The store has accepted an ETag only without its quotes.
+    needs_bare_tags: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -70,6 +74,7 @@ impl Client {
             bucket,
             prefix,
             signing: Arc::default(),
+            needs_bare_tags: Arc::default(),
         })
     }
 
@@ -78,6 +83,7 @@ impl Client {
         let content = Bytes::from_static(b"probe");
         self.put(PROBE, content.clone()).await?;
         self.get(PROBE).await?;
+        self.check_conditions(content.clone()).await;
         self.check_signed(content).await;
         self.list(PROBE).await?;
         self.delete(vec![PROBE.to_owned()]).await
@@ -178,38 +184,6 @@ impl Client {
         self.call("write to", timeout, put).await.map(drop)
     }
 
-    /// Writes an object if it still has this version, or with `None` if it does not exist. Returns whether it did.
-    pub(super) async fn replace(
-        &self,
-        name: &str,
-        content: Bytes,
-        version: Option<UpdateVersion>,
-    ) -> Result<bool, StoreFault> {
-        let (path, store) = (self.path(name)?, &self.bucket.store);
-        let mode = match version {
-            None => PutMode::Create,
-            Some(UpdateVersion {
-                e_tag: None,
-                version: None,
-            }) => PutMode::Overwrite,
-            Some(version) => PutMode::Update(version),
-        };
-        let replace = async {
-            match store
-                .put_opts(&path, content.clone().into(), mode.into())
-                .await
-            {
-                Ok(_) => Ok(true),
-                Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
-                Err(error) if lacks_conditions(&error) => {
-                    store.put(&path, content.into()).await.map(|_| true)
-                }
-                Err(error) => Err(error),
-            }
-        };
-        self.call("write to", TIMEOUT * 2, replace).await
-    }
-
     pub(super) async fn rename(&self, from: &str, to: &str) -> Result<(), StoreFault> {
         let (from, to) = (self.path(from)?, self.path(to)?);
         let renamed = self.bucket.store.rename(&from, &to);
@@ -281,19 +255,6 @@ fn kind_of(error: &str) -> FaultKind {
         true => FaultKind::Denied,
         false => FaultKind::Unavailable,
     }
-}
-
-/// Whether a store has refused a request because it knows no conditions.
-fn lacks_conditions(error: &Error) -> bool {
-    let text = error.to_string();
-    let is_refused = ["400 Bad Request", "501 Not Implemented"]
-        .iter()
-        .any(|status| text.contains(status));
-    is_refused
-        || matches!(
-            error,
-            Error::NotImplemented { .. } | Error::NotSupported { .. }
-        )
 }
 
 /// Whether an object is missing, and not the whole bucket.
