@@ -9,6 +9,7 @@ mod gc;
 mod help;
 mod import;
 mod model;
+mod reading;
 mod serve;
 mod sim;
 mod spec;
@@ -100,6 +101,12 @@ pub struct Global {
     /// Print only results and errors
     #[arg(long, global = true, help_heading = "Output")]
     pub quiet: bool,
+    /// `coordinator` is from `BONFIRE_COORDINATOR`.
+    #[arg(skip)]
+    pub is_from_environment: bool,
+    /// The command changes nothing in its fleet.
+    #[arg(skip)]
+    pub only_reads: bool,
 }
 
 /// The default data directory.

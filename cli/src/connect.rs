@@ -1,6 +1,7 @@
 //! Connects a command to its fleet: the one at a given address, or that of the data directory. If no coordinator is running there, the
 //! command starts one in its own process.
 
+mod identity;
 pub mod local;
 mod pools;
 pub mod signals;
@@ -25,10 +26,8 @@ use crate::connect::local::{
     LocalCoordinator, Owner, RETRY_PAUSE, SHORT_COMMAND_MAX, SweepLock, Workers, has_workers,
     is_listening, is_sweep_locked,
 };
-use crate::output::{REPORTER, error, note};
+use crate::output::{REPORTER, error};
 
-/// Environment variable for the address of a fleet.
-const COORDINATOR: &str = "BONFIRE_COORDINATOR";
 /// Environment variables for a token, and for its file. Other users cannot see the environment in the list of processes.
 pub const TOKEN: &str = "BONFIRE_TOKEN";
 const TOKEN_FILE: &str = "BONFIRE_TOKEN_FILE";
@@ -52,6 +51,9 @@ pub struct Link {
     /// To whom the coordinator belonged when this command connected.
     owner: Owner,
     flags: String,
+    only_reads: bool,
+    /// The mark of the fleet's last restore when this command connected.
+    restore: u32,
 }
 
 /// The coordinator that this process has started for a command, if there is one. Dropping this value stops the coordinator.
@@ -92,8 +94,15 @@ impl Connection for Link {
 }
 
 impl Link {
-    fn new(global: &Global, fleet: Fleet, local: Local, location: Location) -> Link {
-        Link {
+    async fn new(
+        global: &Global,
+        fleet: Fleet,
+        local: Local,
+        location: Location,
+    ) -> Result<Link, Error> {
+        Ok(Link {
+            only_reads: global.only_reads,
+            restore: fleet.hello().await?.restore,
             owner: match &location {
                 Location::Remote { .. } => Owner::Fleet,
                 Location::Directory(data) => Owner::of(data),
@@ -106,7 +115,7 @@ impl Link {
             },
             local,
             flags: flags(global),
-        }
+        })
     }
 
     /// Connects to the fleet.
@@ -121,24 +130,15 @@ impl Link {
                 let text = format!("no fleet was ever started in {}", data.display());
                 return Err(Error::not_found(text).hint("run a sweep first (bonfire run SPEC), or name another fleet with --data DIR or --coordinator ADDR"));
             }
-            (fleet, local) = connect_or_start(&data).await?;
+            (fleet, local) = connect_or_start(&data, global.only_reads).await?;
             location = Location::Directory(data);
         } else {
             let token = find_token(global)?;
-            if global.data.is_some()
-                && std::env::var(COORDINATOR)
-                    .is_ok_and(|named| named == global.coordinator.join(","))
-            {
-                note(&format!(
-                    "using the fleet at {}, from {COORDINATOR}, and not the one in {}; to use that one, unset {COORDINATOR}",
-                    addresses.join(","),
-                    data.display()
-                ));
-            }
             (fleet, local) = (connect(&addresses, &token).await?, Local(None));
+            identity::check_data_flag(global, &fleet).await?;
             location = Location::Remote { addresses, token };
         }
-        Ok(Link::new(global, fleet, local, location))
+        Link::new(global, fleet, local, location).await
     }
 
     /// Reconnects after the coordinator has ended. `may_open`: this process may open the data directory itself if nobody else uses it,
@@ -155,7 +155,7 @@ impl Link {
                 return Err(Error::failed("the coordinator in this process ended"));
             }
             Location::Directory(data) if may_open && Owner::of(data) != Owner::Fleet => {
-                (self.client.fleet, self.local) = connect_or_start(data).await?;
+                (self.client.fleet, self.local) = connect_or_start(data, self.only_reads).await?;
             }
             Location::Directory(data) => {
                 let unreachable =
@@ -174,7 +174,7 @@ impl Link {
     /// - `runs_sweep`: whether this command runs the sweep.
     ///
     /// # Errors
-    /// As [`Link::open`].
+    /// As [`Link::open`], or the fleet was restored from a backup.
     pub async fn wait_for_coordinator(
         &mut self,
         sweep: &str,
@@ -183,7 +183,11 @@ impl Link {
         let began = Instant::now();
         loop {
             let may_open = runs_sweep || !self.runs_elsewhere(sweep);
-            match self.reconnect(may_open).await {
+            let connected = async {
+                self.reconnect(may_open).await?;
+                identity::check_not_restored(self.restore, &self.fleet).await
+            };
+            match connected.await {
                 Err(failure)
                     if failure.kind == ErrorKind::Unreachable
                         && began.elapsed() < RECONNECT_MAX => {}
@@ -260,7 +264,7 @@ impl Link {
 
 /// Connects to the running coordinator of a data directory, or starts one in this process. Waits if another short command is using the
 /// directory.
-async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Error> {
+async fn connect_or_start(data: &Path, only_reads: bool) -> Result<(Fleet, Local), Error> {
     let began = Instant::now();
     loop {
         let is_patient = began.elapsed() < SHORT_COMMAND_MAX;
@@ -269,7 +273,7 @@ async fn connect_or_start(data: &Path) -> Result<(Fleet, Local), Error> {
         {
             return Ok((fleet, Local(None)));
         }
-        let started = LocalCoordinator::for_command(data, None).await;
+        let started = LocalCoordinator::for_command(data, None, only_reads).await;
         // The directory belongs to one of several coordinators. It runs, but they have no leader.
         let lacks_leader = started.is_err() && is_listening(data).await;
         let hint = match started {

@@ -112,7 +112,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Package(args) => model::package::package(global, args).await,
         Command::Coordinator(args) => match &args.command {
             None => fleet::up::coordinator(global, args).await,
-            Some(CoordinatorCommand::Backup { file }) => fleet::backup::backup(global, file),
+            Some(CoordinatorCommand::Backup { file }) => fleet::backup::backup(global, file).await,
             Some(CoordinatorCommand::Restore { file, store }) => {
                 fleet::restore::restore(global, file, store.as_deref()).await
             }

@@ -44,6 +44,8 @@ pub struct CoordinatorConfig {
     /// The coordinator is part of a command that has opened the data directory itself. Clients of external trials can do the same at any
     /// time, so the deadlines of these trials also pass while no coordinator runs.
     pub for_command: bool,
+    /// That command changes nothing. The store stays with its owner, which may be the original of this data directory.
+    pub only_reads: bool,
     /// Addresses of all coordinators, including this one. Empty if there is only one.
     pub join: Vec<String>,
     /// Start a new group from this data directory, without the previous coordinators.
@@ -204,6 +206,7 @@ impl CoordinatorConfig {
             certificate_names: Vec::new(),
             workers_gone: false,
             for_command: false,
+            only_reads: false,
             join: Vec::new(),
             anew: false,
             token: None,

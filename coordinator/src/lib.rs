@@ -6,6 +6,7 @@
 mod access;
 mod api;
 mod app;
+mod backups;
 mod blobs;
 mod config;
 mod duties;
@@ -31,13 +32,14 @@ pub use access::tokens::rotation::rotate_token;
 pub use access::tokens::{
     NamedToken, Role, TokensError, WORKER_TOKEN, create_token, list_tokens, revoke_token,
 };
-pub use blobs::backup::{Backup, BackupGaps};
-pub use blobs::store::{RestoredStore, STORE_FILE, restore_store, store_of};
+pub use backups::{Created, Gaps, Restored, create_backup, restore_backup};
+pub use blobs::store::store_of;
 pub use config::data_dir::{ADDRESS, RESTORING, discover};
 pub use config::error::{RunError, StartError};
 pub use config::pools::{PoolConfig, read_pool_file};
 pub use config::store::{StoreFault, parse_store_address};
 pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
+pub use replication::group::node_of;
 pub use server::connections::raise_open_files_limit;
 pub use server::running::RunningCoordinator;
 

@@ -14,7 +14,12 @@ const GENERAL_OPTIONS: &str =
 /// # Errors
 /// They are invalid, or ask for the help or the version.
 pub fn parse() -> Result<Cli, clap::Error> {
-    Cli::from_arg_matches(&command().try_get_matches()?)
+    let matches = command().try_get_matches()?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    let source = matches.value_source("coordinator");
+    cli.global.is_from_environment = source == Some(clap::parser::ValueSource::EnvVariable);
+    cli.global.only_reads = super::reading::only_reads(&cli.command);
+    Ok(cli)
 }
 
 /// Whether the arguments have `-o jsonl`. For those that clap refuses: it stops at the first mistake, and returns nothing.

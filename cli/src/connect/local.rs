@@ -134,10 +134,12 @@ impl LocalCoordinator {
     pub async fn for_command(
         data: &Path,
         store: Option<&str>,
+        only_reads: bool,
     ) -> Result<Option<LocalCoordinator>, Error> {
         let mut config = CoordinatorConfig::new(data);
         config.listen = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
         config.store = store.map(str::to_owned);
+        config.only_reads = only_reads;
         config.workers_gone = has_local_workers(data) == Some(false);
         LocalCoordinator::start_for_command(config).await
     }

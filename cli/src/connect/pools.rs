@@ -46,7 +46,7 @@ impl Link {
         let (address, token) = (coordinator.address(), coordinator.token().clone());
         let local = Local(Some(coordinator));
         let fleet = client::connect(&[address], &token).await?;
-        Ok(Link::new(global, fleet, local, Location::Directory(data)))
+        Link::new(global, fleet, local, Location::Directory(data)).await
     }
 
     /// Replaces the coordinator in this process by one that has the pools of this file.

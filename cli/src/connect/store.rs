@@ -29,20 +29,20 @@ impl Link {
             let addresses = addresses.join(",");
             return Err(is_running(format!("the fleet at {addresses} is given")));
         }
-        let stored = store_of(&data).filter(|_| addresses.is_empty());
+        let stored = store_of(&data).filter(|_| addresses.is_empty() && !global.only_reads);
         let is_missing = if_missing == IfMissing::Fail && !data.join("format").exists();
         let Some(store) = given.or(stored.as_deref()).filter(|_| !is_missing) else {
             return Link::open(global, if_missing).await;
         };
         let started = match is_listening(&data).await {
             true => None,
-            false => LocalCoordinator::for_command(&data, Some(store)).await?,
+            false => LocalCoordinator::for_command(&data, Some(store), false).await?,
         };
         match started {
             Some(coordinator) => {
                 let fleet = Fleet::at(&coordinator.address(), coordinator.token())?;
                 let local = Local(Some(coordinator));
-                Ok(Link::new(global, fleet, local, Location::Directory(data)))
+                Link::new(global, fleet, local, Location::Directory(data)).await
             }
             None if stored.as_deref() == Some(store) => Link::open(global, if_missing).await,
             None => Err(is_running(format!("another one uses {}", data.display()))),

@@ -6,15 +6,15 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use bonfire_client::{Error, cannot_write, text};
-use bonfire_coordinator::{RESTORING, RestoredStore, inherit_jobs, restore_store};
+use bonfire_coordinator::{RESTORING, Restored, inherit_jobs, restore_backup};
 use serde_json::json;
 
-use super::backup::NODES;
+use super::backup::print_with_gaps;
 use crate::args::Global;
 use crate::connect::signals::Signals;
 use crate::output::errors::Outcome;
+use crate::output::note;
 use crate::output::progress::Transfer;
-use crate::output::{note, print_result, warn};
 
 pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
     let data = global.data_dir();
@@ -36,7 +36,7 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
             "check that this file is an undamaged one of bonfire coordinator backup, and that the disk has enough space",
         )
     })?;
-    let attached = attach_store(&data, store).await.inspect_err(|_| {
+    let restored = finish(&data, store).await.inspect_err(|_| {
         let _ = fs::remove_dir_all(&data);
     })?;
     let synced = nix::unistd::syncfs(&lock).map_err(io::Error::from);
@@ -48,34 +48,23 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
             Vec::from_iter(jobs).join(", ")
         ));
     }
-    let flags = match data.join(NODES).exists() {
-        true => " --join ADDRESSES --anew",
-        false => "",
+    let flags = if restored.is_joined {
+        " --join ADDRESSES"
+    } else {
+        ""
     };
     let data = data.display().to_string();
     let (mut document, mut with_store) = (json!({ "data": data }), String::new());
-    if let Some(RestoredStore {
-        address,
-        copied,
-        missing,
-    }) = attached
-    {
+    if let Some((address, copied)) = restored.store {
         with_store = format!(" with the store {address} ({copied} files copied)");
-        if missing > 0 {
-            let files = text::count(missing, "file");
-            with_store += &format!(", but lacks {files}");
-            warn(&format!(
-                "{missing} files that the backup names are gone or damaged; a store keeps the files of a backup for limits.backup_keep_seconds"
-            ));
-        }
-        document = json!({ "data": data, "store": address, "copied": copied, "missing": missing });
+        document = json!({ "data": data, "store": address, "copied": copied });
     }
-    print_result(&document, || {
-        let quoted = text::quoted(&data);
-        format!(
-            "{data} is restored{with_store}; start it with: bonfire coordinator --data {quoted}{flags}"
-        )
-    })
+    let quoted = text::quoted(&data);
+    let line = format!(
+        "{data} is restored{with_store}; start it with: bonfire coordinator --data {quoted}{flags}"
+    );
+    let hint = "the rest is restored, and can be started";
+    print_with_gaps(document, line, &restored.gaps).map_err(|e| e.context(data).hint(hint))
 }
 
 /// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns the locked mark.
@@ -109,8 +98,8 @@ fn unpack(file: File, data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects a restored directory to its object store, if it has one or gets one.
-async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<RestoredStore>, Error> {
+/// Makes a fleet of the unpacked backup, and shows the progress.
+async fn finish(data: &Path, store: Option<&str>) -> Result<Restored, Error> {
     let mut shown: Option<(&str, Transfer)> = None;
     let progress = |what: &'static str, done, total| {
         shown.take_if(|(before, _)| *before != what);
@@ -119,7 +108,7 @@ async fn attach_store(data: &Path, store: Option<&str>) -> Result<Option<Restore
     };
     let mut signals = Signals::watch()?;
     tokio::select! {
-        restored = restore_store(data, store, progress) => restored.map_err(|e| Error::failed(e.to_string())),
+        restored = restore_backup(data, store, progress) => restored.map_err(|e| Error::failed(e.to_string())),
         () = signals.next() => Err(Error::failed("interrupted").hint("the same command continues with the files that are not copied yet")),
     }
 }

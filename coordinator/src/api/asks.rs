@@ -42,7 +42,17 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
     } = request;
     let id = find_trial(context, trial).await?;
     let at = context.clock.wall();
-    let attempt_id = AttemptId { trial: id, attempt };
+    let (mark, outdated) = (
+        context.restore_mark,
+        AppError::Refused(Refusal::FencedByRestore),
+    );
+    let Some(own) = mark.of_client(attempt.0) else {
+        return Err(outdated.into());
+    };
+    let attempt_id = AttemptId {
+        trial: id,
+        attempt: own,
+    };
     let command = match metrics.is_empty() {
         true => Command::Tell {
             id: attempt_id,
@@ -56,7 +66,13 @@ pub(crate) async fn tell(context: &Context, request: Tell) -> Result<TellDocumen
             at,
         },
     };
-    let effects = context.app.propose(command).await?;
+    let effects = match context.app.propose(command).await {
+        // That refusal has the number in the state, which the client does not know.
+        Err(AppError::Refused(Refusal::Fenced { .. })) if mark.0 != 0 => {
+            return Err(outdated.into());
+        }
+        effects => effects?,
+    };
     let result = effects.iter().find_map(|e| match e {
         Effect::TrialReported {
             repeated,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bonfire_domain::cluster::{SweepState, TrialState};
+use bonfire_domain::restore::RestoreMark;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::http::serving::Http;
@@ -52,6 +53,10 @@ pub(crate) struct Context {
     /// The data directory.
     pub(crate) data: Arc<Path>,
     pub(crate) is_encrypted: bool,
+    /// Converts the ids of attempts on their way to and from workers and clients.
+    pub(crate) restore_mark: RestoreMark,
+    /// A random number, by which a client sees whether two addresses lead to the same leader.
+    pub(crate) instance: u64,
     /// Cancelled at shutdown, which ends all streams.
     pub(crate) stop: CancellationToken,
 }

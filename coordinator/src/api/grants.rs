@@ -10,8 +10,9 @@ use bonfire_domain::{AttemptId, Cluster, WorkerId};
 use crate::access::permissions::Party;
 
 /// The attempt as a party. `None` if it has ended, or belongs to another worker. Ids of workers are random, and the role `worker` cannot
-/// list them.
+/// list them. `id`: as the worker knows it.
 pub(crate) fn party(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> Option<Party> {
+    let id = cluster.restore_mark().attempt(id);
     let trial = cluster.current(id)?;
     let mut attempts = cluster.worker(worker)?.attempts();
     attempts.find(|(_, attempt)| *attempt == id)?;

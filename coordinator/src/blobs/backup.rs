@@ -28,31 +28,21 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(50);
 
 /// A backup that is being made. No blob is deleted until it is finished or dropped.
 #[derive(Debug)]
-pub struct Backup {
+pub(crate) struct Backup {
     data: PathBuf,
     /// The name of its list of blobs, if the fleet has a store and the list is not written yet.
     name: Option<String>,
     _locks: Vec<File>,
 }
 
-/// What may keep a backup from being restored whole.
-#[derive(Debug, Default)]
-pub struct BackupGaps {
-    /// Number of blobs that it names, but that this coordinator does not have on its disk.
-    pub missing: usize,
-    /// The other coordinators do not know yet that they must keep its blobs in the store.
-    pub is_unannounced: bool,
-}
-
 impl Backup {
     /// # Errors
     /// The data directory cannot be written, or lacks a part of the runs.
-    pub fn begin(data: &Path) -> io::Result<Backup> {
+    pub(crate) fn begin(data: &Path) -> io::Result<Backup> {
         check_restore_finished(data).map_err(io::Error::other)?;
         let database = data.join("runs").join(DATABASE);
         if database.with_extension("incomplete").exists() {
-            let text =
-                "this coordinator is still copying the logged runs: make the backup on the leader";
+            let text = "this coordinator is still copying the logged runs: try again later, or on another one";
             return Err(io::Error::other(text));
         }
         let folders = [data.join("blobs"), data.join("runs").join(FILES)];
@@ -75,7 +65,7 @@ impl Backup {
     ///
     /// # Errors
     /// Those of `copy_log`, or the database cannot be copied.
-    pub fn copy_runs_with(
+    pub(crate) fn copy_runs_with(
         &self,
         copy: &Path,
         copy_log: impl FnOnce() -> io::Result<()>,
@@ -99,41 +89,19 @@ impl Backup {
         copied.map_err(io::Error::other)
     }
 
-    /// Brings the database and the metrics in `copy` to the end of its log, and keeps the blobs in the store that it names.
+    /// Keeps the blobs in the store that the backup in `copy` names. Returns false if the other coordinators do not know that yet.
     ///
     /// # Errors
-    /// The copy cannot be read. That may happen if the log grew past the place that was being copied, so the caller copies it again.
-    pub fn finish(&mut self, copy: &Path) -> io::Result<BackupGaps> {
-        let (cluster, references) = replay(copy).map_err(io::Error::other)?;
-        drop_later_reports(&copy.join("tracker"), &cluster).map_err(io::Error::other)?;
-        let lacks = |folder: &str, digest: &bonfire_domain::Digest| {
-            !copy.join(folder).join(digest.hex()).exists()
-        };
-        let mut gaps = BackupGaps::default();
-        gaps.missing += references
-            .segments
-            .iter()
-            .filter(|d| lacks("blobs", d))
-            .count();
+    /// The list of the blobs cannot be written.
+    pub(crate) fn finish(&mut self, copy: &Path, references: &References) -> io::Result<bool> {
         let Some(name) = &self.name else {
-            gaps.missing += references
-                .blobs
-                .iter()
-                .filter(|d| lacks("blobs", d))
-                .count();
-            gaps.missing += references
-                .files
-                .iter()
-                .filter(|d| lacks("runs/files", d))
-                .count();
-            return Ok(gaps);
+            return Ok(true);
         };
         for data in [copy, &self.data] {
-            kept::write(data, name, Some(&references)).map_err(io::Error::other)?;
+            kept::write(data, name, Some(references)).map_err(io::Error::other)?;
         }
         self.name = None;
-        gaps.is_unannounced = !self.wait_until_published();
-        Ok(gaps)
+        Ok(self.wait_until_published())
     }
 
     /// Returns whether each coordinator that deletes blobs sees the lists. A single one also looks in its data directory.
@@ -179,14 +147,27 @@ fn freeze(path: &Path) -> rusqlite::Result<Connection> {
     }
 }
 
-/// The state at the end of the log of a directory that no coordinator uses, and its references. Applies the changes of runs in the log to
-/// the database.
-pub(crate) fn replay(data: &Path) -> Result<(Cluster, References), StartError> {
+/// The end of the log of a directory that no coordinator uses.
+pub(crate) struct Replayed {
+    pub(crate) cluster: Cluster,
+    /// The last index of the log.
+    pub(crate) index: u64,
+    /// The database of runs, with the changes in the log.
+    pub(crate) db: Connection,
+}
+
+impl Replayed {
+    pub(crate) fn references(&self) -> Result<References, StartError> {
+        References::of(&self.cluster, &self.db).map_err(StartError::Runs)
+    }
+}
+
+pub(crate) fn replay(data: &Path) -> Result<Replayed, StartError> {
     let (_, recovered) = DiskLog::open(&data.join("log")).map_err(StartError::Log)?;
     let (runs_entries, mut entries) = RunsEntries::new(Default::default());
     let mut machine = ClusterMachine::new(Some(runs_entries));
     let replayed = recovered.replay(&mut machine);
-    replayed.map_err(|e| RunError::Fatal(e.to_string()))?;
+    let index = replayed.map_err(|e| RunError::Fatal(e.to_string()))?;
     if let Some((index, error)) = machine.unreadable() {
         let error = error.to_string();
         return Err(RunError::Entry { index, error }.into());
@@ -196,12 +177,12 @@ pub(crate) fn replay(data: &Path) -> Result<(Cluster, References), StartError> {
         changes.push((index, data));
     }
     let db = runs::open_with_changes(&data.join("runs"), &changes)?;
-    let references = References::of(machine.cluster(), &db).map_err(StartError::Runs)?;
-    Ok((machine.cluster().clone(), references))
+    let cluster = machine.cluster().clone();
+    Ok(Replayed { cluster, index, db })
 }
 
 /// Removes the reports of attempts that began after the end of the log. A restored fleet uses their numbers again.
-fn drop_later_reports(
+pub(crate) fn drop_later_reports(
     dir: &Path,
     cluster: &Cluster,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {

@@ -73,6 +73,29 @@ impl References {
         };
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.segments.len() + self.blobs.len() + self.files.len()
+    }
+
+    /// Those that belong on the disk of a coordinator, and for which `is_there` is false.
+    pub(crate) fn missing_on_disk(
+        &self,
+        has_store: bool,
+        is_there: impl Fn(Area, Digest) -> bool,
+    ) -> References {
+        let segments = self.segments.iter().copied();
+        let mut missing = References {
+            segments: segments.filter(|d| !is_there(Area::Blobs, *d)).collect(),
+            ..References::default()
+        };
+        for (area, digest) in self.storable() {
+            if !has_store && !is_there(area, digest) {
+                missing.insert(area, digest);
+            }
+        }
+        missing
+    }
+
     /// The blobs that belong in a store, if there is one.
     pub(crate) fn storable(&self) -> impl Iterator<Item = (Area, Digest)> {
         let blobs = self.blobs.iter().map(|digest| (Area::Blobs, *digest));

@@ -12,7 +12,7 @@ pub enum StartError {
     #[error("{} is in use by a running coordinator: use that one with --coordinator, or stop it", data.display())]
     InUse { data: PathBuf },
     #[error(
-        "{} belongs to one of several coordinators: start it with --join, and also with --anew if it was restored from a backup",
+        "{} belongs to one of several coordinators: start it with --join",
         data.display()
     )]
     Joined { data: PathBuf },

@@ -47,6 +47,9 @@ pub(crate) struct PeerStatus {
     /// Its main loop has ended, so it neither votes nor stores the log.
     #[serde(default)]
     pub(crate) has_ended: bool,
+    /// The index of its last applied log entry; 0 while its log is closed. Earlier versions do not tell it.
+    #[serde(default)]
+    pub(crate) applied: Option<u64>,
 }
 
 /// Files that all coordinators must have: the certificate authority, and the last time at which the fleet ran.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bonfire_domain::Cluster;
 use bonfire_domain::metric::ReportBatch;
-use bonfire_store::{Journal, StoreError};
+use bonfire_store::{Journal, StoreError, journal};
 
 use crate::tracking::tracker::{journals, remove_journal, unsealed};
 
@@ -96,10 +96,26 @@ impl FollowerJournals {
 
     /// All copied reports that are not in a segment yet. Blocks on the disk.
     pub(super) fn all(&self, cluster: &Cluster) -> Result<Vec<ReportBatch>, StoreError> {
-        let _state = self.state();
-        match self.0.dir.exists() {
-            true => unsealed(&self.0.dir, cluster),
-            false => Ok(Vec::new()),
+        let (state, dir) = (self.state(), &self.0.dir);
+        if !dir.exists() {
+            return Ok(Vec::new());
         }
+        if !state.is_closed {
+            return unsealed(dir, cluster);
+        }
+        // The tracker appends to them, and opening one would cut off a record that is half written.
+        let fail = |e| StoreError::io("copy", dir, e);
+        let copy = tempfile::tempdir_in(dir.parent().unwrap_or(dir)).map_err(fail)?;
+        for entry in std::fs::read_dir(dir).map_err(fail)? {
+            let name = entry.map_err(fail)?.file_name();
+            // A journal that is gone has become a segment.
+            if journal::parse_name(&name.to_string_lossy()).is_some()
+                && let Err(error) = std::fs::copy(dir.join(&name), copy.path().join(&name))
+                && error.kind() != std::io::ErrorKind::NotFound
+            {
+                return Err(fail(error));
+            }
+        }
+        unsealed(copy.path(), cluster)
     }
 }

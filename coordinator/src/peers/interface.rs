@@ -220,6 +220,7 @@ async fn status(State(peer_server): State<PeerServer>) -> Json<PeerStatus> {
         addresses: nodes.addresses,
         generation: nodes.generation,
         has_state: peer_server.0.has_state,
+        applied: Some(peer_server.app().map_or(0, |app| *app.changes().borrow())),
         store: peer_server.0.object_store.as_ref().map(Attachment::record),
         has_ended: peer_server.app().is_some_and(|app| app.has_ended()),
     })

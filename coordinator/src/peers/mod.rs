@@ -5,6 +5,7 @@
 
 mod access;
 mod bootstrap;
+mod catch_up;
 mod first_snapshot;
 mod follower_journals;
 mod forwarding;
@@ -47,6 +48,8 @@ use crate::server::leader_services::{
 use crate::server::listen::{bind, log_listening};
 use crate::tracking::tracker::merge;
 
+pub(crate) use bootstrap::read_nodes;
+pub(crate) use catch_up::catch_up;
 use forwarding::{forward, wait_until_replaced};
 use interface::PeerServer;
 pub(crate) use start::start;

@@ -47,6 +47,13 @@ pub(crate) fn has_others(data: &Path) -> bool {
     serde_json::from_slice::<Coordinators>(&text).is_ok_and(|nodes| nodes.addresses.len() > 1)
 }
 
+/// The node id of a data directory that belongs to one of several coordinators.
+pub fn node_of(data: &Path) -> Option<u64> {
+    let text = std::fs::read(data.join(FILE)).ok()?;
+    let nodes: Coordinators = serde_json::from_slice(&text).ok()?;
+    Some(nodes.own_id)
+}
+
 /// Stores the group.
 pub(crate) fn store_nodes(data: &Path, nodes: &Coordinators) -> Result<(), StartError> {
     let path = data.join(FILE);

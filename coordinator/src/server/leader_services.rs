@@ -102,12 +102,15 @@ impl LeaderServices {
                 clock: parts.clock.clone(),
                 generation: parts.nodes.as_ref().map_or(0, |nodes| nodes.generation),
                 for_command: parts.config.for_command,
+                only_reads: parts.config.only_reads,
             };
             store = Some(Store::lead(lease, parts.nodes.is_some()).await?);
         }
         let (segment_sender, stored_segments) = mpsc::unbounded_channel();
         let cluster = parts.app.snapshot().await;
         let cluster = cluster.map_err(|e| RunError::Fatal(e.to_string()))?;
+        let restore_mark = cluster.restore_mark();
+        let instance = getrandom::u64().map_err(|e| RunError::Fatal(e.to_string()))?;
         let (dir, blobs) = (disk.data.tracker(), disk.blobs.clone());
         let opened = tokio::task::spawn_blocking(move || Index::open(&dir, &blobs, &cluster)).await;
         let tracker = Tracker::start(TrackerParts {
@@ -163,6 +166,8 @@ impl LeaderServices {
             replicator: parts.replicator,
             data: disk.data.path().into(),
             is_encrypted: disk.encryption.is_some(),
+            restore_mark,
+            instance,
             stop: stop.clone(),
         };
         let (grpc, readiness) = grpc::routes(&context).await;

@@ -126,6 +126,11 @@ pub enum Refusal {
     NotNext { next: u32 },
     #[error("this is not the current attempt of the trial: attempt {} is current", current.0)]
     Fenced { current: Attempt },
+    /// Like `Fenced`, for the client of a restored fleet.
+    #[error(
+        "this is not the current attempt of the trial, or it is from before the fleet was restored: ask for a new trial"
+    )]
+    FencedByRestore,
     /// The transition is not allowed.
     #[error("cannot {action}: it is {state}")]
     WrongState { state: String, action: String },

@@ -24,6 +24,7 @@ pub mod password;
 pub mod placement;
 pub mod pool;
 pub mod reason;
+pub mod restore;
 pub mod retraining;
 pub mod select;
 pub mod session;

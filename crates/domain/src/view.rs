@@ -477,7 +477,7 @@ pub fn ask_document(cluster: &Cluster, leader: &Leader, id: AttemptId) -> Option
     Some(AskDocument::Given {
         trial: sweep.label_of(trial.number),
         number: trial.number,
-        attempt: id.attempt.0,
+        attempt: cluster.restore_mark().for_client(id.attempt),
         parameters: parameters_json(&trial.parameters),
         deadline: leader.deadline(sweep, trial).map(time_text),
     })

@@ -16,6 +16,7 @@ mod monitor;
 mod points;
 mod read;
 mod registry;
+mod restore;
 mod rollout;
 mod schema;
 mod search;
@@ -41,6 +42,7 @@ pub use read::{
 pub use registry::{
     AliasChange, ModelWrite, RegisteredModel, Version, alias_history, model, resolve_source,
 };
+pub use restore::{file_paths, skip_experiment_ids};
 pub use rollout::{
     Check, CheckKind, Counts, FailedRequest, Rollout, RolloutState, RolloutWrite, rollout,
 };

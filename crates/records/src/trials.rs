@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::RunsError;
 use crate::read::{self, Metric, Pair};
+use crate::restore::next_experiment_id;
 use crate::write::RUN_NAME;
 
 /// A trial of a sweep, as a run.
@@ -36,7 +37,7 @@ pub(crate) fn put(
     trials: Vec<TrialRun>,
     sweeps: &[String],
 ) -> Result<(), RunsError> {
-    let sql = "INSERT INTO experiments (name, stage, created, updated) VALUES (?1, 'active', ?2, ?2) \
+    let sql = "INSERT INTO experiments (name, stage, created, updated, id) VALUES (?1, 'active', ?2, ?2, ?3) \
                ON CONFLICT DO UPDATE SET name = name RETURNING id";
     let mut experiments = connection.prepare_cached(sql)?;
     let sql = "INSERT INTO runs (id, experiment, name, user, status, started, ended, stage) \
@@ -52,8 +53,9 @@ pub(crate) fn put(
     let mut metrics = connection.prepare_cached(sql)?;
     for trial in trials {
         let created = trial.started.unwrap_or(0);
+        let new_id = next_experiment_id(connection)?;
         let experiment: i64 =
-            experiments.query_row((&trial.experiment, created), |row| row.get(0))?;
+            experiments.query_row((&trial.experiment, created, new_id), |row| row.get(0))?;
         let run = (
             &trial.id,
             experiment,

@@ -172,10 +172,11 @@ fn apply(connection: &Connection, write: Write) -> Result<WriteResult, RunsError
             time,
         } => {
             check_experiment(connection, &name)?;
-            let sql = "INSERT INTO experiments (name, location, stage, created, updated) \
-                       VALUES (?1, ?2, 'active', ?3, ?3)";
+            let sql = "INSERT INTO experiments (name, location, stage, created, updated, id) \
+                       VALUES (?1, ?2, 'active', ?3, ?3, ?4)";
             let location = location.filter(|location| !location.is_empty());
-            connection.execute(sql, (name, location, time))?;
+            let id = crate::restore::next_experiment_id(connection)?;
+            connection.execute(sql, (name, location, time, id))?;
             let id = connection.last_insert_rowid();
             let max = check::EXPERIMENT_TAG_MAX;
             put_tags(connection, "experiment_tags", id, &tags, max)?;

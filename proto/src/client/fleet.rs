@@ -44,6 +44,10 @@ pub struct Fleet {
 pub struct Hello {
     pub version: String,
     pub node: u64,
+    /// Changes when the fleet is restored from a backup.
+    pub restore: u32,
+    /// A random number of the leader; 0 for earlier versions.
+    pub instance: u64,
 }
 
 /// A stream of JSON documents: new versions of a watched one, or the parts of a long one.
@@ -108,6 +112,8 @@ impl Fleet {
         Ok(Hello {
             version: reply.version,
             node: reply.node,
+            restore: reply.restore,
+            instance: reply.instance,
         })
     }
 

@@ -55,6 +55,8 @@ impl Control for ControlService {
         Ok(Response::new(pb::HelloReply {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.context.node(),
+            restore: self.context.restore_mark.0,
+            instance: self.context.instance,
         }))
     }
 

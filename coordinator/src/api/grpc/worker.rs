@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bonfire_domain::job::JOB_LABEL;
 use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
+use bonfire_domain::restore::RestoreMark;
 use bonfire_domain::{Digest, WallMs, WorkerId, leader};
 use bonfire_proto::pb;
 use bonfire_proto::pb::worker_server::Worker;
@@ -63,7 +64,7 @@ impl Worker for WorkerService {
         let FromWorker::Hello {
             info,
             abilities,
-            status,
+            mut status,
         } = first
         else {
             return Err(WireError::new("message", "the first message must be hello").into());
@@ -76,6 +77,8 @@ impl Worker for WorkerService {
         }
         // A leader that was stopped for a while may not know yet that it is replaced. It would stop the attempts of its successor.
         self.context.app.read(|_| ()).await?;
+        let mark = self.context.restore_mark;
+        mark.status(&mut status);
         let number = self.next_stream.fetch_add(1, Ordering::Relaxed);
         let (orders, queue) = mpsc::channel(self.context.limits.orders_max + 2);
         let replaced = CancellationToken::new();
@@ -110,6 +113,7 @@ impl Worker for WorkerService {
         let stop = Box::pin(self.context.stop.clone().cancelled_owned());
         Ok(Response::new(Orders {
             queue,
+            mark,
             stop: Some(stop),
         }))
     }
@@ -191,6 +195,7 @@ fn digest(request: &pb::DigestRequest) -> Result<Digest, Status> {
 /// The stream of messages to a worker. Ends with a farewell when the coordinator stops or no longer leads.
 pub(super) struct Orders {
     queue: mpsc::Receiver<ToWorker>,
+    mark: RestoreMark,
     /// Completes when the stream must end. `None` after the farewell.
     stop: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -202,11 +207,14 @@ impl tokio_stream::Stream for Orders {
         mut self: Pin<&mut Self>,
         cx: &mut std::task::Context<'_>,
     ) -> Poll<Option<Self::Item>> {
-        let Orders { queue, stop } = &mut *self;
+        let Orders { queue, mark, stop } = &mut *self;
         let Some(stopped) = stop else {
             return Poll::Ready(None);
         };
-        if let Poll::Ready(order) = queue.poll_recv(cx) {
+        if let Poll::Ready(mut order) = queue.poll_recv(cx) {
+            if let Some(ToWorker::Order(order)) = &mut order {
+                mark.order(order);
+            }
             return Poll::Ready(order.map(|order| Ok(order.into())));
         }
         ready!(stopped.as_mut().poll(cx));
@@ -249,7 +257,7 @@ impl Session {
                     break;
                 }
             };
-            match FromWorker::try_from(message) {
+            match FromWorker::try_from(message).map(|m| unmark(self.context.restore_mark, m)) {
                 Ok(FromWorker::Heartbeat(status)) => {
                     checks.forget_before(status.first_unacknowledged);
                     self.pass_on(leader::Input::Heartbeat { worker, status });
@@ -288,6 +296,17 @@ impl Session {
     }
 }
 
+/// Gives the attempts in a message the ids that they have in the state.
+fn unmark(mark: RestoreMark, mut message: FromWorker) -> FromWorker {
+    match &mut message {
+        FromWorker::Heartbeat(status) => mark.status(status),
+        FromWorker::Events(events) => events.iter_mut().for_each(|(_, event)| mark.event(event)),
+        // Stacks are matched by the random number of their request.
+        FromWorker::Stacks(_) | FromWorker::Hello { .. } | FromWorker::Goodbye => {}
+    }
+    message
+}
+
 /// The acknowledgement of a batch, and a signal that the batch is stored. `None` for batches that are ignored.
 type Pending = (Ack, Option<oneshot::Receiver<()>>);
 
@@ -319,6 +338,7 @@ async fn receive_reports(
             attempt: batch.attempt,
             sequence: batch.sequence,
         };
+        batch.trial = context.restore_mark.trial(batch.trial);
         let durable = match is_current(&context, &batch).await {
             Ok(true) => match context.tracker.report(batch).await {
                 Ok(durable) => Some(durable),

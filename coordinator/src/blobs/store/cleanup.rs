@@ -113,7 +113,9 @@ impl Store {
         names: Vec<String>,
     ) -> Result<(), StoreFault> {
         let mut deleted = Ok(());
-        if let Some(lease) = self.lease().filter(|_| !names.is_empty()) {
+        // A command that only reads leaves them to the owner, which finds them as orphans.
+        let lease = self.lease().filter(|lease| !lease.only_reads());
+        if let Some(lease) = lease.filter(|_| !names.is_empty()) {
             let client = lease.client().await?;
             lease.confirm(client).await?;
             deleted = client.delete(names).await;

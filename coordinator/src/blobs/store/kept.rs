@@ -205,6 +205,9 @@ impl Store {
         give_up: Option<u64>,
         is_dry_run: bool,
     ) -> Result<BackupSpace, StoreFault> {
+        if !is_dry_run {
+            self.allow_writes();
+        }
         let mut staying = self.kept(users).await?;
         staying.is_all = false;
         if staying.lists.is_empty() {

@@ -21,6 +21,9 @@ use crate::tracking::runs::Runs;
 const RENEW_PAUSE: Duration = Duration::from_secs(10);
 /// The same while blobs are uploaded, so that a copy of the data directory which lacks them is soon outdated.
 const BUSY_RENEW_PAUSE: Duration = Duration::from_secs(1);
+/// The two pauses in a bucket that keeps each version of the marker. In between, the leader only reads it.
+const QUIET_PAUSE: Duration = Duration::from_secs(3_600);
+const BUSY_QUIET_PAUSE: Duration = Duration::from_secs(300);
 /// A fleet has ended if its marker does not change for this long.
 pub(super) const SILENCE: Duration = RENEW_PAUSE.saturating_mul(3);
 /// How often a renewal reads the marker again if it has changed before it was written.
@@ -40,6 +43,8 @@ pub(crate) struct LeaseParts {
     /// The generation of the group of coordinators; 0 for a single one.
     pub(crate) generation: u64,
     pub(crate) for_command: bool,
+    /// See `CoordinatorConfig::only_reads`.
+    pub(crate) only_reads: bool,
 }
 
 pub(super) struct Lease {
@@ -50,20 +55,38 @@ pub(super) struct Lease {
     lost: Mutex<Option<StoreFault>>,
     /// Blobs were uploaded since the last renewal.
     has_uploads: AtomicBool,
+    /// The bucket kept old versions at the last renewal.
+    has_versions: AtomicBool,
+    /// While this is set, the marker is only checked, and nothing is deleted.
+    only_reads: AtomicBool,
+    /// The client during that time.
+    reader: OnceCell<Client>,
 }
 
 impl Lease {
     pub(super) fn new(parts: LeaseParts) -> Lease {
         Lease {
+            only_reads: AtomicBool::new(parts.only_reads),
+            reader: OnceCell::new(),
             parts,
             client: OnceCell::new(),
             lost: Mutex::default(),
             has_uploads: AtomicBool::new(false),
+            has_versions: AtomicBool::new(false),
         }
     }
 
     pub(super) fn note_upload(&self) {
         self.has_uploads.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn only_reads(&self) -> bool {
+        self.only_reads.load(Ordering::Relaxed)
+    }
+
+    /// Takes the prefix at its next use. Other commands may write through the coordinator of one that only reads, such as `serve`.
+    pub(super) fn allow_writes(&self) {
+        self.only_reads.store(false, Ordering::Relaxed);
     }
 
     /// The client, if the prefix belongs to this fleet.
@@ -72,14 +95,25 @@ impl Lease {
         if let Some(lost) = lost {
             return Err(lost);
         }
-        let acquire = async {
-            let client = match &self.parts.attachment.client {
-                Some(client) => client.clone(),
-                None => Client::open(&self.parts.attachment.record().address).await?,
+        if self.only_reads() {
+            let check = async {
+                let client = self.open().await?;
+                self.confirm(&client).await.map(|_| client)
             };
+            return self.reader.get_or_try_init(|| check).await;
+        }
+        let acquire = async {
+            let client = self.open().await?;
             self.renew(&client, true).await.map(|()| client)
         };
         self.client.get_or_try_init(|| acquire).await
+    }
+
+    async fn open(&self) -> Result<Client, StoreFault> {
+        match &self.parts.attachment.client {
+            Some(client) => Ok(client.clone()),
+            None => Client::open(&self.parts.attachment.record().address).await,
+        }
     }
 
     /// Checks that the prefix belongs to this fleet, and that this coordinator still leads. `None`: there is no marker yet.
@@ -130,7 +164,7 @@ impl Lease {
             disowned.map_err(StoreFault::unavailable)?;
             return Err(fault);
         }
-        if self.takes_over(&marker) && !self.parts.attachment.has_ended(&marker)? {
+        if self.takes_over(&marker) && !self.parts.attachment.has_ended(client, &marker).await? {
             return Err(StoreFault::unavailable(format!(
                 "the last coordinator of the store {} was not shut down: waiting {} s to see that it has ended",
                 record.address,
@@ -142,7 +176,7 @@ impl Lease {
 
     /// Whether this data directory is about to take the prefix from one that may still be used.
     fn takes_over(&self, marker: &Marker) -> bool {
-        let is_first = !self.client.initialized() && !self.parts.has_others;
+        let is_first = !self.client.initialized() && !self.parts.has_others && !self.only_reads();
         is_first && self.parts.attachment.is_from_elsewhere(marker)
     }
 
@@ -170,6 +204,9 @@ impl Lease {
             let mut marker =
                 Marker::new(&attachment.record(), position.unwrap_or_default(), running);
             marker.lock.clone_from(&attachment.lock);
+            let has_versions = before.as_ref().is_some_and(Marker::has_versions);
+            self.has_versions.store(has_versions, Ordering::Relaxed);
+            marker.is_quiet = is_running && has_versions;
             // JSON has 53 bits in many programs.
             let new = getrandom::u64().map_err(StoreFault::unavailable)? >> 11;
             let current = before.as_ref().and_then(|before| before.stamp);
@@ -202,19 +239,39 @@ impl Lease {
     }
 
     async fn renew_regularly(&self) {
-        let mut last = Instant::now();
+        let (mut checked, mut written) = (Instant::now(), Instant::now());
+        // `has_uploads`: since the marker was written. `is_quiet`: as it was read last.
+        let (mut has_uploads, mut is_quiet) = (false, false);
         loop {
             tokio::time::sleep(BUSY_RENEW_PAUSE).await;
-            if !self.has_uploads.swap(false, Ordering::Relaxed) && last.elapsed() < RENEW_PAUSE {
+            let is_busy = self.has_uploads.swap(false, Ordering::Relaxed);
+            has_uploads |= is_busy;
+            if (is_quiet || !is_busy) && checked.elapsed() < RENEW_PAUSE {
                 continue;
             }
-            last = Instant::now();
-            let renewed = match self.client.get() {
-                Some(client) => self.renew(client, true).await,
-                None if self.parts.attachment.client.is_some() => self.client().await.map(drop),
-                None => Ok(()),
+            checked = Instant::now();
+            let renew = async {
+                let Some(client) = self.client.get() else {
+                    return match self.parts.attachment.client {
+                        Some(_) => self.client().await.map(drop),
+                        None => Ok(()),
+                    };
+                };
+                is_quiet = self.has_versions.load(Ordering::Relaxed)
+                    && self.confirm(client).await?.is_some_and(|(m, _)| m.is_quiet);
+                let pause = if has_uploads {
+                    BUSY_QUIET_PAUSE
+                } else {
+                    QUIET_PAUSE
+                };
+                if is_quiet && written.elapsed() < pause {
+                    return Ok(());
+                }
+                self.renew(client, true).await?;
+                (written, has_uploads) = (Instant::now(), false);
+                Ok(())
             };
-            if let Err(fault) = renewed {
+            if let Err(fault) = renew.await {
                 self.report(&fault.text);
             }
         }

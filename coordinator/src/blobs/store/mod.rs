@@ -31,9 +31,10 @@ use objects::Copies;
 
 pub(crate) use lease::LeaseParts;
 pub(crate) use objects::{Area, BlobCopy};
+pub(crate) use owner::STORE_FILE;
+pub use owner::store_of;
 pub(crate) use owner::{Attachment, Record};
-pub use owner::{STORE_FILE, store_of};
-pub use restore::{RestoredStore, restore_store};
+pub(crate) use restore::restore_store;
 pub(crate) use transfer::Reader;
 
 /// How long the result of a listing is used. Only other programs can make it wrong.
@@ -131,6 +132,13 @@ impl Store {
         match &self.0.access {
             Access::Leader(lease) => lease.client().await,
             Access::Offline(client) => Ok(client),
+        }
+    }
+
+    /// Must be called before something is written or deleted at a user's request.
+    fn allow_writes(&self) {
+        if let Some(lease) = self.lease() {
+            lease.allow_writes();
         }
     }
 
@@ -258,6 +266,7 @@ impl Store {
         checksum: &str,
     ) -> Result<PieceUpload, StoreFault> {
         let key = (Area::Blobs, copy.digest);
+        self.allow_writes();
         self.note_wanted(Area::Blobs, copy.digest);
         let uploading = self.known().blobs.get(&key).and_then(|b| b.uploading);
         if uploading != Some(copy) {

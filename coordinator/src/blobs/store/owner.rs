@@ -24,7 +24,7 @@ use crate::replication::group::{has_others, is_joined};
 use crate::tracking::runs::Runs;
 
 /// The file in a data directory that names its store.
-pub const STORE_FILE: &str = "store.json";
+pub(crate) const STORE_FILE: &str = "store.json";
 const MARKER: &str = "fleet.json";
 const HOW_TO_MOVE: &str = "to move a fleet, stop it, run bonfire coordinator backup FILE, and then bonfire coordinator restore FILE --store ADDRESS --data NEW";
 
@@ -93,6 +93,9 @@ pub(super) struct Marker {
     version: Option<UpdateVersion>,
     /// When a running leader wrote it, in milliseconds since 1970. `None` after a shutdown.
     pub(super) running: Option<i64>,
+    /// The bucket keeps old versions, so the leader rarely writes the marker. It still reads it, and answers [`Marker::ask_leader`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_quiet: bool,
 }
 
 impl Marker {
@@ -105,6 +108,7 @@ impl Marker {
             lock: None,
             version: None,
             running,
+            is_quiet: false,
         }
     }
 
@@ -133,6 +137,36 @@ impl Marker {
         }
         let version = before.and_then(|before| before.version.clone());
         client.replace(MARKER, self.encode()?, version).await
+    }
+
+    /// Takes a prefix without a marker, whatever else it has. Returns false if somebody else has written first.
+    pub(super) async fn create(&self, client: &Client) -> Result<bool, StoreFault> {
+        client.replace(MARKER, self.encode()?, None).await
+    }
+
+    /// Whether each write of the marker adds a version to the bucket. S3 calls the version `null` while versioning is suspended.
+    pub(super) fn has_versions(&self) -> bool {
+        let version = self.version.as_ref().and_then(|v| v.version.as_deref());
+        version.is_some_and(|version| version != "null")
+    }
+
+    /// Makes a quiet leader write the marker within its next pause, so that its silence shows that it has ended.
+    pub(super) async fn ask_leader(&self, client: &Client) -> Result<(), StoreFault> {
+        if self.is_quiet {
+            let asking = Marker {
+                is_quiet: false,
+                ..self.clone()
+            };
+            // If somebody else has written first, that was the leader, or the same question.
+            asking.replace(client, Some(self)).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a leader or a restore has written the marker since `earlier` was read.
+    pub(super) fn is_renewed_since(&self, earlier: &Marker) -> bool {
+        let renewal = |m: &Marker| (m.owner, m.stamp, m.running, m.position);
+        renewal(self) != renewal(earlier)
     }
 
     fn encode(&self) -> Result<bytes::Bytes, StoreFault> {
@@ -274,7 +308,7 @@ impl Attachment {
 
     async fn wait_for_previous(&self, client: &Client) -> Result<(), StoreFault> {
         while let Some(marker) = Marker::read(client).await? {
-            if self.has_ended(&marker)? {
+            if self.has_ended(client, &marker).await? {
                 break;
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -291,19 +325,24 @@ impl Attachment {
     ///
     /// # Errors
     /// That leader still runs.
-    pub(super) fn has_ended(&self, marker: &Marker) -> Result<bool, StoreFault> {
+    pub(super) async fn has_ended(
+        &self,
+        client: &Client,
+        marker: &Marker,
+    ) -> Result<bool, StoreFault> {
         if !self.is_from_elsewhere(marker) {
             return Ok(true);
         }
+        marker.ask_leader(client).await?;
         let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, since) = watched.get_or_insert_with(|| {
             let seconds = SILENCE.as_secs();
             tracing::info!("the last coordinator of the store was not shut down: waiting {seconds} s to see that it has ended");
             (marker.clone(), Instant::now())
         });
-        match first == marker {
-            true => Ok(since.elapsed() >= SILENCE),
-            false => Err(still_runs(&self.record().address)),
+        match marker.is_renewed_since(first) {
+            true => Err(still_runs(&self.record().address)),
+            false => Ok(since.elapsed() >= SILENCE),
         }
     }
 

@@ -1,7 +1,6 @@
 //! Connects a restored data directory to a store: takes over the prefix of its backup, or copies its blobs to another one.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
@@ -13,7 +12,7 @@ use super::kept::{self, Kept};
 use super::lease::SILENCE;
 use super::owner::{Marker, Record, no_marker, not_ours, other_fleet, still_runs};
 use super::{Access, Area, FaultKind, Store, StoreFault, in_parallel};
-use crate::blobs::backup;
+use crate::blobs::references::References;
 use crate::config::data_dir::{DataDir, TOKEN, read_token};
 use crate::config::error::StartError;
 use crate::tracking::runs::FILES;
@@ -25,13 +24,17 @@ const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The result of [`restore_store`].
-#[derive(Debug)]
-pub struct RestoredStore {
-    pub address: String,
+#[derive(Debug, Default)]
+pub(crate) struct RestoredStore {
+    pub(crate) address: String,
     /// Number of blobs that were copied to the store.
-    pub copied: u64,
-    /// Number of blobs that the backup names, but that are gone or damaged.
-    pub missing: u64,
+    pub(crate) copied: u64,
+    /// Blobs that the backup names, but that are gone or damaged.
+    pub(crate) missing: References,
+    /// Blobs that the store of the backup has lost, and that an earlier restore has copied to this one.
+    pub(crate) only_in_target: References,
+    /// Why the store of the backup could not be read, although it was needed.
+    pub(crate) unreadable: Option<StoreFault>,
 }
 
 type Name = (Area, Digest);
@@ -52,17 +55,18 @@ enum Source {
 ///
 /// # Errors
 /// The prefix is in use, or a store cannot be used. Another call continues with the blobs that are not copied yet.
-pub async fn restore_store(
-    data: &Path,
+pub(crate) async fn restore_store(
+    dir: &DataDir,
+    references: &References,
     target: Option<&str>,
     mut progress: impl FnMut(&'static str, u64, u64),
 ) -> Result<Option<RestoredStore>, StartError> {
+    let data = dir.path();
     let before = Record::read(data)?;
     let old_address = before.as_ref().map(|record| record.address.as_str());
     let Some(address) = target.or(old_address) else {
         return Ok(None);
     };
-    let dir = DataDir::open(data)?;
     let mut record = Record::new(address, &read_token(&data.join(TOKEN))?)?;
     if let Some(before) = &before {
         record.fleet.clone_from(&before.fleet);
@@ -72,38 +76,73 @@ pub async fn restore_store(
     match &mut marker {
         Some(marker) if marker.fleet != record.fleet => return Err(other_fleet(address).into()),
         Some(marker) => wait_until_stopped(&client, marker, &mut progress).await?,
-        None if old_address == Some(address) => return Err(no_marker(address).into()),
+        None if target.is_none() => {
+            let text = format!(
+                "{}. If its files are lost, name a copy of the prefix with --store, or an empty prefix to restore without them",
+                no_marker(address)
+            );
+            return Err(not_ours(text).into());
+        }
         None => {}
     }
     client.check_rights().await?;
 
     let store = Store::new(Access::Offline(client.clone()));
-    let (_, references) = backup::replay(dir.path())?;
     let mut kept = Kept::read(&client, u64::MAX, &kept::Lists::new()).await?;
     let earlier = kept.take_until(kept::time_of_backup(data));
-    let (needed, newer) = compare(&store, references.storable().collect(), &earlier).await?;
+    let named: BTreeSet<Name> = references.storable().collect();
+    let (mut needed, newer) = compare(&store, named.clone(), &earlier).await?;
     if target.is_none() && newer > 0 {
         return Err(not_ours(format!(
             "the store {address} has {newer} files that this backup does not know, and the restored fleet would delete them in time: if the fleet's data directory is lost, confirm with --store {address}; to keep both fleets, name another prefix with --store"
         )).into());
     }
-    let source = match old_address {
-        None => Source::Disk {
-            blobs: LocalBlobs::open(&dir.blobs())?,
-            files: LocalBlobs::open(&dir.runs().join(FILES))?,
-        },
-        Some(old) if old == address || needed.is_empty() => Source::Store(store.clone()),
-        Some(old) => {
-            let client = Client::open(old).await?;
-            Marker::read(&client).await?.ok_or_else(|| no_marker(old))?;
-            Source::Store(Store::new(Access::Offline(client)))
-        }
+    // A tool such as rclone has copied the prefix, with its marker or without. The marker of an earlier restore has another owner.
+    let is_copy = match (&marker, &before) {
+        (Some(marker), Some(before)) => marker.owner == before.owner,
+        (None, Some(_)) => needed.len() < named.len(),
+        (_, None) => false,
     };
-    let own = Marker::new(&record, (0, 0), None);
-    if newer > 0 && old_address == Some(address) {
-        kept::keep_unknown(&client, &references).await?;
+    let mut restored = RestoredStore {
+        address: address.to_owned(),
+        ..RestoredStore::default()
+    };
+    // The blobs that the source lacks.
+    let (source, gone) = match old_address {
+        None => {
+            let blobs = LocalBlobs::open(&dir.blobs())?;
+            let files = LocalBlobs::open(&dir.runs().join(FILES))?;
+            (Source::Disk { blobs, files }, BTreeSet::new())
+        }
+        Some(old) if old == address || (is_copy && needed.is_empty()) => {
+            (Source::Store(store.clone()), needed.clone())
+        }
+        Some(old) => match open_source(old, &named).await {
+            Ok((from, gone)) => (Source::Store(from), gone),
+            // Its bucket may be what was lost.
+            Err(fault) => {
+                restored.unreadable = Some(fault);
+                (Source::Store(store.clone()), needed.clone())
+            }
+        },
+    };
+    for (area, digest) in gone {
+        if needed.remove(&(area, digest)) {
+            restored.missing.insert(area, digest);
+        } else if !is_copy {
+            // A drill into the prefix of the last one must not hide that the fleet has lost it.
+            restored.only_in_target.insert(area, digest);
+        }
     }
-    if !own.replace(&client, marker.as_ref()).await? {
+    let own = Marker::new(&record, (0, 0), None);
+    if newer > 0 && (is_copy || old_address == Some(address)) {
+        kept::keep_unknown(&client, references).await?;
+    }
+    let is_taken = match marker {
+        None if is_copy => own.create(&client).await?,
+        marker => own.replace(&client, marker.as_ref()).await?,
+    };
+    if !is_taken {
         return Err(still_runs(address).into());
     }
     if old_address != Some(address) {
@@ -111,16 +150,17 @@ pub async fn restore_store(
         let _ = std::fs::remove_dir_all(data.join(kept::FOLDER));
     }
 
-    let (total, mut copied, mut missing) = (needed.len() as u64, 0, 0);
+    let (total, mut done) = (needed.len() as u64, 0);
     let copy = |name| copy_patiently(source.clone(), store.clone(), name);
-    let count = |is_copied| {
+    let count = |((area, digest), is_copied)| {
         match is_copied {
-            true => copied += 1,
-            false => missing += 1,
+            true => restored.copied += 1,
+            false => restored.missing.insert(area, digest),
         }
-        progress("copying files to the store", copied + missing, total);
+        done += 1;
+        progress("copying files to the store", done, total);
     };
-    in_parallel(needed, COPIES_MAX, copy, count).await?;
+    in_parallel(Vec::from_iter(needed), COPIES_MAX, copy, count).await?;
     record.write(data)?;
     if let Source::Disk { blobs, files } = source {
         for local in [blobs, files] {
@@ -131,11 +171,17 @@ pub async fn restore_store(
             }
         }
     }
-    Ok(Some(RestoredStore {
-        address: record.address,
-        copied,
-        missing,
-    }))
+    Ok(Some(restored))
+}
+
+/// Opens the store of the backup for reading. Also returns the named blobs that it lacks.
+async fn open_source(
+    address: &str,
+    named: &BTreeSet<Name>,
+) -> Result<(Store, BTreeSet<Name>), StoreFault> {
+    let store = Store::new(Access::Offline(Client::open(address).await?));
+    let (gone, _) = compare(&store, named.clone(), &Kept::default()).await?;
+    Ok((store, gone))
 }
 
 /// Refuses a prefix whose fleet still runs. If it was not shut down, only the time shows that.
@@ -145,6 +191,7 @@ async fn wait_until_stopped(
     progress: &mut impl FnMut(&'static str, u64, u64),
 ) -> Result<(), StoreFault> {
     let seconds = marker.running.map_or(0, |_| SILENCE.as_secs());
+    marker.ask_leader(client).await?;
     for second in 0..seconds {
         progress("checking that the fleet has ended", second, seconds);
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -153,8 +200,9 @@ async fn wait_until_stopped(
                 *marker = now;
                 break;
             }
-            Some(now) if now != *marker => return Err(still_runs(&client.address)),
-            _ => {}
+            Some(now) if now.is_renewed_since(marker) => return Err(still_runs(&client.address)),
+            Some(now) => *marker = now,
+            None => {}
         }
     }
     Ok(())
@@ -165,7 +213,7 @@ async fn compare(
     store: &Store,
     mut named: BTreeSet<Name>,
     earlier: &Kept,
-) -> Result<(Vec<Name>, u64), StoreFault> {
+) -> Result<(BTreeSet<Name>, u64), StoreFault> {
     let mut others = 0;
     for area in Area::ALL {
         for (digest, copies) in store.list(area).await? {
@@ -177,19 +225,19 @@ async fn compare(
             }
         }
     }
-    Ok((named.into_iter().collect(), others))
+    Ok((named, others))
 }
 
-/// Returns whether the source had an intact copy.
-async fn copy_patiently(source: Source, to: Store, name: Name) -> Result<bool, StoreFault> {
+/// Returns the name, and whether the source had an intact copy.
+async fn copy_patiently(source: Source, to: Store, name: Name) -> Result<(Name, bool), StoreFault> {
     let began = Instant::now();
     loop {
         match copy(&source, &to, name).await {
-            Err(fault) if fault.kind == FaultKind::Damaged => return Ok(false),
+            Err(fault) if fault.kind == FaultKind::Damaged => return Ok((name, false)),
             Err(fault) if fault.kind == FaultKind::Unavailable && began.elapsed() < OUTAGE_MAX => {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
-            result => return result,
+            result => return result.map(|is_copied| (name, is_copied)),
         }
     }
 }

@@ -44,6 +44,7 @@ pub(crate) struct Reader {
 
 impl Store {
     pub(crate) async fn writer(&self, area: Area, blob: BlobRef) -> Result<Writer, StoreFault> {
+        self.allow_writes();
         let permit = self.0.writers.clone().acquire_owned().await;
         Ok(Writer {
             store: self.clone(),

@@ -31,6 +31,7 @@ mod program;
 mod reopen;
 mod report;
 mod resources;
+mod restore;
 mod retry;
 mod servers;
 mod snapshot;

@@ -24,6 +24,8 @@ const KEPT: u16 = 2;
 const FINDINGS: u16 = 6;
 /// Tag of the section with the postponed events of workers.
 const POSTPONED: u16 = 9;
+/// Tag of the section with the mark of the last restore.
+const RESTORE: u16 = 7;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -82,6 +84,8 @@ impl Cluster {
         let mut newer = Vec::new();
         newer.extend(section(FINDINGS, &findings));
         newer.extend(section(POSTPONED, &self.postponed()));
+        let mark = Some(self.sweeps.restore_mark).filter(|mark| mark.0 != 0);
+        newer.extend(mark.map(|mark| (RESTORE, postcard::to_stdvec(&mark).unwrap_or_default())));
         let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
@@ -153,6 +157,7 @@ impl Cluster {
                     KEPT => cluster.set_kept(decode_whole(bytes)?),
                     FINDINGS => cluster.set_findings(decode_whole(bytes)?),
                     POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
+                    RESTORE => cluster.sweeps.restore_mark = decode_whole(bytes)?,
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }

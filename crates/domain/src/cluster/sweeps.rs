@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Act, Cluster, Sweep};
 use crate::effect::Refusal;
 use crate::id::{LogIndex, SweepId};
+use crate::restore::RestoreMark;
 
 /// The sweeps, by id and by name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -19,6 +20,9 @@ pub(super) struct Sweeps {
     /// What users did to each sweep. Snapshots store it after the state.
     #[serde(skip)]
     pub(super) acts: BTreeMap<SweepId, Vec<Act>>,
+    /// Snapshots store it in a section.
+    #[serde(skip)]
+    pub(super) restore_mark: RestoreMark,
     #[serde(skip)]
     indexes: Indexes,
 }

@@ -276,7 +276,14 @@ impl Follower {
             };
             report.version = model.version.parse().unwrap_or(0);
             let path = format!("/v1/monitoring/{}", escape(&self.model));
-            let sent = self.api.change(Method::POST, &path, &report);
+            let sent = async {
+                // After a restore of the fleet, another version may have this number.
+                let found = find_version(&self.api, &self.model, &model.version).await?;
+                match found.as_ref().map(VersionId::of) == model.id {
+                    true => self.api.change(Method::POST, &path, &report).await,
+                    false => Ok(()),
+                }
+            };
             // Nobody needs the counts of a deleted version, and they must not prevent the change to another one.
             if let Err(failure) = sent.await
                 && failure.kind != ErrorKind::NotFound

@@ -1,0 +1,77 @@
+//! Notices when a command is about to use another fleet than its user means.
+
+use std::path::Path;
+
+use bonfire_client::{Error, documents};
+use bonfire_coordinator::node_of;
+use bonfire_domain::view::FleetDocument;
+use bonfire_proto::client::Fleet;
+
+use super::connect_to_running;
+use crate::args::Global;
+use crate::output::note;
+
+/// Compares `--data` with the fleet that `BONFIRE_COORDINATOR` names.
+///
+/// # Errors
+/// They differ, and the command changes something.
+pub(super) async fn check_data_flag(global: &Global, fleet: &Fleet) -> Result<(), Error> {
+    let Some(data) = global
+        .data
+        .as_deref()
+        .filter(|_| global.is_from_environment)
+    else {
+        return Ok(());
+    };
+    if is_same_fleet(data, fleet).await? {
+        return Ok(());
+    }
+    let (data, addresses) = (data.display(), global.addresses().join(","));
+    if global.only_reads {
+        note(&format!(
+            "using the fleet at {addresses}, from BONFIRE_COORDINATOR, and not the one in {data}; to use that one, unset BONFIRE_COORDINATOR"
+        ));
+        return Ok(());
+    }
+    let text = format!(
+        "--data names the fleet in {data}, but BONFIRE_COORDINATOR another one, at {addresses}; nothing was changed"
+    );
+    Err(Error::invalid(text).hint("unset BONFIRE_COORDINATOR, or leave out --data"))
+}
+
+/// Copies and drills have the token of the original, and may have its address on another machine. So neither decides.
+async fn is_same_fleet(data: &Path, fleet: &Fleet) -> Result<bool, Error> {
+    let nodes = async |fleet: &Fleet| {
+        let document = documents::get::<FleetDocument>(fleet, documents::FLEET).await;
+        document.map(|document| document.nodes)
+    };
+    if !data.join("format").exists() {
+        // A folder that only supplies the token names no fleet.
+        return Ok(data.join("token").exists());
+    }
+    if let Some(own) = node_of(data) {
+        return Ok(nodes(fleet).await?.iter().any(|node| node.node == own));
+    }
+    let Some(running) = connect_to_running(data).await? else {
+        return Ok(false);
+    };
+    Ok(
+        match (
+            running.hello().await?.instance,
+            fleet.hello().await?.instance,
+        ) {
+            // Coordinators of earlier versions only tell the address on which they listen.
+            (0, 0) => nodes(&running).await? == nodes(fleet).await?,
+            (here, there) => here == there,
+        },
+    )
+}
+
+/// Fails if the fleet was restored since it greeted with the mark `before`. Names and numbers may then stand for other things.
+pub(super) async fn check_not_restored(before: u32, fleet: &Fleet) -> Result<(), Error> {
+    if fleet.hello().await?.restore == before {
+        return Ok(());
+    }
+    let text = "the fleet was restored from a backup, and has lost what happened after that";
+    Err(Error::failed(text).hint_command("see what it has with bonfire sweep list"))
+}

@@ -1,0 +1,117 @@
+//! Writes a data directory into a single file, also while its coordinator runs.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bonfire_store::{AtomicFile, LocalBlobs};
+
+use super::BEHIND;
+use super::files::{self, BLOBS, RUNS_FILES, TRACKER, TRIES_MAX};
+use super::gaps::Gaps;
+use crate::blobs::backup::{Backup, Replayed, drop_later_reports, replay};
+use crate::blobs::references::References;
+use crate::blobs::store::{Area, store_of};
+use crate::peers::catch_up;
+use crate::replication::group::has_others;
+use crate::tracking::tracker::merge;
+
+/// How long to wait for the next of the blobs that a coordinator still copies from the others.
+const BLOB_TIMEOUT: Duration = Duration::from_secs(30);
+const BLOB_PAUSE: Duration = Duration::from_millis(500);
+
+/// The result of [`create_backup`].
+#[derive(Debug)]
+pub struct Created {
+    pub gaps: Gaps,
+    /// The other coordinators do not know yet that they must keep its blobs in the store.
+    pub is_unannounced: bool,
+}
+
+/// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on the disk.
+///
+/// - `scratch`: an empty folder on the disk of `data`, so that blobs can be linked.
+///
+/// # Errors
+/// The data directory cannot be read, or the file cannot be written.
+pub async fn create_backup(data: &Path, scratch: &Path, file: &Path) -> io::Result<Created> {
+    let output = AtomicFile::create_private(file)?; // the token is in it
+    let caught_up = catch_up(data).await;
+    let (copy, mut backup) = (scratch.join("data"), Backup::begin(data)?);
+    let state = copy_moment(&backup, data, &copy)?;
+    let references = state.references().map_err(io::Error::other)?;
+    let gets_more = has_others(data) && caught_up.is_ok();
+    let missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
+    let (mut gaps, tracker) = (Gaps::default(), copy.join(TRACKER));
+    match caught_up {
+        // Merging reads all segments.
+        Ok(reports) if reports.is_empty() || !missing.segments.is_empty() => {}
+        Ok(reports) => {
+            let blobs = LocalBlobs::open(&copy.join(BLOBS)).map_err(io::Error::other)?;
+            merge(&tracker, &blobs, &state.cluster, reports).map_err(io::Error::other)?;
+            drop_later_reports(&tracker, &state.cluster).map_err(io::Error::other)?;
+        }
+        Err(behind) => {
+            gaps.add_behind(&behind.to_string());
+            fs::write(copy.join(BEHIND), behind.to_string())?;
+        }
+    }
+    let added = gaps.add_files(&state, &missing, "");
+    added.map_err(io::Error::other)?;
+    drop(state); // closes the database
+    let is_unannounced = !backup.finish(&copy, &references)?;
+    drop(backup); // deletions may go on
+    files::write(&copy, output)?;
+    Ok(Created {
+        gaps,
+        is_unannounced,
+    })
+}
+
+/// Copies one moment of `data` to the folder `copy`. The copy is unreadable if the log grew past the place that was being copied.
+fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed> {
+    let mut tries = 1;
+    loop {
+        let copied = files::copy_files(backup, data, copy).and_then(|()| {
+            let state = replay(copy).map_err(io::Error::other)?;
+            drop_later_reports(&copy.join(TRACKER), &state.cluster).map_err(io::Error::other)?;
+            Ok(state)
+        });
+        match copied {
+            Err(_) if tries < TRIES_MAX => tries += 1,
+            result => return result,
+        }
+        fs::remove_dir_all(copy)?;
+    }
+}
+
+/// The blobs that `copy` lacks. `gets_more`: the coordinator is one of several. A blob is acknowledged when a majority has it, so this one
+/// may still be copying it.
+async fn wait_for_blobs(
+    data: &Path,
+    copy: &Path,
+    references: &References,
+    gets_more: bool,
+) -> io::Result<References> {
+    let has_store = store_of(data).is_some();
+    let (mut fewest, mut since) = (usize::MAX, Instant::now());
+    loop {
+        let missing = references.missing_on_disk(has_store, |area, digest| {
+            let folder = if area == Area::Blobs {
+                BLOBS
+            } else {
+                RUNS_FILES
+            };
+            copy.join(folder).join(digest.hex()).exists()
+        });
+        if missing.count() < fewest {
+            (fewest, since) = (missing.count(), Instant::now());
+        }
+        if fewest == 0 || !gets_more || since.elapsed() > BLOB_TIMEOUT {
+            return Ok(missing);
+        }
+        tokio::time::sleep(BLOB_PAUSE).await;
+        files::link_all(data, copy)?;
+    }
+}

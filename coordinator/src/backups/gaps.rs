@@ -1,0 +1,109 @@
+//! What a backup or a restored fleet lacks, by the names that users know.
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::Digest;
+use serde::Serialize;
+
+use crate::blobs::backup::Replayed;
+use crate::blobs::references::References;
+use crate::blobs::store::Area;
+use crate::config::error::StartError;
+
+/// Maximum number of names of one list of files.
+const NAMES_MAX: usize = 100;
+
+/// Empty if the backup or the fleet is whole.
+#[derive(Debug, Default, Serialize)]
+pub struct Gaps {
+    /// Number of files that are gone or damaged.
+    pub missing: usize,
+    /// What is lacking, such as `checkpoint digits-k2f/7@120`.
+    pub lacks: Vec<String>,
+}
+
+impl Gaps {
+    /// Adds the things to which these files belong. `remark` follows each name.
+    pub(super) fn add_files(
+        &mut self,
+        state: &Replayed,
+        files: &References,
+        remark: &str,
+    ) -> Result<(), StartError> {
+        if files.count() == 0 {
+            return Ok(());
+        }
+        self.missing += files.count();
+        let names = names(state, files)?;
+        let shown = names.iter().take(NAMES_MAX);
+        self.lacks
+            .extend(shown.map(|name| format!("{name}{remark}")));
+        if names.len() > NAMES_MAX {
+            let more = names.len() - NAMES_MAX;
+            self.lacks.push(format!("{more} more{remark}"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_behind(&mut self, reason: &str) {
+        self.lacks.push(format!(
+            "the latest changes of the other coordinators, if there are any: at the backup, {reason}"
+        ));
+    }
+}
+
+fn names(state: &Replayed, files: &References) -> Result<Vec<String>, StartError> {
+    let (cluster, library) = (&state.cluster, state.cluster.library());
+    let (mut names, mut unnamed) = (Vec::new(), files.blobs.clone());
+    // Registered models come first, because they cannot be trained again from what is left.
+    let paths = bonfire_records::file_paths(&state.db).map_err(StartError::Runs)?;
+    for (digest, path) in paths {
+        if Digest::parse(&digest).is_some_and(|digest| files.has(Area::Files, &digest)) {
+            names.push(format!("file {path}"));
+        }
+    }
+    names.sort_by_key(|name| !name.starts_with("file registered/"));
+    let mut check = |digests: Vec<Digest>, name: &dyn Fn() -> String| {
+        let lacking = digests.iter().filter(|d| files.blobs.contains(d));
+        let lacking: BTreeSet<&Digest> = lacking.collect();
+        names.extend((!lacking.is_empty()).then(name));
+        for digest in lacking {
+            unnamed.remove(digest);
+        }
+    };
+    for (name, versions) in library.datasets() {
+        for manifest in versions.iter().filter_map(|v| library.version(*v)) {
+            let digests = manifest.files.iter().map(|file| file.blob.digest).collect();
+            check(digests, &|| {
+                format!("dataset {name}@{}", manifest.version.short())
+            });
+        }
+    }
+    for sweep in cluster.sweeps() {
+        check(sweep.spec.blobs(), &|| {
+            format!("files of the spec of {}", sweep.name)
+        });
+        for trial in sweep.trials() {
+            let label = || sweep.label_of(trial.number);
+            for checkpoint in &trial.checkpoints {
+                let digests = checkpoint.blobs().map(|blob| blob.digest).collect();
+                check(digests, &|| {
+                    format!("checkpoint {}@{}", label(), checkpoint.step)
+                });
+            }
+            let artifacts = library.artifacts(sweep.id_of(trial.number));
+            for (name, artifact) in artifacts.into_iter().flatten() {
+                check(vec![artifact.blob.digest], &|| {
+                    format!("artifact {name} of {}", label())
+                });
+            }
+        }
+    }
+    if !unnamed.is_empty() {
+        names.push("prepared rows, or the files of a deployment's retraining".to_owned());
+    }
+    if !files.segments.is_empty() {
+        names.push("metrics and log lines of trials".to_owned());
+    }
+    Ok(names)
+}

@@ -1,0 +1,104 @@
+//! Before a backup of one of several coordinators: waits until it has everything that the group has acknowledged. Runs in the process of
+//! the backup, beside that of the coordinator.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bonfire_domain::metric::ReportBatch;
+use bonfire_proto::Token;
+
+use super::bootstrap::PeerStatus;
+use super::requests::{get_bytes, get_json};
+use crate::config::data_dir::discover;
+use crate::replication::group::{Coordinators, FILE, has_others};
+
+/// How long to wait for the other coordinators, and for this one to catch up.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Why a coordinator may lack changes of its group.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Behind {
+    #[error("this coordinator is stopped")]
+    Stopped,
+    #[error("this coordinator does not reach a majority of the coordinators")]
+    NoMajority,
+    #[error("this coordinator does not catch up with the others")]
+    Slow,
+}
+
+/// Returns the metrics and log lines in the journals of the others. They are not in the log, and only a majority has each of them.
+///
+/// # Errors
+/// It cannot be shown that the data directory has all changes up to this call.
+pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, Behind> {
+    if !has_others(data) {
+        return Ok(Vec::new());
+    }
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let (_, token) = discover(data).ok_or(Behind::Stopped)?;
+        // Read each time, because the group may change.
+        let text = std::fs::read(data.join(FILE)).unwrap_or_default();
+        let nodes = serde_json::from_slice(&text).map_err(|_| Behind::Stopped)?;
+        match try_once(&nodes, &token, deadline).await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
+            result => return result,
+        }
+    }
+}
+
+async fn try_once(
+    nodes: &Coordinators,
+    token: &Token,
+    deadline: Instant,
+) -> Result<Vec<ReportBatch>, Behind> {
+    let (mut reports, mut responding, mut target) = (Vec::new(), 1, 0);
+    for (_, address) in nodes.others() {
+        let Some(mut status) = status_of(address, token).await else {
+            continue;
+        };
+        if status.generation > nodes.generation {
+            return Err(Behind::Slow);
+        }
+        // A leader of an earlier version would damage its journals by reading them.
+        if status.applied.is_some() {
+            let Some(theirs) = reports_of(address, token).await else {
+                continue;
+            };
+            reports.extend(theirs);
+            // Reports that have left its journals by now are in a segment, which its log has up to this index.
+            let Some(later) = status_of(address, token).await else {
+                continue;
+            };
+            status = later;
+        }
+        if status.generation == nodes.generation {
+            responding += 1;
+            target = target.max(status.applied.unwrap_or(0));
+        }
+    }
+    if responding * 2 <= nodes.addresses.len() {
+        return Err(Behind::NoMajority);
+    }
+    let own = nodes.addresses.get(&nodes.own_id).ok_or(Behind::Stopped)?;
+    loop {
+        let status = status_of(own, token).await.ok_or(Behind::Slow)?;
+        if status.applied.is_none_or(|applied| applied >= target) {
+            return Ok(reports);
+        }
+        if Instant::now() >= deadline {
+            return Err(Behind::Slow);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn status_of(address: &str, token: &Token) -> Option<PeerStatus> {
+    get_json(address, token, "/v1/peers").await.ok()
+}
+
+async fn reports_of(address: &str, token: &Token) -> Option<Vec<ReportBatch>> {
+    let body = tokio::time::timeout(TIMEOUT, get_bytes(address, token, "/v1/peers/reports"));
+    postcard::from_bytes(&body.await.ok()?.ok()?).ok()
+}
