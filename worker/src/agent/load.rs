@@ -17,7 +17,7 @@ use bonfire_domain::dataset::{
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{SlotInfo, StartOrder};
 use bonfire_domain::spec::Spec;
-use bonfire_domain::{Digest, Slot, WorkerId};
+use bonfire_domain::{Digest, Slot, SweepId, WorkerId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::blobs::cache::Pin;
@@ -91,7 +91,9 @@ pub struct Loader {
 #[derive(Default)]
 struct PreparedData {
     /// `None` until the data is prepared. Locked meanwhile, so that only one attempt prepares it.
-    manifest: tokio::sync::Mutex<Option<Arc<String>>>,
+    ///
+    /// It holds only for the sweep that has asked last. Before another one, the fleet may have deleted the data with its dataset.
+    manifest: tokio::sync::Mutex<Option<(SweepId, Arc<String>)>>,
 }
 
 /// An attempt that is ready to begin.
@@ -223,6 +225,7 @@ impl Loader {
         &self,
         preparation: &Preparation,
         slot: Slot,
+        sweep: Option<SweepId>,
     ) -> Result<Arc<String>, AttemptEnd> {
         let key = preparation.key();
         let data = {
@@ -230,7 +233,7 @@ impl Loader {
             Arc::clone(prepared.entry(key).or_default())
         };
         let mut manifest = data.manifest.lock().await;
-        if let Some(json) = &*manifest {
+        if let Some((_, json)) = manifest.as_ref().filter(|(of, _)| Some(*of) == sweep) {
             return Ok(Arc::clone(json));
         }
         let mut pieces = StoredPieces::Use;
@@ -246,7 +249,7 @@ impl Loader {
                 break Arc::new(json);
             }
         };
-        *manifest = Some(Arc::clone(&json));
+        *manifest = sweep.map(|sweep| (sweep, Arc::clone(&json)));
         Ok(json)
     }
 

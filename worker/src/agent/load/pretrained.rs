@@ -53,7 +53,7 @@ impl Loader {
         }
         let mut manifests = Vec::new();
         for source in preparation.sources_of_features() {
-            let json = Box::pin(self.prepared_manifest(&source, slot)).await?;
+            let json = Box::pin(self.prepared_manifest(&source, slot, None)).await?;
             let manifest = read_manifest(&json)?;
             let fetched = self.fetch_fold(&source, &manifest, Download::All, slot, pins);
             files.extend(Box::pin(fetched).await?);

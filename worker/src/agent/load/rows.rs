@@ -64,7 +64,8 @@ impl Loader {
             preparation.ok_or_else(|| failed(Failure::Unusable, "the spec has no data"))?;
         let (folds, mut texts, mut manifests) = (preparation.folds(), Vec::new(), Vec::new());
         for fold in &folds {
-            let json = self.prepared_manifest(fold, order.slot).await?;
+            let sweep = Some(order.id.trial.sweep);
+            let json = self.prepared_manifest(fold, order.slot, sweep).await?;
             manifests.push(read_manifest(&json)?);
             texts.push(json);
         }
