@@ -8,8 +8,9 @@
 #   imports  kills dataset updates from PostgreSQL, NATS and Kafka BONFIRE_IMPORT_KILLS times each (200), while new rows arrive
 #   spark  Spark in local mode computes and joins features of BONFIRE_SPARK_ROWS orders (20,000,000), and a model trains on them. For a
 #          sample, the rows must be those of bonfire's own join (needs Java 17)
-#   store  the tests of object storage on SeaweedFS (installs it with micromamba), with BONFIRE_STORE_KILLS kills (200) during uploads and
-#          deletions, and an outage of BONFIRE_STORE_OUTAGE seconds (600). BONFIRE_BIN may name a binary that is already built
+#   store  the tests of object storage on each of BONFIRE_STORES (weed ceph): SeaweedFS, installed with micromamba, and Ceph, unpacked from
+#          Debian's packages. With BONFIRE_STORE_KILLS kills (200) during uploads and deletions, and an outage of BONFIRE_STORE_OUTAGE
+#          seconds (600). BONFIRE_BIN may name a binary that is already built
 #   histories  random sequences of what users and operators do, for BONFIRE_HISTORY_MINUTES (30) from the seed BONFIRE_HISTORY_SEED, with
 #          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
 #          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
@@ -67,16 +68,23 @@ if [ "$name" = torch ]; then
   exit
 fi
 
-if [ "$name" = store ] || [ "$name" = histories ]; then
+if [ "$name" = store ]; then
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
+  export BONFIRE_BIN="${built:-$BONFIRE_BIN}"
+  export BONFIRE_STORE_KILLS="${BONFIRE_STORE_KILLS:-200}" BONFIRE_STORE_OUTAGE="${BONFIRE_STORE_OUTAGE:-600}"
+  for store in ${BONFIRE_STORES:-weed ceph}; do
+    program="$(bench/peers/install.sh "$store")"
+    BONFIRE_STORE_KIND="$store" PATH="$PATH:${program%/*}" scripts/python.sh -m pytest tests/python/test_store.py "$@"
+  done
+  exit
+fi
+
+if [ "$name" = histories ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   weed="$(bench/peers/install.sh weed)"
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:${weed%/*}"
-  if [ "$name" = histories ]; then
-    export BONFIRE_HISTORY_MINUTES="${BONFIRE_HISTORY_MINUTES:-30}"
-    exec scripts/python.sh -m pytest -s tests/histories "$@"
-  fi
-  export BONFIRE_STORE_KILLS="${BONFIRE_STORE_KILLS:-200}" BONFIRE_STORE_OUTAGE="${BONFIRE_STORE_OUTAGE:-600}"
-  exec scripts/python.sh -m pytest tests/python/test_store.py "$@"
+  export BONFIRE_HISTORY_MINUTES="${BONFIRE_HISTORY_MINUTES:-30}"
+  exec scripts/python.sh -m pytest -s tests/histories "$@"
 fi
 
 if [ "$name" = judges ]; then

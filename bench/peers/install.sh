@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # install.sh NAME: installs something that a benchmark needs, unless it is there, and prints the path of its program.
-# NAME is etcd, fortunes, h2load, wrk, weed, rclone, or a file in requirements/ without .txt. For such a file, the program is the Python of an
+# NAME is ceph, etcd, fortunes, h2load, wrk, weed, rclone, or a file in requirements/ without .txt. For such a file, the program is the Python of an
 # environment with its packages.
 set -euo pipefail
 here="$(dirname "$0")"
@@ -36,6 +36,25 @@ unpack_etcd() {
   echo "$home/usr/bin/etcd"
 }
 
+# Likewise, with the packages that they need and the machine lacks.
+unpack_ceph() {
+  local packages=(radosgw ceph-mon ceph-osd ceph-base ceph-common)
+  if [ ! -x "$home/usr/bin/radosgw" ]; then
+    echo "  unpacking Ceph in $home" >&2
+    rm -rf "$home" "$home.new"
+    mkdir -p "$home.new"
+    if has_apt_as_root; then apt-get update >/dev/null || true; fi
+    (
+      cd "$home.new" &&
+        apt-get install --simulate --no-install-recommends "${packages[@]}" | awk '$1 == "Inst" { print $2 }' |
+        xargs apt-get download "${packages[@]}" &&
+        find . -maxdepth 1 -name '*.deb' -print0 | xargs -0 -I PACKAGE dpkg --extract PACKAGE . && rm ./*.deb
+    ) >/dev/null || fail "it needs the packages ${packages[*]} of Debian or Ubuntu"
+    mv "$home.new" "$home"
+  fi
+  echo "$home/usr/bin/radosgw"
+}
+
 # Only the texts are needed.
 install_fortunes() {
   local texts=/usr/share/games/fortunes
@@ -68,6 +87,7 @@ create_environment() {
 }
 
 case "$name" in
+  ceph) unpack_ceph ;;
   etcd) unpack_etcd ;;
   fortunes) install_fortunes ;;
   h2load) install_package nghttp2-client ;;

@@ -1,4 +1,4 @@
-"""Blobs in an object store: moto, or SeaweedFS in `scripts/soak.sh store`."""
+"""Blobs in an object store: moto, or SeaweedFS and Ceph in `scripts/soak.sh store`."""
 
 import base64
 import hashlib
@@ -18,12 +18,14 @@ from urllib.request import Request, urlopen
 import pytest
 from azure.storage.blob import BlobServiceClient
 
+from ceph import ceph
 from coordinators import coordinators
 from seaweed import BUCKET, WITHOUT_CREDENTIALS, seaweed
 from stores import AZURE_KEY, SLOW_DOWN, StoreFleet, azurite, moto
 from waiting import wait_until
 
 IS_SOAK = "BONFIRE_STORE_KILLS" in os.environ
+STORE = os.environ.get("BONFIRE_STORE_KIND", "weed") if IS_SOAK else "moto"
 KILLS = int(os.environ.get("BONFIRE_STORE_KILLS", "4"))
 OUTAGE_SECONDS = float(os.environ.get("BONFIRE_STORE_OUTAGE", "0"))
 MIB = 1 << 20
@@ -62,7 +64,8 @@ train: {{ epochs: 1 }}
 
 @pytest.fixture(scope="module")
 def store_port(tmp_path_factory):
-    with seaweed(tmp_path_factory.mktemp("seaweed")) if IS_SOAK else moto() as port:
+    start = {"weed": seaweed, "ceph": ceph, "moto": lambda _: moto()}[STORE]
+    with start(tmp_path_factory.mktemp(STORE)) as port:
         yield port
 
 
@@ -238,7 +241,7 @@ def test_what_cannot_work_is_refused_at_the_start(fleet):
 
     assert "expected s3://" in refusal("new", store="fleets/a")
     assert "AWS_ACCESS_KEY_ID" in refusal("new", environment=WITHOUT_CREDENTIALS)
-    if not IS_SOAK:  # SeaweedFS creates it
+    if STORE != "weed":  # SeaweedFS creates it
         assert "name of the bucket" in refusal("new", store="s3://no-such-bucket/a")
     denied = b"<Error><Code>AccessDenied</Code></Error>"
     fleet.proxy.fault = lambda request: request.is_deletion and request.respond(403, denied)
