@@ -1,10 +1,15 @@
 //! The running servers of deployed models. Each one reports every second, so nothing is stored on disk.
 
+mod route;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bonfire_domain::AttemptId;
 use bonfire_domain::deployment::{Announced, SILENCE_MS_MAX};
+
+pub(crate) use self::route::Route;
+use self::route::Traffic;
 
 /// A running server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,14 +36,20 @@ type ReplicasByDeployment = BTreeMap<String, BTreeMap<String, (Replica, u64)>>;
 #[derive(Clone)]
 pub(crate) struct Replicas {
     all: Arc<Mutex<ReplicasByDeployment>>,
+    /// By deployment.
+    traffic: Arc<Mutex<BTreeMap<String, Traffic>>>,
     /// When this coordinator began to receive reports.
     since: u64,
 }
 
 impl Replicas {
     pub(crate) fn new(since: u64) -> Replicas {
-        let all = Arc::default();
-        Replicas { all, since }
+        let (all, traffic) = Default::default();
+        Replicas {
+            all,
+            traffic,
+            since,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ReplicasByDeployment> {
@@ -74,15 +85,41 @@ impl Replicas {
         }
     }
 
+    /// The server that gets a request now. `None` if it should wait for those that have it, or all have had it.
+    pub(crate) fn next(&self, route: &mut Route, now: u64) -> Option<Replica> {
+        let heard = self.heard(&route.deployment, now);
+        self.with_traffic(&route.deployment.clone(), |traffic| {
+            traffic.next(route, heard, now)
+        })
+    }
+
+    /// Records that a server has answered a request with success.
+    pub(crate) fn record_answer(&self, route: &Route, address: &str, now: u64) {
+        self.with_traffic(&route.deployment, |traffic| {
+            traffic.record_answer(route, address, now)
+        });
+    }
+
+    fn with_traffic<T>(&self, deployment: &str, change: impl FnOnce(&mut Traffic) -> T) -> T {
+        let mut all = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        change(all.entry(deployment.to_owned()).or_default())
+    }
+
     /// The running servers of a deployment.
     pub(crate) fn running(&self, deployment: &str, now: u64) -> Vec<Replica> {
+        let heard = self.heard(deployment, now).into_iter();
+        heard.map(|(replica, _)| replica).collect()
+    }
+
+    /// The same, each with the time of its last report.
+    fn heard(&self, deployment: &str, now: u64) -> Vec<(Replica, u64)> {
         let replicas = self.lock();
         let replicas = replicas
             .get(deployment)
             .into_iter()
             .flat_map(BTreeMap::values);
         let current = replicas.filter(|(_, at)| *at + SILENCE_MS_MAX > now);
-        current.map(|(replica, _)| replica.clone()).collect()
+        current.cloned().collect()
     }
 }
 
@@ -92,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    fn replica(address: &str, leaves: bool) -> Replica {
+    pub(super) fn replica(address: &str, leaves: bool) -> Replica {
         Replica {
             address: address.to_owned(),
             token: String::new(),

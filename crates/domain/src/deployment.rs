@@ -87,8 +87,14 @@ pub fn decide(replicas: usize, servers: &[Server], may_stop: bool) -> Option<Ste
     let in_use = servers.iter().filter(|s| s.phase != Phase::Stopping);
     let (new, old): (Vec<Server>, Vec<Server>) = in_use.partition(|s| s.is_new);
     let ready = |servers: &[Server]| servers.iter().filter(|s| s.phase == Phase::Ready).count();
-    // Going by slots frees adjacent ones, which a larger server needs.
-    let usefulness = |s: &&Server| (s.phase, Reverse(s.slot), Reverse(s.trial));
+    let usefulness = |s: &&Server| {
+        let worker = |server: &Server| server.slot.map(|slot| slot.worker);
+        let beside = new.iter().filter(|n| worker(n) == worker(s)).count() as i64;
+        // The new servers stay spread: one too many ends where most of them are, and an old one makes room where fewest are.
+        let spread = if s.is_new { -beside } else { beside };
+        // Going by slots frees adjacent ones, which a larger server needs.
+        (s.phase, spread, Reverse(s.slot), Reverse(s.trial))
+    };
     // Old servers that are not ready count, because they may come back while the new ones never start.
     let usable = old.len() + ready(&new);
     let victim = if new.len() > replicas {
@@ -128,9 +134,9 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::id::SweepId;
+    use crate::id::{Slot, SweepId, WorkerId};
 
-    /// `servers`: a word for each. `n`ew, `o`ld or `b`locking; then `r`eady, `s`tarting, `w`aiting or `e`nding.
+    /// `servers`: a word for each. `n`ew, `o`ld or `b`locking; then `r`eady, `s`tarting, `w`aiting or `e`nding; then maybe its worker.
     #[track_caller]
     fn check(replicas: usize, servers: &str, expected: &str) {
         let server = |(word, number): (&str, u32)| Server {
@@ -138,8 +144,11 @@ mod tests {
                 sweep: SweepId(0),
                 number,
             },
-            slot: None,
-            phase: match &word[1..] {
+            slot: word[2..].parse().ok().map(|worker| SlotId {
+                worker: WorkerId(worker),
+                slot: Slot(number as u16),
+            }),
+            phase: match &word[1..2] {
                 "r" => Phase::Ready,
                 "s" => Phase::Starting,
                 "w" => Phase::Waiting,
@@ -176,6 +185,14 @@ mod tests {
         check(2, "or or nr", "stop 1");
         check(2, "or oe nr", "wait");
         check(2, "or nr", "start");
+    }
+
+    #[test]
+    fn the_servers_that_stay_are_spread_over_workers() {
+        check(2, "nr1 nr1 nr2", "stop 1");
+        check(2, "nr1 nr1 ns2", "stop 2");
+        check(2, "or1 or2 nr2", "stop 0");
+        check(2, "or1 or2 nr1", "stop 1");
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! `/v1/deployments`: deployed models. `/serve/NAME/...` forwards requests to one of the servers of a deployment.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -22,6 +21,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::{HttpError, error_response};
 use crate::access::permissions::Group;
@@ -30,14 +31,14 @@ use crate::api::context::Context;
 use crate::api::hidden_addresses;
 use crate::blobs::references;
 use crate::blobs::store::Area;
-use crate::duties::replicas::Replica;
+use crate::duties::replicas::{Replica, Route};
 use crate::duties::{deployments, retrain};
 
 /// Maximum size of a request. The servers have the same limit.
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// How long to look for a server that responds.
 const SERVER_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time before all servers are tried again.
+/// Time before all servers are tried again, and between two looks at a server that has a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the response of a server. Longer than the server's own limit.
@@ -212,7 +213,8 @@ async fn register(
     Json(json!({}))
 }
 
-/// Forwards a request to one server after the other, until one responds. This is safe, because requests change nothing.
+/// Forwards a request to one server after the other, until one responds. This is safe, because requests change nothing. A server that seems
+/// to hang keeps the request while the next one gets it too, so one that is only slow loses nothing.
 ///
 /// Labels belong to an earlier prediction, which only the server that made it knows. The others respond with 404, so they are skipped.
 async fn forward(
@@ -223,7 +225,6 @@ async fn forward(
     headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Response {
-    static NEXT: AtomicUsize = AtomicUsize::new(0);
     let body = match body {
         Ok(body) => body,
         Err(refused) => return error_response(refused.status(), refused.body_text()),
@@ -238,44 +239,57 @@ async fn forward(
         Some(query) => format!("{path}?{query}"),
         None => path.to_owned(),
     };
-    let start = Instant::now();
+    let (start, replicas) = (Instant::now(), &context.replicas);
+    let now = || context.clock.now().now.0;
+    let (mut route, mut open) = (Route::new(&name, body.len()), JoinSet::new());
+    // `last_resort` is passed on if no other server does better.
+    let (mut last_resort, mut has_failed) = (None, false);
     loop {
-        let now = context.clock.now().now.0;
-        let mut replicas = context.replicas.running(&name, now);
-        let first = NEXT.fetch_add(1, Ordering::Relaxed) % replicas.len().max(1);
-        replicas.rotate_left(first);
-        let (mut not_found, mut has_failed) = (None, false);
-        for replica in replicas {
+        if let Some(replica) = replicas.next(&mut route, now()) {
             let Some(request) = build_request(&replica, &method, &path, &headers, &body) else {
-                return error_response(
-                    StatusCode::BAD_REQUEST,
-                    format!("{path:?} is not a valid path"),
-                );
+                let text = format!("{path:?} is not a valid path");
+                return error_response(StatusCode::BAD_REQUEST, text);
             };
-            match tokio::time::timeout(RESPONSE_TIMEOUT, send(&context.http, request)).await {
-                Ok(Ok(response)) if is_for_labels && response.status() == StatusCode::NOT_FOUND => {
-                    not_found = Some(response);
-                }
-                Ok(Ok(response)) => return response,
-                Ok(Err(error)) => {
-                    tracing::info!(name, replica.address, %error, "a server of a model does not respond");
-                    context.replicas.remove(&name, &replica.address);
-                    has_failed = true;
-                }
-                Err(_) => {
-                    let text = "the server did not respond in time".to_owned();
-                    return error_response(StatusCode::GATEWAY_TIMEOUT, text);
-                }
+            let sent = timeout(RESPONSE_TIMEOUT, send(context.http.clone(), request));
+            open.spawn(async move { (replica.address, sent.await) });
+        } else if open.is_empty() {
+            if let Some(response) = last_resort.take().filter(|_| !has_failed) {
+                return response;
             }
+            if start.elapsed() > SERVER_SEARCH_TIMEOUT {
+                let text = format!("no server of {name} responds");
+                return error_response(StatusCode::SERVICE_UNAVAILABLE, text);
+            }
+            (route, has_failed) = (Route::new(&name, body.len()), false);
+            sleep(RETRY_PAUSE).await;
         }
-        if let Some(response) = not_found.filter(|_| !has_failed) {
-            return response;
+        let Ok(Some(Ok((address, result)))) = timeout(RETRY_PAUSE, open.join_next()).await else {
+            continue;
+        };
+        route.close(&address);
+        let response = match result {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => {
+                tracing::info!(name, address, %error, "a server of a model does not respond");
+                replicas.remove(&name, &address);
+                has_failed = true;
+                continue;
+            }
+            Err(_) => {
+                let text = "the server did not respond in time".to_owned();
+                error_response(StatusCode::GATEWAY_TIMEOUT, text)
+            }
+        };
+        let status = response.status();
+        let is_unknown = is_for_labels && status == StatusCode::NOT_FOUND;
+        if is_unknown || (status.is_server_error() && !open.is_empty()) {
+            last_resort = Some(response);
+            continue;
         }
-        if start.elapsed() > SERVER_SEARCH_TIMEOUT {
-            let text = format!("no server of {name} responds");
-            return error_response(StatusCode::SERVICE_UNAVAILABLE, text);
+        if status.is_success() && !is_for_labels {
+            replicas.record_answer(&route, &address, now());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        return response;
     }
 }
 
@@ -311,7 +325,7 @@ fn build_request(
 }
 
 async fn send(
-    http: &Http,
+    http: Http,
     request: Request<Full<Bytes>>,
 ) -> Result<Response, Box<dyn std::error::Error + Send + Sync>> {
     let (parts, body) = http.request(request).await?.into_parts();

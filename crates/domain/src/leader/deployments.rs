@@ -4,11 +4,14 @@ use super::{Leader, Time};
 use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialState};
 use crate::command::{Command, SweepAction};
 use crate::deployment::{Announced, Phase, Server, Status, Step, Wanted, decide};
+use crate::fault::AttemptEnd;
 use crate::id::{SlotId, TrialId, WallMs};
 use crate::placement::{Load, add_load};
 
 /// After a server has failed and is not restarted, the next one starts this much later.
 const FAILED_PAUSE_MS: u64 = 30_000;
+/// No server moves to a worker on which one of this many newest ones has failed.
+const REMEMBERED_SERVERS: u32 = 16;
 
 /// What the leader has found out about a deployment.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +52,12 @@ impl Leader {
         let failed = target.and_then(|sweep| just_failed(sweep, time.wall));
         let (replicas, at) = (wanted.map_or(0, |wanted| wanted.replicas), time.wall);
         let step = decide(replicas, &servers, announced.is_complete || replicas == 0);
+        let step = step.or_else(|| {
+            let is_settled = announced.is_complete && servers.len() == replicas;
+            let sweep = target.filter(|_| is_settled)?;
+            self.server_to_move(cluster, sweep, &servers)
+                .map(Step::Stop)
+        });
         let command = step.and_then(|step| match step {
             Step::Stop(trial) => Some(Command::StopServer { trial, at }),
             Step::Start if failed.is_some() => None,
@@ -64,6 +73,37 @@ impl Leader {
             sweep: newest.map(|sweep| sweep.name.clone()).unwrap_or_default(),
             status: self.status(cluster, replicas, &servers, failed),
         }
+    }
+
+    /// A server to stop, if all are ready on one worker, and its successor would start on another one. They end up like that if that worker
+    /// was the first to connect, or the others were away.
+    fn server_to_move(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        servers: &[Server],
+    ) -> Option<TrialId> {
+        let [_, .., last] = servers else {
+            return None;
+        };
+        let shared = last.slot?.worker;
+        let is_there = |server: &Server| {
+            let is_ready = server.trial.sweep == sweep.id && server.phase == Phase::Ready;
+            is_ready && server.slot.is_some_and(|slot| slot.worker == shared)
+        };
+        // A sweep that waits might get the slots first.
+        if !servers.iter().all(is_there) || self.agenda.heads().next().is_some() {
+            return None;
+        }
+        let free = self.free_slots(cluster, sweep, &self.load(cluster)).ok()?;
+        let mut others = free.iter().flatten().filter(|slot| slot.worker != shared);
+        let is_suitable = |slot: &SlotId| {
+            // The worker of a pool would be kept for the server alone, until its job ends.
+            let stays = self.contacts.get(&slot.worker).is_some_and(|c| !c.is_job);
+            let worker = cluster.worker(slot.worker);
+            stays && worker.is_some_and(|worker| !has_failed_on(sweep, &worker.info.name))
+        };
+        others.any(is_suitable).then_some(last.trial)
     }
 
     /// If a new server finds no free slot, marks the old ones whose slots it would get. Marks none if another sweep would get them first.
@@ -158,6 +198,16 @@ fn observe(sweep: &Sweep, is_new: bool, announced: &Announced) -> Vec<Server> {
         }
     };
     sweep.open_trials().map(server).collect()
+}
+
+fn has_failed_on(sweep: &Sweep, worker: &str) -> bool {
+    let newest = sweep.next.saturating_sub(REMEMBERED_SERVERS)..sweep.next;
+    newest
+        .filter_map(|number| sweep.trial(number))
+        .any(|trial| {
+            let mut there = trial.history.iter().filter(|one| one.worker == worker);
+            there.any(|one| matches!(one.ended, Some((_, AttemptEnd::Failed { .. }))))
+        })
 }
 
 /// The newest server of a sweep, if it has failed within [`FAILED_PAUSE_MS`].

@@ -3,6 +3,7 @@
 //! This delays no other trial: when their slot is needed, these trials save a checkpoint and wait again. They end with the sweep.
 
 use super::place::start_command;
+use super::servers::Crowding;
 use super::slots::take_slots;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Sweep, TrialState};
@@ -89,7 +90,8 @@ impl Leader {
         let next = next.filter(|_| sweep.parallel_left() > 0)?;
         let trial = sweep.live_trial(next.number)?;
         let mut free = self.free_slots(cluster, sweep, load).ok()?.into_iter();
-        let slots = take_slots(cluster, &sweep.spec, load, &mut free, 0, &trial.history)?;
+        let earlier = (&trial.history[..], &Crowding::new());
+        let slots = take_slots(cluster, &sweep.spec, load, &mut free, 0, earlier)?;
         let (attempt, at) = (trial.attempt.next(), time.wall);
         let trial = sweep.id_of(next.number);
         let commands = vec![

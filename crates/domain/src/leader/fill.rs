@@ -5,7 +5,7 @@ use std::vec::IntoIter;
 
 use super::groups::awaits_old_members;
 use super::place::start_command;
-use super::servers::{hold_slots, keeps_slot};
+use super::servers::{crowding, hold_slots, keeps_slot};
 use super::slots::{is_empty, take_slots};
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep, WorkerState};
@@ -200,7 +200,7 @@ impl Leader {
             if awaits_old_members(starts.cluster, sweep, trial) {
                 continue;
             }
-            let Some(slots) = starts.take(&trial.history) else {
+            let Some(slots) = starts.take(self, &trial.history) else {
                 break;
             };
             let (trial, attempt) = (id, trial.attempt.next());
@@ -229,7 +229,7 @@ impl Leader {
         let Some(next) = sweep.next_move() else {
             return false;
         };
-        let Some(slots) = starts.take(history(sweep, &next)) else {
+        let Some(slots) = starts.take(self, history(sweep, &next)) else {
             return false;
         };
         let (command, trial, attempt) = move_command(starts.time, sweep, next);
@@ -242,9 +242,12 @@ impl Leader {
 
 impl Starts<'_> {
     /// Takes the best free slots for a trial with these earlier attempts.
-    fn take(&mut self, history: &[AttemptRecord]) -> Option<Vec<SlotId>> {
+    fn take(&mut self, leader: &Leader, history: &[AttemptRecord]) -> Option<Vec<SlotId>> {
         let (cluster, spec) = (self.cluster, &self.sweep.spec);
-        take_slots(cluster, spec, self.load, &mut self.free, self.kept, history)
+        let proposed = leader.pending.values().chain([&self.pending]);
+        let crowding = crowding(cluster, self.sweep, proposed);
+        let others = (history, &crowding);
+        take_slots(cluster, spec, self.load, &mut self.free, self.kept, others)
     }
 
     /// Starts an attempt on these slots, which are added to the load.

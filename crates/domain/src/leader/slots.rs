@@ -2,6 +2,7 @@
 
 use std::vec::IntoIter;
 
+use super::servers::Crowding;
 use crate::cluster::{AttemptRecord, Cluster};
 use crate::id::SlotId;
 use crate::numerics;
@@ -17,8 +18,9 @@ pub(super) fn is_empty(load: &Load, slots: &[SlotId]) -> bool {
 ///
 /// 1. empty slots,
 /// 2. workers on which the trial has not failed repeatedly since its last success,
-/// 3. workers in the numerics class in which the trial ran before,
-/// 4. workers on which the trial has not failed at all since its last success.
+/// 3. for a server, workers with fewer servers of its deployment,
+/// 4. workers in the numerics class in which the trial ran before,
+/// 5. workers on which the trial has not failed at all since its last success.
 ///
 /// - `free`: groups of free slots, each enough for one attempt.
 /// - `kept`: the number of groups that must be left.
@@ -29,14 +31,14 @@ pub(super) fn take_slots(
     load: &Load,
     free: &mut IntoIter<Vec<SlotId>>,
     kept: usize,
-    history: &[AttemptRecord],
+    (history, crowding): (&[AttemptRecord], &Crowding),
 ) -> Option<Vec<SlotId>> {
     if free.len() <= kept {
         return None;
     }
-    let Some(last) = history.last() else {
+    if history.is_empty() && crowding.is_empty() {
         return free.next();
-    };
+    }
     let failed = history.iter().rev().take_while(|a| a.failed_or_lost());
     let failed_on: Vec<&str> = failed.map(|a| a.worker.as_str()).collect();
     let mut rest: Vec<Vec<SlotId>> = free.collect();
@@ -45,9 +47,17 @@ pub(super) fn take_slots(
         let worker = &cluster.worker(first.worker)?.info;
         let failures = failed_on.iter().filter(|on| **on == worker.name).count();
         let class = numerics_class(worker, spec, first.slot);
-        let is_other_class = !numerics::is_same(&class, &last.numerics);
+        let is_other = |last: &AttemptRecord| !numerics::is_same(&class, &last.numerics);
+        let is_other_class = history.last().is_some_and(is_other);
+        let servers = crowding.get(&first.worker).copied().unwrap_or(0);
         let repeated = failures.saturating_sub(1);
-        Some((!is_empty(load, slots), repeated, is_other_class, failures))
+        Some((
+            !is_empty(load, slots),
+            repeated,
+            servers,
+            is_other_class,
+            failures,
+        ))
     };
     let index = (0..rest.len()).min_by_key(|index| rank(&rest[*index]))?;
     let taken = rest.remove(index);
