@@ -95,7 +95,10 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
             in_use::check_view_change(&link.api(), &view).await?;
             dataset::feature::apply(&link, &view).await
         }
-        File::Sweep(file) => submit_once(global, &file).await,
+        File::Sweep(mut file) => {
+            file.is_applied = true;
+            submit_once(global, &file).await
+        }
         File::Deployment(spec) => deployment::deploy(global, path, &spec).await,
     }
 }

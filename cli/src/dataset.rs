@@ -6,7 +6,7 @@ pub mod feature;
 mod remove;
 use std::path::Path;
 
-use bonfire_client::dataset::feature::is_view;
+use bonfire_client::dataset::feature::{is_view, update_readers};
 use bonfire_client::dataset::import::Import;
 use bonfire_client::dataset::lineage::{self, Job};
 use bonfire_client::dataset::name::{NAME_MAX, dataset_name};
@@ -95,7 +95,7 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         options,
         name: &name,
     };
-    let after = import.run(&link, |_| Ok(())).await?;
+    let after = import.run_if(&link, async |_| Ok(true)).await?;
     show_added(&link, &name, before.as_ref(), &after).await
 }
 
@@ -184,7 +184,7 @@ async fn hint_without_source(link: &Link, name: &str) -> Result<String, Error> {
     })
 }
 
-/// Shows a dataset after a change, and what has changed compared with the previous version.
+/// Updates the feature views that read a dataset after a change. Shows it, and what has changed compared with the previous version.
 async fn show_added(
     link: &Link,
     name: &str,
@@ -196,6 +196,7 @@ async fn show_added(
     let document = documents::dataset(&link.fleet, &selector).await?;
     let mut result = serde_json::to_value(&document).unwrap_or_default();
     result["changes"] = json!(lines);
+    result["views"] = json!(update_readers(link, name).await?);
     print_result(&result, || {
         let mut out = format!(
             "{selector}: {}, {}, {}\n",

@@ -21,7 +21,7 @@ use crate::connect::local::Owner;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result};
+use crate::output::{note, print_result, warn_always};
 
 pub use self::needs::prepare_for;
 pub use self::retrain::sweep_file;
@@ -48,6 +48,14 @@ pub async fn deploy(global: &Global, path: &Path, new: &DeploymentSpec) -> Outco
     let stored = store(&link.api(), new, retrain).await?;
     let document = watch(&link, new, stored).await?;
     alerts::warn(&link.api(), new, &trained).await;
+    if new.on_drift().is_some_and(|one| one.shadow != Some(true))
+        && let Some(why) = job::held_out::never_comparable(&link, &trained).await
+    {
+        let model = trained.label();
+        warn_always(&format!(
+            "a retrained model will not take over by itself, since it cannot be compared with {model}: {why}"
+        ));
+    }
     let (name, flags) = (&new.name, link.flags());
     print_result(&document, || {
         let servers = text::count(new.replicas.into(), "server");

@@ -9,6 +9,7 @@ mod evaluate;
 mod explain;
 mod export;
 pub mod in_use;
+mod jackknife;
 mod mistakes;
 mod monitor;
 mod overlap;

@@ -201,10 +201,10 @@ class History(RealFleet):
         if self.binary != BONFIRE or not (sweep := self.completed(number)):
             return
         name = self.name("retrained")
-        self.run("model", "register", f"{sweep}/0", name)
+        self.run("model", "register", f"{sweep}/0", name, "--alias", "live")
         self.known.models[f"{name}@1"] = self.predictions(f"{sweep}/0")
         self.write_spec(number, epochs=3)
-        file = {"kind": "deployment", "name": name, "model": name, "replicas": 0}
+        file = {"kind": "deployment", "name": name, "model": f"{name}@live", "replicas": 0}
         file["monitor"] = {"drift": 0.2, "on_drift": {"run": "spec.yaml"}}
         (self.folder / "deployment.yaml").write_text(json.dumps(file))
         self.run("apply", "deployment.yaml")

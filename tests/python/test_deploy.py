@@ -20,7 +20,7 @@ kind: deployment
 name: digits
 model: digits@production
 replicas: 2
-monitor: { drift: 0.2, notify: { url: "%s" }, on_drift: { run: again.yaml, at_most: 1 per week } }
+monitor: { drift: 0.2, notify: { url: "%s" }, on_drift: { run: again.yaml, at_most: 1 per week, shadow: true } }
 """
 
 AGAIN = f"""

@@ -191,7 +191,9 @@ def test_retraining_joins_the_features_again(server):
             csv.writer(file).writerow(row)
     server.run("dataset", "add", str(server.folder / "orders.csv"), "--type", "code=categorical")
     server.run("dataset", "add", str(server.folder / "churn.csv"))
-    sweep = json.loads(server.run("deployment", "retrain", "churn", "-o", "json"))["sweep"]
+    with pytest.raises(AssertionError, match="was not compared"):
+        server.run("deployment", "retrain", "churn")
+    sweep = call(server, "/v1/deployments/churn")["retrainings"][-1]["sweep"]
     sweeps = json.loads(server.run("sweep", "list", "-o", "json"))
     (trained,) = [one["dataset"] for one in sweeps if one["sweep"] == sweep]
     server.run("dataset", "export", f"churn.joined@{trained}", str(server.folder / "joined.csv"))

@@ -70,7 +70,7 @@ DEPLOYMENT = """
 kind: deployment
 name: digits
 model: digits@production
-monitor: { drift: 5, notify: { url: "http://127.0.0.1:0/TOP" }, on_drift: { run: linear.yaml } }
+monitor: { drift: 5, notify: { url: "http://127.0.0.1:0/TOP" }, on_drift: { run: linear.yaml, shadow: true } }
 """
 
 

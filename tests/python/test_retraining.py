@@ -7,7 +7,9 @@ import random
 import subprocess
 import urllib.request
 
+import numpy
 import pytest
+from scipy import stats
 from sklearn.metrics import accuracy_score, mean_squared_error
 
 from fleet import BONFIRE, fleet
@@ -72,6 +74,12 @@ class Served:
         self.server.run("deployment", "retrain", self.name)
         return self.last()
 
+    def retrain_in_vain(self, why="was not compared"):
+        with pytest.raises(AssertionError, match=f"nothing is rolled out: .*{why}"):
+            self.retrain()
+        assert self.json("model", "show", self.name)["aliases"] in ([], [{"alias": "live", "version": "1"}])
+        return self.last()
+
     def last(self):
         return self.json("deployment", "show", self.name)["retrainings"][-1]
 
@@ -109,6 +117,11 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
     assert comparison["served"] == pytest.approx(accuracy_score(labels, served.predict(f"{served.name}@1")))
     assert comparison["new"] == pytest.approx(accuracy_score(labels, served.predict(record["sweep"])))
     assert comparison["new"] > 0.9 > comparison["served"]
+    # For an accuracy, the jackknife gives the confidence interval of the mean gain of the 20 parts.
+    before, after = (numpy.equal(labels, served.predict(model)) * 1 for model in [f"{served.name}@1", record["sweep"]])
+    assert comparison["margin"] == pytest.approx(
+        stats.t.ppf(0.975, 19) * stats.sem((after - before).reshape(-1, 20).mean(0)), rel=1e-3
+    )
     [searched] = [row["dataset"] for row in served.json("sweep", "list") if row["sweep"] == record["sweep"]]
     searched = served.read("dataset", "export", f"{served.name}.training@{searched}")
     assert [int(row["day"]) for row in searched] == list(range(960))
@@ -128,10 +141,11 @@ def test_a_better_model_is_refitted_and_may_differ(server, tmp_path):
 def test_a_refitted_version_is_only_replaced_by_another_one(server, tmp_path):
     old = table(200, by_sum)
     served = Served(server, tmp_path, old)
-    served.add(old + table(400, by_x, first=200))
-    assert served.retrain()["comparison"]
-    record = served.retrain()
-    assert "0 are new to the served version" in record["not_compared"] and record["refit"] and record["replaced"]
+    served.add(old + table(1000, by_x, first=200))
+    assert served.retrain()["replaced"]
+    record = served.retrain_in_vain()
+    assert "0 are new to the served version" in record["not_compared"] and record["refit"] and not record["version"]
+    server.run(*record["reason"].split(": bonfire ")[1].split())
     description = served.description(3)
     assert description["spec"]["data"]["split"]["by"] == "none"
     assert description["dataset_version"] == served.description(2)["dataset_version"]
@@ -158,7 +172,9 @@ def test_whole_new_groups_are_held_out_without_rows_of_no_weight(server, tmp_pat
     old, new = in_groups(table(500, by_sum), range(50)), in_groups(table(400, by_x, first=500), range(30, 70))
     served = Served(server, tmp_path, old, data={"split": {"by": "group", "column": "who"}, "weight": "w"})
     served.add(old + new)
-    held_out = served.held_out(served.retrain())
+    with contextlib.suppress(AssertionError):  # the new model may be no better
+        served.retrain()
+    held_out = served.held_out(served.last())
     groups = {int(row["who"]) for row in held_out}
     assert min(groups) >= 50 and 9 <= len(groups) <= 11
     assert [int(row["day"]) for row in held_out] == [row["day"] for row in new if row["who"] in groups and row["w"]]
@@ -186,7 +202,24 @@ def test_an_empty_column_or_other_classes_are_named(server, tmp_path):
             served.retrain()
     # A column in data.drop may go.
     served.add([{name: row[name] for name in ["x", "y", "label"]} for row in rows])
-    assert served.retrain()["replaced"]
+    assert served.retrain_in_vain()["sweep"]
+
+
+def test_the_served_model_stays_if_the_rows_cannot_tell(server, tmp_path):
+    """All held-out rows are so far from the boundary that both models get them right."""
+    old = table(300, by_x)
+    served = Served(server, tmp_path, old)
+    served.add(old + [row for row in table(400, by_x, first=300) if abs(row["x"]) > 1])
+    record = served.retrain_in_vain("cannot tell the two models apart")
+    assert (record["comparison"]["new"], record["comparison"]["served"], record["version"]) == (1, 1, None)
+
+
+def test_a_better_model_with_another_class_does_not_take_over(server, tmp_path):
+    old = table(200, by_sum)
+    served = Served(server, tmp_path, old, alias="live")
+    served.add(old + table(1000, lambda x, y: "maybe" if y > 2 else by_x(x, y), first=200))
+    record = served.retrain_in_vain(r'version 2 has other classes \(new: "maybe"\)')
+    assert record["comparison"]["new"] > record["comparison"]["served"] + record["comparison"]["margin"]
 
 
 def test_a_worse_model_is_not_registered(server, tmp_path):
@@ -226,9 +259,9 @@ def test_the_validation_rows_are_the_newest_too(server, tmp_path):
         return json.loads(added)["version"]
 
     add_valid(1000)
-    served = Served(server, tmp_path, table(200, by_sum), data={"valid": "own-valid"})
+    served = Served(server, tmp_path, table(200, by_sum), alias="live", data={"valid": "own-valid"})
     newest = add_valid(2000)
-    served.retrain()
+    served.retrain_in_vain()
     assert served.description(2)["spec"]["data"]["valid"].startswith(f"own-valid@{newest}")
 
 
@@ -278,7 +311,9 @@ def test_a_new_column_cannot_hide_a_feature(server, tmp_path):
     (tmp_path / "view.yaml").write_text(json.dumps(view | {"sql": "select who, day, x, 2 * x as score from scores"}))
     server.run("apply", str(tmp_path / "view.yaml"))
     rows = [{"who": row["day"], "day": 1 + row["day"], "x": row["y"], "label": row["label"]} for row in rows]
-    served = Served(server, tmp_path, rows, data={"entity": "who", "time": "day", "join": ["scored"], "drop": []})
+    served = Served(
+        server, tmp_path, rows, "live", data={"entity": "who", "time": "day", "join": ["scored"], "drop": []}
+    )
 
     served.add([row | {"score": row["day"] % 7} for row in rows])
     with pytest.raises(AssertionError, match='reads "score" from the view scored'):
@@ -287,7 +322,7 @@ def test_a_new_column_cannot_hide_a_feature(server, tmp_path):
 
     # The table and the view have both had an x from the start.
     served.add(rows)
-    served.retrain()
+    served.retrain_in_vain()
     assert served.columns(2) == served.columns(1) and {"x", "scored.x", "score"} <= set(served.columns(1))
 
 
@@ -309,18 +344,18 @@ def test_views_in_another_order_are_named_as_the_cause(server, tmp_path):
 
 def test_only_the_spec_changes_the_columns(server, tmp_path):
     old = table(200, by_sum)
-    served = Served(server, tmp_path, old)
+    served = Served(server, tmp_path, old, alias="live")
     served.add([row | {"extra": row["day"] % 7, "other": row["day"] % 5} for row in old])
-    record = served.retrain()
+    record = served.retrain_in_vain("bonfire deploy .*@2 --alias live")
     assert served.columns(2) == ["x", "y"]
-    assert "0 are new to the served version" in record["not_compared"] and record["replaced"]
+    assert "0 are new to the served version" in record["not_compared"] and not record["replaced"]
 
     served.add([{"day": row["day"], "x": row["x"], "extra": row["day"] % 7, "label": row["label"]} for row in old])
     with pytest.raises(AssertionError, match='no column "y", which the served version reads'):
         served.retrain()
     served.spec["data"] |= {"features": ["x", "extra"], "drop": []}
     served.apply()
-    served.retrain()
+    served.retrain_in_vain()
     assert served.columns(3) == ["x", "extra"]
 
 

@@ -1,6 +1,6 @@
 //! The `feature` commands.
 
-use bonfire_client::dataset::feature::{self, StoredView, View};
+use bonfire_client::dataset::feature::{self, Outdated, StoredView, View};
 use bonfire_client::dataset::manifest_of;
 use bonfire_client::{Error, documents, text};
 use bonfire_proto::bodies::FeatureQuery;
@@ -11,8 +11,8 @@ use crate::args::{FeatureCommand, Global};
 use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
-use crate::output::print_result;
 use crate::output::table::{self, Left};
+use crate::output::{print_result, warn_always};
 
 /// Creates or changes a view, and computes it.
 pub async fn apply(link: &Link, view: &View) -> Outcome {
@@ -21,14 +21,22 @@ pub async fn apply(link: &Link, view: &View) -> Outcome {
 
 /// Computes a view again if one of its datasets has a newer version.
 pub async fn update(link: &Link, name: &str, stored: &Value) -> Outcome {
-    refresh(link, &feature::read(name, stored)?.view).await
+    let stored = feature::read(name, stored)?;
+    // First the views that it reads. Their updates may already include this one.
+    let outdated = feature::outdated(link, &feature::all(&link.api()).await?).await?;
+    let changed = outdated.get(name).into_iter().flatten();
+    for dataset in changed.filter(|dataset| !stored.from.contains_key(*dataset)) {
+        feature::update_readers(link, dataset).await?;
+    }
+    refresh(link, &stored.view).await
 }
 
 async fn refresh(link: &Link, view: &View) -> Outcome {
     let _signals = Signals::watch()?;
     let dataset = feature::bring_up_to_date(link, view).await?;
     let (name, version, rows) = (&view.name, dataset.version.hex(), dataset.rows);
-    let document = json!({ "name": name, "version": version, "rows": rows });
+    let views = feature::update_readers(link, name).await?;
+    let document = json!({ "name": name, "version": version, "rows": rows, "views": views });
     print_result(&document, || {
         format!(
             "{name}@{}: {}, {}",
@@ -44,9 +52,18 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
     match command {
         FeatureCommand::List => {
             let all = feature::all(&link.api()).await?;
+            let outdated = warn_of_outdated(&link, None).await?;
+            let mut documents = json!(all);
+            for name in all.keys() {
+                documents[name]["out_of_date"] = json!(outdated.contains_key(name));
+            }
+            let state = |stored: &StoredView| match outdated.contains_key(&stored.view.name) {
+                true => "out of date".to_owned(),
+                false => "up to date".to_owned(),
+            };
             let from =
                 |stored: &StoredView| stored.from.keys().cloned().collect::<Vec<_>>().join(", ");
-            print_result(&all, || {
+            print_result(&documents, || {
                 table::of(
                     all.values(),
                     &[
@@ -57,6 +74,7 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
                             stored.view.ttl.clone().unwrap_or_else(|| "-".to_owned())
                         }),
                         ("computed from", Left, &from),
+                        ("state", Left, &state),
                     ],
                 )
             })
@@ -66,11 +84,14 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
             let sweeps = used_by(&link, name).await?;
             let mut document = serde_json::to_value(&stored).unwrap_or_default();
             document["used_by"] = json!(sweeps);
+            let outdated = warn_of_outdated(&link, Some(name)).await?;
+            document["out_of_date"] = json!(outdated.contains_key(name));
             print_result(&document, || describe(&stored, &sweeps))
         }
         FeatureCommand::Delete { name } => remove::view(&link, name).await,
         FeatureCommand::Get { name, entity } => {
             let stored = feature::find(&link, name).await?;
+            warn_of_outdated(&link, Some(name)).await?;
             let query = FeatureQuery {
                 views: vec![name.clone()],
                 entities: vec![json!(entity)],
@@ -114,6 +135,20 @@ pub async fn run(global: &Global, command: &FeatureCommand) -> Outcome {
             diff::show((&before, &old), (name, &after), html.as_deref())
         }
     }
+}
+
+/// The views that are out of date. `only`: warns of no other than this one.
+async fn warn_of_outdated(link: &Link, only: Option<&str>) -> Result<Outdated, Error> {
+    let outdated = feature::outdated(link, &feature::all(&link.api()).await?).await?;
+    for (view, datasets) in &outdated {
+        if only.is_none_or(|only| only == view) {
+            let datasets = Vec::from_iter(datasets.iter().cloned()).join(", ");
+            warn_always(&format!(
+                "{view} is out of date, because the rows of {datasets} have changed; to compute it again: bonfire dataset update {view}"
+            ));
+        }
+    }
+    Ok(outdated)
 }
 
 fn describe(stored: &StoredView, sweeps: &[String]) -> String {

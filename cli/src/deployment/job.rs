@@ -1,9 +1,8 @@
 //! `deployment job`: the parts of a retraining that need rows or weights. The leader starts it as a trial.
 
 mod choose;
-mod held_out;
+pub(super) mod held_out;
 mod judge;
-mod unseen;
 
 use std::time::Duration;
 
@@ -95,7 +94,9 @@ async fn work(
         Job::Choose => choose::choose(client, deployment, &served).await,
         Job::Judge => judge::judge(client, retraining, &served, &best().await?).await,
         Job::Package => {
-            let package = model::store_files(client, &mut best().await?, name).await?;
+            let mut best = best().await?;
+            let mut package = model::store_files(client, &mut best, name).await?;
+            package.other_classes = best.classes_unlike(&served);
             Ok(JobResult::Packaged(package))
         }
     }

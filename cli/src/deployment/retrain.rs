@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bonfire_client::sweep::old_rows;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::{Error, ErrorKind, RECONNECTING, documents, text};
 use bonfire_domain::retraining::{Retraining, State};
@@ -38,10 +39,11 @@ pub async fn prepare(
     path: &Path,
     deployment: &DeploymentSpec,
 ) -> Result<Option<Retrain>, Error> {
-    let Some((file, dataset)) = sweep_file(path, deployment)? else {
+    let Some((mut file, dataset)) = sweep_file(path, deployment)? else {
         return Ok(None);
     };
     let _signals = Signals::watch()?;
+    old_rows::for_retraining(link, &mut file).await?;
     let submission = spec::prepare(link, &file).await?;
     crate::sweep::validate::show_submission(&submission);
     Ok(Some(Retrain {
@@ -176,8 +178,15 @@ fn describe_comparison(retraining: &Retraining) -> Option<String> {
         let why = retraining.not_compared.as_ref()?;
         return Some(format!("the models are not compared on labels: {why}"));
     };
+    let margin = match comparison.is_better() || comparison.is_worse() || comparison.margin == 0.0 {
+        true => String::new(),
+        false => format!(
+            "; chance can explain a difference of {}",
+            text::number(comparison.margin)
+        ),
+    };
     Some(format!(
-        "{} on the newest {}: {} for the new model, {} for version {}",
+        "{} on the newest {}: {} for the new model, {} for version {}{margin}",
         comparison.metric,
         text::count(data.held_out_rows, "row"),
         text::number(comparison.new),

@@ -14,6 +14,7 @@ use bonfire_serving::model::{ClassRule, TrainedModel, cannot_predict};
 use serde::Serialize;
 
 use super::class_figures::{ClassCounter, ClassFigures};
+use super::jackknife::{Metrics, PredictedRows};
 use super::mistakes::{Mistakes, Predicted};
 use super::overlap::Overlap;
 use super::{check_output, explain, report};
@@ -45,6 +46,9 @@ pub struct Evaluation {
     /// Only for the report about a model that reads images.
     #[serde(skip)]
     pub mistakes: Option<Mistakes>,
+    /// Only for a comparison of models: see [`PredictedRows::without_each_part`].
+    #[serde(skip)]
+    pub without_parts: Vec<Metrics>,
 }
 
 impl Evaluation {
@@ -79,6 +83,7 @@ pub async fn evaluate(global: &Global, args: &Evaluate) -> Outcome {
         &file,
         overlap,
         args.html.is_some(),
+        None,
     )?;
     evaluation.notes.extend(trained.threshold_note());
     let explanation = match args.html {
@@ -111,7 +116,8 @@ pub fn evaluate_written_rows(trained: &TrainedModel, file: &Path) -> Result<Eval
     let mut columns = trained.labelled_columns()?;
     read_as_written(&mut columns);
     let model = (trained, &mut trained.predictor(&columns)?);
-    measure(model, &columns, file, Overlap::default(), false)
+    let rows = Some(PredictedRows::default());
+    measure(model, &columns, file, Overlap::default(), false, rows)
 }
 
 fn describe(evaluation: &Evaluation) -> String {
@@ -165,6 +171,7 @@ fn measure(
     file: &Path,
     mut overlap: Overlap,
     has_report: bool,
+    mut for_comparison: Option<PredictedRows>,
 ) -> Result<Evaluation, Error> {
     let mut evaluation = Evaluation {
         mistakes: Mistakes::of(columns).filter(|_| has_report),
@@ -172,7 +179,8 @@ fn measure(
     };
     let rule = ClassRule::of(trained, &columns.output);
     let classes = columns.output.classes();
-    let mut counter = ClassCounter::new(classes, rule, trained.positive(&columns.output));
+    let new_counter = || ClassCounter::new(classes, rule, trained.positive(&columns.output));
+    let mut counter = new_counter();
     // The engine computes the metrics of a regression, and those that a custom model has defined.
     let needs_engine = classes.is_empty() || trained.spec()?.has_custom_metrics();
     // For that it reads the rows again. Images and pretrained networks take long, so their predictions are kept instead.
@@ -197,6 +205,9 @@ fn measure(
                 predictions: &predictions,
             };
             mistakes.add(columns, rule, &predicted);
+        }
+        if let Some(rows) = &mut for_comparison {
+            rows.add(&labels, &predictions, &batch.weights);
         }
         evaluation.rows += batch.rows as u64;
         has_weight |= (0..batch.rows).any(|row| weight_of(&batch.weights, row) > 0.0);
@@ -235,6 +246,13 @@ fn measure(
         }
         evaluation.metrics.extend(metrics);
         evaluation.figures = figures;
+    }
+    if let Some(rows) = for_comparison {
+        let counter = (!classes.is_empty()).then_some(new_counter);
+        evaluation.without_parts = rows.without_each_part(counter);
+        for part in &mut evaluation.without_parts {
+            part.retain(|name, _| predictor.custom_metrics().all(|custom| custom != *name));
+        }
     }
     notices(&rows.assumptions());
     evaluation.notes = rows.notes();

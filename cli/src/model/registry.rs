@@ -126,6 +126,7 @@ pub async fn store_files(
         source: format!("mlflow-artifacts:/{folder}"),
         run: run_id(trial),
         tags: tags.map(|(key, value)| (key.to_owned(), value)).into(),
+        other_classes: None,
     })
 }
 

@@ -3,7 +3,7 @@
 
 use bonfire_domain::admit::Stage;
 use bonfire_domain::change::{Plan, Step, plan};
-use bonfire_domain::command::Command;
+use bonfire_domain::command::{Command, SweepAction};
 use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::{Digest, SweepId, select};
 use bonfire_proto::wire::{Action, Change, Changed};
@@ -12,6 +12,7 @@ use tokio::task::spawn_blocking;
 use crate::access::caller::caller;
 use crate::api::commands::{CommandError, find, find_trial};
 use crate::api::context::Context;
+use crate::api::needed;
 use crate::app::AppError;
 use crate::duties::admit::admit;
 
@@ -41,6 +42,9 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
     let (id, steps) = match change.action {
         Action::Sweep(control) => {
             let id = find_sweep(context, control.sweep).await?;
+            if control.action == SweepAction::Delete {
+                needed::check_sweep(context, id).await?;
+            }
             (id, [Some(Step::Sweep(control.action)), edit])
         }
         Action::Trial(control) => {

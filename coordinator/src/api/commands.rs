@@ -15,7 +15,7 @@ use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, SetAdmissio
 
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
-use crate::api::hidden_addresses;
+use crate::api::{hidden_addresses, needed};
 use crate::app::{AppError, View};
 use crate::duties::admit::{admit, describe};
 
@@ -266,6 +266,7 @@ pub(crate) async fn delete_checkpoint(
     request: DeleteCheckpoint,
 ) -> Result<String, CommandError> {
     let trial = find_trial(context, request.trial).await?;
+    needed::check_sweep(context, trial.sweep).await?;
     context
         .app
         .propose(Command::DeleteCheckpoint {

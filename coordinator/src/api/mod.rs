@@ -10,4 +10,5 @@ pub(crate) mod grants;
 pub(crate) mod grpc;
 pub(crate) mod hidden_addresses;
 pub(crate) mod http;
+pub(crate) mod needed;
 pub(crate) mod stacks;

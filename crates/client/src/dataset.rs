@@ -8,6 +8,7 @@ pub mod lineage;
 pub mod name;
 pub mod prepared;
 pub mod sql;
+pub mod unseen;
 mod upload;
 
 use bonfire_domain::dataset::DatasetManifest;

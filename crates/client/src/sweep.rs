@@ -6,6 +6,7 @@ pub mod files;
 pub mod findings;
 pub mod follow;
 mod left_out;
+pub mod old_rows;
 pub mod origin;
 pub mod program;
 pub mod progress;

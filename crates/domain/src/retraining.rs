@@ -79,11 +79,39 @@ pub struct Comparison {
     pub goal: Goal,
     pub served: f64,
     pub new: f64,
+    /// The largest difference that the choice of the rows could explain. 0 if it is not known.
+    #[serde(default)]
+    pub margin: f64,
 }
 
 impl Comparison {
+    /// For the margin, the rows are divided into this many parts.
+    pub const PARTS: usize = 20;
+
+    /// Sets the margin to half the width of the difference's 95 % confidence interval, by the delete-a-group jackknife (Kott 2001).
+    ///
+    /// - `differences`: for each of the [`Comparison::PARTS`], that between the two models on all other rows.
+    #[must_use]
+    pub fn with_margin(self, differences: &[f64]) -> Comparison {
+        /// The quantile 0.975 of Student's t with 19 degrees of freedom.
+        const QUANTILE: f64 = 2.093;
+        let parts = Comparison::PARTS as f64;
+        let mean = differences.iter().sum::<f64>() / parts;
+        let squares: f64 = differences.iter().map(|one| (one - mean).powi(2)).sum();
+        let margin = match differences.len() {
+            0 => 0.0, // a custom metric
+            Comparison::PARTS if squares.is_finite() => {
+                QUANTILE * (squares * (parts - 1.0) / parts).sqrt()
+            }
+            // The metric rests on a single part, such as the one with the only positive row.
+            _ => (self.new - self.served).abs(),
+        };
+        Comparison { margin, ..self }
+    }
+
+    /// Whether the new model is better by more than the margin.
     pub fn is_better(&self) -> bool {
-        self.goal.better(self.new, self.served)
+        self.goal.better(self.new, self.served) && (self.new - self.served).abs() > self.margin
     }
 
     pub fn is_worse(&self) -> bool {
@@ -105,6 +133,9 @@ pub struct Package {
     pub source: String,
     pub run: String,
     pub tags: Vec<(String, String)>,
+    /// See [`Retraining::other_classes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_classes: Option<String>,
 }
 
 /// What a job sends to the leader. In a `Result`, the error says why the models are not compared.
@@ -143,6 +174,9 @@ pub struct Retraining {
     pub comparison: Option<Comparison>,
     /// Why there is no comparison.
     pub not_compared: Option<String>,
+    /// How the classes of the new model differ from those of the served one, if they do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_classes: Option<String>,
     /// The version that it has registered.
     pub version: Option<i64>,
     /// Whether this version has taken over.
@@ -220,6 +254,16 @@ impl Retraining {
         self.refit.as_deref().or(self.sweep.as_deref())
     }
 
+    /// Why the new model must not take over by itself. `None` if labels have shown that it is better, and clients know its classes.
+    fn doubt(&self) -> Option<String> {
+        match (&self.other_classes, &self.comparison) {
+            (Some(other), _) => Some(format!("has other classes ({other})")),
+            (None, None) => Some("was not compared with the served one".to_owned()),
+            (None, Some(found)) if found.is_better() => None,
+            (None, Some(_)) => Some("is not clearly better than the served one".to_owned()),
+        }
+    }
+
     /// The record with the result of a job. `None` if it does not wait for such a result, for example because that was sent twice.
     pub fn accept(&self, result: JobResult, time: i64) -> Option<Retraining> {
         let mut next = self.clone();
@@ -242,6 +286,7 @@ impl Retraining {
                 next.comparison = comparison.ok();
             }
             (Job::Package, JobResult::Packaged(package)) => {
+                next.other_classes.clone_from(&package.other_classes);
                 (next.state, next.package) = (State::Packaged, Some(package));
             }
             _ => return None,

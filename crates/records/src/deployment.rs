@@ -1,5 +1,7 @@
 //! Deployments: models that are served on the fleet.
 
+mod needs;
+
 use std::collections::BTreeMap;
 
 use bonfire_spec::spec::StoredDeploymentSpec;
@@ -7,6 +9,7 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::needs::check_not_needed;
 use crate::check;
 use crate::error::{RunsError, invalid, not_found};
 use crate::monitor::{self, Report};

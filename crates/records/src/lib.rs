@@ -26,7 +26,8 @@ mod write;
 
 pub use check::{PARAMETER_MAX, TAG_MAX};
 pub use deployment::{
-    Deployment, RETRAIN_ALERT, Retrain, RetrainEffect, ServingWrite, deployment, deployments,
+    Deployment, RETRAIN_ALERT, Retrain, RetrainEffect, ServingWrite, check_not_needed, deployment,
+    deployments,
 };
 pub use error::{Code, Refusal, RunsError};
 pub use features::{FeaturesWrite, NewestRow, features};

@@ -4,6 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
 use bonfire_client::dataset::name::derived_name;
+use bonfire_client::dataset::unseen::{Row, group_copies, hold_out, unseen, validation_share};
 use bonfire_client::dataset::{files, import};
 use bonfire_client::{Client, Error, ErrorKind, documents, text};
 use bonfire_data::{Cell, RowSet};
@@ -12,8 +13,6 @@ use bonfire_domain::dataset::{DatasetManifest, Preparation};
 use bonfire_domain::meaning::Categories;
 use bonfire_domain::spec::{ColumnKind, DataSpec, SplitBy};
 use bonfire_serving::model::TrainedModel;
-
-use super::unseen::{Row, group_copies, hold_out, unseen, validation_share};
 
 /// Datasets in the fleet, with their names.
 pub(super) struct Split {
@@ -121,6 +120,24 @@ pub(super) async fn split(
         training: store(".training", all, &held_out).await?,
         validation_share: split_time.and_then(|_| validation_share(&rows, &new, &held_out)),
     }))
+}
+
+/// Why no retraining can be compared with a model, whatever rows it gets.
+pub async fn never_comparable(client: &Client, served: &TrainedModel) -> Option<&'static str> {
+    let Ok(model) = served.labelled_columns() else {
+        return Some("programs and language models are not evaluated on labels");
+    };
+    if model
+        .columns()
+        .iter()
+        .any(|(_, kind)| *kind == ColumnKind::Image)
+    {
+        return Some("rows with images are not held out");
+    }
+    let versions = training_versions(client, served).await.ok()?;
+    versions
+        .is_none()
+        .then_some("its training rows were deleted")
 }
 
 /// The versions with the training and validation rows of a model. `None` if one of them was deleted.

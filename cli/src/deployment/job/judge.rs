@@ -58,7 +58,7 @@ async fn evaluate_on(
     Ok(evaluate_written_rows(model, &file))
 }
 
-/// Compares by the objective of the search. If it does not mean the same for both models, or does not tell them apart, compares by the
+/// Compares by the objective of the search. If it does not mean the same for both models, or is exactly equal, compares by the
 /// accuracy or the RMSE. For example, all models have an F1 score of 0 on rows without the positive class.
 fn compare(
     objective: &Objective,
@@ -71,13 +71,16 @@ fn compare(
             served.figures.class_of.get(metric) == new.figures.class_of.get(metric);
         // Each regression computes its loss on its own scale of the label.
         let is_scaled = metric == Metric::Loss.name() && new.figures.classes.is_empty();
-        let (served, new) = (value(served)?, value(new)?);
-        (has_same_class && !is_scaled).then(|| Comparison {
+        let parts = new.without_parts.iter().zip(&served.without_parts);
+        let differences = parts.filter_map(|(new, old)| Some(new.get(metric)? - old.get(metric)?));
+        let comparison = Comparison {
             metric: metric.to_owned(),
             goal,
-            served,
-            new,
-        })
+            served: value(served)?,
+            new: value(new)?,
+            margin: 0.0,
+        };
+        (has_same_class && !is_scaled).then(|| comparison.with_margin(&Vec::from_iter(differences)))
     };
     let key = objective.metric.as_str();
     let name = key.split_once('.').map_or(key, |(_, name)| name);

@@ -10,7 +10,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::command::Command;
 use bonfire_domain::select::{self, SelectError};
 use bonfire_proto::bodies::{DeletedDataset, ErrorBody};
-use bonfire_records::{self as runs, DataWrite, RunsError, Write};
+use bonfire_records::{self as runs, DataWrite, Deployment, RunsError, Write};
 use http::StatusCode;
 use serde_json::{Value, json};
 
@@ -124,6 +124,15 @@ async fn delete_dataset(
     if deletion.is_whole && source.is_some_and(runs::is_view) {
         users.extend(models_joining(&context, name.to_owned()).await?);
     }
+    for deployment in deployments.into_iter().filter(|one| one.retrain.is_some()) {
+        let user = User::Deployment(deployment.name.clone());
+        if !users.contains(&user) {
+            let needed = rows_for_comparison(&context, deployment).await?;
+            if needed.iter().any(|rows| deletion.loses(&cluster, *rows)) {
+                users.push(user);
+            }
+        }
+    }
     if !users.is_empty() {
         return Err(DeleteError::InUse { selector, users });
     }
@@ -145,22 +154,44 @@ async fn delete_dataset(
 
 /// The versions of registered models that look up features in a view.
 async fn models_joining(context: &Context, view: String) -> Result<Vec<User>, DeleteError> {
-    let descriptions = context.runs.read(runs::descriptions).await?;
-    let mut users = Vec::new();
-    for (model, digest) in descriptions {
-        let Some(digest) = Digest::parse(&digest) else {
+    let all = descriptions(context, |_| true).await?.into_iter();
+    let joining = all.filter(|(_, description)| users::joins(&description["spec"], &view));
+    Ok(joining.map(|(model, _)| User::Model(model)).collect())
+}
+
+/// The rows that a deployment's versions have trained on. Without them, a retraining cannot tell which rows are new.
+async fn rows_for_comparison(
+    context: &Context,
+    deployment: Deployment,
+) -> Result<Vec<Digest>, DeleteError> {
+    let model = deployment.model.clone();
+    let numbers = context.runs.read(move |db| deployment.versions_in_use(db));
+    let names: Vec<String> = numbers
+        .await?
+        .iter()
+        .map(|n| format!("{model}@{n}"))
+        .collect();
+    let found = descriptions(context, |name| names.contains(name)).await?;
+    let rows = found.iter().flat_map(|(_, one)| users::compared_rows(one));
+    Ok(rows.collect())
+}
+
+/// The descriptions of the wanted versions of registered models, each with `NAME@VERSION`.
+async fn descriptions(
+    context: &Context,
+    is_wanted: impl Fn(&String) -> bool,
+) -> Result<Vec<(String, Value)>, DeleteError> {
+    let mut found = Vec::new();
+    for (model, digest) in context.runs.read(runs::descriptions).await? {
+        let Some(digest) = Digest::parse(&digest).filter(|_| is_wanted(&model)) else {
             continue;
         };
-        let json = match context.blobs.read_run_file(digest).await {
-            Ok(json) => json,
+        match context.blobs.read_run_file(digest).await {
+            Ok(json) => found.push((model, serde_json::from_slice(&json).unwrap_or_default())),
             // A model whose description is damaged cannot be served either.
-            Err(fault) if fault.kind == FaultKind::Damaged => continue,
+            Err(fault) if fault.kind == FaultKind::Damaged => {}
             Err(fault) => return Err(fault.into()),
-        };
-        let description: Value = serde_json::from_slice(&json).unwrap_or_default();
-        if users::joins(&description["spec"], &view) {
-            users.push(User::Model(model));
         }
     }
-    Ok(users)
+    Ok(found)
 }

@@ -5,6 +5,7 @@ mod definition;
 mod entity;
 mod join;
 mod newest;
+mod outdated;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,7 @@ pub use definition::{changed_view, check_unchanged, joined_definitions, replaced
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;
+pub use outdated::{Outdated, UpdatedView, outdated, update_readers};
 
 /// `kind: feature_view`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

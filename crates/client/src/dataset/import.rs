@@ -38,14 +38,14 @@ pub struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Reads the rows, calls `accept`, uploads missing files, and adds the version.
+    /// Reads the rows, and asks `accept` whether to upload missing files and add the version.
     ///
     /// # Errors
     /// Rows cannot be read, `accept` or the fleet refuses them, Ctrl-C.
-    pub async fn run(
+    pub async fn run_if(
         &self,
         client: &Client,
-        accept: impl FnOnce(&DatasetManifest) -> Result<(), Error>,
+        accept: impl AsyncFnOnce(&DatasetManifest) -> Result<bool, Error>,
     ) -> Result<DatasetManifest, Error> {
         let (folder, _lock) = client.scratch()?;
         let uploads = self
@@ -55,7 +55,9 @@ impl Import<'_> {
             .read_into(client, folder.path(), uploads.as_ref())
             .await?;
         let manifest = with_rows(manifest, &left_out)?;
-        accept(&manifest)?;
+        if !accept(&manifest).await? {
+            return Ok(manifest);
+        }
         let name = unreadable_name(self.name);
         match unreadable_dataset(self.name, &left_out, folder.path())? {
             Some(rows) => {

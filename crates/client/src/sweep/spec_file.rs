@@ -31,6 +31,8 @@ pub struct SpecFile {
     pub valid: SpecRows,
     /// The virtual environment on this machine that the command uses.
     pub environment: Option<PathBuf>,
+    /// Whether `apply` submits it, which never puts old rows back.
+    pub is_applied: bool,
     text: Vec<u8>,
     /// Settings of `--set`.
     overrides: Vec<(String, String)>,
@@ -86,6 +88,7 @@ impl SpecFile {
             source,
             valid,
             environment,
+            is_applied: false,
             text,
             overrides: overrides.to_vec(),
         })

@@ -19,7 +19,7 @@ use crate::dataset::import::Import;
 use crate::dataset::name::{dataset_name, derived_name};
 use crate::dataset::{feature, not_from_files};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use crate::sweep::{findings, origin, program};
+use crate::sweep::{findings, old_rows, origin, program};
 use crate::{Client, Error, ErrorKind, documents};
 
 /// A spec whose rows are in the fleet.
@@ -84,11 +84,11 @@ pub async fn prepare(
                 options: file.import_options(),
                 name: &name,
             };
-            let manifest = import
-                .run(client, |m| {
-                    file.check_columns(&m.columns, Rows::All(m.rows))
-                })
-                .await?;
+            let accept = async |m: &DatasetManifest| {
+                file.check_columns(&m.columns, Rows::All(m.rows))?;
+                Ok(!old_rows::must_stay_behind(client, file, &name, m).await?)
+            };
+            let manifest = import.run_if(client, accept).await?;
             (name, manifest)
         }
         SpecRows::Registered { name, version } => {
@@ -192,7 +192,7 @@ pub async fn check_names(client: &Client, file: &SpecFile) -> Result<(), Error> 
 
 /// Name of the dataset with the validation rows of a file. It differs from that of the training dataset, whose newest version is used by
 /// default.
-fn valid_name(source: &Path, dataset: &str) -> String {
+pub(super) fn valid_name(source: &Path, dataset: &str) -> String {
     let name = dataset_name(source).filter(|name| name != dataset);
     name.unwrap_or_else(|| derived_name(dataset, "-valid"))
 }
@@ -220,7 +220,11 @@ async fn prepare_valid(
                 options,
                 name: &name,
             };
-            let manifest = import.run(client, check).await?;
+            let accept = async |m: &DatasetManifest| {
+                check(m)?;
+                Ok(!old_rows::must_stay_behind(client, file, &name, m).await?)
+            };
+            let manifest = import.run_if(client, accept).await?;
             (name, manifest)
         }
         SpecRows::Registered { name, version } => {

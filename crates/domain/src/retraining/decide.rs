@@ -66,7 +66,10 @@ pub enum Step {
 /// The next step; `None` if there is nothing to do now.
 pub fn decide(retraining: &Retraining, now: &Situation<'_>) -> Option<Step> {
     let step = match retraining.state {
-        State::Wanted | State::Judging | State::Packaging => run_job(retraining, now),
+        State::Wanted | State::Judging => run_job(retraining, now),
+        State::Packaging => {
+            check_may_register(retraining, now).and_then(|()| run_job(retraining, now))
+        }
         State::Chosen | State::Judged => start_sweep(retraining, now),
         State::Searching | State::Refitting => await_sweep(retraining, now),
         State::Packaged => register(retraining, now),
@@ -201,9 +204,14 @@ fn describe_end(sweep: &Sweep) -> String {
 
 /// Submits the search or the refit that a job has prepared. Programs and addresses only come from the spec that a user has applied.
 fn start_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
-    if let Some(comparison) = retraining.comparison.as_ref().filter(|c| c.is_worse()) {
+    if let Some(comparison) = retraining.comparison.as_ref().filter(|c| !c.is_better()) {
         let metric = &comparison.metric;
-        return Err(format!("the new model has a worse {metric}"));
+        return Err(match comparison.is_worse() {
+            true => format!("the new model has a worse {metric}"),
+            false => format!(
+                "the held-out rows cannot tell the two models apart by their {metric}, so the served one stays"
+            ),
+        });
     }
     let is_search = retraining.state == State::Chosen;
     let purpose = if is_search { "search" } else { "refit" };
@@ -256,8 +264,23 @@ fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     Ok(Some(Step::Store(retraining.in_state(next))))
 }
 
+/// Without an alias, servers switch to each version that is registered.
+fn check_may_register(retraining: &Retraining, now: &Situation<'_>) -> Result<(), String> {
+    let (model, sweep) = (
+        &now.deployment.model,
+        retraining.last_sweep().unwrap_or_default(),
+    );
+    match retraining.doubt() {
+        Some(doubt) if now.deployment.selector().is_none() => Err(format!(
+            "the new model {doubt}; to serve it anyway: bonfire model register {sweep} {model}"
+        )),
+        _ => Ok(()),
+    }
+}
+
 fn register(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     now.check_served(retraining)?;
+    check_may_register(retraining, now)?;
     let package = retraining.package.clone();
     let package = package.ok_or("the files of the new version are unknown")?;
     let registered = match now.deployment.selector() {
@@ -276,6 +299,19 @@ fn roll_out(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     let ((alias, on_drift), version) = settings
         .zip(retraining.version)
         .ok_or("the deployment no longer has an alias and monitor.on_drift")?;
+    // In the shadow, a version answers no client until a user promotes it.
+    let shadow = on_drift.shadow.unwrap_or(false);
+    if let Some(doubt) = retraining.doubt().filter(|_| !shadow) {
+        let model = now.deployment.model.split('@').next().unwrap_or_default();
+        let command = match retraining.other_classes {
+            // A canary release would roll it back for its different predictions.
+            Some(_) => format!("model alias {model}@{version} {alias}"),
+            None => format!("deploy {model}@{version} --alias {alias}"),
+        };
+        return Err(format!(
+            "version {version} {doubt}; to serve it anyway: bonfire {command}"
+        ));
+    }
     if now.rollout.is_some_and(|rollout| rollout.end.is_none()) {
         return Ok(None); // a model has one rollout at a time
     }
@@ -286,7 +322,7 @@ fn roll_out(retraining: &Retraining, now: &Situation<'_>) -> Decision {
         version,
         steps: on_drift.canary(),
         differ: on_drift.differ.unwrap_or(differ),
-        shadow: on_drift.shadow.unwrap_or(false),
+        shadow,
         step_time_ms: on_drift.step_time.map(|time| time.0),
     };
     let rolling_out = retraining.in_state(State::RollingOut);

@@ -16,6 +16,10 @@ fn spec(rest: &str) -> String {
 /// The step for a deployment that serves version 1, with these keys in `on_drift`.
 fn step(retraining: &Retraining, on_drift: Value, rollout: Option<Rollout>) -> Option<Step> {
     let file = json!({ "model": "m@live", "monitor": { "on_drift": on_drift } });
+    step_for(file, retraining, rollout)
+}
+
+fn step_for(file: Value, retraining: &Retraining, rollout: Option<Rollout>) -> Option<Step> {
     let situation = Situation {
         cluster: &Cluster::default(),
         name: "-d",
@@ -48,6 +52,7 @@ fn compared(goal: Goal, served: f64, new: f64) -> Comparison {
         goal,
         served,
         new,
+        margin: 0.05,
     }
 }
 
@@ -57,22 +62,80 @@ fn next(rest: &str) -> NextSweep {
 }
 
 #[test]
-fn only_a_worse_model_is_refused() {
-    for (goal, new, is_refused) in [
-        (Goal::Maximize, 0.4, true),
-        (Goal::Maximize, 0.5, false),
-        (Goal::Maximize, 0.6, false),
-        (Goal::Minimize, 0.4, false),
-        (Goal::Minimize, 0.6, true),
-        (Goal::Minimize, f64::NAN, true),
+fn only_a_clearly_better_model_is_refitted() {
+    let worse = Some("the new model has a worse x");
+    let alike = Some(
+        "the held-out rows cannot tell the two models apart by their x, so the served one stays",
+    );
+    for (goal, new, expected) in [
+        (Goal::Maximize, 0.49, worse),
+        (Goal::Maximize, 0.5, alike),
+        (Goal::Maximize, 0.54, alike),
+        (Goal::Maximize, 0.6, None),
+        (Goal::Minimize, 0.4, None),
+        (Goal::Minimize, 0.46, alike),
+        (Goal::Minimize, 0.6, worse),
+        (Goal::Minimize, f64::NAN, worse),
     ] {
         let result = JobResult::Judged {
             comparison: Ok(compared(goal, 0.5, new)),
             refit: next("command: [train]\nfiles: []"),
         };
         let judged = in_state(State::Judging).accept(result, 0).unwrap();
-        let expected = is_refused.then(|| "the new model has a worse x".to_owned());
-        assert_eq!(reason(&judged), expected, "{goal:?} {new}");
+        assert_eq!(reason(&judged).as_deref(), expected, "{goal:?} {new}");
+    }
+}
+
+#[test]
+fn a_metric_that_rests_on_one_part_of_the_rows_shows_nothing() {
+    let is_better = |differences: &[f64]| {
+        let found = compared(Goal::Maximize, 0.5, 0.9);
+        found.with_margin(differences).is_better()
+    };
+    let mut differences = [0.4; Comparison::PARTS];
+    assert!(is_better(&differences) && is_better(&[]));
+    assert!(!is_better(&differences[1..]));
+    for without_it in [0.0, f64::NAN] {
+        differences[0] = without_it;
+        assert!(!is_better(&differences));
+    }
+}
+
+#[test]
+fn a_model_in_doubt_waits_for_a_user() {
+    let better = Some(compared(Goal::Maximize, 0.5, 0.9));
+    for (comparison, other_classes, model, state, expected) in [
+        (None, None, "m", State::Packaging, "model register s m"),
+        (None, None, "m", State::Packaged, "model register s m"),
+        (None, None, "m@a", State::Registered, "deploy m@2 --alias a"),
+        (
+            better.clone(),
+            Some("x"),
+            "m",
+            State::Packaged,
+            "model register s m",
+        ),
+        (
+            better,
+            Some("x"),
+            "m@a",
+            State::Registered,
+            "model alias m@2 a",
+        ),
+    ] {
+        let retraining = Retraining {
+            comparison,
+            other_classes: other_classes.map(str::to_owned),
+            sweep: Some("s".to_owned()),
+            version: Some(2),
+            ..in_state(state)
+        };
+        let file = json!({ "model": model, "monitor": { "on_drift": { "run": "a" } } });
+        let Some(Step::Store(ended)) = step_for(file, &retraining, None) else {
+            panic!("{retraining:?} goes on");
+        };
+        assert!(ended.has_ended() && !ended.replaced);
+        assert!(ended.reason.unwrap().ends_with(expected), "{expected}");
     }
 }
 
@@ -90,8 +153,7 @@ fn predictions_may_differ_if_labels_show_that_the_model_is_better() {
         }
     };
     assert_eq!(differ(Some(0.9), json!({ "run": "a" })), 100);
-    assert_eq!(differ(Some(0.5), json!({ "run": "a" })), 10);
-    assert_eq!(differ(None, json!({ "run": "a" })), 10);
+    assert_eq!(differ(None, json!({ "run": "a", "shadow": true })), 10);
     assert_eq!(differ(Some(0.9), json!({ "run": "a", "differ": 30 })), 30);
 }
 
@@ -99,6 +161,7 @@ fn predictions_may_differ_if_labels_show_that_the_model_is_better() {
 fn a_version_that_a_user_has_chosen_meanwhile_stays() {
     let registered = Retraining {
         version: Some(3),
+        comparison: Some(compared(Goal::Maximize, 0.5, 0.9)),
         ..in_state(State::Registered)
     };
     let other = Rollout {

@@ -1,11 +1,12 @@
 //! A trained model with its description, from an exported file, a checkpoint or the registry.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bonfire_client::dataset::feature;
 use bonfire_client::dataset::prepared::{Parts, PreparedRows};
-use bonfire_client::text::exact;
+use bonfire_client::text::{cut, exact};
 use bonfire_client::{Client, Error, ErrorKind, documents};
 use bonfire_data::{ImportOptions, ModelColumns, Tokenizer};
 use bonfire_domain::Digest;
@@ -171,6 +172,23 @@ impl TrainedModel {
             ))
             .hint("add serve: { command: [...] } to the spec; docs/reference/serving.md has an example")),
         }
+    }
+
+    /// How its classes differ from those of an earlier version, if they do. Their order does not matter to clients, who get names.
+    pub fn classes_unlike(&self, earlier: &TrainedModel) -> Option<String> {
+        let [new, old] = [self, earlier].map(|model| {
+            let classes = model
+                .description
+                .output
+                .iter()
+                .flat_map(OutputShape::classes);
+            classes.collect::<BTreeSet<&String>>()
+        });
+        let parts = [("new", &new, &old), ("missing", &old, &new)].map(|(what, one, other)| {
+            let names = Vec::from_iter(one.difference(other).map(|name| format!("{name:?}")));
+            (!names.is_empty()).then(|| format!("{what}: {}", cut(&names.join(", "), 200)))
+        });
+        (new != old).then(|| Vec::from_iter(parts.into_iter().flatten()).join("; "))
     }
 
     /// Whether a user's program has saved it.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bonfire_domain::dataset::parse_version;
+use bonfire_domain::retraining::Retraining;
 use bonfire_domain::{Cluster, Digest};
 use bonfire_records::{Deployment, Retrain, is_view};
 use serde::Serialize;
@@ -16,7 +17,7 @@ pub(super) enum User {
     FeatureView(String),
     /// A dataset whose next update continues from these rows.
     Dataset(String),
-    /// A deployment that trains on it after an alert.
+    /// A deployment that trains on it after an alert, or needs it to compare the new model.
     Deployment(String),
     /// A version of a registered model that looks up features.
     Model(String),
@@ -43,7 +44,7 @@ pub(super) struct Deletion<'a> {
 }
 
 impl Deletion<'_> {
-    /// All users except for registered models.
+    /// All users, except for those that follow from the descriptions of registered models.
     ///
     /// - `sources`: those of datasets, and feature views, by name.
     pub fn users(
@@ -66,7 +67,9 @@ impl Deletion<'_> {
         }
         for deployment in deployments {
             let retrain = deployment.retrain.as_ref();
-            if retrain.is_some_and(|retrain| self.is_used_by_retraining(retrain)) {
+            if retrain.is_some_and(|retrain| self.is_used_by_retraining(retrain))
+                || self.is_chosen_by_retraining(deployment)
+            {
                 users.push(User::Deployment(deployment.name.clone()));
             }
         }
@@ -102,9 +105,42 @@ impl Deletion<'_> {
         (self.is_whole && uses_newest) || self.includes(valid.and_then(parse_version))
     }
 
+    /// Whether a retraining that has yet to register its model has chosen these rows. Its jobs ask for them by name.
+    fn is_chosen_by_retraining(&self, deployment: &Deployment) -> bool {
+        let last = Retraining::read_all(&deployment.retrainings).pop();
+        let open = last.filter(|last| !last.has_ended() && last.version.is_none());
+        let Some(data) = open.and_then(|open| open.data) else {
+            return false;
+        };
+        let chosen = [Some(data.all), data.held_out, data.held_out_of_served];
+        chosen.iter().flatten().any(|rows| {
+            rows.split('@').next() == Some(self.name) && self.includes(parse_version(rows))
+        })
+    }
+
+    /// Whether no dataset has this version afterwards.
+    pub fn loses(&self, cluster: &Cluster, version: Digest) -> bool {
+        let mut all = cluster.library().datasets().iter();
+        self.versions.contains(&version)
+            && !all.any(|(name, versions)| name != self.name && versions.contains(&version))
+    }
+
     fn includes(&self, version: Option<Digest>) -> bool {
         version.is_some_and(|version| self.versions.contains(&version))
     }
+}
+
+/// The training and validation rows in the description of a model. None for programs, images and language models, which are never compared.
+pub(super) fn compared_rows(description: &Value) -> Vec<Digest> {
+    let data = &description["spec"]["data"];
+    if description["format"] == "program" || !data["image"].is_null() || data["label"].is_null() {
+        return Vec::new();
+    }
+    let training = description["dataset_version"]
+        .as_str()
+        .and_then(Digest::parse);
+    let valid = data["valid"].as_str().and_then(parse_version);
+    training.into_iter().chain(valid).collect()
 }
 
 /// Whether `data.join` of a spec has this feature view.

@@ -27,6 +27,7 @@ use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
 use crate::api::http::blobs::{READ_BYTES, Upload, too_large, write_body};
+use crate::api::needed;
 use crate::blobs::store::Store;
 use crate::config::store::{FaultKind, StoreFault};
 use crate::replication::replicator::BlobStore;
@@ -216,6 +217,7 @@ async fn delete(
         content: None,
         time: 0,
     };
+    needed::check_write(&context.runs, &write).await?;
     context.runs.write(write).await?;
     Ok(axum::Json(json!({})))
 }

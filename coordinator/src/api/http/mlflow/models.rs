@@ -12,6 +12,7 @@ use super::Failure;
 use super::calls::{Call, CallResult, new_id, page, respond};
 use crate::access::caller::caller;
 use crate::access::paths::decode;
+use crate::api::needed;
 
 /// The dataset that an argument of a search for logged models names.
 fn dataset(item: &Value) -> Option<DatasetFilter> {
@@ -41,7 +42,9 @@ fn order(item: &Value) -> Option<(String, Option<DatasetFilter>)> {
 
 impl Call<'_> {
     async fn change(&self, write: ModelWrite) -> CallResult {
-        self.write(Write::Model(write)).await
+        let write = Write::Model(write);
+        needed::check_write(self.runs, &write).await?;
+        self.write(write).await
     }
 
     async fn model(&self, name: String) -> CallResult {

@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use bonfire_client::text;
 use bonfire_data::RowSet;
+
+use crate::text;
 
 /// Limits of the number of rows that are held out.
 const ROWS_MIN: usize = 30;
@@ -15,7 +16,7 @@ const DISTINCT_SHARE_MIN: f64 = 0.9;
 
 /// A row with a label that the served model could predict.
 #[derive(Clone, Copy)]
-pub(super) struct Row {
+pub struct Row {
     pub index: u64,
     /// A hash of what the served model reads.
     pub input: u64,
@@ -28,7 +29,7 @@ pub(super) struct Row {
 }
 
 /// Makes rows with the same inputs a group, if the served model's training rows show that inputs are rarely equal by chance.
-pub(super) fn group_copies(rows: &mut [Row], seen: &mut [Vec<Row>]) {
+pub fn group_copies(rows: &mut [Row], seen: &mut [Vec<Row>]) {
     let training = seen.first().map_or(&[][..], Vec::as_slice);
     let distinct: HashSet<u64> = training.iter().map(|row| row.input).collect();
     if distinct.len() as f64 >= DISTINCT_SHARE_MIN * training.len() as f64 {
@@ -42,7 +43,7 @@ pub(super) fn group_copies(rows: &mut [Row], seen: &mut [Vec<Row>]) {
 ///
 /// A seen row whose inputs are no longer there may have been deleted, or only changed, for example by rounding. It is then looked for by its
 /// time, and then by its position.
-pub(super) fn unseen(mut rows: Vec<Row>, seen: Vec<Vec<Row>>) -> Vec<Row> {
+pub fn unseen(mut rows: Vec<Row>, seen: Vec<Vec<Row>>) -> Vec<Row> {
     rows.sort_by(|a, b| a.time.total_cmp(&b.time));
     let groups: HashSet<u64> = seen.iter().flatten().filter_map(|row| row.group).collect();
     for mut seen in seen {
@@ -94,7 +95,7 @@ fn has_same_labels(rows: &[Row], seen: &[Row]) -> bool {
 
 /// The newest half of the `new` rows, but at most a fifth of all labelled ones. The other half teaches the new model what has changed.
 /// Groups stay whole.
-pub(super) fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
+pub fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
     let count = (new.len() / 2).min(labelled / 5).min(ROWS_MAX);
     if count < ROWS_MIN {
         let (all, new) = (text::count(labelled as u64, "labelled row"), new.len());
@@ -120,7 +121,7 @@ pub(super) fn hold_out(labelled: usize, new: &[Row]) -> Result<RowSet, String> {
 
 /// The largest share of validation rows with which a split by time still trains on half of the `new` rows that are not held out. `None` if
 /// too few rows would validate.
-pub(super) fn validation_share(rows: &[Row], new: &[Row], held_out: &RowSet) -> Option<f64> {
+pub fn validation_share(rows: &[Row], new: &[Row], held_out: &RowSet) -> Option<f64> {
     let is_kept = |row: &&Row| !held_out.contains(&row.index);
     let new: Vec<&Row> = new.iter().filter(is_kept).collect();
     let last_trained = new.get(new.len().saturating_sub(1) / 2)?.time;

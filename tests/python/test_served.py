@@ -1,0 +1,166 @@
+"""Tidying up, old files and a machine that hangs do not make worse what is served."""
+
+import json
+import os
+import signal
+import subprocess
+import urllib.error
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from fleet import BONFIRE, fleet
+from test_deploy import call
+from test_retraining import Served, by_sum, by_x, table
+from waiting import wait_until
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with fleet(tmp_path_factory.mktemp("served") / "data", "--workers", "1", "--slots", "2") as running:
+        yield running
+
+
+def said(server, *words):
+    """What a command that succeeds prints besides its result."""
+    done = subprocess.run([BONFIRE, *words, "--data", server.data], capture_output=True, text=True, check=True)
+    return done.stderr
+
+
+def refusal(server, path, body=None):
+    headers = {"Authorization": f"Bearer {server.token}", "Content-Type": "application/json"}
+    request = urllib.request.Request(server.url + path, json.dumps(body or {}).encode(), headers, method="DELETE")
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        urllib.request.urlopen(request)
+    return refused.value.read().decode()
+
+
+def write(path, rows):
+    path.write_text("".join(",".join(map(str, row)) + "\n" for row in [rows[0], *map(dict.values, rows)]))
+    return str(path)
+
+
+def test_what_a_deployment_needs_is_not_deleted(server, tmp_path):
+    served = Served(server, tmp_path, table(200, by_sum), alias="live")
+    name, needs = served.name, f"the deployment {served.name}"
+    first = f"{name}@{served.json('dataset', 'show', name)['version']}"
+    served.add(table(300, by_sum))
+    server.run("sweep", "delete", "last")
+    with pytest.raises(AssertionError, match=needs):
+        server.run("dataset", "delete", first)
+    assert needs in refusal(server, "/api/2.0/mlflow/registered-models/alias", {"name": name, "alias": "live"})
+    folder = served.json("model", "show", name)["versions"][0]["source"].split(":")[1]
+    for path in ["/registered", folder, f"{folder}/model.json"]:
+        assert needs in refusal(server, f"/api/2.0/mlflow-artifacts/artifacts{path}")
+    served.model = name
+    served.apply()
+    with pytest.raises(AssertionError, match=needs):
+        server.run("model", "delete", f"{name}@1")
+
+    server.run("deployment", "delete", name)
+    server.run("dataset", "delete", first)
+    assert "its training rows were deleted" in said(server, "apply", str(tmp_path / "deployment.yaml"))
+    # The worker remembers having prepared these rows, but the fleet has deleted the result.
+    served.add(table(200, by_sum))
+    server.run("run", str(tmp_path / "spec.yaml"))
+    server.run("model", "register", "best", name)
+
+
+def test_a_retraining_keeps_its_rows_and_its_sweep(server, tmp_path):
+    old = table(200, by_sum)
+    served = Served(server, tmp_path, old)
+    served.spec["train"] = {"epochs": 1_000_000}
+    served.apply()
+    served.add(old + table(400, by_x, first=200))
+    call(server, f"/v1/deployments/{served.name}/retrainings", {})
+    sweep = wait_until(lambda: served.last()["sweep"], 180)
+    deletions = [("dataset", "delete", f"{served.name}.held-out"), ("sweep", "delete", sweep)]
+    for words in deletions:
+        with pytest.raises(AssertionError, match=f"the deployment {served.name}"):
+            server.run(*words)
+    server.run("sweep", "cancel", sweep)
+    wait_until(lambda: served.last()["ended"], 180)
+    for words in deletions:
+        server.run(*words)
+
+
+def test_the_file_of_a_spec_puts_no_old_rows_back(server, tmp_path):
+    def newest():
+        return served.json("dataset", "show", "days")["rows"]
+
+    days = write(tmp_path / "days.csv", table(200, by_sum))
+    served = Served(server, tmp_path, table(10, by_sum), data={"dataset": "./days.csv"})
+    deployment, spec = str(tmp_path / "deployment.yaml"), str(tmp_path / "spec.yaml")
+    # New rows in the file count, and its earlier ones do not.
+    for count in [300, 200]:
+        write(tmp_path / "days.csv", table(count, by_sum))
+        served.apply()
+        assert newest() == 300
+    # Nobody knows whether rows that the fleet does not have are older than those from elsewhere.
+    server.run("dataset", "add", write(tmp_path / "nightly.csv", table(400, by_sum)), "--name", "days")
+    write(tmp_path / "days.csv", table(100, by_sum))
+    assert f"{days} is not read" in said(server, "apply", deployment) and newest() == 400
+
+    write(tmp_path / "days.csv", table(300, by_sum))
+    assert "an earlier version of days" in said(server, "run", spec) and newest() == 400
+    trained = served.json("sweep", "list")[-1]["dataset"]
+    assert served.json("dataset", "show", f"days@{trained}")["rows"] == 300
+    server.run("deployment", "delete", served.name)
+    server.run("apply", served.write("other.yaml", served.spec | {"name": "other"}))
+    assert newest() == 400
+
+
+def test_views_follow_new_rows_or_are_out_of_date(server, tmp_path):
+    def add(**last):
+        rows = [{"who": 1, "at": 100, **dict.fromkeys(last, 1)}, {"who": 1, "at": 200, **last}]
+        return said(server, "dataset", "add", write(tmp_path / "orders.csv", rows))
+
+    def state():
+        views = json.loads(server.run("feature", "list", "-o", "json"))
+        found = call(server, "/v1/features", {"views": ["doubled"], "entities": [1]})["rows"][0]["doubled"]
+        return found["amount"], [view["out_of_date"] for view in views.values()]
+
+    add(amount=10)
+    for name, amount, source in [("paid", "amount", "orders"), ("doubled", "2 * amount as amount", "paid")]:
+        view = {"kind": "feature_view", "name": name, "entity": "who", "time": "at"}
+        (tmp_path / "view.yaml").write_text(json.dumps(view | {"sql": f"select who, at, {amount} from {source}"}))
+        server.run("apply", str(tmp_path / "view.yaml"))
+    add(amount=50)
+    assert state() == (100, [False, False])
+    assert "the feature view paid is out of date" in add(renamed=70)
+    assert state() == (100, [True, True])
+    for words in [("show", "doubled"), ("get", "doubled", "--entity", "1")]:
+        assert "doubled is out of date, because the rows of orders" in said(server, "feature", *words)
+
+
+def family(pid):
+    children = [child for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()]
+    return [pid, *(one for child in children for one in family(int(child)))]
+
+
+def test_servers_are_spread_and_one_that_hangs_fails_no_request(server, tmp_path):
+    def workers():
+        document = call(server, "/v1/deployments/two")
+        trials = [one["trial"] for one in document["replicas"]] if document["status"]["done"] else []
+        return {served.json("trial", "why", trial)["attempts"][-1]["worker"] for trial in trials}
+
+    def predict(_):
+        return call(server, "/serve/two/v1/predict", {"rows": [{"x": 2, "y": 2}]})["predictions"][0]["class"]
+
+    served = Served(server, tmp_path, table(200, by_sum))
+    file = {"kind": "deployment", "name": "two", "model": served.name, "replicas": 2}
+    server.run("apply", served.write("two.yaml", file))
+    place = ["--coordinator", server.url.removeprefix("http://"), "--token", server.token, "--address", "127.0.0.1"]
+    command = [BONFIRE, "worker", "--name", "late", "--slots", "2", "--data", tmp_path / "late", *place]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as late:
+        try:
+            wait_until(lambda: len(workers()) == 2, 180)
+            for pid in family(late.pid):
+                os.kill(pid, signal.SIGSTOP)
+            with ThreadPoolExecutor(4) as pool:
+                assert list(pool.map(predict, range(4))) == ["yes"] * 4
+        finally:
+            for pid in family(late.pid):
+                os.kill(pid, signal.SIGKILL)
