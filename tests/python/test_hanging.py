@@ -5,7 +5,8 @@ import signal
 import subprocess
 import sys
 import threading
-from urllib.request import Request, urlopen
+from contextlib import closing
+from http.client import HTTPConnection
 
 from coordinators import Coordinators, coordinators
 from seaweed import BUCKET, with_credentials
@@ -60,13 +61,18 @@ def test_only_a_leader_that_is_alone_without_the_store_hands_over(tmp_path, monk
     (tmp_path / "c.toml").write_text(f'store = "s3://{BUCKET}/fleet"\n')
     (tmp_path / "rows.csv").write_text("x,y\n1,2\n")
 
+    def request(path, body=None):
+        headers = {"authorization": f"Bearer {three.token}", "content-type": "application/json"}
+        with closing(HTTPConnection("127.0.0.1", three.leader(), timeout=60)) as connection:
+            connection.request("POST" if body else "GET", path, body, headers)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+
     def metrics():
-        request = Request(
-            f"http://127.0.0.1:{three.leader()}/metrics", headers={"authorization": f"Bearer {three.token}"}
-        )
-        with urlopen(request, timeout=60) as response:
-            lines = response.read().decode().splitlines()
-        return dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
+        return dict(line.rsplit(" ", 1) for line in request("/metrics")[1].splitlines() if not line.startswith("#"))
+
+    def report_failed_job():
+        return request("/v1/deployments/none/retrainings/1", '{"failed": "cannot read"}')[0]
 
     with moto() as store_port:
         proxies, refused = {port: Proxy(store_port) for port in three.ports}, set()
@@ -81,7 +87,7 @@ def test_only_a_leader_that_is_alone_without_the_store_hands_over(tmp_path, monk
                 three.start(port, "--config", str(tmp_path / "c.toml"))
             wait_until(lambda: all(map(three.listens, three.ports)), 120, details=three.logs)
             three.wait()
-            assert metrics()["bonfire_store_failing"] == "0"
+            assert (metrics()["bonfire_store_failing"], report_failed_job()) == ("0", 404)
 
             refusing.update(three.ports)
             follower = next(port for port in three.ports if port != three.leader())
@@ -90,6 +96,7 @@ def test_only_a_leader_that_is_alone_without_the_store_hands_over(tmp_path, monk
             wait_until(lambda: refused == refusing, 120, details=three.logs)
             found = metrics()
             assert found["bonfire_store_failing"] == "1" and int(found["bonfire_store_failures_total"]) > 0
+            assert report_failed_job() == 503
             assert "handing over" not in three.logs()
 
             refusing.remove(follower)

@@ -67,7 +67,14 @@ impl HttpClient {
     ) -> Result<Response<Incoming>, ClientError> {
         let mut retries = Retries::default();
         loop {
-            let response = self.forward(request.clone(), path).await?;
+            let response = match self.forward(request.clone(), path).await {
+                // The leader may be handing over to one that reaches the store. Only requests for files wait, and these can be repeated.
+                Err(error) if retries.store_failures > 0 => {
+                    retries.pause(self, error).await?;
+                    continue;
+                }
+                response => response?,
+            };
             let is_unavailable = response.status() == StatusCode::SERVICE_UNAVAILABLE;
             let problem = response.headers().get(PROBLEM_HEADER);
             let Some(problem) = problem.filter(|_| is_unavailable) else {
