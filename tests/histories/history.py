@@ -14,15 +14,17 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from fleet import BONFIRE
 from ports import free_ports
-from seaweed import BUCKET, client
+from seaweed import BUCKET
 from waiting import wait_until
 
+from programs import check_restarts, check_results, submit_program
 from real_fleet import ORPHAN_SECONDS, RealFleet
 
 FILES = "/api/2.0/mlflow-artifacts/artifacts"
@@ -43,7 +45,10 @@ STEPS = {
     "delete": 5,
     "collect": 2,
     "rotate": 1,
+    "run_program": 2,
     "kill": 3,
+    "freeze": 3,
+    "lose_store": 3,
     "restart": 2,
     "back_up": 3,
     "restore": 2,
@@ -61,6 +66,7 @@ class Acknowledged:
     models: dict[str, str] = field(default_factory=dict)  # the predictions of NAME@VERSION and NAME@ALIAS
     deployments: dict[str, str] = field(default_factory=dict)  # the model
     pooled: list[str] = field(default_factory=list)  # a sweep that keeps a job of the pool busy
+    programs: dict[str, int] = field(default_factory=dict)  # sweeps that keep running, with their marks
     deleted_sweeps: set[str] = field(default_factory=set)
 
 
@@ -74,6 +80,7 @@ class History(RealFleet):
         super().__init__(folder, count, store_port, first_binary)
         self.known = Acknowledged()
         self.backup: tuple[str, Acknowledged] | None = None
+        self.backup_time = 0.0
         self.copy: Path | None = None
         self.lost_jobs: set[str] = set()  # their machines were lost together with the fleet
         (folder / "rows.csv").write_text("x,label\n" + "".join(f"{x},{'ab'[x > 19]}\n" for x in range(40)))
@@ -104,6 +111,11 @@ class History(RealFleet):
             return shown["state"] in states and all(trial["state"] != "running" for trial in shown["trials"])
 
         wait_until(is_there, 180)
+
+    def pause_sweep(self, sweep: str) -> None:
+        with self.cause(sweep):
+            self.run("sweep", "pause", sweep)
+            self.wait_for(sweep, "paused")
 
     def completed(self, number: int) -> str | None:
         return pick((name for name, weights in self.known.sweeps.items() if weights), number)
@@ -139,15 +151,13 @@ class History(RealFleet):
         self.run("sweep", "edit", sweep, "--set", "search.limit.parallel=1")
         if number % 2:
             self.back_up(number)
-        self.run("sweep", "pause", sweep)
-        self.wait_for(sweep, "paused")
+        self.pause_sweep(sweep)
 
     def fork(self, number: int) -> None:
         if sweep := pick((name for name, weights in self.known.sweeps.items() if not weights), number):
             self.run("sweep", "resume", sweep)
             self.run("trial", "fork", f"{sweep}/0", "--set", "optimizer.lr=0.05")
-            self.run("sweep", "pause", sweep)
-            self.wait_for(sweep, "paused")
+            self.pause_sweep(sweep)
 
     def refit(self, number: int) -> None:
         if sweep := pick(
@@ -168,6 +178,13 @@ class History(RealFleet):
         wait_until(
             lambda: any(trial["state"] == "running" for trial in self.run("sweep", "show", sweep)["trials"]), 180
         )
+
+    def run_program(self, _: int) -> None:
+        """It runs during the next steps, beside at most one other."""
+        if len(self.known.programs) > 1:
+            self.delete_sweep(next(iter(self.known.programs)))
+        sweep, mark = submit_program(self)
+        self.known.programs[sweep] = mark
 
     def log(self, number: int) -> None:
         run = self.mlflow("runs/create", experiment_id="0")["run"]["info"]["run_id"]
@@ -210,7 +227,7 @@ class History(RealFleet):
         self.run("apply", "deployment.yaml")
         self.request("POST", f"/v1/deployments/{name}/retrainings")
         time.sleep(number % 7 / 4)
-        [self.kill, self.rotate, self.restart][number % 3](number // 3)
+        [self.kill, self.rotate, self.restart, self.freeze, self.lose_store][number % 5](number // 5)
         wait_until(lambda: self.run("deployment", "show", name)["retrainings"][0]["state"] == "ended", 180)
         [record] = self.run("deployment", "show", name)["retrainings"]
         assert record["version"] == len(self.run("model", "show", name)["versions"]) == 2, record
@@ -222,18 +239,22 @@ class History(RealFleet):
         wait_until(lambda: not [row for row in self.run("sweep", "list") if "bonfire.retraining" in row["tags"]], 180)
         self.run("deployment", "delete", name)
 
+    def delete_sweep(self, name: str) -> None:
+        known = self.known
+        if name in known.pooled:
+            known.pooled.remove(name)
+        if not known.sweeps.pop(name, None):
+            self.run("sweep", "cancel", name)
+            self.wait_for(name, "cancelled")
+        if name in known.programs:
+            check_results(self, name, known.programs.pop(name))
+        check_restarts(self, name)
+        self.run("sweep", "delete", name)
+        known.deleted_sweeps.add(name)
+
     def deletions(self) -> list[Callable[[], None]]:
         """One function for each thing that may be deleted now."""
-        known = self.known
-
-        def sweep(name: str) -> None:
-            if name in known.pooled:
-                known.pooled.remove(name)
-            if not known.sweeps.pop(name, None):
-                self.run("sweep", "cancel", name)
-                self.wait_for(name, "cancelled")
-            self.run("sweep", "delete", name)
-            known.deleted_sweeps.add(name)
+        known, sweep = self.known, self.delete_sweep
 
         def dataset(name: str) -> None:
             self.run("dataset", "delete", name)
@@ -254,7 +275,7 @@ class History(RealFleet):
         served = {name.split("@")[0] for name in known.deployments.values()}
         models = sorted({name.split("@")[0] for name in known.models} - served)
         kinds = [(sweep, known.sweeps), (dataset, known.datasets), (run, known.runs), (model, models)]
-        kinds += [(deployment, known.deployments), (sweep, known.pooled)]
+        kinds += [(deployment, known.deployments), (sweep, known.pooled), (sweep, known.programs)]
         return [lambda delete=delete, name=name: delete(name) for delete, names in kinds for name in names]
 
     def delete(self, number: int) -> None:
@@ -273,10 +294,46 @@ class History(RealFleet):
         self.leader()
 
     def kill(self, number: int) -> None:
-        key = [*self.ports, self.leader(), "worker"][number % (len(self.ports) + 2)]
-        self.end(key, is_kill=True)
-        self.start(key)
+        self.replace(self.process(number), is_kill=True)
+
+    def process(self, number: int) -> int | str:
+        keys: list[int | str] = [*self.ports, self.leader(), "worker"]
+        return keys[number % len(keys)]
+
+    def freeze(self, number: int) -> None:
+        """Stops a process for a moment, or for longer than any timeout. Earlier versions restart trials then."""
+        if self.binary != BONFIRE:
+            return
+        key, seconds = self.process(number), [2, 7, 18][number // 5 % 3]
+        is_lost = key == "worker" and seconds > 2
+        with self.cause() if is_lost else nullcontext(), self.frozen(key):
+            end = time.monotonic() + seconds
+            if key != "worker" and len(self.ports) > 1 and seconds > 2:
+                self.train(number)
+            time.sleep(max(0, end - time.monotonic()))
+        time.sleep(1)  # a leader that wakes up may still answer once
         self.leader()
+
+    def lose_store(self, number: int) -> None:
+        """The store fails or is silent, for all or only for the leader. What needs it waits, and the rest goes on."""
+        if not self.store_port or self.binary != BONFIRE:
+            return
+        leader = self.leader()
+        if len(self.ports) > 1 and number % 3 == 0:
+            with self.without_store([leader], is_silent=number % 2 == 0):
+                wait_until(lambda: self.leader() != leader, 180)
+                self.train(number)
+            return
+        spec = {"kind": "sweep", "version": 1, "name": self.name("noop"), "model": {"kind": "noop", "sleep": "1s"}}
+        (self.folder / "noop.yaml").write_text(json.dumps(spec | {"train": {"epochs": 3 + number % 12}}))
+        with ThreadPoolExecutor() as threads, self.without_store(self.ports, is_silent=number % 2 == 0):
+            waiting = [threads.submit(self.train, number)]
+            waiting += [threads.submit(self.predictions, name) for name in list(self.known.models)[:1]]
+            sweep = self.run("sweep", "submit", "noop.yaml")["sweep"]
+            self.wait_for(sweep, "completed")
+            self.run("sweep", "delete", sweep)
+        for result in waiting:
+            result.result()
 
     def upgrade(self, number: int) -> None:
         self.binary = BONFIRE
@@ -286,9 +343,7 @@ class History(RealFleet):
         """One process after the other, and the leader as the last of the coordinators."""
         leader = self.leader()
         for key in [*sorted(self.ports, key=lambda port: port == leader), "worker"]:
-            self.end(key, is_kill=False)
-            self.start(key)
-            self.leader()
+            self.replace(key, is_kill=False)
 
     def back_up(self, number: int) -> None:
         """While a program logs. Earlier versions kept nothing in a store for their backups."""
@@ -304,7 +359,7 @@ class History(RealFleet):
                 self.mlflow("runs/log-parameter", run_id=run, key=f"{thread}-{count}", value="1")
                 self.known.runs[run].add(f"{thread}-{count}")
 
-        before, leader = copy.deepcopy(self.known), self.leader()
+        before, leader, self.backup_time = copy.deepcopy(self.known), self.leader(), time.time()
         threads = [threading.Thread(target=keep_logging, args=(thread,)) for thread in range(4)]
         for thread in threads:
             thread.start()
@@ -317,12 +372,35 @@ class History(RealFleet):
         self.backup = file, before
 
     def restore(self, number: int) -> None:
-        """All machines are lost. With a store, the fleet continues in its prefix or in a new one."""
+        """The coordinators are lost. A worker that survives still runs a sweep from after the backup, whose number
+        another program gets. With a store, the fleet continues in its prefix or in a new one."""
         if not self.backup:
             return
-        for key in list(self.processes):
-            self.end(key, is_kill=key == "worker" or len(self.ports) > 1)
-        self.close()
+        survives = number % 3 > 0 and self.binary == BONFIRE
+        if survives:
+            self.run_program(number)
+            newest = list(self.known.programs)[-1]
+            wait_until(lambda: any(trial["epochs"] for trial in self.run("trial", "list", newest)), 180)
+        self.check_restarts()
+        for port in self.ports:
+            self.end(port, is_kill=len(self.ports) > 1)
+            self.kill_marked(f"PROCESS={port}")
+        if not survives:
+            self.end("worker", is_kill=True)
+            self.kill_marked()
+        # The worker comes back at once, or when the new sweep is there.
+        with self.frozen("worker") if survives and number % 3 == 1 else nullcontext():
+            self.start_from_backup(number)
+            self.run_program(number)
+        self.causes.append((self.backup_time, time.time(), None))
+        for sweep in self.run("sweep", "list"):
+            if sweep["state"] == "running" and sweep["sweep"] in self.known.sweeps:
+                self.pause_sweep(sweep["sweep"])
+        self.log(number)
+        self.check()
+
+    def start_from_backup(self, number: int) -> None:
+        assert self.backup
         self.lost_jobs = {job for job, _ in self.jobs("started")}
         self.data = {port: self.folder / self.name("restored") for port in self.ports}
         self.known, self.copy, flags = copy.deepcopy(self.backup[1]), None, []
@@ -332,12 +410,6 @@ class History(RealFleet):
         restored = self.run("coordinator", "restore", self.backup[0], *flags, data=self.data[self.ports[0]])
         assert not restored.get("missing"), restored
         self.start_all(*(["--anew"] if len(self.ports) > 1 else []))
-        for sweep in self.run("sweep", "list"):
-            if sweep["state"] == "running" and sweep["sweep"] in self.known.sweeps:
-                self.run("sweep", "pause", sweep["sweep"])
-                self.wait_for(sweep["sweep"], "paused")
-        self.log(number)
-        self.check()
 
     def take_copy(self, _: int) -> None:
         """The disk of a coordinator is copied while that is stopped."""
@@ -373,7 +445,7 @@ class History(RealFleet):
             assert self.run("dataset", "show", name)["version"] == version, name
             self.run("dataset", "verify", name)
         listed = {sweep["sweep"] for sweep in self.run("sweep", "list")}
-        assert listed >= {*known.sweeps, *known.pooled} and not listed & known.deleted_sweeps, listed
+        assert listed >= {*known.sweeps, *known.pooled, *known.programs} and not listed & known.deleted_sweeps, listed
         for name, weights in known.sweeps.items():
             found = self.weights(name)
             assert found == weights if weights else found, name
@@ -385,6 +457,14 @@ class History(RealFleet):
             assert self.predictions(name) == predictions, name
         for name in known.deployments:
             wait_until(lambda name=name: self.run("deployment", "show", name)["replicas"], 180)
+        for name, mark in known.programs.items():
+            wait_until(lambda name=name: any(t["state"] == "completed" for t in self.run("trial", "list", name)), 180)
+            check_results(self, name, mark)
+        self.check_restarts()
+
+    def check_restarts(self) -> None:
+        for sweep in self.run("sweep", "list"):
+            check_restarts(self, sweep["sweep"])
 
     def jobs_of_copies(self) -> set[str]:
         """The jobs that a copy has started itself."""
@@ -393,14 +473,6 @@ class History(RealFleet):
     def open_jobs(self) -> set[str]:
         started = {job for job, _ in self.jobs("started")}
         return started - {job for job, _ in self.jobs("stopped")} - self.lost_jobs - self.jobs_of_copies()
-
-    def stored(self) -> list[str]:
-        folders = [data / folder for data in self.data.values() for folder in ("blobs", "runs/files")]
-        names = [str(file) for folder in folders for file in folder.iterdir()]
-        if self.store_port:
-            objects = client(self.store_port).list_objects_v2(Bucket=BUCKET, Prefix=f"{self.prefix}/")
-            names += [item["Key"] for item in objects["Contents"] if not item["Key"].endswith("fleet.json")]
-        return names
 
     def finish(self) -> None:
         """Checks, deletes everything, and checks that nothing is left."""

@@ -5,14 +5,18 @@ import json
 import os
 import signal
 import subprocess
+import threading
+import time
 import uuid
-from contextlib import closing, suppress
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
 from fleet import BONFIRE
 from ports import free_ports
-from seaweed import BUCKET, WITHOUT_CREDENTIALS, with_credentials
+from seaweed import BUCKET, WITHOUT_CREDENTIALS, client, with_credentials
+from stores import Proxy
 from waiting import wait_until
 
 ORPHAN_SECONDS = 8
@@ -49,6 +53,18 @@ class RealFleet:
         }
         self.processes: dict[int | str, subprocess.Popen[bytes]] = {}
         self.data = {port: folder / str(port) for port in self.ports}
+        # Each coordinator has its own way to the store. Workers use that of the leader, by its signed addresses.
+        self.proxies = {port: Proxy(store_port) for port in self.ports} if store_port else {}
+        for proxy in self.proxies.values():
+            threading.Thread(target=proxy.serve_forever, args=(0.05,), daemon=True).start()
+        # The times in which attempts may end early: those of one sweep, or with `None` all.
+        self.causes: list[tuple[float, float, str | None]] = []
+
+    @contextmanager
+    def cause(self, sweep: str | None = None) -> Iterator[None]:
+        began = time.time()
+        yield
+        self.causes.append((began, time.time(), sweep))
 
     def name(self, kind: str) -> str:
         self.names += 1
@@ -62,6 +78,8 @@ class RealFleet:
 
     def spawn(self, key: int | str, *words: object) -> None:
         environment = {**self.environment, "PROCESS": str(key)}
+        if isinstance(key, int) and self.proxies:
+            environment |= with_credentials(self.proxies[key].server_port)
         with (self.folder / f"{key}.log").open("a") as log:
             command = [self.binary, *map(str, words)]
             self.processes[key] = subprocess.Popen(command, stdout=log, stderr=log, env=environment, cwd=self.folder)
@@ -75,9 +93,11 @@ class RealFleet:
                 "--token-file",
                 first / "worker-token",
                 "--data",
-                f"{first}-worker",
+                self.folder / "worker",
             ]
-            self.spawn(key, "worker", "--slots", "2", "--gpus", "none", "--address", "127.0.0.1", *place)
+            before = self.connections()
+            self.spawn(key, "worker", "--slots", "5", "--gpus", "none", "--address", "127.0.0.1", *place)
+            wait_until(lambda: self.connections() > before, 180)
             return
         group = ["--join", self.addresses] if len(self.ports) > 1 else []
         token = [] if key == self.ports[0] else ["--token-file", first / "token"]
@@ -85,11 +105,51 @@ class RealFleet:
         self.spawn(key, "coordinator", "--data", self.data[key], "--port", key, *self.config(), *group, *token, *more)
         wait_until(lambda: (self.data[key] / "address").exists() or self.processes[key].poll() is not None, 180)
 
+    def connections(self) -> int:
+        """How often the worker has connected."""
+        log = self.folder / "worker.log"
+        return log.read_text().count("connected to the coordinator") if log.exists() else 0
+
     def start_all(self, *first_flags: str) -> None:
         for port in self.ports:
             self.start(port, *(first_flags if port == self.ports[0] else ()))
         self.leader()
-        self.start("worker")
+        if "worker" not in self.processes:
+            self.start("worker")
+
+    def replace(self, key: int | str, is_kill: bool) -> None:
+        """Ends a process and starts it again. Only the worker's end may cost an attempt."""
+        with self.cause() if key == "worker" else nullcontext():
+            self.end(key, is_kill)
+            self.start(key)
+        self.leader()
+
+    @contextmanager
+    def frozen(self, key: int | str) -> Iterator[None]:
+        process = self.processes[key]
+        process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            process.send_signal(signal.SIGCONT)
+
+    @contextmanager
+    def without_store(self, ports: list[int], is_silent: bool) -> Iterator[None]:
+        """The requests of these coordinators fail at once, or get no response until the end of the block."""
+        is_back = threading.Event()
+
+        def fail(request: Any) -> Any:
+            is_back.wait(None if is_silent else 0)
+            return request.respond(503, b"<Error><Code>ServiceUnavailable</Code></Error>")
+
+        for port in ports:
+            self.proxies[port].fault = fail
+        try:
+            yield
+        finally:
+            for port in ports:
+                self.proxies[port].heal()
+            is_back.set()
 
     def end(self, key: int | str, is_kill: bool) -> None:
         process = self.processes[key]
@@ -159,11 +219,22 @@ class RealFleet:
         file = self.folder / record
         return [line.split() for line in file.read_text().splitlines()] if file.exists() else []
 
+    def stored(self) -> list[str]:
+        folders = [data / folder for data in self.data.values() for folder in ("blobs", "runs/files")]
+        names = [str(file) for folder in folders for file in folder.iterdir()]
+        if self.store_port:
+            objects = client(self.store_port).list_objects_v2(Bucket=BUCKET, Prefix=f"{self.prefix}/")
+            names += [item["Key"] for item in objects["Contents"] if not item["Key"].endswith("fleet.json")]
+        return names
+
     def close(self) -> None:
         """Kills everything, also the jobs of the pool."""
         for key in list(self.processes):
             self.end(key, is_kill=True)
         self.kill_marked()
+        for proxy in self.proxies.values():
+            proxy.shutdown()
+            proxy.socket.close()
 
     def kill_marked(self, *marks: str) -> None:
         # A process may start another one before it is killed.

@@ -63,7 +63,7 @@ def shorten(steps, fails):
 
 def check(seed, length, store_port):
     chance = random.Random(seed)
-    names = ["train", "register", *chance.choices(list(STEPS), list(STEPS.values()), k=length)]
+    names = ["train", "register", "run_program", *chance.choices(list(STEPS), list(STEPS.values()), k=length)]
     if RELEASED and seed % 3 == 0:
         names.insert(len(names) // 3, "upgrade")
     steps = [(name, chance.randrange(100)) for name in names]
