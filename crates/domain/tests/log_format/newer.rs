@@ -1,4 +1,4 @@
-//! Examples of the commands that version 0.2.0 has added for values, files and ended sweeps.
+//! Examples of the commands that versions 0.2.0 and 0.3.0 have added.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,13 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         what: "changed a".to_owned(),
         at,
     };
+    let postponed = Command::PostponeEvent {
+        worker: WorkerId(0xfeed),
+        sequence: 9,
+        attempt: Some(id),
+    };
     vec![
+        ("postpone-event", postponed),
         ("report-replaced", report(replaced)),
         ("report-kept-large", report(kept)),
         ("continue-sweep", continued),
