@@ -60,6 +60,7 @@ pub struct HttpClient {
     store: Arc<SignedClient>,
     /// How long a failed transfer is repeated at least, so that it waits for a new leader.
     retry_time: Duration,
+    on_progress: Arc<dyn Fn(u64) + Send + Sync>,
 }
 
 /// What is uploaded.
@@ -103,7 +104,29 @@ impl HttpClient {
             http,
             store: Arc::default(),
             retry_time,
+            on_progress: Arc::new(|_| {}),
         }
+    }
+
+    /// A client that calls `on_progress` with the position that an upload has reached in its blob. A repeated upload goes back.
+    #[must_use]
+    pub fn with_progress(&self, on_progress: Arc<dyn Fn(u64) + Send + Sync>) -> HttpClient {
+        HttpClient {
+            on_progress,
+            ..self.clone()
+        }
+    }
+
+    /// The content from an offset, with its length. Reports the progress as it is read.
+    async fn body(&self, content: &Content, offset: u64) -> Result<(u64, Body), ClientError> {
+        let (length, body) = content.body(offset).await?;
+        let (on_progress, mut position) = (Arc::clone(&self.on_progress), offset);
+        let count = move |frame: Frame<Bytes>| {
+            position += frame.data_ref().map_or(0, |data| data.len() as u64);
+            on_progress(position);
+            frame
+        };
+        Ok((length, BodyExt::boxed(body.map_frame(count))))
     }
 
     /// Whether the coordinator keeps blobs in an object store. False until it has responded to a request for a blob.
@@ -193,7 +216,7 @@ impl HttpClient {
                     Ok(Stored::Complete(_)) => Ok(()),
                     Ok(Stored::Partial(_)) if self.has_store() => continue,
                     Ok(Stored::Partial(offset)) => {
-                        self.put_from(digest, offset, content.body(offset).await?)
+                        self.put_from(digest, offset, self.body(&content, offset).await?)
                             .await
                     }
                     Err(error) => Err(error),

@@ -40,7 +40,7 @@ pub struct WorkerConfig {
     /// Maximum size of metrics and log lines that the coordinator has not stored yet. When it is reached, executors have to wait.
     pub report_bytes_max: u64,
     pub heartbeat: Duration,
-    /// Time to save and report after the worker was told to end.
+    /// After the worker was told to end: how long it goes on without progress in saving and reporting.
     pub drain_max: Duration,
     /// It ends after this time without work or without a coordinator; `None`: it waits.
     pub idle: Option<Duration>,

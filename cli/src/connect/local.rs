@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::args::LocalArgs;
 use crate::output::warn;
 
-/// Time for workers to save and report when a local fleet ends.
+/// How long workers go on without progress in saving and reporting when a local fleet ends.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 
 /// File in a data directory whose coordinator runs for a single short command. Other commands wait for its end instead of using it.

@@ -32,7 +32,8 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
         ));
     }
     let is_pruned = ranked.first().is_some_and(|best| best.state == "pruned");
-    if is_pruned && document.confirmation.is_none() {
+    let has_weights = document.best.iter().all(|best| best.no_weights.is_none());
+    if is_pruned && has_weights && document.confirmation.is_none() {
         out.push_str(PRUNED_WINNER);
     }
     if let Some(confirmation) = confirmation::describe(document) {
@@ -54,22 +55,28 @@ pub fn leaderboard(document: &SweepDocument, best_max: usize) -> String {
     out
 }
 
-/// Says which files the best or only trial has lost, and how many other trials have lost some.
+/// Says why the best trial has no weights, which files the best or only trial has lost, and how many other trials have lost some.
 pub fn not_kept(document: &SweepDocument) -> Option<String> {
     let mut trials: Vec<_> = document.trials.iter().collect();
     trials.retain(|trial| !trial.not_kept.is_empty());
     let best = document.best.as_ref().map(|best| &best.trial);
+    let why = document.best.as_ref().and_then(|b| b.no_weights.as_deref());
+    let mut lines = Vec::from_iter(best.zip(why).map(|(trial, why)| {
+        let why = text::visible(why);
+        format!("the best trial, {trial}, has no checkpoint with its value: {why}")
+    }));
     let of_best = trials.iter().find(|trial| Some(&trial.trial) == best);
-    let shown = of_best.or(trials.first())?;
-    let line = |note: &String| format!("{}: {}", shown.trial, text::visible(note));
-    let mut lines: Vec<String> = shown.not_kept.iter().map(line).collect();
+    if let Some(shown) = of_best.or(trials.first()) {
+        let line = |note: &String| format!("{}: {}", shown.trial, text::visible(note));
+        lines.extend(shown.not_kept.iter().map(line));
+    }
     if trials.len() > 1 {
         let others = text::count(trials.len() as u64 - 1, "more trial");
         lines.push(format!(
             "{others} did not keep all files; bonfire trial show TRIAL names them"
         ));
     }
-    Some(lines.join("\n"))
+    (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
 /// Puts a reason on one line. If it is too long, cuts its middle, but not the error of a program, which is at the start.

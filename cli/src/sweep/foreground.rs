@@ -13,7 +13,7 @@ use bonfire_domain::command::SweepAction;
 use bonfire_domain::view::{SweepDocument, SweepRow};
 use bonfire_proto::client::{ClientError, Watch};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::args::{Global, LocalArgs};
 use crate::connect::local::{Owner, Workers, worker_failure};
@@ -24,8 +24,6 @@ use crate::output::progress::Display;
 use crate::output::{hint, note};
 use crate::sweep::logs;
 
-/// Time for running trials to save after Ctrl-C.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Time between two checks of a sweep that does not change.
 const POLL_EVERY: Duration = Duration::from_secs(5);
 /// How long to wait for the last log lines.
@@ -65,7 +63,7 @@ pub struct Ending {
 pub enum EndReason {
     /// It has ended.
     Ended,
-    /// It is paused, and its trials have stopped or took too long to save.
+    /// It is paused, and its trials have stopped.
     Paused,
     /// The user has ended this command.
     Detached,
@@ -238,7 +236,6 @@ impl Foreground {
         let mut following = Following {
             followed: Followed::new(&self.link.fleet, sweep, limit).await,
             interrupt,
-            deadline: None,
         };
         loop {
             if let Some(watch) = following.followed.watch(&self.link.fleet).await?
@@ -295,10 +292,6 @@ impl Foreground {
                 }
                 failure = worker_failure(&mut self.workers) => return Err(failure),
                 Some(line) = next_line(&mut self.log) => display.log(&line.trial, &line.text),
-                () = sleep_until(following.deadline) => {
-                    display.warn("not everything was saved in time; trials will continue from their last checkpoints");
-                    return Ok(Some(EndReason::Paused));
-                }
                 _ = poll.tick() => match self.refresh(following, display).await {
                     Ok(true) => return Ok(Some(EndReason::Idle)),
                     Ok(false) => {}
@@ -346,13 +339,8 @@ impl Foreground {
     }
 
     /// Handles the first Ctrl-C.
-    async fn pause(
-        &mut self,
-        following: &mut Following<'_>,
-        display: &Display,
-    ) -> Result<(), Error> {
+    async fn pause(&mut self, following: &Following<'_>, display: &Display) -> Result<(), Error> {
         display.note("pausing: running trials are being saved; press Ctrl-C again to stop at once");
-        following.deadline = Some(Instant::now() + PAUSE_MAX);
         match documents::control(
             &self.link.fleet,
             following.followed.sweep,
@@ -377,17 +365,8 @@ impl Foreground {
     }
 }
 
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
-    }
-}
-
 /// A sweep that this command shows.
 struct Following<'a> {
     followed: Followed<'a>,
     interrupt: Interrupt,
-    /// When to stop waiting for a pause that the user has requested.
-    deadline: Option<Instant>,
 }

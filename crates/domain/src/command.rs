@@ -9,6 +9,7 @@ use bonfire_search::Assignment;
 use serde::{Deserialize, Serialize};
 
 use crate::dataset::BlobRef;
+use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::{WorkerEvent, WorkerInfo};
 use crate::origin::Origin;
@@ -231,6 +232,12 @@ pub enum Command {
         worker: WorkerId,
         sequence: u64,
         attempt: Option<AttemptId>,
+    },
+    /// A further member of a program has failed. The attempt ends in this way, but only with its last member.
+    FailMember {
+        id: AttemptId,
+        end: AttemptEnd,
+        at: WallMs,
     },
 }
 

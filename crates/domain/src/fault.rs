@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 /// In the failure of a program, separates its error from the log lines before it.
 pub const EARLIER_LINES: &str = "(before that: ";
 
+/// Describes [`AttemptEnd::Yielded`] if the fleet has no checkpoint of that attempt.
+pub const SAVED_NOTHING: &str = "yielded its slot and saved nothing new";
+
 /// Who can do something about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blame {

@@ -122,6 +122,10 @@ pub enum Order {
     },
     /// A group that waits for further members needs this worker, so it must not end for lack of work.
     Stay,
+    /// Give up the checkpoints of a stopped attempt that are not stored yet: a user has cancelled it, or the fleet would refuse them.
+    Discard {
+        id: AttemptId,
+    },
 }
 
 /// A member of an attempt, and how the others connect to it.
@@ -204,6 +208,14 @@ pub enum WorkerEvent {
         id: AttemptId,
         from_zero: bool,
     },
+    /// The evaluation at `step` no longer counts, because it is from a validation that was cut short. Coordinators before version 0.3.0
+    /// record `value` instead, the last one of that validation.
+    Withdrawn {
+        id: AttemptId,
+        step: u64,
+        epoch: u64,
+        value: f64,
+    },
 }
 
 impl WorkerEvent {
@@ -215,6 +227,7 @@ impl WorkerEvent {
             | WorkerEvent::Ended { id, .. }
             | WorkerEvent::Measured { id, .. }
             | WorkerEvent::Replaced { id, .. }
+            | WorkerEvent::Withdrawn { id, .. }
             | WorkerEvent::Kept { id, .. }
             | WorkerEvent::KeptLarge { id, .. }
             | WorkerEvent::Warned { id, .. }
@@ -305,6 +318,16 @@ pub struct WorkerStatus {
     pub gpus: Vec<GpuLoad>,
     /// If it runs as a job with a time limit.
     pub job_time: Option<JobTime>,
+    /// Attempts that only wait until what they have written is stored.
+    pub uploading: Vec<Uploading>,
+}
+
+/// The last uploads of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uploading {
+    pub id: AttemptId,
+    /// 0 while the files are being read.
+    pub left_bytes: u64,
 }
 
 /// A member of an attempt cannot connect to another one.

@@ -34,6 +34,7 @@ impl RestoreMark {
             Order::Stop { id, .. }
             | Order::UploadAgain { id, .. }
             | Order::TakeBack { id }
+            | Order::Discard { id }
             | Order::Meet { id, .. }
             | Order::Stacks { id, .. } => id,
             Order::Acknowledge { .. } | Order::Leave | Order::Stay => return,
@@ -52,6 +53,7 @@ impl RestoreMark {
             | WorkerEvent::Kept { id, .. }
             | WorkerEvent::KeptLarge { id, .. }
             | WorkerEvent::Warned { id, .. }
+            | WorkerEvent::Withdrawn { id, .. }
             | WorkerEvent::CountsEpochs { id, .. }
             | WorkerEvent::ImageResolved { id, .. } => id,
             // Its key is a digest, which means the same in every fleet.
@@ -69,6 +71,7 @@ impl RestoreMark {
             waiting_for_disk,
             unreachable,
             listening,
+            uploading,
             leaving: _,
             first_unacknowledged: _,
             replaces: _,
@@ -80,6 +83,7 @@ impl RestoreMark {
         let ids = attempts.iter_mut().chain(waiting_for_disk);
         let ids = ids.chain(preparing.iter_mut().map(|entry| &mut entry.id));
         let ids = ids.chain(unreachable.iter_mut().map(|entry| &mut entry.id));
+        let ids = ids.chain(uploading.iter_mut().map(|entry| &mut entry.id));
         for id in ids.chain(listening.iter_mut().map(|entry| &mut entry.id)) {
             *id = self.attempt(*id);
         }

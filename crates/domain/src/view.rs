@@ -12,6 +12,7 @@ mod row;
 mod suggestions;
 mod text;
 mod warnings;
+mod weights;
 
 use std::collections::BTreeMap;
 
@@ -77,6 +78,9 @@ pub struct BestDocument {
     /// Metrics on the test rows at the best evaluation, after the sweep has ended.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub test: BTreeMap<String, f64>,
+    /// After the sweep has ended: why the fleet has no weights with this value. Left out if it has them, and in lists of sweeps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_weights: Option<String>,
 }
 
 /// `run SPEC -o json` and `sweep show NAME -o json`.
@@ -294,6 +298,7 @@ fn best(sweep: &Sweep) -> Option<BestDocument> {
         value,
         parameters: parameters_json(&trial.parameters),
         test,
+        no_weights: None,
     })
 }
 
@@ -354,7 +359,10 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
                 .collect(),
         },
         positive: sweep.spec.positive().map(str::to_owned),
-        best: best(sweep),
+        best: best(sweep).map(|best| BestDocument {
+            no_weights: weights::why_missing(cluster, sweep),
+            ..best
+        }),
         trials: trial_rows(sweep),
         limit: trials_max(sweep),
         started: time_text(sweep.started),

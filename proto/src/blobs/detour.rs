@@ -83,7 +83,7 @@ impl HttpClient {
             }
             request = request.header(DETOUR_HEADER, header_text(obstacle));
         }
-        let (path, body) = (blob_path(digest), content.body(0).await?);
+        let (path, body) = (blob_path(digest), self.body(content, 0).await?);
         let response = self.request(request, &path, None, Some(body)).await?;
         if !response.status().is_success() {
             return Err(self.response_error(response).await);

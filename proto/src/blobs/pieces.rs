@@ -98,7 +98,7 @@ impl HttpClient {
         let (bytes, upload) = (reader.bytes, upload_id()?);
         let path = format!("/v1/blobs/{}/pieces", digest.hex());
         let path: Arc<str> = format!("{path}?bytes={bytes}&upload={upload}").into();
-        let mut sending = JoinSet::new();
+        let (mut sending, mut position) = (JoinSet::new(), 0);
         for index in 0..piece_count(bytes) {
             if sending.len() == PARALLEL_MAX
                 && let Some(sent) = sending.join_next().await
@@ -109,6 +109,8 @@ impl HttpClient {
             let read = spawn_blocking(move || reader.read(index, digest).map(|p| (reader, p)));
             let piece;
             (reader, piece) = read.await.map_err(interrupted)??;
+            (self.on_progress)(position);
+            position += piece.len() as u64;
             let (client, path) = (self.clone(), Arc::clone(&path));
             sending.spawn(async move { client.send_piece(&path, index, piece).await });
         }

@@ -31,6 +31,7 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 value,
                 metrics: BTreeMap::new(),
                 replaces: None,
+                withdraws: false,
             }),
             WorkerEvent::Measured {
                 id,
@@ -45,6 +46,7 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 value,
                 metrics,
                 replaces: None,
+                withdraws: false,
             }),
             WorkerEvent::Replaced {
                 id,
@@ -59,6 +61,7 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 epoch,
                 value,
                 metrics,
+                withdraws: false,
                 replaces: Some(pb::observed::Steps {
                     first: *steps.start(),
                     last: *steps.end(),
@@ -67,6 +70,23 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
             WorkerEvent::Checkpointed { id, checkpoint } => Event::Checkpointed(pb::Checkpointed {
                 attempt: Some(id.into()),
                 checkpoint: Some((*checkpoint).into()),
+            }),
+            WorkerEvent::Withdrawn {
+                id,
+                step,
+                epoch,
+                value,
+            } => Event::Observed(pb::Observed {
+                attempt: Some(id.into()),
+                step,
+                epoch,
+                value,
+                metrics: BTreeMap::new(),
+                replaces: Some(pb::observed::Steps {
+                    first: step,
+                    last: step,
+                }),
+                withdraws: true,
             }),
             WorkerEvent::Ended { id, end } => Event::Ended(pb::Ended {
                 attempt: Some(id.into()),
@@ -109,6 +129,12 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
     type Error = WireError;
     fn try_from(message: pb::NumberedEvent) -> Result<(u64, WorkerEvent), WireError> {
         let event = match required("event", message.event)? {
+            Event::Observed(m) if m.withdraws => WorkerEvent::Withdrawn {
+                id: attempt_id("observed.attempt", m.attempt)?,
+                step: m.step,
+                epoch: m.epoch,
+                value: m.value,
+            },
             Event::Observed(m) => {
                 let id = attempt_id("observed.attempt", m.attempt)?;
                 let metrics = super::check_metrics("observed.metrics", m.metrics)?;

@@ -3,7 +3,7 @@
 use bonfire_domain::job::JobTime;
 use bonfire_domain::order::{
     FirstEpoch, GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder,
-    Unreachable, WorkerInfo, WorkerStatus,
+    Unreachable, Uploading, WorkerInfo, WorkerStatus,
 };
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
@@ -35,6 +35,7 @@ impl From<Order> for Message {
                 peers: peers.into_iter().map(Into::into).collect(),
             }),
             Order::TakeBack { id } => Message::TakeBack(id.into()),
+            Order::Discard { id } => Message::Discard(id.into()),
             Order::Stacks { id, request } => Message::CollectStacks(pb::CollectStacks {
                 attempt: Some(id.into()),
                 request,
@@ -224,6 +225,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
             first_unacknowledged: status.first_unacknowledged,
             replaces: status.replaces.map(|worker| worker.0),
             preparing: status.preparing.into_iter().map(Into::into).collect(),
+            uploading: status.uploading.into_iter().map(Into::into).collect(),
             disk_full: status.disk_full,
             disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
             waiting_for_disk: status
@@ -248,6 +250,8 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
         check_max("status.preparing", m.preparing.len(), RUNNING_MAX)?;
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
         check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
+        check_max("status.uploading", m.uploading.len(), RUNNING_MAX)?;
+        let uploading = m.uploading.into_iter().map(TryInto::try_into);
         let waiting = m.waiting_for_disk;
         check_max("status.waiting_for_disk", waiting.len(), RUNNING_MAX)?;
         check_max("status.unreachable", m.unreachable.len(), RUNNING_MAX)?;
@@ -271,6 +275,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             job_time: m
                 .job_time
                 .map(|pb::JobTime { left_ms, total_ms }| JobTime { left_ms, total_ms }),
+            uploading: uploading.collect::<Result<_, _>>()?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
             waiting_for_disk: waiting.collect::<Result<_, _>>()?,
@@ -285,6 +290,25 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl From<Uploading> for pb::Uploading {
+    fn from(upload: Uploading) -> pb::Uploading {
+        pb::Uploading {
+            attempt: Some(upload.id.into()),
+            left_bytes: upload.left_bytes,
+        }
+    }
+}
+
+impl TryFrom<pb::Uploading> for Uploading {
+    type Error = WireError;
+    fn try_from(m: pb::Uploading) -> Result<Uploading, WireError> {
+        Ok(Uploading {
+            id: attempt_id("uploading.attempt", m.attempt)?,
+            left_bytes: m.left_bytes,
         })
     }
 }
@@ -420,6 +444,7 @@ mod tests {
         });
         check_round_trip(Order::Leave);
         check_round_trip(Order::Stay);
+        check_round_trip(Order::Discard { id: ID });
         check_round_trip(Order::TakeBack { id: ID });
         check_round_trip(Order::Stacks { id: ID, request: 9 });
         let parameters = [

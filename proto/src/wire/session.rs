@@ -143,6 +143,10 @@ impl TryFrom<pb::ToWorker> for ToWorker {
             Message::Leave(_) => ToWorker::Order(Order::Leave),
             Message::Stay(_) => ToWorker::Order(Order::Stay),
             Message::Meet(m) => ToWorker::Order(order::meet(m)?),
+            Message::Discard(m) => {
+                let id = attempt_id("discard", Some(m))?;
+                ToWorker::Order(Order::Discard { id })
+            }
             Message::TakeBack(m) => {
                 let id = attempt_id("take_back", Some(m))?;
                 ToWorker::Order(Order::TakeBack { id })
@@ -197,6 +201,10 @@ mod tests {
             disk_full: true,
             disk_error: "/data: Read-only file system".into(),
             waiting_for_disk: vec![ID],
+            uploading: vec![bonfire_domain::order::Uploading {
+                id: ID,
+                left_bytes: 1 << 40,
+            }],
             unreachable: vec![Unreachable {
                 id: ID.of_member(2),
                 address: "10.0.0.1:4000".into(),

@@ -2,17 +2,21 @@
 
 mod choose;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 use bonfire_domain::dataset::BlobRef;
 
 pub use self::choose::LargeFiles;
-use self::choose::{Choice, Rules, WrittenFile};
+use self::choose::{Choice, Role, Rules, WrittenFile};
 use super::blobs::fetcher::BlobFetcher;
 use crate::machine::disk::blob_of;
 use crate::protocol::secrets::has_secret;
-use crate::protocol::spool::{saved_names, work_folder, written_files};
+use crate::protocol::spool::{
+    Version, checkpoint_names, saved_versions, work_folder, written_files,
+};
 
 /// Larger files are not searched for secrets.
 const SEARCHED_BYTES_MAX: u64 = 16 << 20;
@@ -26,6 +30,10 @@ pub struct FilesToKeep {
     /// The start of the names of its artifacts.
     pub prefix: String,
     pub secrets: Vec<String>,
+    /// Known at its end: the steps of its checkpoints that the fleet has, whether it has failed, and whether it has given up the others.
+    pub stored_steps: Vec<u64>,
+    pub has_failed: bool,
+    pub is_discarded: bool,
 }
 
 /// Uploaded files by name, and lines for the trial's log.
@@ -47,6 +55,8 @@ impl FilesToKeep {
         let Ok(Some((blobs, mut choice))) = read else {
             return KeptFiles::default();
         };
+        let bytes = blobs.iter().map(|(_, blob)| blob.bytes).sum();
+        fetcher.left_bytes.store(bytes, Ordering::Relaxed);
         let mut files = Vec::new();
         for (name, blob) in blobs {
             match fetcher.upload(blob.digest, &work.join(&name)).await {
@@ -66,21 +76,49 @@ impl FilesToKeep {
         }
     }
 
+    /// The versions of files that need not be kept because of a checkpoint, each with the reason.
+    fn saved_versions(&self) -> BTreeMap<Version, &'static str> {
+        let newest = self.stored_steps.iter().copied().max();
+        let explain = |(version, step): (Version, Option<u64>)| match step {
+            None => Some((version, "belongs to a shared checkpoint")),
+            Some(step) if self.stored_steps.contains(&step) => {
+                Some((version, "saved as a checkpoint instead"))
+            }
+            Some(_) if step < newest => Some((version, "replaced by a newer checkpoint")),
+            Some(_) => None,
+        };
+        let versions = saved_versions(&self.spool).into_iter();
+        versions.filter_map(explain).collect()
+    }
+
     /// The chosen files with their digests. `None` if the program has not started.
     fn read(&self) -> Option<(Vec<(String, BlobRef)>, Choice)> {
         let work = work_folder(&self.spool);
         let written = written_files(&self.spool)?.into_iter();
-        let written = written.map(|(name, (bytes, changed))| WrittenFile {
-            name,
-            bytes,
-            changed,
+        let (names, saved) = (checkpoint_names(&self.spool), self.saved_versions());
+        let names: BTreeSet<&str> = names.lines().collect();
+        let written = written.map(|(name, (bytes, changed))| {
+            let file = name.rsplit('/').next().unwrap_or_default().to_owned();
+            let role = match saved.get(&(file, bytes, changed)) {
+                Some(reason) => Role::Saved(reason),
+                None if !name.split('/').any(|part| names.contains(part)) => Role::Other,
+                None if self.is_discarded => {
+                    Role::Saved("belongs to a checkpoint that was given up")
+                }
+                None => Role::Unsaved,
+            };
+            WrittenFile {
+                name,
+                bytes,
+                changed,
+                role,
+            }
         });
-        let saved = saved_names(&self.spool);
         let rules = Rules {
             patterns: self.patterns.as_deref(),
-            saved: saved.lines().collect(),
             prefix: &self.prefix,
             large: self.large,
+            has_failed: self.has_failed,
         };
         let (chosen, mut choice) = rules.choose(written.collect());
         let mut blobs = Vec::new();

@@ -66,7 +66,7 @@ const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub enum WorkerEnd {
     /// Everything was saved, reported and acknowledged.
     Drained,
-    /// It was told to end and could not report everything within `drain_max`.
+    /// It was told to end, and then made no progress in saving and reporting for `drain_max`.
     DrainTimeout,
     /// It has given up on its coordinator: it has never reached it, or has results that it could not report.
     CoordinatorAway,
@@ -285,6 +285,9 @@ impl Agent {
                 shutdown.cancel();
             }
             let takes_reports = !self.reports.with(|reports| reports.is_full());
+            if drain_deadline.is_some() && self.supervisors.has_advanced(takes_reports) {
+                drain_deadline = Some(tokio::time::Instant::now() + drain_max);
+            }
             let deadline = drain_deadline.unwrap_or_else(tokio::time::Instant::now);
             tokio::select! {
                 biased;
@@ -335,7 +338,13 @@ impl Agent {
             LinkEvent::Order(order) if *order == Order::Stay => {
                 self.lifetime.keep(self.clock.now())
             }
-            LinkEvent::Order(order) => self.step(SessionInput::Order(*order)),
+            LinkEvent::Order(order) => match *order {
+                Order::Discard { id } => {
+                    let inputs = self.supervisors.discard(id);
+                    self.step_all(inputs);
+                }
+                order => self.step(SessionInput::Order(order)),
+            },
             LinkEvent::Disconnected => {
                 self.is_connected = false;
                 self.event_queue.clear();

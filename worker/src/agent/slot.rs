@@ -4,6 +4,7 @@
 //! Each slot has its own task, which also checks the limits of the running attempt, and finds out why a process ended.
 
 mod cause;
+mod force;
 mod lines;
 mod process;
 mod spawn;
@@ -23,11 +24,13 @@ use bonfire_proto::backoff::Pauses;
 use tokio::sync::{mpsc, oneshot};
 
 use self::cause::{Evidence, KillReason, decide_end};
+use self::force::Ending;
 use self::process::{Process, ProcessOutput};
 use self::usage::UsageMeter;
 use self::watch::RunningProgram;
 use crate::config::ExecutorConfig;
 use crate::machine::clock;
+use crate::protocol::ends::before_uploads;
 use crate::protocol::frames::{Begin, ExecutorMessage, ExecutorOrder, LocalGpu};
 use crate::protocol::launch::Launch;
 use crate::protocol::leftovers::{kill_leftovers, remove_preloader};
@@ -89,8 +92,10 @@ pub enum SlotOrder {
         begin: Box<Begin>,
         limits: Limits,
     },
-    /// Kills the process of the attempt.
+    /// Ends the attempt by force, but lets its executor store what it has written.
     Kill,
+    /// Kills the process of the attempt at once.
+    Discard,
     /// Collects the stacks of the attempt's Python processes.
     Stacks(oneshot::Sender<Vec<ProcessStack>>),
     /// Any other order for the executor.
@@ -124,6 +129,7 @@ struct CurrentAttempt {
     has_others: bool,
     usage: UsageMeter,
     program: Option<RunningProgram>,
+    ending: Ending,
 }
 
 struct SlotState {
@@ -319,19 +325,15 @@ impl SlotState {
                     has_others: begin.order.members.len() > 1,
                     usage: UsageMeter::default(),
                     program: RunningProgram::of(&begin),
+                    ending: Ending::default(),
                 });
                 if let Some(process) = &mut self.process {
                     process.lines.clear();
                 }
                 ExecutorOrder::Begin(begin)
             }
-            SlotOrder::Kill => {
-                if let Some(current) = &self.current {
-                    let save = current.requested_end.unwrap_or(false);
-                    self.kill(KillReason::DidNotEnd { save });
-                }
-                return;
-            }
+            SlotOrder::Kill => return self.end_overdue(),
+            SlotOrder::Discard => return self.kill_overdue(),
             SlotOrder::Stacks(reply) => {
                 let stacks = self.stacks();
                 tokio::spawn(async move { reply.send(stacks.await) });
@@ -395,21 +397,27 @@ impl SlotState {
             }
             let end = self.decide_end(status, process.kernel_oom(), &process.lines.last());
             tracing::warn!(slot = self.slot.0, ?status, %end, "an executor has ended");
-            if let Some(current) = &self.current {
-                let text = match &end {
-                    // The detail may repeat the last lines of the log.
-                    AttemptEnd::Failed { failure, .. } => failure.to_string(),
-                    end => end.to_string(),
-                };
-                let time = clock::wall();
-                let log = SlotEvent::Log(LogLine { time, text });
-                self.unsent_events.push((Some(current.id), log));
-            }
+            self.log_end(&end);
             self.end_attempt(end);
         }
     }
 
-    fn handle_message(&mut self, message: ExecutorMessage) {
+    /// Logs an end that the executor could not know.
+    fn log_end(&mut self, end: &AttemptEnd) {
+        if let Some(current) = &self.current {
+            let text = match end {
+                // The detail may repeat the last lines of the log.
+                AttemptEnd::Failed { failure, .. } => failure.to_string(),
+                end => before_uploads(end),
+            };
+            let time = clock::wall();
+            let log = SlotEvent::Log(LogLine { time, text });
+            self.unsent_events.push((Some(current.id), log));
+        }
+    }
+
+    fn handle_message(&mut self, mut message: ExecutorMessage) {
+        self.follow_ending(&mut message);
         let id = self.current.as_ref().map(|current| current.id);
         match &message {
             ExecutorMessage::Ended(end) => {

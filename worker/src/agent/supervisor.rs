@@ -5,6 +5,7 @@ mod attempt;
 mod events;
 mod keep;
 mod reupload;
+mod uploads;
 mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,9 +19,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::attempt::{ActiveAttempt, NO_CHECKPOINTS, event_input, limits};
+use self::uploads::Progress;
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
-use super::blobs::{publish, remove};
 use super::keep::{FilesToKeep, KeptFiles, LargeFiles};
 use super::link::SharedReports;
 use super::load::{Loaded, Loader, LoaderRequest};
@@ -65,6 +66,8 @@ pub(super) struct SlotSupervisors {
     specs: SpecCache,
     pub(super) gpus: GpuMonitor,
     worker_name: String,
+    /// The bytes that were uploaded at the last check for progress.
+    sent_bytes: u64,
 }
 
 struct SlotSupervisor {
@@ -96,6 +99,7 @@ impl SlotSupervisors {
             specs: SpecCache::default(),
             gpus,
             worker_name,
+            sent_bytes: 0,
         }
     }
 
@@ -123,6 +127,7 @@ impl SlotSupervisors {
             blob_server: None,
             uploads: VecDeque::new(),
             uploading: None,
+            progress: Progress::default(),
             keep: None,
             keeping: None,
             devices: Vec::new(),
@@ -157,6 +162,9 @@ impl SlotSupervisors {
                 member => format!("member-{member}/"),
             },
             secrets: secrets_of(&program.secrets),
+            stored_steps: Vec::new(),
+            has_failed: false,
+            is_discarded: false,
         });
         let has_checkpoint_files = order
             .from
@@ -194,6 +202,7 @@ impl SlotSupervisors {
     /// Tells the executor to end an attempt. If the attempt is still loading, it ends at once.
     pub(super) fn end(&mut self, slot: Slot, id: AttemptId, save: bool) -> Vec<SessionInput> {
         if let Some((orders, attempt)) = self.orders_and_attempt(slot, id) {
+            attempt.progress.is_ordered_to_end = true;
             let has_yielded = attempt.end == Some(AttemptEnd::Yielded);
             if attempt.loading.take().is_some() || (has_yielded && !save) {
                 attempt.end = Some(AttemptEnd::on_order(save));
@@ -203,21 +212,6 @@ impl SlotSupervisors {
                     slot,
                     SlotOrder::Executor(ExecutorOrder::End { save }),
                 );
-            }
-        }
-        self.advance(slot)
-    }
-
-    /// Kills an attempt in any state, and drops checkpoints that are not uploaded yet. An attempt that has saved as ordered may finish its
-    /// upload.
-    pub(super) fn kill(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
-        if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
-            && attempt.end != Some(AttemptEnd::Yielded)
-        {
-            attempt.uploads.clear();
-            attempt.uploading = None;
-            if attempt.end.is_none() {
-                send_order(orders, slot, SlotOrder::Kill);
             }
         }
         self.advance(slot)
@@ -249,6 +243,7 @@ impl SlotSupervisors {
         status.gpus = self.gpus.loads();
         for attempt in self.attempts() {
             status.preparing.extend(attempt.preparing());
+            status.uploading.extend(attempt.last_uploads());
             status.listening.extend(attempt.listening());
             status.unreachable.extend(attempt.unreachable.clone());
             if status.disk_full && attempt.needs_disk() {
@@ -364,50 +359,6 @@ impl SlotSupervisors {
             .as_mut()
             .filter(|attempt| attempt.id == id)?;
         Some((&supervisor.orders, attempt))
-    }
-
-    /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended, reports the end.
-    fn advance(&mut self, slot: Slot) -> Vec<SessionInput> {
-        self.keep_files(slot);
-        let mut inputs = Vec::new();
-        let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
-            return inputs;
-        };
-        let Some(attempt) = &mut supervisor.attempt else {
-            return inputs;
-        };
-        while attempt.uploading.is_none()
-            && let Some(written) = attempt.uploads.pop_front()
-        {
-            if written.manifest.is_none() {
-                let checkpoint = publish::checkpoint(&written);
-                inputs.push(attempt.publish(slot, checkpoint));
-                continue;
-            }
-            let (fetcher, results) = (self.loader.fetcher.clone(), self.results.clone());
-            let id = attempt.id;
-            let task = tokio::spawn(async move {
-                let result = publish::upload(&fetcher, written).await;
-                // Fails only if the agent has ended.
-                let _ = results
-                    .send(TaskResult::Uploaded { slot, id, result })
-                    .await;
-            });
-            attempt.uploading = Some(AbortOnDropHandle::new(task));
-        }
-        if attempt.uploading.is_none()
-            && attempt.loading.is_none()
-            && attempt.keeping.is_none()
-            && let Some(end) = attempt.end.take()
-        {
-            let id = attempt.id;
-            inputs.push(event_input(slot, WorkerEvent::Ended { id, end }));
-            if let Some(spool) = attempt.spool.take() {
-                tokio::spawn(async move { remove(&spool).await });
-            }
-            supervisor.attempt = None;
-        }
-        inputs
     }
 }
 

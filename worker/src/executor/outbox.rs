@@ -23,6 +23,15 @@ struct Pipe {
     buffer: Vec<u8>,
 }
 
+/// See [`Outbox::storing`].
+pub struct Storing(Outbox);
+
+impl Drop for Storing {
+    fn drop(&mut self) {
+        self.0.send(&ExecutorMessage::Storing(false));
+    }
+}
+
 impl Outbox {
     pub fn new(to: File) -> Outbox {
         Outbox {
@@ -56,6 +65,12 @@ impl Outbox {
         eprintln!("warning: {text}");
         let (topic, text) = (topic.to_owned(), text.to_owned());
         self.send(&ExecutorMessage::Warning { topic, text });
+    }
+
+    /// As long as the result exists, no time limit makes the agent kill this process.
+    pub fn storing(&self) -> Storing {
+        self.send(&ExecutorMessage::Storing(true));
+        Storing(self.clone())
     }
 
     pub fn flush(&self) {

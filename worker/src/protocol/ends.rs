@@ -12,3 +12,16 @@ pub fn damaged_dataset(error: impl std::fmt::Display) -> AttemptEnd {
     let text = format!("{error}; add the dataset again (bonfire dataset add) and resume");
     failed(Failure::DamagedData, text)
 }
+
+/// Describes an end for the log before the uploads. Only the agent knows whether a checkpoint was stored, and says so after them.
+pub fn before_uploads(end: &AttemptEnd) -> String {
+    match end {
+        AttemptEnd::Yielded => AttemptEnd::Stopped.to_string(),
+        end => end.to_string(),
+    }
+}
+
+/// The note on a checkpoint that was not kept.
+pub fn lost_checkpoint(epoch: u64, reason: impl std::fmt::Display) -> String {
+    format!("not kept ({reason}): the checkpoint of epoch {epoch}")
+}

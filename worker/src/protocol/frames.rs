@@ -267,6 +267,20 @@ pub enum ExecutorMessage {
     CountsEpochs {
         from_zero: bool,
     },
+    /// The evaluation at `step` is from a validation that was cut short. `value`: the last one of that validation.
+    Withdrawn {
+        step: u64,
+        epoch: u64,
+        value: f64,
+    },
+    /// The executor begins (`true`) or has finished to store what the attempt has written. Such times may overlap.
+    Storing(bool),
+    /// The bytes of a shared checkpoint that this worker still has to upload.
+    Uploading {
+        left_bytes: u64,
+    },
+    /// A note that the newest checkpoint was not kept.
+    CheckpointLost(String),
     /// The program starts in the image with this digest.
     ImageResolved {
         digest: String,

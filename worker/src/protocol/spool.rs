@@ -6,9 +6,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// In the attempt's folder: the files from before the start of the program, and the names of those that it has saved as checkpoints.
+/// In the attempt's folder: the files from before the start of the program, the names of its checkpoints, and the files in these.
 const SENT: &str = "sent-files";
-const SAVED: &str = "saved-names";
+const NAMES: &str = "checkpoint-names";
+const SAVED: &str = "saved-files";
+
+/// A version of a file: its name without folders, its size, and the time of its last change in nanoseconds. Copies have the same.
+pub type Version = (String, u64, i128);
 
 /// Size and time of the last change in nanoseconds, by relative path.
 type Listing = BTreeMap<String, (u64, i128)>;
@@ -47,20 +51,41 @@ pub fn written_files(spool: &Path) -> Option<Listing> {
     Some(files)
 }
 
-/// Notes that a file or folder with the name of this one is in a checkpoint.
-pub fn note_saved(spool: &Path, path: &Path) {
+/// Notes that the program uses the name of this file or folder for checkpoints.
+pub fn note_checkpoint(spool: &Path, path: &Path) {
     let name = path.file_name().unwrap_or_default().display();
-    let file = File::options()
-        .create(true)
-        .append(true)
-        .open(spool.join(SAVED));
-    // Without the note, it also becomes an artifact.
-    let _ = file.and_then(|mut file| writeln!(file, "{name}"));
+    append(&spool.join(NAMES), &format!("{name}\n"));
 }
 
-/// The names that [`note_saved`] has noted, one on each line.
-pub fn saved_names(spool: &Path) -> String {
-    fs::read_to_string(spool.join(SAVED)).unwrap_or_default()
+/// The names that [`note_checkpoint`] has noted, one on each line.
+pub fn checkpoint_names(spool: &Path) -> String {
+    fs::read_to_string(spool.join(NAMES)).unwrap_or_default()
+}
+
+/// Notes that a file, or the files below a folder, are in the checkpoint of `step`. `None`: in one that another worker reports.
+pub fn note_saved(spool: &Path, path: &Path, step: Option<u64>) {
+    let mut lines = String::new();
+    for (name, (bytes, changed)) in list(path) {
+        // Below a file there is only the file itself, with an empty name.
+        let file = path.join(name);
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        lines += &serde_json::to_string(&((name, bytes, changed), step)).unwrap_or_default();
+        lines.push('\n');
+    }
+    append(&spool.join(SAVED), &lines);
+}
+
+/// What [`note_saved`] has noted.
+pub fn saved_versions(spool: &Path) -> Vec<(Version, Option<u64>)> {
+    let text = fs::read_to_string(spool.join(SAVED)).unwrap_or_default();
+    let versions = text.lines().map(serde_json::from_str);
+    versions.filter_map(Result::ok).collect()
+}
+
+fn append(path: &Path, text: &str) {
+    let file = File::options().create(true).append(true).open(path);
+    // Without the note, the files are kept like any others.
+    let _ = file.and_then(|mut file| file.write_all(text.as_bytes()));
 }
 
 /// The regular files below a folder. Links are not followed, since they may lead to large data or to other files of the worker.

@@ -192,7 +192,9 @@ impl AttemptEvents {
             ExecutorMessage::Observed { epoch, value, .. } => self.evaluations.push((epoch, value)),
             ExecutorMessage::Checkpoint(written) => self.checkpoints.push(*written),
             ExecutorMessage::Ended(end) => self.end = Some(end),
-            ExecutorMessage::Started { .. } | ExecutorMessage::Progress => {}
+            ExecutorMessage::Started { .. }
+            | ExecutorMessage::Progress
+            | ExecutorMessage::Storing(_) => {}
             other => panic!("unexpected message {other:?}"),
         }
     }

@@ -83,6 +83,10 @@ pub(super) async fn waiting_reasons(
                 *reason = format!("{reason}; {notice}");
             }
         }
+        let uploads = view.leader.map(|leader| leader.describe_uploads(cluster));
+        for (id, upload) in uploads.unwrap_or_default() {
+            reasons.entry(id).or_insert(upload);
+        }
         reasons
     });
     Ok(read.await?)

@@ -16,7 +16,7 @@ use crate::text;
 pub struct SweepProgress {
     pub sweep: String,
     pub state: String,
-    /// Why nothing is running, if the fleet has no free slot.
+    /// What the sweep waits for, such as a free slot or an upload.
     pub reason: Option<String>,
     pub metric: String,
     pub counts: BTreeMap<String, u32>,
@@ -177,7 +177,7 @@ impl SweepProgress {
         parts.extend(
             self.reason
                 .iter()
-                .filter(|_| self.state == "running")
+                .filter(|_| self.state == "running" || self.count(TrialState::Running) > 0)
                 .cloned(),
         );
         if let Some(best) = &self.best {
@@ -201,6 +201,7 @@ mod tests {
     pub(super) fn progress(counts: &[(&str, u32)], limit: Option<u32>) -> SweepProgress {
         let best = BestDocument {
             test: BTreeMap::new(),
+            no_weights: None,
             trial: "a-1/7".into(),
             value: 0.5,
             parameters: BTreeMap::new(),

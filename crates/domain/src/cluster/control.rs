@@ -3,7 +3,7 @@
 use bonfire_search::{Assignment, Ending, Event};
 
 use super::sweep::{Sweep, SweepState};
-use super::trial::{StopRequest, TrialState};
+use super::trial::{StopRequest, Trial, TrialState};
 use super::{Cluster, Outcome};
 use crate::command::{SweepAction, SweepEnding, TrialAction};
 use crate::effect::{Effect, Refusal};
@@ -341,8 +341,21 @@ impl Sweep {
         let live = self.live_mut(number).ok()?;
         let (slot, attempt) = (live.slot?, live.attempt);
         let id = AttemptId { trial, attempt };
-        let save = live.request_stop(request);
+        live.request_stop(request);
+        let save = self.saves_at_stop(self.live_trial(number)?)?;
         Some(Effect::Stop { slot, id, save })
+    }
+
+    /// If a trial was told to stop: whether it may save first. The best program so far always may, unless a user has cancelled it, because
+    /// many scripts save after they report. A built-in model has saved its best evaluation before it looks for orders.
+    pub(crate) fn saves_at_stop(&self, trial: &Trial) -> Option<bool> {
+        let request = trial.stop_request.as_ref()?;
+        let may_win = || {
+            matches!(request, StopRequest::Limit | StopRequest::Prune { .. })
+                && self.spec.program.is_some()
+                && self.best_of_search().map(|(_, best)| best) == Some(trial.number)
+        };
+        Some(request.saves() || may_win())
     }
 
     /// Reopens a sweep that has ended or is stopping, for a resumed or new trial. The sampler creates no more trials.

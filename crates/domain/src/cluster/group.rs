@@ -110,11 +110,24 @@ impl Cluster {
         let is_unfinished = self.current(id).is_some_and(|trial| {
             matches!(trial.stop_request, None | Some(StopRequest::Yield))
                 && trial.epochs() < trial.target_epoch
+                && !trial.has_failed()
         });
         if is_unfinished {
             let trial = self.sweep_mut(id.trial.sweep)?.live_mut(id.trial.number)?;
             if let Some(record) = trial.history.last_mut() {
                 record.end(at, AttemptEnd::Yielded);
+            }
+        }
+        Ok(vec![])
+    }
+
+    /// Records that an attempt has failed, but lets it stay current: the first member may still be uploading a checkpoint. Of several
+    /// failures the first one counts, because it has probably caused the others.
+    pub(super) fn fail_member(&mut self, id: AttemptId, end: AttemptEnd, at: WallMs) -> Outcome {
+        if self.current(id).is_some_and(|trial| !trial.has_failed()) {
+            let trial = self.sweep_mut(id.trial.sweep)?.live_mut(id.trial.number)?;
+            if let Some(record) = trial.history.last_mut() {
+                record.end(at, end);
             }
         }
         Ok(vec![])
@@ -172,8 +185,13 @@ impl Cluster {
             id: attempt,
             save,
         };
+        // See `fail_member`. The last member ends the attempt with the recorded failure, below.
+        let is_failing = trial.has_failed();
+        if is_failing && has_others {
+            return vec![stop(false)];
+        }
         let has_failed = matches!(end, AttemptEnd::Failed { .. } | AttemptEnd::Lost(_));
-        if has_failed {
+        if has_failed && !is_failing {
             let mut effects = self.end_attempt(worker, id, end, at);
             effects.extend(has_others.then(|| stop(false)));
             return effects;

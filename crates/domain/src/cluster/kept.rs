@@ -56,6 +56,12 @@ impl Sweep {
         self.kept.notes.get(&number).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether a trial has this file only as long as no better one overtakes it.
+    pub(crate) fn is_large_file(&self, number: u32, name: &str, digest: Digest) -> bool {
+        let large = self.kept.large.get(&number);
+        large.and_then(|large| large.get(name)) == Some(&digest)
+    }
+
     /// See [`StartOrder::large_files_from`](crate::order::StartOrder::large_files_from).
     pub(crate) fn large_files_from(&self, trial: &Trial) -> Option<f64> {
         if self.spec.program.is_none() || is_server(&self.spec) {

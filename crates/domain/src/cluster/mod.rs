@@ -182,6 +182,7 @@ impl Cluster {
             Command::JoinAttempt { id, slot, .. } => self.join_attempt(id, slot),
             Command::Resize { id } => Ok(self.resize(id)),
             Command::Interrupt { id, at } => self.interrupt(id, at),
+            Command::FailMember { id, end, at } => self.fail_member(id, end, at),
             Command::Report {
                 worker,
                 sequence,

@@ -74,6 +74,9 @@ impl Cluster {
                 effects.extend(self.add_evaluation(id, observation, &metrics, at));
                 effects
             }
+            WorkerEvent::Withdrawn { id, step, .. } => {
+                Vec::from_iter(self.discard_evaluations(id, &(step..=step), step))
+            }
             WorkerEvent::KeptLarge {
                 id,
                 files,

@@ -238,7 +238,7 @@ impl Trial {
     }
 
     /// Whether the latest attempt failed by itself.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         let ended = self.history.last().and_then(|record| record.ended.as_ref());
         ended.is_some_and(|(_, end)| matches!(end, AttemptEnd::Failed { .. }))
     }
@@ -288,16 +288,12 @@ impl Trial {
         }
     }
 
-    /// Requests the current attempt to stop, and returns whether it saves a checkpoint first. An earlier request with a higher rank stays:
-    /// a stopped trial does not restart because its sweep is paused.
-    pub(super) fn request_stop(&mut self, stop_request: StopRequest) -> bool {
-        match &self.stop_request {
-            Some(earlier) if earlier.rank() >= stop_request.rank() => earlier.saves(),
-            _ => {
-                let saves = stop_request.saves();
-                self.stop_request = Some(stop_request);
-                saves
-            }
+    /// Requests the current attempt to stop. An earlier request with a higher rank stays: a stopped trial does not restart because its
+    /// sweep is paused.
+    pub(super) fn request_stop(&mut self, stop_request: StopRequest) {
+        let earlier = self.stop_request.as_ref();
+        if earlier.is_none_or(|earlier| earlier.rank() < stop_request.rank()) {
+            self.stop_request = Some(stop_request);
         }
     }
 

@@ -9,6 +9,7 @@ mod demand;
 mod deployments;
 mod disks;
 mod early;
+mod files;
 mod fill;
 mod finish;
 mod groups;
@@ -22,6 +23,7 @@ mod preempt;
 mod servers;
 mod slots;
 mod stalls;
+mod uploads;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

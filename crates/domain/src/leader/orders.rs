@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use super::Action;
-use crate::cluster::{Cluster, StopRequest, Sweep};
+use crate::cluster::{Cluster, StopRequest, Sweep, Trial};
 use crate::command::Admission;
 use crate::id::{AttemptId, SlotId, WorkerId};
-use crate::order::{Member, Order, StartOrder, WorkerStatus};
+use crate::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
 use crate::spec::{hidden_address, with_notify_address};
 
 /// The order to start an attempt; `None` if the attempt is outdated.
@@ -65,10 +65,10 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             let is_draining = state.admission == Admission::Draining;
             let save = match cluster.current(id) {
                 Some(_) if cluster.has_only_idle_members(id) => Some(false),
-                Some(trial) => trial
-                    .stop_request
-                    .as_ref()
-                    .map(StopRequest::saves)
+                Some(trial) if trial.has_failed() => Some(false),
+                Some(trial) => cluster
+                    .sweep(id.trial.sweep)
+                    .and_then(|sweep| sweep.saves_at_stop(trial))
                     .or(is_draining.then_some(true)),
                 // Another member failed. This one keeps its slot until it reports its own end.
                 None => Some(false),
@@ -86,6 +86,13 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
         // A member that has just ended has no slot any more. It needs no order if the first member of its attempt runs here, too.
         if !has_slot && !slot.is_some_and(is_here) {
             let order = Order::Stop { id, save: false };
+            actions.push(Action::Order { worker, order });
+        }
+    }
+    for Uploading { id, .. } in status.uploading.iter().copied() {
+        let is_cancelled = |trial: &Trial| trial.stop_request == Some(StopRequest::Cancel);
+        if cluster.current(id).is_none_or(is_cancelled) {
+            let order = Order::Discard { id };
             actions.push(Action::Order { worker, order });
         }
     }

@@ -186,6 +186,7 @@ impl Leader {
                 });
                 let is_for_trial = |p: &&Preparing| p.id == sweep.attempt_of(&trial);
                 reasons.extend(self.preparing().find(is_for_trial).map(ToString::to_string));
+                reasons.extend(self.describe_upload(cluster, id));
                 let problems = self.worker_problems(cluster).into_iter();
                 reasons.extend(problems.filter_map(|(of, text)| (of == id).then_some(text)));
                 reasons.dedup(); // a worker may have several members

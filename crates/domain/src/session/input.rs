@@ -82,7 +82,7 @@ pub enum SessionAction {
         id: AttemptId,
         save: bool,
     },
-    /// The executor did not stop in time: kill it. `Died` follows.
+    /// The attempt did not stop in time: end it by force. Its end is reported when what it has written is stored.
     Kill {
         slot: Slot,
         id: AttemptId,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::time_text;
 use crate::cluster::Trial;
-use crate::fault::AttemptEnd;
+use crate::fault::{AttemptEnd, SAVED_NOTHING};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct AttemptDocument {
@@ -22,12 +22,17 @@ pub(super) fn attempts(trial: &Trial) -> Vec<AttemptDocument> {
     let mut attempts = Vec::new();
     for (i, record) in trial.history.iter().enumerate() {
         let next = trial.history.get(i + 1);
-        let has_progress = next.is_none_or(|next| next.from_step != record.from_step);
+        let mut writers = trial
+            .checkpoints
+            .iter()
+            .map(|checkpoint| checkpoint.attempt);
+        let has_progress = match next {
+            Some(next) => next.from_step != record.from_step,
+            None => writers.any(|writer| writer == record.attempt.without_member()),
+        };
         let end = record.ended.as_ref().map(|(_, end)| match end {
             // For example, it has only waited behind another attempt, and its trial then started on an idle slot.
-            AttemptEnd::Yielded if !has_progress => {
-                "yielded its slot and saved nothing new".to_owned()
-            }
+            AttemptEnd::Yielded if !has_progress => SAVED_NOTHING.to_owned(),
             end => end.to_string(),
         });
         attempts.push(AttemptDocument {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bonfire_search::Goal;
 use serde::{Deserialize, Serialize};
 
-use super::parameters_json;
+use super::{parameters_json, weights};
 use crate::cluster::{Metrics, Sweep, Trial, TrialMetrics};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct TrialRow {
     /// With several objectives, if all trials are shown: whether it is on the Pareto front.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pareto: Option<bool>,
-    /// Files of its program that were too large or could not be kept, with the reasons.
+    /// Files and checkpoints that were too large or could not be kept, with the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_kept: Vec<String>,
 }
@@ -125,8 +125,15 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
             .filter(|values| values.iter().all(|value| value.is_finite()))
             .unwrap_or_default(),
         pareto: None,
-        not_kept: sweep.not_kept(trial.number).to_vec(),
+        not_kept: not_kept(sweep, trial),
     }
+}
+
+fn not_kept(sweep: &Sweep, trial: &Trial) -> Vec<String> {
+    let loss = weights::loss(trial).filter(|_| sweep.spec.program.is_some());
+    let note = |cause| format!("not kept ({cause}): what its last attempt had not uploaded yet");
+    let notes = sweep.not_kept(trial.number).iter().cloned();
+    notes.chain(loss.map(note)).collect()
 }
 
 fn at_rungs(sweep: &Sweep, trial: &Trial) -> Vec<f64> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
+use bonfire_domain::fault::{Failure, failed};
 use bonfire_domain::order::WorkerEvent;
 use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId, WallMs, WorkerId};
 
@@ -43,10 +44,20 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         sequence: 9,
         attempt: Some(id),
     };
+    let (step, epoch, value) = (1_200, 4, 0.97);
+    let withdrawn = WorkerEvent::Withdrawn {
+        id,
+        step,
+        epoch,
+        value,
+    };
+    let end = failed(Failure::Command, "exit code 1");
     vec![
         ("postpone-event", postponed),
         ("report-replaced", report(replaced)),
         ("report-kept-large", report(kept)),
         ("continue-sweep", continued),
+        ("report-withdrawn", report(withdrawn)),
+        ("fail-member", Command::FailMember { id, end, at }),
     ]
 }

@@ -2,6 +2,8 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
@@ -44,6 +46,10 @@ pub struct BlobFetcher {
     pub cache: Cache,
     upstream: watch::Receiver<Option<Upstream>>,
     seed: u64,
+    /// The bytes of files that all clones have uploaded.
+    pub sent_bytes: Arc<AtomicU64>,
+    /// The bytes that the task with this clone still has to upload, if it has set them.
+    pub left_bytes: Arc<AtomicU64>,
 }
 
 impl BlobFetcher {
@@ -56,6 +62,8 @@ impl BlobFetcher {
             cache,
             upstream,
             seed,
+            sent_bytes: Arc::default(),
+            left_bytes: Arc::default(),
         }
     }
 
@@ -216,8 +224,21 @@ impl BlobFetcher {
     /// # Errors
     /// [`FetchError::Call`]: the file does not match its digest, or cannot be read.
     pub async fn upload(&self, digest: Digest, path: &Path) -> Result<(), FetchError> {
-        self.call(|coordinator| async move { coordinator.blobs.put_file(digest, path).await })
-            .await
+        let (sent, left) = (Arc::clone(&self.sent_bytes), Arc::clone(&self.left_bytes));
+        let reached = AtomicU64::new(0);
+        // What is sent again is no progress.
+        let count: Arc<dyn Fn(u64) + Send + Sync> = Arc::new(move |position| {
+            let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
+            sent.fetch_add(new, Ordering::Relaxed);
+            left.fetch_sub(new.min(left.load(Ordering::Relaxed)), Ordering::Relaxed);
+        });
+        let put = self.call(|coordinator| {
+            let blobs = coordinator.blobs.with_progress(Arc::clone(&count));
+            async move { blobs.put_file(digest, path).await }
+        });
+        put.await?;
+        count(tokio::fs::metadata(path).await.map_or(0, |file| file.len()));
+        Ok(())
     }
 }
 

@@ -47,16 +47,26 @@ pub(super) struct WrittenFile {
     pub bytes: u64,
     /// The time of its last change.
     pub changed: i128,
+    pub role: Role,
+}
+
+/// What a file has to do with the program's checkpoints.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    /// A checkpoint takes its place, for this reason.
+    Saved(&'static str),
+    /// It is newer than the last stored checkpoint with its name, and may be incomplete.
+    Unsaved,
+    Other,
 }
 
 pub(super) struct Rules<'a> {
     /// `keep` in the spec.
     pub patterns: Option<&'a [String]>,
-    /// Names of the files and folders that were saved as checkpoints.
-    pub saved: BTreeSet<&'a str>,
     /// The start of the names of the artifacts.
     pub prefix: &'a str,
     pub large: LargeFiles,
+    pub has_failed: bool,
 }
 
 /// What was not kept, or only with the higher limits.
@@ -80,11 +90,17 @@ impl Rules<'_> {
         files.sort_by_key(|file| std::cmp::Reverse(file.changed));
         let mut wanted = Vec::new();
         for file in files {
-            match self.refusal(&file.name, patterns.as_ref()) {
+            match self.refusal(&file, patterns.as_ref()) {
                 Some(reason) => choice.leave_out(file.name, reason),
                 None => wanted.push(file),
             }
         }
+        // After an error, such files may be all that is left of the training, so no size is too large.
+        let is_rescued = |file: &mut WrittenFile| self.has_failed && file.role == Role::Unsaved;
+        let rescued = wanted
+            .extract_if(.., is_rescued)
+            .take(ARTIFACTS_MAX - DEFAULT_LIMITS.0);
+        let rescued: Vec<WrittenFile> = rescued.collect();
         let mut kept = Vec::new();
         let (limits, too_much) = match (&patterns, self.large) {
             (Some(_), _) | (None, LargeFiles::Keep) => (LIMITS, ABOVE_LIMITS),
@@ -95,34 +111,35 @@ impl Rules<'_> {
             take_fitting(&mut wanted, &mut kept, DEFAULT_LIMITS);
         }
         let usual = kept.len();
-        take_fitting(&mut wanted, &mut kept, limits);
+        let files_max = limits.0.min(ARTIFACTS_MAX - rescued.len());
+        take_fitting(&mut wanted, &mut kept, (files_max, limits.1));
         if patterns.is_none() {
             choice.large = kept[usual..].iter().map(|file| file.name.clone()).collect();
         }
         for file in wanted {
             choice.lose(file.name, too_much);
         }
-        (kept, choice)
+        (rescued.into_iter().chain(kept).collect(), choice)
     }
 
-    fn refusal(&self, name: &str, patterns: Option<&Gitignore>) -> Option<&'static str> {
-        let has_part = |is_meant: &dyn Fn(&str) -> bool| name.split('/').any(is_meant);
-        match patterns {
-            Some(patterns)
-                if !patterns
-                    .matched_path_or_any_parents(name, false)
-                    .is_ignore() =>
-            {
-                Some("does not match keep")
-            }
-            None if has_part(&|part| part.starts_with('.')) => {
-                Some("hidden; name it in the spec under keep")
-            }
-            None if has_part(&|part| self.saved.contains(part)) => {
-                Some("saved as a checkpoint instead")
-            }
-            _ => check_artifact_name(&format!("{}{name}", self.prefix)).err(),
-        }
+    fn refusal(&self, file: &WrittenFile, patterns: Option<&Gitignore>) -> Option<&'static str> {
+        let name = file.name.as_str();
+        let matches = |patterns: &Gitignore| {
+            patterns
+                .matched_path_or_any_parents(name, false)
+                .is_ignore()
+        };
+        let keeps_nothing = self.patterns.is_some_and(<[String]>::is_empty);
+        let refusal = match (patterns, file.role) {
+            (_, Role::Unsaved) if !keeps_nothing => None,
+            (Some(patterns), _) => (!matches(patterns)).then_some("does not match keep"),
+            (None, Role::Saved(reason)) => Some(reason),
+            (None, _) => name
+                .split('/')
+                .any(|part| part.starts_with('.'))
+                .then_some("hidden; name it in the spec under keep"),
+        };
+        refusal.or_else(|| check_artifact_name(&format!("{}{name}", self.prefix)).err())
     }
 }
 
@@ -203,14 +220,19 @@ mod tests {
             patterns.map(|all| all.iter().map(|p| (*p).to_owned()).collect());
         let rules = Rules {
             patterns: patterns.as_deref(),
-            saved: ["state"].into(),
             prefix: "",
             large: LargeFiles::Never,
+            has_failed: true,
         };
         let files = (0..).zip(files).map(|(changed, (name, size))| WrittenFile {
             name: (*name).to_owned(),
             bytes: size * MB,
             changed,
+            role: match *name {
+                "state/a" => Role::Saved("saved as a checkpoint instead"),
+                "state/b" => Role::Unsaved,
+                _ => Role::Other,
+            },
         });
         let (kept, choice) = rules.choose(files.collect());
         let kept: Vec<String> = kept.into_iter().map(|file| file.name).collect();
@@ -240,6 +262,14 @@ mod tests {
         assert_eq!(kept.split(' ').count(), 100);
         assert!(messages[0].ends_with("a, a and 15 more"), "{messages:?}");
         assert_eq!(choose(None, &[("a\nb", 0)]).0, "");
+    }
+
+    #[test]
+    fn an_unsaved_checkpoint_of_a_failed_program_is_kept_whatever_its_size() {
+        let files = [("state/b", 100_000), ("log", 1)];
+        assert_eq!(choose(None, &files).0, "state/b log");
+        assert_eq!(choose(Some(&["*.png"]), &files).0, "state/b");
+        assert_eq!(choose(Some(&[]), &files).0, "");
     }
 
     #[test]

@@ -40,6 +40,7 @@ fn process_that_was_killed_gets_no_further_attempt() {
     state.current = Some(CurrentAttempt {
         id: AttemptId { trial, attempt },
         limits: Limits::default(),
+        ending: super::force::Ending::default(),
         started: Instant::now(),
         last_progress: Instant::now(),
         requested_end: None,

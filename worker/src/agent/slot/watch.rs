@@ -41,7 +41,7 @@ impl RunningProgram {
         })
     }
 
-    fn processes(&self, executor: u32) -> Vec<u32> {
+    pub fn processes(&self, executor: u32) -> Vec<u32> {
         match self.is_detached {
             true => marked(&self.spool),
             false => descendants(executor),
@@ -50,7 +50,7 @@ impl RunningProgram {
 }
 
 impl SlotState {
-    /// Measures what the attempt uses, and kills the process if the attempt has reached a limit.
+    /// Measures what the attempt uses, and ends it if it has reached a limit.
     pub(super) async fn check_limits(&mut self, is_agent_busy: bool) {
         let Some(pid) = self.process.as_ref().map(|process| process.pid) else {
             return;
@@ -58,16 +58,20 @@ impl SlotState {
         let Some(bytes) = memory::used(pid) else {
             return;
         };
-        self.memory = bytes;
         let now = Instant::now();
-        let Some(current) = &mut self.current else {
+        if let Some(current) = self.current.as_mut().filter(|_| is_agent_busy) {
+            current.last_progress = now; // its reports of progress are not read at the moment
+        }
+        // The reason of a kill names the memory at that time.
+        if self.kill_reason.is_none() {
+            self.memory = bytes;
+        }
+        let has_limits = self.check_ending();
+        let Some(current) = self.current.as_mut().filter(|_| has_limits) else {
             return;
         };
         if let (Some(_), Some(limit)) = (&current.program, current.limits.memory) {
             self.memory += memory::used_by_descendants(pid, limit);
-        }
-        if is_agent_busy {
-            current.last_progress = now; // its reports of progress are not read at the moment
         }
         let program = current.program.iter();
         let pids = || {
@@ -106,7 +110,7 @@ impl SlotState {
         } else {
             return;
         };
-        self.kill(reason);
+        self.end_by_force(reason);
     }
 
     /// If one member reaches `limits.no_progress`, the others are stopped, perhaps just before they reach it. Their stacks are needed, too.

@@ -13,11 +13,13 @@ use bonfire_domain::spec::{CheckpointSpec, Millis, Period, Spec};
 use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
 use crate::agent::keep::FilesToKeep;
 use crate::agent::slot::Limits;
+use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::WrittenCheckpoint;
 
 /// An executor that waits for space repeats that more often.
@@ -51,6 +53,7 @@ pub(super) struct ActiveAttempt {
     /// Checkpoints that wait for their upload.
     pub(super) uploads: VecDeque<WrittenCheckpoint>,
     pub(super) uploading: Option<AbortOnDropHandle<()>>,
+    pub(super) progress: Progress,
     /// The files that its program writes. Set until their upload starts.
     pub(super) keep: Option<FilesToKeep>,
     /// The task that uploads them.
@@ -103,6 +106,7 @@ impl ActiveAttempt {
     /// does not grow if training is faster than uploads. Returns the folders of the dropped checkpoints.
     pub(super) fn queue_upload(&mut self, written: WrittenCheckpoint) -> Vec<PathBuf> {
         self.uploads.push_back(written);
+        self.progress.lost_checkpoint = None;
         let (keep, goal) = self.retention;
         let waiting: Vec<_> = self.uploads.iter().map(|w| (w.step, w.value)).collect();
         let superseded = decide_superseded(&waiting, keep.keep_last, keep.keep_best, |a, b| {
@@ -141,6 +145,10 @@ impl ActiveAttempt {
     /// Handles a failed upload. If it was the last one of an attempt that has ended, the attempt counts as failed.
     pub(super) fn fail_upload(&mut self, error: FetchError) {
         tracing::error!(trial = ?self.id.trial, %error, "cannot upload a checkpoint");
+        if self.uploads.is_empty() {
+            let reason = format!("the upload failed: {error}");
+            self.progress.lost_checkpoint = Some(lost_checkpoint(self.progress.epoch, reason));
+        }
         if self.uploads.is_empty()
             && matches!(self.end, Some(AttemptEnd::Reached | AttemptEnd::Yielded))
         {

@@ -159,6 +159,25 @@ impl SlotSupervisors {
                 let event = attempt.and_then(|attempt| attempt.add_value(slot, step, value));
                 return event.into_iter().collect();
             }
+            (ExecutorMessage::Withdrawn { step, epoch, value }, Some(id)) => {
+                let event = WorkerEvent::Withdrawn {
+                    id,
+                    step,
+                    epoch,
+                    value,
+                };
+                return vec![event_input(slot, event)];
+            }
+            (
+                message @ (ExecutorMessage::Storing(_)
+                | ExecutorMessage::Uploading { .. }
+                | ExecutorMessage::CheckpointLost(_)),
+                Some(id),
+            ) => {
+                if let Some(attempt) = self.attempt(slot, id) {
+                    attempt.progress.add(message);
+                }
+            }
             (ExecutorMessage::Ended(end), Some(id)) => {
                 self.make_room_if_write_failed(&end);
                 if let Some(attempt) = self.attempt(slot, id) {

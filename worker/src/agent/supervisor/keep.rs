@@ -1,5 +1,6 @@
 //! The last step of a program's attempt: the upload of the files that it has written.
 
+use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::LogLine;
 use bonfire_domain::order::WorkerEvent;
 use bonfire_domain::session::SessionInput;
@@ -20,14 +21,13 @@ impl SlotSupervisors {
         };
         let is_due =
             attempt.end.is_some() && attempt.uploading.is_none() && attempt.uploads.is_empty();
-        let Some(files) = attempt.keep.take_if(|_| is_due) else {
+        let Some(mut files) = attempt.keep.take_if(|_| is_due) else {
             return;
         };
-        let (id, fetcher, results) = (
-            attempt.id,
-            self.loader.fetcher.clone(),
-            self.results.clone(),
-        );
+        files.stored_steps = attempt.published.iter().map(|c| c.step).collect();
+        files.has_failed = matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
+        let fetcher = attempt.progress.next_upload(&self.loader.fetcher, 0);
+        let (id, results) = (attempt.id, self.results.clone());
         let task = tokio::spawn(async move {
             let kept = files.upload(&fetcher).await;
             // Fails only if the agent has ended.

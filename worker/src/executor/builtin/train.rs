@@ -23,6 +23,7 @@ use super::training_group::TrainingGroup;
 use crate::executor::checkpoint_files::{self, LoadError};
 use crate::executor::trial::{Position, Trial};
 use crate::machine::clock;
+use crate::protocol::ends::before_uploads;
 pub(in crate::executor) use failure::from_train_error;
 use objective::explain_missing;
 
@@ -41,11 +42,11 @@ pub fn run(trial: Trial<'_>, numerics: &str) -> AttemptEnd {
                 (Ok(AttemptEnd::Reached | AttemptEnd::Yielded), Err(end)) | (Err(end), _) => end,
                 (Ok(end), _) => end,
             };
-            eprintln!("at step {}: {end}", training.step);
+            eprintln!("at step {}: {}", training.step, before_uploads(&end));
             end
         }
         Err(end) => {
-            eprintln!("before the first step: {end}");
+            eprintln!("before the first step: {}", before_uploads(&end));
             end
         }
     }

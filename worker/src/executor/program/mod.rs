@@ -1,16 +1,16 @@
 //! Trials that are users' programs. They run as child processes and communicate through files in the attempt's folder.
 
+mod end;
 mod folder;
 mod report;
 mod save;
 mod start;
 
 use std::error::Error;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::metric::Point;
@@ -18,6 +18,7 @@ use bonfire_domain::spec::{Program, Spec};
 use nix::sys::prctl::{set_child_subreaper, set_pdeathsig};
 use nix::sys::signal::Signal;
 
+use self::end::Saves;
 use self::report::checks::Checks;
 use self::report::evaluations::Evaluations;
 use self::report::metrics::{MetricsLine, Shard};
@@ -27,27 +28,21 @@ use self::report::reported::Reported;
 use self::report::{advice, objective};
 use self::save::checkpoint::PendingCheckpoint;
 use self::save::shards::delete;
-use self::start::child::{decide_end, signal_delay};
+use self::start::child::decide_end;
 use self::start::{Started, group};
-use super::sigterm;
 use super::trial::{Position, Trial};
 use crate::machine::clock;
-use crate::machine::process::tree::{self, descendants, kill_descendants};
+use crate::machine::process::tree::kill_descendants;
+use crate::protocol::ends::before_uploads;
 use crate::protocol::frames::LocalProgram;
-use crate::protocol::leftovers::kill_leftovers;
 use crate::protocol::runtime::Runtime;
 use crate::protocol::secrets::redact;
-use crate::protocol::spool::note_saved;
+use crate::protocol::spool::note_checkpoint;
 
 pub use self::start::preloader::{IDLE_MAX, Preloader};
 
 /// Time between two reads of the metrics file.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
-/// Time for a program to end before it is killed, without and with saving a checkpoint. The agent kills this process a little later.
-const STOP_GRACE: Duration = Duration::from_secs(4);
-const SAVE_GRACE: Duration = Duration::from_secs(50);
-/// If SIGTERM has come from outside, the program has probably had it, too. A second one may interrupt its saving, so it is sent this late.
-const SECOND_SIGNAL_DELAY: Duration = Duration::from_secs(20);
 /// Maximum number of invalid lines that are logged.
 const LOGGED_PROBLEMS_MAX: u32 = 10;
 
@@ -69,7 +64,7 @@ pub(super) fn run(
     kill_descendants();
     let _ = set_pdeathsig(Signal::SIGKILL);
     // Further lines repeat those that are already in the log.
-    let reason = end.to_string();
+    let reason = before_uploads(&end);
     eprintln!("{}", reason.lines().next().unwrap_or_default());
     end
 }
@@ -81,11 +76,6 @@ fn io_failed(what: &'static str) -> impl Fn(io::Error) -> AttemptEnd {
             format!("cannot {what}: {}", root_cause(&error)),
         )
     }
-}
-
-/// Whether a program may get SIGTERM. `since`: when it was told to end.
-fn may_signal(since: Instant) -> bool {
-    !sigterm::is_received() || since.elapsed() >= SECOND_SIGNAL_DELAY
 }
 
 /// The innermost cause of an error. The errors of the `tar` crate do not show it.
@@ -117,6 +107,7 @@ struct Run<'a> {
     is_after_rung: bool,
     /// Number of checkpoints so far. There may be several at one step.
     checkpoints: u64,
+    saves: Saves,
 }
 
 impl<'a> Run<'a> {
@@ -146,87 +137,8 @@ impl<'a> Run<'a> {
             is_saved_at_rung: false,
             is_after_rung: false,
             checkpoints: 0,
+            saves: Saves::default(),
         })
-    }
-
-    /// Reads metrics until the program ends. Tells it to end when the attempt must end.
-    fn wait(mut self) -> AttemptEnd {
-        // Whether the program may save before its end, and when it got the signal to end.
-        let mut ending: Option<(bool, Instant)> = None;
-        let mut is_signalled = false;
-        while !self.started.child.has_ended() {
-            self.read_metrics(false);
-            self.save_watched(None);
-            let requested = self.trial.requested_end();
-            // Many programs evaluate first and then save. At a rung, the signal would end them before they have saved.
-            if requested.is_some() || self.is_at_rung {
-                let _ = File::create(&self.started.folder.stop);
-            }
-            let is_past_rung = self.is_saved_at_rung || self.is_after_rung;
-            match (requested.or(is_past_rung.then_some(true)), ending) {
-                (Some(save), None) => ending = Some((save, Instant::now())),
-                (Some(false), Some((true, since))) => ending = Some((false, since)),
-                (_, Some((save, since))) => {
-                    let grace = if save { SAVE_GRACE } else { STOP_GRACE };
-                    if since.elapsed() >= grace {
-                        eprintln!("it did not end within {} s and is killed", grace.as_secs());
-                        self.started.child.signal(Signal::SIGKILL);
-                    }
-                }
-                (None, None) => {}
-            }
-            // For programs that do not check whether the file exists.
-            let is_due = |(save, since)| {
-                may_signal(since) && !(save && !is_past_rung && self.waits_for_checkpoint(since))
-            };
-            if !is_signalled && ending.is_some_and(is_due) {
-                is_signalled = true;
-                self.note_signal();
-                self.started.child.signal(Signal::SIGTERM);
-            } else if sigterm::is_received() {
-                self.note_signal();
-            }
-            self.started
-                .child
-                .wait(self.trial, READ_INTERVAL, ending.is_some());
-        }
-        let (status, kernel_oom) = self.started.child.status();
-        let was_ended = || self.is_at_rung || sigterm::wait(signal_delay(&status));
-        let ending = ending.or_else(|| was_ended().then(|| (true, Instant::now())));
-        if let Some((save, since)) = ending {
-            if may_signal(since) {
-                tree::signal_children(Signal::SIGTERM);
-            }
-            // The signal ends a shell before its command, which may still be saving.
-            let is_killed = status.as_ref().is_ok_and(|status| status.code().is_none());
-            let may_save = || save && is_killed && self.trial.requested_end() != Some(false);
-            let grace = || if may_save() { SAVE_GRACE } else { STOP_GRACE };
-            while since.elapsed() < grace() && !descendants(std::process::id()).is_empty() {
-                tree::reap();
-                std::thread::sleep(Duration::from_millis(5));
-            }
-        }
-        kill_descendants();
-        if self.is_detached {
-            kill_leftovers(&self.trial.begin.spool);
-        }
-        // The last lines may contain metrics.
-        let lines = self.started.child.finish_log();
-        self.read_metrics(true);
-        if sigterm::is_received() {
-            self.note_signal();
-        }
-        self.save_watched(Some(status.as_ref().is_ok_and(ExitStatus::success)));
-        self.started.shards.finish();
-        let end = match ending {
-            Some(_) if self.is_at_rung && self.trial.requested_end().is_none() => {
-                AttemptEnd::Reached
-            }
-            Some((save, _)) => AttemptEnd::on_order(save),
-            None => self.decide_end(&status, kernel_oom, &lines),
-        };
-        self.check_end(&end);
-        self.fail_if_diverged(end)
     }
 
     /// How the attempt ends if the program was not told to end.
@@ -306,7 +218,7 @@ impl<'a> Run<'a> {
         }
         self.check_lines();
         if has_ended {
-            self.evaluations.close();
+            self.evaluations.finish();
             if self.problems > LOGGED_PROBLEMS_MAX {
                 eprintln!(
                     "BONFIRE_METRICS: {} invalid lines were skipped",
@@ -367,6 +279,7 @@ impl<'a> Run<'a> {
                 let outbox = self.trial.outbox;
                 self.started.shards.send_value(outbox, saved_step, *value);
             }
+            self.note_value(at, *value, saved_step.is_some());
             let until = self.trial.begin.order.target_epoch;
             // The program need not evaluate exactly at the rung.
             self.is_after_rung |= self.is_at_rung && at.epoch > until;
@@ -383,6 +296,7 @@ impl<'a> Run<'a> {
             self.add_value(&line, at, None);
         }
         if let Some(path) = line.checkpoint {
+            self.saves.add_checkpoint(at.step);
             self.evaluations.close();
             self.report_values();
             self.trial.outbox.flush();
@@ -403,7 +317,7 @@ impl<'a> Run<'a> {
         epoch: Option<f64>,
     ) -> io::Result<()> {
         let path = self.started.folder.work.join(path);
-        note_saved(&self.trial.begin.spool, &path);
+        note_checkpoint(&self.trial.begin.spool, &path);
         // Copies in `BONFIRE_SAVES` are deleted after use. `bonfire.save` makes a folder for each.
         let mut copies = path.ancestors().take(2);
         let copy = copies.find(|path| path.parent() == Some(&self.started.folder.saves));
@@ -412,6 +326,7 @@ impl<'a> Run<'a> {
         let is_kept = !self.is_saved_at_rung;
         let values = &mut self.objective_values;
         let value = is_kept.then(|| values.save(at.step, epoch)).flatten();
+        let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
         let (trial, number) = (self.trial, self.checkpoints);
         let pending = || PendingCheckpoint::new(trial, number, at, value);
         match shard {

@@ -119,6 +119,7 @@ pub(super) fn start(
     let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
     let group = others.map(|others| others.group);
     let shards = Shards::start(
+        trial,
         launch.folder.shards.clone(),
         group,
         local.blobs.clone(),

@@ -21,6 +21,7 @@ impl Training<'_> {
             self.saved_step = self.step;
             return Ok(());
         }
+        let storing = self.trial.outbox.storing();
         self.finish_writing()?;
         let snapshots = self.models.snapshots().map_err(from_train_error)?;
         let id = self.trial.id();
@@ -48,6 +49,7 @@ impl Training<'_> {
         let writer = std::thread::Builder::new()
             .name("checkpoint".into())
             .spawn(move || {
+                let _storing = storing;
                 if !waits {
                     lower_priority(WRITER_NICE); // writing must not slow down the training
                 }

@@ -2,6 +2,7 @@
 //!
 //! Within an epoch or step the last value counts, since many scripts print a running mean. Schedulers act on the first value that they get,
 //! so a value is held back while another one may follow. If one follows later all the same, it replaces the reported one.
+//! If the program is interrupted before an epoch has as many values as the one before, none of them counts.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -39,6 +40,15 @@ pub struct Evaluations {
     /// Whether the program has had several values at one place, and whether it has left a place.
     has_repeated: bool,
     has_moved: bool,
+    /// The number of values at the open place, and at the place before it.
+    count: u32,
+    usual_count: Option<u32>,
+    is_interrupted: bool,
+    /// The first and the last step of the values at the open place, and the same for a validation that was cut short.
+    steps: Option<RangeInclusive<u64>>,
+    cut_steps: Option<RangeInclusive<u64>>,
+    /// A reported value of such a validation.
+    withdrawn: Option<Evaluation>,
     ready: Vec<Evaluation>,
     notes: Vec<&'static str>,
     logged_notes: usize,
@@ -78,20 +88,78 @@ impl Evaluations {
             self.close();
             self.open = Some((place, None));
         }
+        self.count += 1;
+        if let Some(Evaluation { at, .. }) = &evaluation {
+            let first = self.steps.as_ref().map_or(at.step, |steps| *steps.start());
+            self.steps = Some(first..=at.step);
+        }
         self.held = evaluation.map(|evaluation| (evaluation, now));
         if place == (None, None) {
             self.close();
         }
     }
 
-    /// Makes the last value final, for example because a checkpoint has it.
-    pub fn close(&mut self) {
-        self.release();
-        self.has_moved |= self.open.take().is_some();
+    /// Must be called when the program gets a signal, or has not ended by itself.
+    pub fn interrupt(&mut self) {
+        self.is_interrupted = true;
     }
 
-    /// Reports the value that is held back. A later one at its place still replaces it.
-    pub fn release(&mut self) {
+    /// Whether the value at this step is from a validation that was cut short.
+    pub fn is_cut_short(&self, step: u64) -> bool {
+        let open = self.steps.iter().filter(|_| self.is_incomplete());
+        open.chain(&self.cut_steps)
+            .any(|steps| steps.contains(&step))
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.is_interrupted && self.usual_count.is_some_and(|usual| self.count < usual)
+    }
+
+    /// Makes the last value final, for example because a checkpoint has it.
+    pub fn close(&mut self) {
+        if self.is_incomplete() {
+            self.drop_open();
+        }
+        self.release();
+        if self.open.take().is_some() {
+            self.has_moved = true;
+            self.usual_count = Some(std::mem::take(&mut self.count));
+            self.steps = None;
+        }
+    }
+
+    /// Must be called after the last line.
+    pub fn finish(&mut self) {
+        // Nothing says how long the first validation is, and the program has not shown that it is over.
+        if self.is_interrupted && self.usual_count.is_none() && self.count > 1 {
+            self.drop_open();
+        }
+        self.close();
+    }
+
+    fn drop_open(&mut self) {
+        let Some((_, reported)) = self.open.take() else {
+            return;
+        };
+        (self.cut_steps, self.count) = (self.steps.take(), 0);
+        let last = self.held.take().map(|(evaluation, _)| evaluation);
+        let reported = reported.filter(|step| Some(*step) > self.from_step);
+        self.withdrawn = last.zip(reported).map(|(last, step)| Evaluation {
+            at: Position { step, ..last.at },
+            ..last
+        });
+        self.note("of the last epoch does not count, because its validation was cut short");
+    }
+
+    /// Reports the value that is held back, if it is not later than a checkpoint. A later one at its place still replaces it.
+    pub fn release_up_to(&mut self, step: u64) {
+        let is_due = |(held, _): &(Evaluation, _)| held.at.step <= step;
+        if self.held.as_ref().is_some_and(is_due) && !self.is_incomplete() {
+            self.release();
+        }
+    }
+
+    fn release(&mut self) {
         let Some((mut evaluation, _)) = self.held.take() else {
             return;
         };
@@ -113,13 +181,23 @@ impl Evaluations {
         self.ready.push(evaluation);
     }
 
-    /// The evaluations to report now.
-    pub fn take(&mut self, now: Instant) -> Vec<Evaluation> {
+    /// The evaluations to report now. Those after `last_step` wait.
+    pub fn take(&mut self, now: Instant, last_step: u64) -> Vec<Evaluation> {
         let has_waited = |(_, since): &(_, Instant)| now.duration_since(*since) >= self.wait;
         if !self.has_repeated && (self.has_moved || self.held.as_ref().is_some_and(has_waited)) {
             self.release();
         }
-        std::mem::take(&mut self.ready)
+        let due = self
+            .ready
+            .iter()
+            .take_while(|e| e.at.step <= last_step)
+            .count();
+        self.ready.drain(..due).collect()
+    }
+
+    /// A reported evaluation that no longer counts.
+    pub fn take_withdrawn(&mut self) -> Option<Evaluation> {
+        self.withdrawn.take()
     }
 
     /// New notes for the log, each of them once. They follow the name of the objective.
@@ -140,15 +218,17 @@ mod tests {
     use super::super::position::ReportedPosition;
     use super::*;
 
-    /// `script` has the words `EPOCH=VALUE`, `@STEP=VALUE`, `save`, `next` for a printed epoch, and `wait` for a pause. Returns the reports
-    /// as `STEP:VALUE`, with the steps that they replace, and a `|` after each pause.
+    /// `script` has the words `EPOCH=VALUE`, `@STEP=VALUE`, `save`, `signal`, `next` for a printed epoch, and `wait` for a pause. Returns
+    /// the reports as `STEP:VALUE`, with the steps that they replace, and a `|` after each pause.
     fn run(mut evaluations: Evaluations, script: &str) -> String {
         let (mut position, mut now) = (ReportedPosition::default(), Instant::now());
         let mut found = Vec::new();
-        for word in script.split(' ').chain(["save"]) {
+        for word in script.split(' ').chain(["end"]) {
             let mut line = MetricsLine::default();
             match (word, word.split_once('=')) {
                 ("save", _) => evaluations.close(),
+                ("signal", _) => evaluations.interrupt(),
+                ("end", _) => evaluations.finish(),
                 ("wait", _) => now += PRINTED_WAIT,
                 (_, None) => evaluations.begin_line(&line),
                 (_, Some((place, value))) => {
@@ -173,13 +253,18 @@ mod tests {
                     evaluations.add(&line, value.is_finite().then_some(evaluation), now);
                 }
             }
-            for report in evaluations.take(now) {
+            for report in evaluations.take(now, u64::MAX) {
                 let replaces = report.replaces.map(|steps| format!("({steps:?})"));
                 let replaces = replaces
                     .unwrap_or_default()
                     .replace(&u64::MAX.to_string(), "");
                 found.push(format!("{}:{}{replaces}", report.at.step, report.value));
             }
+            found.extend(
+                evaluations
+                    .take_withdrawn()
+                    .map(|e| format!("not {}", e.at.step)),
+            );
             found.extend((word == "wait").then(|| "|".to_owned()));
         }
         found.join(" ")
@@ -199,6 +284,23 @@ mod tests {
                 "@7=9 wait @7=5 @8=4 @7=3",
                 "7:9 | 7:5(7..=7) 8:4 7:3(7..=7)",
             ),
+        ] {
+            let evaluations = Evaluations::new(None, false, PRINTED_WAIT);
+            assert_eq!(run(evaluations, script), expected, "{script}");
+        }
+    }
+
+    #[test]
+    fn a_validation_that_is_cut_short_does_not_count() {
+        for (script, expected) in [
+            ("1=9 1=5 2=1 signal", "2:5"),
+            ("1=9 1=5 2=1 signal save", "2:5"),
+            ("1=9 1=5 2=1 signal 2=4", "2:5 4:4"),
+            ("1=9 1=5 2=1 2=4 signal", "2:5 4:4"),
+            ("1=9 2=8 signal", "1:9 2:8"),
+            ("1=9 1=5 signal", ""),
+            ("1=9 1=5 signal save", "2:5"),
+            ("1=9 wait 1=5 signal", "1:9 | not 1"),
         ] {
             let evaluations = Evaluations::new(None, false, PRINTED_WAIT);
             assert_eq!(run(evaluations, script), expected, "{script}");

@@ -9,6 +9,7 @@ use super::evaluations::{Evaluation, Evaluations, PRINTED_WAIT};
 use super::metrics::MetricsLine;
 use crate::executor::program::Run;
 use crate::executor::trial::{Position, Trial};
+use crate::protocol::frames::ExecutorMessage;
 
 /// For a new attempt. Values that a program logs are meant as results, so only printed ones wait.
 pub fn evaluations(trial: &Trial<'_>, program: &Program) -> Evaluations {
@@ -40,9 +41,15 @@ impl Run<'_> {
 
     /// Reports the values that are due.
     pub fn report_values(&mut self) {
-        let due = self.evaluations.take(Instant::now());
+        let last_step = self.saves.last_counted_step();
+        let due = self.evaluations.take(Instant::now(), last_step);
         for note in self.evaluations.take_notes() {
             eprintln!("{} {note}", self.trial.spec.objective.metric);
+        }
+        if let Some(Evaluation { at, value, .. }) = self.evaluations.take_withdrawn() {
+            let (step, epoch) = (at.step, at.epoch);
+            let message = ExecutorMessage::Withdrawn { step, epoch, value };
+            self.trial.outbox.send(&message);
         }
         if due.is_empty() {
             return;

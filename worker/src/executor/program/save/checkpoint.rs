@@ -57,6 +57,11 @@ impl PendingCheckpoint {
         }
     }
 
+    /// Its step, its epoch, and its value so far.
+    pub fn place(&self) -> (u64, u64, Option<f64>) {
+        (self.manifest.step, self.manifest.epoch, self.manifest.best)
+    }
+
     /// Writes files and folders into the checkpoint, and reports it to the agent.
     ///
     /// - `beside`: see [`BESIDE`](crate::executor::program::folder::BESIDE); it need not exist.

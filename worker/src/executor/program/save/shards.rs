@@ -5,6 +5,7 @@
 
 mod offer;
 mod upload;
+mod waiting;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,10 +17,12 @@ use std::thread::JoinHandle;
 use bonfire_collective::{Group, GroupError};
 
 use self::offer::{Agreed, Offer, agree};
+use self::waiting::{Key, Waiting};
 use super::checkpoint::{PendingCheckpoint, append};
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{BESIDE, copy, remove};
 use crate::executor::program::report::metrics::Shard;
+use crate::executor::trial::Trial;
 use crate::protocol::frames::{BlobSocket, ExecutorMessage};
 
 /// Maximum number of bytes that a worker sends at once.
@@ -46,6 +49,7 @@ pub struct Shards {
     /// For each incomplete checkpoint: how many processes of this worker have saved their files, and whether all could be read.
     incomplete: BTreeMap<u64, (u64, bool)>,
     workers: u64,
+    waiting: Waiting,
     /// The thread that writes the checkpoints.
     writer: Option<(Sender<WriteTask>, JoinHandle<bool>)>,
     /// Whether another worker had ended or was lost before [`Shards::finish`].
@@ -58,6 +62,7 @@ impl Shards {
     /// # Errors
     /// No thread can be started.
     pub fn start(
+        trial: &Trial<'_>,
         folder: PathBuf,
         group: Option<Group>,
         socket: Option<BlobSocket>,
@@ -79,6 +84,7 @@ impl Shards {
             folder,
             incomplete: BTreeMap::new(),
             workers,
+            waiting: Waiting::new(trial, workers > 1),
             writer: Some((sender, thread)),
             misses_worker: false,
         })
@@ -86,17 +92,21 @@ impl Shards {
 
     /// Writes a file or folder of the first process as a checkpoint. Then deletes `copy`, if there is one.
     pub fn write(&self, path: PathBuf, copy: Option<PathBuf>, pending: PendingCheckpoint) {
+        let waiting = self.waiting.clone();
+        let key = waiting.add_own(&path, copy.clone(), &pending);
         self.send(move |_| {
-            let beside = copy.as_ref().map(|copy| copy.join(BESIDE));
-            if let Err(error) = pending.write(vec![path.clone()], beside.as_deref()) {
-                eprintln!("cannot save the checkpoint {path:?}: {error}");
-            }
-            copy.iter().for_each(|copy| delete(copy));
+            waiting.write(key, || {
+                let beside = copy.map(|copy| copy.join(BESIDE));
+                let written = pending.write(vec![path.clone()], beside.as_deref());
+                written
+                    .inspect_err(|error| eprintln!("cannot save the checkpoint {path:?}: {error}"))
+            });
         });
     }
 
     /// Sends the value of the checkpoint at `step` to the agent, after the checkpoint itself.
     pub fn send_value(&self, outbox: &Outbox, step: u64, value: f64) {
+        self.waiting.set_value(step, value);
         let outbox = outbox.clone();
         self.send(move |_| outbox.send(&ExecutorMessage::CheckpointValue { step, value }));
     }
@@ -137,12 +147,14 @@ impl Shards {
                 pending: pending(),
             };
             self.incomplete.remove(&checkpoint_number);
+            let waiting = self.waiting.clone();
+            waiting.add_shared(&files);
             self.send(move |others| {
-                let folder = files.folder.clone();
-                if let Err(error) = write(others, files) {
-                    eprintln!("cannot save the shared checkpoint {checkpoint_number}: {error}");
-                }
-                delete(&folder);
+                waiting.write(Key::Shared(checkpoint_number), || {
+                    write(others, files, &waiting).inspect_err(|error| {
+                        eprintln!("cannot save the shared checkpoint {checkpoint_number}: {error}");
+                    })
+                });
             });
         }
         collected
@@ -228,7 +240,11 @@ enum Gathered {
 
 /// # Errors
 /// The other workers cannot be reached.
-fn gather(others: &mut OtherWorkers, files: &LocalFiles) -> io::Result<Gathered> {
+fn gather(
+    others: &mut OtherWorkers,
+    files: &LocalFiles,
+    waiting: &Waiting,
+) -> io::Result<Gathered> {
     match others {
         OtherWorkers::None => Ok(Gathered::Archives(files.is_complete.then(Vec::new))),
         OtherWorkers::Lost => Err(io::Error::other("the other workers cannot be reached")),
@@ -258,8 +274,7 @@ fn gather(others: &mut OtherWorkers, files: &LocalFiles) -> io::Result<Gathered>
                     let socket = socket
                         .as_ref()
                         .ok_or_else(|| io::Error::other("this worker cannot upload"))?;
-                    upload::upload(group, socket, &files.folder, files.is_complete, tag)
-                        .map(Gathered::Uploaded)
+                    upload::upload(group, socket, files, waiting, tag).map(Gathered::Uploaded)
                 }
             }
         }
@@ -267,8 +282,8 @@ fn gather(others: &mut OtherWorkers, files: &LocalFiles) -> io::Result<Gathered>
 }
 
 /// Contributes the files of this worker. On the first worker, writes the checkpoint.
-fn write(others: &mut OtherWorkers, files: LocalFiles) -> io::Result<()> {
-    let archives = match gather(others, &files) {
+fn write(others: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io::Result<()> {
+    let archives = match gather(others, &files, waiting) {
         Ok(Gathered::Archives(archives)) => archives,
         Ok(Gathered::Uploaded(uploaded)) => {
             let uploaded = uploaded?;

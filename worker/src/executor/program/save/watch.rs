@@ -23,7 +23,7 @@ use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
 use crate::protocol::leftovers::marked;
-use crate::protocol::spool::note_saved;
+use crate::protocol::spool::note_checkpoint;
 
 pub use self::evaluations::{Evaluation, Place};
 
@@ -42,11 +42,21 @@ pub struct Found {
     pub is_last: bool,
 }
 
+/// How a program has ended.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Exit {
+    /// It has done its work, or that of its handler for SIGTERM.
+    Clean,
+    /// In another way after SIGTERM, but in time. A launcher or a shell may hide that the script has saved.
+    AfterSignal,
+    Failed,
+}
+
 enum Event {
     Evaluated(Evaluation),
     Moved(Duration),
     Signalled,
-    Ended { is_success: bool },
+    Ended(Exit),
 }
 
 pub struct Watcher {
@@ -126,8 +136,8 @@ impl Watcher {
     }
 
     /// The remaining checkpoints of a program that has ended.
-    pub fn finish(&self, is_success: bool) -> Vec<Found> {
-        self.send(Event::Ended { is_success });
+    pub fn finish(&self, exit: Exit) -> Vec<Found> {
+        self.send(Event::Ended(exit));
         self.found.iter().collect()
     }
 
@@ -167,7 +177,7 @@ impl Watch {
                 Ok(Event::Evaluated(evaluation)) => self.progress.add_evaluation(evaluation),
                 Ok(Event::Moved(time)) => self.progress.add_move(time),
                 Ok(Event::Signalled) => self.progress.interrupt(),
-                Ok(Event::Ended { is_success }) => return self.finish(is_success),
+                Ok(Event::Ended(exit)) => return self.finish(exit),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     let pause = self.look(true);
@@ -177,19 +187,22 @@ impl Watch {
         }
     }
 
-    fn finish(&mut self, is_success: bool) {
+    fn finish(&mut self, exit: Exit) {
         // The first look may copy, and the second one checks the copy.
         self.look(false);
         self.look(false);
-        if is_success && let Some(complete) = self.progress.finish() {
+        // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
+        let may_count =
+            exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
+        if may_count && let Some(complete) = self.progress.finish() {
             self.hand_over(complete, true);
         }
         match (self.progress.pending(), &self.last_seen) {
             (Some(path), _) => eprintln!(
-                "the last version of {} is not saved, because it may be incomplete",
+                "the last version of {} may be incomplete, so it counts as a file and not as a checkpoint",
                 path.display()
             ),
-            (None, None) if is_success => eprintln!(
+            (None, None) if exit == Exit::Clean => eprintln!(
                 "warning: the program wrote nothing that matches checkpoint.files: {}",
                 self.patterns[0]
             ),
@@ -228,7 +241,7 @@ impl Watch {
             return Ok(pause);
         };
         if self.last_seen.as_deref() != Some(path) {
-            note_saved(&self.spool, path);
+            note_checkpoint(&self.spool, path);
             self.last_seen = Some(path.to_owned());
         }
         let processes = if self.is_detached {

@@ -2,17 +2,14 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
-use super::watch::{Evaluation, Found, Place, Watcher};
+use super::watch::{Evaluation, Exit, Found, Place, Watcher};
 use crate::executor::program::Run;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
-
-/// How long SIGTERM may be held back, so that the checkpoint which a program has just written is not lost.
-const SIGNAL_DELAY_MAX: Duration = Duration::from_secs(15);
 
 pub struct Watched {
     watcher: Watcher,
@@ -23,7 +20,6 @@ pub struct Watched {
     given: (Option<f64>, Option<u64>),
     /// The step of the last checkpoint. The coordinator keeps only one for each step.
     saved_step: Option<u64>,
-    last_found: Option<Instant>,
     is_interrupted: bool,
 }
 
@@ -36,7 +32,6 @@ impl Watched {
             evaluated_before: None,
             given: (None, None),
             saved_step,
-            last_found: None,
             is_interrupted: false,
         }
     }
@@ -84,12 +79,10 @@ impl Run<'_> {
         }
     }
 
-    /// Whether a program that was told to save and end at `since` should not get SIGTERM yet.
-    pub fn waits_for_checkpoint(&self, since: Instant) -> bool {
-        self.started.watched.as_ref().is_some_and(|watched| {
-            let has_found = watched.last_found.is_some_and(|found| found >= since);
-            watched.watcher.is_pending() && !has_found && since.elapsed() < SIGNAL_DELAY_MAX
-        })
+    /// Whether the program has begun a checkpoint that is not known to be complete.
+    pub fn has_pending_checkpoint(&self) -> bool {
+        let watched = self.started.watched.as_ref();
+        watched.is_some_and(|watched| watched.watcher.is_pending())
     }
 
     /// Must be called when the program gets SIGTERM, from here or from outside.
@@ -101,20 +94,20 @@ impl Run<'_> {
         }
     }
 
-    /// Saves the checkpoints that are complete. `is_success`: set if the program has ended.
-    pub fn save_watched(&mut self, is_success: Option<bool>) {
+    /// Saves the checkpoints that are complete. `exit`: set if the program has ended.
+    pub fn save_watched(&mut self, exit: Option<Exit>) {
         let Some(Watched { watcher, .. }) = &self.started.watched else {
             return;
         };
-        for found in
-            is_success.map_or_else(|| watcher.take(), |is_success| watcher.finish(is_success))
-        {
+        for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
             let folder = found.copy.parent().map(Path::to_owned);
             let Some((at, value)) = self.place(&found) else {
                 folder.iter().for_each(|folder| delete(folder));
                 continue;
             };
-            self.evaluations.release();
+            let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
+            self.saves.add_checkpoint(at.step);
+            self.evaluations.release_up_to(at.step);
             self.report_values();
             self.checkpoints += 1;
             let pending = PendingCheckpoint::new(self.trial, self.checkpoints, at, value);
@@ -125,7 +118,6 @@ impl Run<'_> {
     /// The position and the value of a checkpoint. `None` if it is not kept.
     fn place(&mut self, found: &Found) -> Option<(Position, Option<f64>)> {
         let watched = self.started.watched.as_mut()?;
-        watched.last_found = Some(Instant::now());
         let after = match found.place {
             // Without an objective, no value has to be at the same step, so any free one will do.
             place if self.trial.spec.objective.metric.is_empty() => {
@@ -170,7 +162,7 @@ impl Run<'_> {
         Some((self.current_position(), None))
     }
 
-    fn current_position(&self) -> Position {
+    pub fn current_position(&self) -> Position {
         let step = self.position.step;
         Position {
             step,

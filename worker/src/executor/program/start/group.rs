@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_collective::{Group, Identity, Member};
@@ -176,14 +178,18 @@ fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<Connected, AttemptE
     let master_address = master_address.ok_or_else(invalid)?;
     let members: Vec<Member> = members.into_iter().map(|(member, _)| member).collect();
     let inbox = trial.inbox.clone();
-    // While a program saves before its end, the workers still exchange data.
-    let must_end = Box::new(move || inbox.requested_end() == Some(false));
+    // Once the program runs, no order ends the connections: the workers need them until its checkpoints are stored.
+    let is_connected = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_connected);
+    let must_end =
+        Box::new(move || !flag.load(Ordering::Relaxed) && inbox.requested_end() == Some(false));
     let rank = usize::from(member.id);
     let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
     let group = group.map_err(|e| match trial.requested_end() {
         Some(save) => AttemptEnd::on_order(save),
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
     })?;
+    is_connected.store(true, Ordering::Relaxed);
     let all_upload = peers.iter().all(|peer| peer.abilities.has(DIRECT_UPLOADS));
     Ok(Connected {
         others: Others { group, all_upload },

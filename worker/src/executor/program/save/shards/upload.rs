@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
 
 use bonfire_collective::Group;
 use bonfire_domain::checkpoint::CHUNK_BYTES;
@@ -12,13 +15,16 @@ use bonfire_domain::dataset::BlobRef;
 use serde::{Deserialize, Serialize};
 
 use super::super::checkpoint::append;
-use super::{different_files, group_error};
+use super::waiting::Waiting;
+use super::{LocalFiles, different_files, group_error};
 use crate::executor::program::folder::BESIDE;
 use crate::machine::disk::blob_of;
-use crate::protocol::frames::BlobSocket;
+use crate::protocol::frames::{BlobSocket, ExecutorMessage};
 
-/// After so many chunks, a worker tells the others that it is still uploading. They would not wait for ever.
-const CHUNKS_PER_MESSAGE: usize = 16;
+/// Time between two rounds in which the workers tell each other their states.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of waiting checkpoints that are dropped in a round.
+const DROPPED_MAX: usize = 32;
 const UPLOADING: f64 = -1.0;
 const FAILED: f64 = -2.0;
 
@@ -32,9 +38,8 @@ pub(super) struct Uploaded {
     files: BTreeMap<PathBuf, BlobRef>,
 }
 
-/// Uploads the files in `folder`. On the first worker, returns what all have uploaded.
+/// Uploads the files of this worker. On the first worker, returns what all have uploaded.
 ///
-/// - `is_complete`: whether all processes of this worker could save their files.
 /// - `tag`: the last tag that was used for this checkpoint.
 ///
 /// # Errors
@@ -42,29 +47,62 @@ pub(super) struct Uploaded {
 pub(super) fn upload(
     group: &mut Group,
     socket: &BlobSocket,
-    folder: &Path,
-    is_complete: bool,
-    tag: u64,
+    files: &LocalFiles,
+    waiting: &Waiting,
+    mut tag: u64,
 ) -> io::Result<io::Result<Uploaded>> {
+    let progress = Progress::default();
     let mut upload = Upload {
-        group,
         socket,
-        tag,
+        progress: &progress,
+        is_last: group.rank() + 1 == group.size(),
         buffer: Vec::new(),
         chunks: Vec::new(),
         is_closed: false,
     };
-    let own = if is_complete {
-        upload.folder(folder)
-    } else {
-        Err(not_saved())
+    let (folder, is_complete) = (files.folder.as_path(), files.is_complete);
+    let report = |left_bytes| {
+        waiting
+            .outbox
+            .send(&ExecutorMessage::Uploading { left_bytes })
     };
-    let own = own.and_then(|own| Ok(serde_json::to_vec(&own)?));
-    let state = own.as_ref().map_or(FAILED, |json| json.len() as f64);
-    let mut states = upload.tell(state)?;
-    while states.contains(&UPLOADING) {
-        states = upload.tell(state)?;
-    }
+    let rounds = std::thread::scope(|scope| {
+        let (sender, result) = channel();
+        let thread = std::thread::Builder::new().name("upload".to_owned());
+        thread.spawn_scoped(scope, move || {
+            let own = is_complete.then(|| upload.folder(folder));
+            let own = own.unwrap_or_else(|| Err(not_saved()));
+            // Fails only if the other workers are gone.
+            let _ = sender.send(own.and_then(|own| Ok(serde_json::to_vec(&own)?)));
+        })?;
+        let mut own: Option<io::Result<Vec<u8>>> = None;
+        loop {
+            // A worker that has finished waits in each round for the others.
+            own = own.or_else(|| match result.recv_timeout(ROUND_INTERVAL) {
+                Ok(own) => Some(own),
+                Err(RecvTimeoutError::Timeout) => None,
+                Err(RecvTimeoutError::Disconnected) => Some(Err(not_saved())),
+            });
+            report(progress.left_bytes.load(Ordering::Relaxed));
+            let state = match &own {
+                None => UPLOADING,
+                Some(Ok(json)) => json.len() as f64,
+                Some(Err(_)) => FAILED,
+            };
+            tag += 1;
+            let states = tell(group, tag, state, waiting);
+            let states =
+                states.inspect_err(|_| progress.is_useless.store(true, Ordering::Relaxed))?;
+            if states.contains(&FAILED) {
+                progress.is_useless.store(true, Ordering::Relaxed);
+            }
+            if let Some(own) = own.take_if(|_| !states.contains(&UPLOADING)) {
+                return io::Result::Ok((own, states));
+            }
+        }
+    });
+    report(0);
+    let (own, states) = rounds?;
     let json = match own {
         Ok(_) if states.contains(&FAILED) => return Ok(Err(not_saved())),
         Ok(json) => json,
@@ -73,7 +111,6 @@ pub(super) fn upload(
     // Workers exchange real numbers.
     let numbers: Vec<f32> = json.iter().copied().map(f32::from).collect();
     let lengths: Vec<usize> = states.iter().map(|length| *length as usize).collect();
-    let tag = upload.tag;
     let others = group
         .gather(tag + 1, &numbers, &lengths)
         .map_err(group_error)?;
@@ -84,6 +121,23 @@ pub(super) fn upload(
         .chain(others.into_iter().map(|byte| byte as u8))
         .collect();
     Ok(join(&all))
+}
+
+/// Sends the state of this worker, and returns those of all. With it go the number of its newest checkpoint and, from the first worker,
+/// the numbers of those that all must drop.
+fn tell(group: &mut Group, tag: u64, state: f64, waiting: &Waiting) -> io::Result<Vec<f64>> {
+    let mut message = vec![state, waiting.newest() as f64];
+    if group.rank() == 0 {
+        let dropped = waiting.drop_shared(DROPPED_MAX);
+        message.extend(dropped.into_iter().map(|number| number as f64));
+    }
+    message.resize(2 + DROPPED_MAX, -1.0);
+    let all = group.all_gather(tag, &message).map_err(group_error)?;
+    let column = |index: usize| all.iter().filter_map(move |one| one.get(index).copied());
+    let dropped = all.iter().take(1).flatten().skip(2).filter(|n| **n >= 0.0);
+    let dropped: Vec<u64> = dropped.map(|number| *number as u64).collect();
+    waiting.agree(column(1).map(|n| n as u64).min().unwrap_or(0), &dropped);
+    Ok(column(0).collect())
 }
 
 fn not_saved() -> io::Error {
@@ -110,10 +164,19 @@ fn join(json: &[u8]) -> io::Result<Uploaded> {
     Ok(all)
 }
 
+/// What the thread that uploads shares with the one that talks to the other workers.
+#[derive(Default)]
+struct Progress {
+    left_bytes: AtomicU64,
+    /// Set if another worker has failed.
+    is_useless: AtomicBool,
+}
+
 struct Upload<'a> {
-    group: &'a mut Group,
     socket: &'a BlobSocket,
-    tag: u64,
+    progress: &'a Progress,
+    /// Whether this worker has the end of the archive.
+    is_last: bool,
     /// An incomplete chunk.
     buffer: Vec<u8>,
     chunks: Vec<BlobRef>,
@@ -134,6 +197,8 @@ impl Upload<'_> {
                 files.insert(name.to_owned(), blob_of(&path)?);
             }
         }
+        let bytes = files.values().map(|blob| blob.bytes).sum();
+        self.progress.left_bytes.store(bytes, Ordering::Relaxed);
         let beside = folder.join(BESIDE);
         Ok(Uploaded {
             saved: self.archive(folder)?,
@@ -148,7 +213,7 @@ impl Upload<'_> {
 
     /// Uploads the content of a folder as a piece of an archive.
     fn archive(&mut self, folder: &Path) -> io::Result<Vec<BlobRef>> {
-        let is_last = self.group.rank() + 1 == self.group.size();
+        let is_last = self.is_last;
         self.is_closed = false;
         let mut archive = tar::Builder::new(&mut *self);
         for entry in fs::read_dir(folder)? {
@@ -164,23 +229,21 @@ impl Upload<'_> {
     }
 
     fn send_chunk(&mut self) -> io::Result<()> {
+        if self.progress.is_useless.load(Ordering::Relaxed) {
+            return Err(not_saved());
+        }
         if !self.buffer.is_empty() {
             let blob = self
                 .socket
                 .upload_chunk(&std::mem::take(&mut self.buffer))?;
             self.chunks.push(blob);
-            if self.chunks.len().is_multiple_of(CHUNKS_PER_MESSAGE) {
-                self.tell(UPLOADING)?;
-            }
+            let left = &self.progress.left_bytes;
+            left.fetch_sub(
+                blob.bytes.min(left.load(Ordering::Relaxed)),
+                Ordering::Relaxed,
+            );
         }
         Ok(())
-    }
-
-    /// Sends the state of this worker, and returns those of all.
-    fn tell(&mut self, state: f64) -> io::Result<Vec<f64>> {
-        self.tag += 1;
-        let states = self.group.all_gather(self.tag, &[state]);
-        Ok(states.map_err(group_error)?.concat())
     }
 }
 

@@ -135,7 +135,12 @@ impl Progress {
         complete
     }
 
-    /// Must be called after the last look, if the program has ended with exit code 0.
+    /// Whether there is an earlier checkpoint to compare with.
+    pub fn knows_size(&self) -> bool {
+        self.last_sizes.is_some()
+    }
+
+    /// Must be called after the last look, unless the program has failed.
     pub fn finish(&mut self) -> Option<Complete> {
         let save = self
             .save

@@ -1,0 +1,57 @@
+//! Shows the uploads for which trials wait before they end.
+
+use std::collections::BTreeMap;
+
+use super::Leader;
+use crate::cluster::{Cluster, SweepState};
+use crate::id::{SweepId, TrialId};
+
+impl Leader {
+    /// For each sweep with such uploads: why it stops, if it does, and how much is left.
+    pub fn describe_uploads(&self, cluster: &Cluster) -> BTreeMap<SweepId, String> {
+        let mut sweeps = BTreeMap::<SweepId, (Vec<u32>, u64)>::new();
+        for (trial, bytes) in self.uploads(cluster) {
+            let (numbers, left) = sweeps.entry(trial.sweep).or_default();
+            numbers.push(trial.number);
+            *left = left.saturating_add(bytes);
+        }
+        let describe = |(id, (numbers, left)): (SweepId, (Vec<u32>, u64))| {
+            let upload = match numbers.as_slice() {
+                [number] => format!("trial {number} uploads its files{}", left_text(left)),
+                all => format!("{} trials upload their files{}", all.len(), left_text(left)),
+            };
+            let sweep = cluster.sweep(id)?;
+            Some(match (&sweep.state, &sweep.reason) {
+                (SweepState::Running, _) | (_, None) => (id, upload),
+                (_, Some(reason)) => (id, format!("{reason}; {upload}")),
+            })
+        };
+        sweeps.into_iter().filter_map(describe).collect()
+    }
+
+    pub(super) fn describe_upload(&self, cluster: &Cluster, id: TrialId) -> Option<String> {
+        let left = self.uploads(cluster).remove(&id)?;
+        Some(format!("uploads its files{}", left_text(left)))
+    }
+
+    /// The bytes that are left, from the last heartbeats.
+    fn uploads(&self, cluster: &Cluster) -> BTreeMap<TrialId, u64> {
+        let contacts = self.contacts.values().filter(|contact| contact.connected);
+        let uploads = contacts.flat_map(|contact| &contact.status.uploading);
+        let mut trials = BTreeMap::<TrialId, u64>::new();
+        for upload in uploads.filter(|upload| cluster.current(upload.id).is_some()) {
+            let left = trials.entry(upload.id.trial).or_default();
+            *left = left.saturating_add(upload.left_bytes);
+        }
+        trials
+    }
+}
+
+fn left_text(bytes: u64) -> String {
+    let mebibytes = bytes as f64 / 1024.0 / 1024.0;
+    match bytes {
+        0 => String::new(),
+        _ if mebibytes < 1024.0 => format!(", {mebibytes:.1} MiB left"),
+        _ => format!(", {:.1} GiB left", mebibytes / 1024.0),
+    }
+}

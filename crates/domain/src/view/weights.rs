@@ -1,0 +1,83 @@
+//! Says why the fleet does not have the weights of a sweep's winner.
+
+use crate::cluster::{Cluster, Sweep, Trial, TrialState};
+use crate::fault::{AttemptEnd, LostCause};
+use crate::spec::{ModelSpec, TrialValue};
+
+/// Kept files with these endings are no weights. All others may be.
+const OTHER_ENDINGS: [&str; 14] = [
+    ".csv", ".html", ".jpg", ".jsonl", ".log", ".md", ".out", ".pdf", ".png", ".py", ".svg",
+    ".tsv", ".yaml", ".yml",
+];
+
+/// `None` if it has them, if the sweep has not ended, or if its trials have no weights by design.
+pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
+    let is_program = sweep.spec.program.is_some();
+    let has_model = is_program || !matches!(sweep.spec.model, ModelSpec::Noop { .. });
+    if !sweep.state.is_terminal() || sweep.spec.is_external() || !has_model {
+        return None;
+    }
+    let trial = sweep.trial(sweep.best_trial()?.1)?;
+    let mut files = cluster
+        .library()
+        .artifacts(sweep.id_of(trial.number))
+        .into_iter()
+        .flatten();
+    let has_file = files.any(|(name, _)| may_be_weights(name));
+    let has_lost = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
+    // Of a program that was stopped, or that has checkpoints, the files may be incomplete or of any other epoch.
+    let are_files_final = trial.state == TrialState::Completed && trial.checkpoints.is_empty();
+    if has_checkpoint_of_value(sweep, &trial) || (has_file && are_files_final && !has_lost) {
+        return None;
+    }
+    let mut why = match (loss(&trial), sweep.not_kept(trial.number).first()) {
+        (Some(cause), _) => format!("it was lost before the upload had ended ({cause})"),
+        (_, Some(note)) => note.clone(),
+        _ if !is_program => "checkpoint.keep has left them out, or they were deleted".to_owned(),
+        _ if !trial.checkpoints.is_empty() => "no checkpoint of that epoch is stored".to_owned(),
+        _ if trial.state == TrialState::Completed => {
+            "its program has written no weights, or keep leaves them out".to_owned()
+        }
+        _ => "it was stopped before its program saved one; save after each epoch, and name the file in checkpoint.files"
+            .to_owned(),
+    };
+    if let Some(last) = trial.last_checkpoint() {
+        why += &format!("; its last checkpoint is of epoch {}", last.epoch);
+    }
+    if has_file {
+        why += "; its kept files may have the weights";
+    }
+    Some(why)
+}
+
+/// Why the last attempt of an ended trial could not upload what it had written.
+pub(super) fn loss(trial: &Trial) -> Option<LostCause> {
+    match trial.history.last()?.ended {
+        Some((_, AttemptEnd::Lost(cause))) if trial.state.is_terminal() => Some(cause),
+        _ => None,
+    }
+}
+
+fn has_checkpoint_of_value(sweep: &Sweep, trial: &Trial) -> bool {
+    // A mean belongs to no single evaluation.
+    let is_mean = sweep.spec.objective.trial_value() == TrialValue::Mean
+        || sweep.spec.is_mean_over_instances();
+    let value = sweep.value_of(trial);
+    let evaluations = trial.observations.iter().filter(|o| Some(o.value) == value);
+    trial
+        .checkpoints
+        .iter()
+        .any(|checkpoint| match checkpoint.value {
+            _ if is_mean => true,
+            Some(own) => Some(own) == value,
+            None => evaluations.clone().any(|o| o.epoch == checkpoint.epoch),
+        })
+}
+
+fn may_be_weights(name: &str) -> bool {
+    let file = name.rsplit('/').next().unwrap_or(name);
+    let is_log = file.contains("tfevents") || (file.ends_with(".txt") && !file.contains("model"));
+    let is_settings =
+        file.ends_with(".json") && !file.contains("model") && !file.contains("weights");
+    !is_log && !is_settings && !OTHER_ENDINGS.iter().any(|ending| file.ends_with(ending))
+}

@@ -1,0 +1,266 @@
+"""What a program has written is stored, or the user is told what was not, however its attempt ends."""
+
+import json
+import random
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+
+import pytest
+
+from fleet import BONFIRE, Fleet
+from stores import Relay
+from waiting import wait_until
+
+MB = 1_000_000
+PRINTED = {"epoch": r"Epoch (\d+)", "loss": r"loss (\S+)"}
+START = """import bonfire, os, random, signal, sys, time
+def weights(path, seed, size):
+    with open(path, "wb") as file: file.write(random.Random(seed).randbytes(size))
+rank = int(os.environ.get("RANK", 0))
+"""
+
+
+class SlowRelay(Relay):
+    """Counts the bytes to the coordinator. `rate`: bytes per second of each connection."""
+
+    rate, sent = None, 0
+
+    def copy(self, source, target):
+        with suppress(OSError):
+            is_upload = target.getpeername()[1] == self.port
+            while data := source.recv(1 << 15):
+                if is_upload:
+                    self.sent += len(data)
+                    time.sleep(len(data) / rate if (rate := self.rate) else 0)
+                target.sendall(data)
+        with suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+
+
+class SlowFleet(Fleet):
+    def __init__(self, folder):
+        self.folder, self.processes, self.relays = folder, [], []
+        self.start("coordinator", "--data", folder / "data", "--port", "0")
+        wait_until((folder / "data/address").exists, process=self.processes[0])
+        super().__init__(folder / "data")
+
+    def start(self, *arguments):
+        with (self.folder / "log").open("a") as log:
+            self.processes.append(subprocess.Popen([BONFIRE, *arguments], stdout=log, stderr=log, cwd=self.folder))
+
+    def worker(self, rate=None):
+        relay = SlowRelay(int(self.url.rsplit(":", 1)[1]))
+        relay.rate = rate
+        self.relays.append(relay)
+        threading.Thread(target=relay.serve_forever, args=(0.05,), daemon=True).start()
+        data = self.folder / f"worker-{len(self.relays)}"
+        config = data.with_suffix(".toml")
+        config.write_text(
+            f'coordinators = ["127.0.0.1:{relay.server_address[1]}"]\ntoken_file = "data/token"\n'
+            f'data_dir = "{data.name}"\naddress = "127.0.0.1"\nslots = 1\ndrain_ms_max = 3000\n'
+        )
+        self.start("worker", "--gpus", "none", "--config", config)
+        return self.processes[-1]
+
+    def submit(self, script, **more):
+        project = self.folder / "project"
+        project.mkdir(exist_ok=True)
+        (project / "train.py").write_text(START + script)
+        spec = {"kind": "sweep", "version": 1, "name": "ends", "command": [sys.executable, "train.py"], **more}
+        (project / "spec.yaml").write_text(json.dumps(spec))
+        self.run("sweep", "submit", str(project / "spec.yaml"))
+
+    def sweep(self):
+        return json.loads(self.run("sweep", "show", "last", "-o", "json"))
+
+    def trial(self, name="last/0"):
+        return json.loads(self.run("trial", "show", name, "-o", "json"))
+
+    def ended(self):
+        wait_until(lambda: self.sweep()["state"] != "running", details=self.sweep)
+        return self.sweep()
+
+    def wait_for_log(self, text, count=1):
+        wait_until(lambda: self.sweep()["trials"])
+        wait_until(lambda: self.run("trial", "logs", "last/0").count(text) >= count, details=self.trial)
+
+    def wait_for_upload(self):
+        wait_until(lambda: "MiB left" in (self.sweep()["reason"] or ""), details=self.sweep)
+
+    def exported(self, *flags):
+        path = self.folder / f"exported-{time.monotonic_ns()}"
+        self.run("checkpoint", "export", "last/0", str(path), *flags)
+        return path
+
+    def files(self, trial="last/0"):
+        path = self.folder / f"files-{time.monotonic_ns()}"
+        self.run("trial", "artifact", "get", trial, ".", str(path))
+        return {str(file.relative_to(path)): file.read_text() for file in path.rglob("*") if file.is_file()}
+
+
+@pytest.fixture
+def slow(tmp_path):
+    running = SlowFleet(tmp_path)
+    yield running
+    for process in running.processes:
+        process.kill()
+        process.wait()
+    for relay in running.relays:
+        relay.shutdown()
+        relay.server_close()
+
+
+def weights(seed, size):
+    return random.Random(seed).randbytes(size)
+
+
+def search(**objective):
+    parameters = {"x": {"min": 0.0, "max": 1.0}}
+    return {"objective": {"metric": "loss", **objective}, "limit": {"trials": 1}, "parameters": parameters}
+
+
+SAVES_LATE = """
+bonfire.log(epoch=1, loss=0.1)
+while not os.path.exists(os.environ["BONFIRE_STOP"]): time.sleep(0.02)
+time.sleep(0.3)
+weights("model.pt", 1, SIZE); bonfire.save("model.pt", epoch=1); time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize("size", [2 * MB, 20 * MB])
+def test_a_sweep_ends_when_the_weights_of_its_winner_are_stored(slow, size):
+    """The larger upload takes longer than an attempt has to stop."""
+    slow.worker(rate=3 * MB)
+    slow.submit(SAVES_LATE.replace("SIZE", str(size)), search=search(stop_at=0.2))
+    best = slow.ended()["best"]
+    assert best["value"] == 0.1 and "no_weights" not in best
+    assert slow.exported("--best").read_bytes() == weights(1, size)
+    assert size < slow.relays[0].sent < size + MB / 2
+    assert slow.trial()["artifacts"] == []
+
+
+@pytest.mark.parametrize("event", ["loss", "cancel"])
+def test_the_result_says_why_the_upload_of_the_winner_has_not_finished(slow, event):
+    worker = slow.worker(rate=MB / 2)
+    slow.submit(SAVES_LATE.replace("SIZE", str(40 * MB)), search=search(stop_at=0.2))
+    slow.wait_for_upload()
+    assert "reached stop_at 0.2; trial 0 uploads its files" in slow.sweep()["reason"]
+    if event == "loss":
+        worker.kill()
+        worker.wait()
+        slow.relays.pop().shutdown()
+        slow.worker()  # in the same folder, so the coordinator need not wait for the first one
+    else:
+        slow.run("sweep", "cancel", "last")
+    why = {"loss": "lost before the upload had ended", "cancel": "cancelled without --save"}[event]
+    assert why in slow.ended()["best"]["no_weights"]
+    assert "has no checkpoint with its value" in slow.run("sweep", "show", "last")
+    assert slow.trial()["not_kept"]
+
+
+@pytest.mark.parametrize("size", [MB // 5, 2 * MB])
+def test_newer_shared_checkpoints_replace_those_that_wait(slow, size):
+    for _ in range(2):
+        slow.worker(rate=size / 30)
+    script = f"""
+os.mkdir("ck")
+for epoch in range(1, 21):
+    weights(f"ck/{{rank}}.bin", 2 * epoch + rank, {size})
+    bonfire.save("ck", epoch=epoch, shard=True); bonfire.log(epoch=epoch, loss=abs(epoch - 7))
+print("has saved", flush=True); time.sleep(600)
+"""
+    keep = {"keep": {"last": 1, "best": 1}}
+    slow.submit(script, resources={"workers": 2}, checkpoint=keep, search=search())
+
+    def on_disk():
+        return [len(list(slow.folder.glob(f"worker-{number}/spool/*/shards/*"))) for number in (1, 2)]
+
+    wait_until(lambda: len(list(slow.folder.glob("worker-*/spool/*/shards/20"))) == 2, details=on_disk)
+    wait_until(lambda: max(on_disk()) <= 3, details=on_disk)
+    assert len(list(slow.folder.glob("worker-*/spool/*/shards/7"))) == 2
+    slow.run("sweep", "pause", "last")
+    for relay in slow.relays:
+        relay.rate = None
+    wait_until(lambda: slow.trial()["state"] == "paused")
+    assert [checkpoint["epoch"] for checkpoint in slow.trial()["checkpoints"]] == [7, 20]
+    for folder, epoch in (slow.exported("--best"), 7), (slow.exported(), 20):
+        for rank in (0, 1):
+            assert next(folder.rglob(f"{rank}.bin")).read_bytes() == weights(2 * epoch + rank, size)
+    for relay in slow.relays:
+        assert 2 * size < relay.sent < 4 * size + MB / 5
+
+
+def test_a_time_limit_ends_the_program_but_not_its_upload(slow):
+    for _ in range(2):
+        slow.worker(rate=MB / 2)
+    script = """
+weights(f"{rank}.bin", rank, 2_000_000); bonfire.save(f"{rank}.bin", epoch=1, shard=True); time.sleep(600)
+"""
+    slow.submit(script, resources={"workers": 2}, limits={"time": "3s"})
+    slow.ended()
+    assert "ran past limits.time" in slow.trial()["reason"]
+    assert next(slow.exported().rglob("1.bin")).read_bytes() == weights(1, 2 * MB)
+
+
+def test_a_worker_that_leaves_finishes_its_upload_whatever_the_exit_code(slow):
+    worker = slow.worker(rate=2 * MB)
+    script = """
+def save(*_):
+    time.sleep(0.2); weights("last.pt", 1, 9_000_000); sys.exit(143)
+signal.signal(signal.SIGTERM, save); print("trains", flush=True); time.sleep(600)
+"""
+    slow.submit(script, checkpoint={"files": "last.pt"})
+    slow.wait_for_log("trains")
+    worker.terminate()
+    assert worker.wait(300) == 0
+    assert slow.exported().read_bytes() == weights(1, 9 * MB)
+    assert slow.trial()["attempt_history"][0]["end"] == "saved and yielded its slot"
+
+
+def test_the_error_of_another_process_does_not_cost_the_checkpoint(slow):
+    for _ in range(2):
+        slow.worker(rate=2 * MB)
+    script = f"""
+flag = {str(slow.folder / "saved")!r}
+if rank == 0:
+    weights("model.pt", 1, 2_000_000); bonfire.save("model.pt", epoch=1); open(flag, "w"); time.sleep(600)
+while not os.path.exists(flag): time.sleep(0.02)
+import a_package_for_plots
+"""
+    slow.submit(script, resources={"workers": 2})
+    assert slow.ended()["state"] == "failed"
+    assert "a_package_for_plots" in slow.trial()["reason"]
+    assert slow.exported().read_bytes() == weights(1, 2 * MB)
+
+
+def test_files_of_each_start_stay_also_if_they_may_be_incomplete_checkpoints(slow):
+    slow.worker()
+    script = f"""
+import tempfile
+tempfile.mkdtemp(dir={str(slow.folder)!r}, prefix="start")
+start = sum(name.startswith("start") for name in os.listdir({str(slow.folder)!r}))
+open("model.pt", "w").write(f"weights {{start}}"); open("same.txt", "w").write("same")
+sys.exit(1)
+"""
+    slow.submit(script, checkpoint={"files": "model.pt"}, retry={"attempts": 2})
+    slow.ended()
+    assert slow.files() == {"attempt-1/model.pt": "weights 1", "model.pt": "weights 2", "same.txt": "same"}
+    assert slow.trial()["checkpoints"] == []
+
+
+def test_a_validation_that_is_cut_short_does_not_count_and_a_winner_without_weights_is_named(slow):
+    slow.worker()
+    script = """
+open("log.txt", "w").write("no weights")
+print("Epoch 1\\nloss 0.05\\nloss 0.5\\nEpoch 2\\nloss 0.05\\nwaits", flush=True); time.sleep(600)
+"""
+    slow.submit(script, metrics=PRINTED, search=search())
+    slow.wait_for_log("waits")
+    slow.run("sweep", "cancel", "last")
+    best = slow.ended()["best"]
+    assert best["value"] == 0.5
+    assert "stopped before its program saved" in best["no_weights"]

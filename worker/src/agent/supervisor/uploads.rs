@@ -1,0 +1,229 @@
+//! The uploads of an attempt, and its end. Every end passes [`SlotSupervisors::advance`], whatever its cause: it is only reported when the
+//! checkpoints and the kept files are stored, together with notes on what was not. No time limit ends an upload; only the leader can.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::fault::{AttemptEnd, SAVED_NOTHING};
+use bonfire_domain::metric::LogLine;
+use bonfire_domain::order::{Uploading, WorkerEvent};
+use bonfire_domain::session::SessionInput;
+use bonfire_domain::{AttemptId, Slot};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::attempt::{ActiveAttempt, event_input};
+use super::{SlotSupervisors, TaskResult, send_order};
+use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::{publish, remove};
+use crate::agent::slot::SlotOrder;
+use crate::machine::clock;
+use crate::protocol::ends::lost_checkpoint;
+use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+
+/// Shorter uploads are not shown.
+const SHOWN_AFTER: Duration = Duration::from_secs(1);
+const DISCARDED: &str = "the trial was cancelled without --save, or has lost a worker";
+
+/// How far an attempt is with storing what it has written.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub is_ordered_to_end: bool,
+    /// Whether the time to obey that order is over.
+    is_overdue: bool,
+    /// The number of things that its executor is storing.
+    storing: u32,
+    /// When the executor began to store, or ended.
+    since: Option<Instant>,
+    /// The bytes that are left of the upload by the agent, and of that by the executor.
+    left_bytes: Arc<AtomicU64>,
+    shared_left_bytes: u64,
+    /// The epoch of the checkpoint that the agent uploads.
+    pub epoch: u64,
+    /// A note, if its newest checkpoint was not kept.
+    pub lost_checkpoint: Option<String>,
+}
+
+impl Progress {
+    pub fn add(&mut self, message: ExecutorMessage) {
+        match message {
+            ExecutorMessage::Storing(true) => {
+                (self.storing, self.since) = (self.storing + 1, Some(Instant::now()));
+            }
+            ExecutorMessage::Storing(false) => self.storing = self.storing.saturating_sub(1),
+            ExecutorMessage::Uploading { left_bytes } => self.shared_left_bytes = left_bytes,
+            ExecutorMessage::CheckpointLost(note) => self.lost_checkpoint = Some(note),
+            _ => {}
+        }
+    }
+
+    /// A fetcher for the next upload, which counts its bytes.
+    pub fn next_upload(&mut self, fetcher: &BlobFetcher, bytes: u64) -> BlobFetcher {
+        self.left_bytes = Arc::new(AtomicU64::new(bytes));
+        let mut fetcher = fetcher.clone();
+        fetcher.left_bytes = Arc::clone(&self.left_bytes);
+        fetcher
+    }
+}
+
+impl ActiveAttempt {
+    /// Set if its work has ended some time ago, and it only stores what is left.
+    pub(super) fn last_uploads(&self) -> Option<Uploading> {
+        // A built-in model also stores while it trains.
+        let is_last = self.keep.is_some() || self.progress.is_ordered_to_end;
+        let has_ended = self.end.is_some() || (self.progress.storing > 0 && is_last);
+        let is_long = self.progress.since?.elapsed() >= SHOWN_AFTER;
+        (has_ended && is_long).then(|| Uploading {
+            id: self.id,
+            left_bytes: self.left_bytes(),
+        })
+    }
+
+    fn left_bytes(&self) -> u64 {
+        let is_uploading = self.uploading.is_some() || self.keeping.is_some();
+        let own = self.progress.left_bytes.load(Ordering::Relaxed);
+        let waiting: u64 = self.uploads.iter().map(bytes_to_upload).sum();
+        own * u64::from(is_uploading) + waiting + self.progress.shared_left_bytes
+    }
+
+    /// Whether it saves or reads its files, and waits neither for the fleet nor for space.
+    fn is_working(&self) -> bool {
+        let has_work = match self.end {
+            None => self.keep.is_some() || self.progress.storing > 0,
+            Some(_) => self.keeping.is_some(),
+        };
+        has_work && self.uploading.is_none() && self.left_bytes() == 0 && !self.needs_disk()
+    }
+}
+
+fn bytes_to_upload(written: &WrittenCheckpoint) -> u64 {
+    let chunks = written
+        .chunks
+        .iter()
+        .filter(|_| !written.are_chunks_uploaded);
+    chunks.chain(&written.manifest).map(|blob| blob.bytes).sum()
+}
+
+impl SlotSupervisors {
+    /// Ends an attempt by force that has not obeyed in time. Its uploads go on.
+    pub(in crate::agent) fn kill(&mut self, slot: Slot, id: AttemptId) -> Vec<SessionInput> {
+        if let Some((orders, attempt)) = self.orders_and_attempt(slot, id) {
+            attempt.progress.is_overdue = true;
+            if attempt.end.is_none() {
+                send_order(orders, slot, SlotOrder::Kill);
+            }
+        }
+        self.advance(slot)
+    }
+
+    /// Gives up the checkpoints of an attempt that are not stored yet. It first has its time to end: the leader repeats this order.
+    pub(in crate::agent) fn discard(&mut self, id: AttemptId) -> Vec<SessionInput> {
+        let mut slots = (0..).map(Slot).zip(&mut self.supervisors);
+        let found = slots.find_map(|(slot, supervisor)| {
+            let attempt = supervisor.attempt.as_mut().filter(|a| a.id == id)?;
+            let is_due = attempt.progress.is_overdue;
+            is_due.then_some((slot, &supervisor.orders, attempt))
+        });
+        let Some((slot, orders, attempt)) = found else {
+            return vec![];
+        };
+        let uploading = attempt.uploading.take().map(|_| attempt.progress.epoch);
+        let newest = attempt.uploads.back().map(|written| written.epoch);
+        attempt.uploads.clear();
+        if let Some(epoch) = newest.or(uploading) {
+            attempt.progress.lost_checkpoint = Some(lost_checkpoint(epoch, DISCARDED));
+        }
+        if attempt.end.is_none() {
+            let note = format!("not kept ({DISCARDED}): checkpoints that were not stored yet");
+            attempt.progress.lost_checkpoint = Some(note);
+            send_order(orders, slot, SlotOrder::Discard);
+        }
+        // Their files would be uploaded instead.
+        if let Some(keep) = &mut attempt.keep {
+            keep.is_discarded = true;
+        }
+        self.advance(slot)
+    }
+
+    /// Whether an attempt is saving, or bytes were uploaded since the last call. Without `takes_reports`, executors have to wait.
+    pub(in crate::agent) fn has_advanced(&mut self, takes_reports: bool) -> bool {
+        let sent_bytes = self.loader.fetcher.sent_bytes.load(Ordering::Relaxed);
+        let has_sent = std::mem::replace(&mut self.sent_bytes, sent_bytes) != sent_bytes;
+        has_sent || (takes_reports && self.attempts().any(ActiveAttempt::is_working))
+    }
+
+    /// Starts the next upload of the slot's attempt. If there is none and the attempt has ended, reports the end.
+    pub(super) fn advance(&mut self, slot: Slot) -> Vec<SessionInput> {
+        let mut inputs = self.upload_next(slot);
+        self.keep_files(slot);
+        let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
+            return inputs;
+        };
+        let is_over = |attempt: &mut ActiveAttempt| {
+            let is_busy = attempt.uploading.is_some() || attempt.keeping.is_some();
+            attempt.end.is_some() && attempt.loading.is_none() && !is_busy
+        };
+        if let Some(attempt) = supervisor.attempt.take_if(is_over) {
+            inputs.extend(
+                self.report_end(attempt)
+                    .map(|event| event_input(slot, event)),
+            );
+        }
+        inputs
+    }
+
+    fn upload_next(&mut self, slot: Slot) -> Vec<SessionInput> {
+        let mut inputs = Vec::new();
+        let supervisor = self.supervisors.get_mut(usize::from(slot.0));
+        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt.as_mut()) else {
+            return inputs;
+        };
+        if attempt.end.is_some() {
+            attempt.progress.since.get_or_insert_with(Instant::now);
+            attempt.progress.shared_left_bytes = 0;
+        }
+        while attempt.uploading.is_none()
+            && let Some(written) = attempt.uploads.pop_front()
+        {
+            if written.manifest.is_none() {
+                let checkpoint = publish::checkpoint(&written);
+                inputs.push(attempt.publish(slot, checkpoint));
+                continue;
+            }
+            attempt.progress.epoch = written.epoch;
+            let bytes = bytes_to_upload(&written);
+            let fetcher = attempt.progress.next_upload(&self.loader.fetcher, bytes);
+            let (id, results) = (attempt.id, self.results.clone());
+            let task = tokio::spawn(async move {
+                let result = publish::upload(&fetcher, written).await;
+                // Fails only if the agent has ended.
+                let _ = results
+                    .send(TaskResult::Uploaded { slot, id, result })
+                    .await;
+            });
+            attempt.uploading = Some(AbortOnDropHandle::new(task));
+        }
+        inputs
+    }
+
+    /// Logs what became of the last checkpoint, and returns the last events of an attempt.
+    fn report_end(&self, attempt: ActiveAttempt) -> impl Iterator<Item = WorkerEvent> + use<> {
+        let (id, note) = (attempt.id, attempt.progress.lost_checkpoint);
+        let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
+        let result = match attempt.published.is_empty() {
+            true => SAVED_NOTHING.to_owned(),
+            false => AttemptEnd::Yielded.to_string(),
+        };
+        if let Some(text) = note.clone().or(has_yielded.then_some(result)) {
+            let (time, text) = (clock::wall(), format!("{}{text}", attempt.log_prefix));
+            self.reports
+                .with(|reports| reports.add_log(id, LogLine { time, text }));
+        }
+        if let Some(spool) = attempt.spool {
+            tokio::spawn(async move { remove(&spool).await });
+        }
+        let note = note.map(|note| WorkerEvent::kept(id, Vec::new(), Vec::new(), vec![note]));
+        let end = attempt.end.map(|end| WorkerEvent::Ended { id, end });
+        note.into_iter().chain(end)
+    }
+}

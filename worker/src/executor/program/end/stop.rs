@@ -1,0 +1,263 @@
+//! Decides when a program that must end gets SIGTERM, and when it is killed. No I/O.
+
+use std::time::{Duration, Instant};
+
+/// Time for a program to end before it is killed, without and with saving a checkpoint.
+const STOP_GRACE: Duration = Duration::from_secs(4);
+const SAVE_GRACE: Duration = Duration::from_secs(50);
+/// If SIGTERM has come from outside, the program has probably had it, too. A second one may interrupt its saving, so it is sent this late.
+const SECOND_SIGNAL_DELAY: Duration = Duration::from_secs(20);
+/// How long a checkpoint of `checkpoint.files` may take to count, after its last write.
+const PENDING_MAX: Duration = Duration::from_secs(15);
+/// A program that has written nothing for this long is not saving.
+const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// After this time since the order, it no longer matters that the program writes.
+const WRITING_MAX: Duration = Duration::from_secs(1_800);
+
+/// A value of the objective after which the program may save.
+#[derive(Clone, Copy, Debug)]
+pub struct Value {
+    pub step: u64,
+    pub epoch: u64,
+    /// If the program has not begun to save by then, it will not.
+    pub save_by: Instant,
+}
+
+/// How far the checkpoints of a program are behind its values.
+#[derive(Debug, Default)]
+pub struct Saves {
+    pub last_value: Option<Value>,
+    count: u64,
+    /// The highest step of a checkpoint.
+    step: Option<u64>,
+    /// Values after this step have come in the time that the program got for saving. They would win without weights.
+    doubted_after: Option<u64>,
+}
+
+impl Saves {
+    pub fn add_checkpoint(&mut self, step: u64) {
+        self.count += 1;
+        self.step = self.step.max(Some(step));
+    }
+
+    pub fn unsaved_value(&self) -> Option<Value> {
+        self.last_value.filter(|value| Some(value.step) > self.step)
+    }
+
+    pub fn doubt_values_after(&mut self, step: u64) {
+        self.doubted_after = Some(step);
+    }
+
+    /// For a program that has ended by itself.
+    pub fn trust_values(&mut self) {
+        self.doubted_after = None;
+    }
+
+    /// The highest step whose value counts so far.
+    pub fn last_counted_step(&self) -> u64 {
+        let last = self
+            .doubted_after
+            .map(|step| step.max(self.step.unwrap_or(0)));
+        last.unwrap_or(u64::MAX)
+    }
+}
+
+/// What is known about the program now.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    pub now: Instant,
+    pub epoch: u64,
+    /// Whether there is no further checkpoint to wait for.
+    pub has_saved: bool,
+    /// Whether it has begun a checkpoint of `checkpoint.files` that does not count yet.
+    pub is_pending: bool,
+    /// When it last wrote something large.
+    pub last_write: Option<Instant>,
+    pub has_outside_signal: bool,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    Wait,
+    Terminate,
+    Kill { after: Duration },
+}
+
+/// The order to end a program.
+#[derive(Debug)]
+pub struct Stop {
+    /// Whether it may save first.
+    pub save: bool,
+    pub is_signalled: bool,
+    /// Whether its time to end is over.
+    pub is_expired: bool,
+    since: Instant,
+    /// The time to end counts from here: from the order, or from the end of the wait for a checkpoint.
+    grace_from: Instant,
+    /// The value whose checkpoint should follow, and the number of checkpoints at the time of the order.
+    awaited: Option<Value>,
+    saves_before: u64,
+    /// Its epoch when its time to end was over, if it was writing then.
+    overtime_epoch: Option<u64>,
+}
+
+impl Stop {
+    pub fn new(save: bool, now: Instant) -> Stop {
+        Stop {
+            save,
+            is_signalled: false,
+            is_expired: false,
+            since: now,
+            grace_from: now,
+            awaited: None,
+            saves_before: 0,
+            overtime_epoch: None,
+        }
+    }
+
+    pub fn await_checkpoint(&mut self, value: Option<Value>, saves: &Saves) {
+        (self.awaited, self.saves_before) = (value, saves.count);
+    }
+
+    /// Whether the program has saved since the order. A checkpoint of an earlier evaluation than the awaited one is not enough.
+    pub fn has_checkpoint(&self, saves: &Saves) -> bool {
+        saves.count > self.saves_before && saves.step >= self.awaited.map(|value| value.step)
+    }
+
+    /// Whether [`Facts::last_write`] is needed even without a pending checkpoint.
+    pub fn depends_on_writing(&self) -> bool {
+        self.awaited.is_some() || self.is_signalled
+    }
+
+    pub fn may_signal(&self, now: Instant, has_outside_signal: bool) -> bool {
+        !has_outside_signal || now - self.since >= SECOND_SIGNAL_DELAY
+    }
+
+    pub fn decide(&mut self, facts: &Facts) -> Action {
+        if self.is_expired {
+            return Action::Wait;
+        }
+        if !self.is_signalled && self.is_saving(facts) {
+            self.grace_from = facts.now;
+            return Action::Wait;
+        }
+        if !self.is_signalled && self.may_signal(facts.now, facts.has_outside_signal) {
+            self.is_signalled = true;
+            return Action::Terminate;
+        }
+        match self.expire(facts, self.save) {
+            true => Action::Kill {
+                after: facts.now - self.since,
+            },
+            false => Action::Wait,
+        }
+    }
+
+    /// Whether the time to end is over. A program that is still writing may finish that, but not train another epoch.
+    pub fn expire(&mut self, facts: &Facts, may_save: bool) -> bool {
+        let grace = if may_save { SAVE_GRACE } else { STOP_GRACE };
+        if facts.now - self.grace_from >= grace {
+            let epoch = *self.overtime_epoch.get_or_insert(facts.epoch);
+            self.is_expired |= !(may_save && self.is_writing(facts) && facts.epoch <= epoch);
+        }
+        self.is_expired
+    }
+
+    /// Whether SIGTERM would cost a checkpoint now.
+    fn is_saving(&self, facts: &Facts) -> bool {
+        if !self.save || facts.has_saved || facts.now - self.since >= WRITING_MAX {
+            return false;
+        }
+        let quiet = facts.now - facts.last_write.unwrap_or(self.since);
+        let is_awaited = self.awaited.is_some_and(|value| {
+            let may_begin = facts.now < value.save_by && facts.epoch <= value.epoch;
+            // Some programs print the next epoch while they still write.
+            may_begin || (self.is_writing(facts) && facts.epoch <= value.epoch.saturating_add(1))
+        });
+        is_awaited || (facts.is_pending && quiet < PENDING_MAX)
+    }
+
+    fn is_writing(&self, facts: &Facts) -> bool {
+        let is_recent = |time: Instant| facts.now - time < WRITE_PAUSE_MAX;
+        facts.last_write.is_some_and(is_recent) && facts.now - self.since < WRITING_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds after the order at which a program that never ends gets SIGTERM and is killed.
+    ///
+    /// - `awaits`: whether its value of epoch 1 is not saved yet, and it has 30 s to begin that.
+    /// - `program`: changes the facts of each second.
+    fn signals(save: bool, awaits: bool, program: impl Fn(u64, &mut Facts)) -> Vec<u64> {
+        let start = Instant::now();
+        let mut stop = Stop::new(save, start);
+        let value = Value {
+            step: 1,
+            epoch: 1,
+            save_by: start + Duration::from_secs(30),
+        };
+        stop.await_checkpoint(awaits.then_some(value), &Saves::default());
+        let mut facts = Facts {
+            now: start,
+            epoch: 1,
+            has_saved: false,
+            is_pending: false,
+            last_write: None,
+            has_outside_signal: false,
+        };
+        let acts = |second: &u64| {
+            facts.now = start + Duration::from_secs(*second);
+            program(*second, &mut facts);
+            stop.decide(&facts) != Action::Wait
+        };
+        (0..4_000).filter(acts).collect()
+    }
+
+    fn writes_until(end: u64) -> impl Fn(u64, &mut Facts) {
+        move |second, facts| {
+            if second < end {
+                facts.last_write = Some(facts.now);
+            }
+        }
+    }
+
+    #[test]
+    fn a_program_with_nothing_to_save_is_signalled_at_once() {
+        assert_eq!(signals(true, false, |_, _| {}), [0, 50]);
+        assert_eq!(signals(false, true, writes_until(600)), [0, 4]);
+        let outside = |_, facts: &mut Facts| facts.has_outside_signal = true;
+        assert_eq!(signals(true, false, outside), [20, 50]);
+    }
+
+    #[test]
+    fn a_program_that_saves_after_its_report_gets_the_time_for_that() {
+        assert_eq!(signals(true, true, |_, _| {}), [30, 79]);
+        assert_eq!(signals(true, true, |s, f| f.has_saved = s >= 7)[0], 7);
+        assert_eq!(signals(true, true, |s, f| f.epoch = 1 + s / 3)[0], 3);
+        assert_eq!(signals(true, true, writes_until(600))[0], 604);
+        assert_eq!(signals(true, true, writes_until(u64::MAX))[0], 1_800);
+        assert_eq!(signals(true, false, |_, f| f.is_pending = true)[0], 15);
+    }
+
+    #[test]
+    fn a_program_is_not_killed_while_it_writes_unless_it_trains_on() {
+        assert_eq!(signals(true, false, writes_until(600)), [0, 604]);
+        let trains = |second, facts: &mut Facts| {
+            (facts.last_write, facts.epoch) = (Some(facts.now), second / 20);
+        };
+        assert_eq!(signals(true, false, trains), [0, 60]);
+    }
+
+    #[test]
+    fn later_values_count_when_a_checkpoint_has_them() {
+        let mut saves = Saves::default();
+        saves.doubt_values_after(3);
+        saves.add_checkpoint(2);
+        assert_eq!(saves.last_counted_step(), 3);
+        saves.add_checkpoint(4);
+        assert_eq!(saves.last_counted_step(), 4);
+    }
+}
