@@ -13,7 +13,7 @@ use bonfire_domain::view::WarningDocument;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use super::message::{Kind, tell};
-use super::{is_json_lines, is_quiet, note, warn, warn_always};
+use super::{is_json_lines, is_quiet, note, warn_always};
 
 pub use transfer::Transfer;
 
@@ -105,11 +105,6 @@ impl Display {
     /// Prints a permanent line above the table.
     pub fn note(&self, line: &str) {
         self.above_bars(|| note(line));
-    }
-
-    /// Like [`Display::note`], for a warning.
-    pub fn warn(&self, line: &str) {
-        self.above_bars(|| warn(line));
     }
 
     /// Like [`Display::note`], for a line that a trial has printed.
