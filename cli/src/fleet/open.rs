@@ -2,6 +2,7 @@
 
 use std::process::{Command, Stdio};
 
+use super::up::address_for_others;
 use crate::args::{Global, Open};
 use crate::connect::signals::Signals;
 use crate::connect::{IfMissing, Link};
@@ -14,7 +15,8 @@ const OPENERS: [&str; 2] = ["xdg-open", "open"];
 pub async fn run(global: &Global, args: &Open) -> Outcome {
     let mut signals = Signals::watch()?;
     let link = Link::open(global, IfMissing::Fail).await?;
-    let (address, token) = (link.fleet.address(), link.fleet.token());
+    let address = address_for_others(link.fleet.address());
+    let token = link.fleet.token();
     let scheme = match token.authority() {
         Some(_) => "https",
         None => "http",

@@ -144,7 +144,7 @@ fn join_with_file(address: &str, file: &str) -> String {
 }
 
 /// The address for other machines. If the coordinator listens on all interfaces, this is the host name.
-fn address_for_others(address: &str) -> String {
+pub(super) fn address_for_others(address: &str) -> String {
     let listens = address.parse::<SocketAddr>();
     match listens.ok().filter(|at| at.ip().is_unspecified()) {
         None => address.to_owned(),
