@@ -6,6 +6,7 @@
 
 mod arguments;
 pub mod fit;
+pub mod left_over;
 mod memory;
 pub mod paths;
 mod secrets;

@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::{Component, Path, PathBuf};
 
+use bonfire_domain::admit::left_over::LeftOver;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::Program;
 use ignore::WalkBuilder;
@@ -32,6 +33,7 @@ pub struct Files {
     listed: Vec<PathBuf>,
     /// Files by their path in the archive, with their path on disk and size.
     all: BTreeMap<PathBuf, (PathBuf, u64)>,
+    left_over: LeftOver,
 }
 
 /// The folder that becomes the working directory of a program: that of the spec, or the highest one above it in `files`, such as `..`.
@@ -66,7 +68,7 @@ fn canonical(path: &Path) -> PathBuf {
 }
 
 impl Files {
-    /// Finds the files that a program lists, without ignored ones and its image.
+    /// Finds the files that a program lists, without ignored ones, its image, and checkpoints of earlier runs.
     ///
     /// - `folder`: the folder of the spec. The entries of `files` are relative to it.
     ///
@@ -78,8 +80,10 @@ impl Files {
             .files
             .iter()
             .map(|entry| target_of(&root, &folder, entry));
+        let listed: Vec<PathBuf> = listed.collect();
         let mut files = Files {
-            listed: listed.collect(),
+            left_over: LeftOver::new(program, listed.clone()),
+            listed,
             root,
             all: BTreeMap::new(),
         };
@@ -91,6 +95,7 @@ impl Files {
         if let Some(image) = program.local_image() {
             files.all.remove(&target_of(&files.root, &folder, image));
         }
+        files.all.retain(|path, _| files.left_over.keeps(path));
         files.check_size().map_err(|text| (None, text))?;
         Ok(files)
     }
@@ -218,6 +223,11 @@ impl Files {
     /// Whether a path in the archive is an entry of `files`, or inside one.
     pub fn is_listed(&self, path: &Path) -> bool {
         self.listed.iter().any(|entry| path.starts_with(entry))
+    }
+
+    /// The checkpoints that were found among the files.
+    pub fn left_over(&self) -> &LeftOver {
+        &self.left_over
     }
 
     pub fn contains(&self, path: &Path) -> bool {

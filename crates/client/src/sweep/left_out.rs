@@ -39,14 +39,16 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
     }
     // The user has decided against what this file lists.
     let (unwanted, _) = Gitignore::new(files.root().join(IGNORE_FILE));
-    named.retain(|path, _| {
+    named.retain(|path, source| {
         let is_unwanted = || {
             let is_folder = files.root().join(path).is_dir();
             unwanted
                 .matched_path_or_any_parents(path, is_folder)
                 .is_ignore()
         };
-        is_left_out(files, path) && !is_unwanted()
+        // A script names the checkpoints that it writes.
+        let is_written = source.is_some() && files.left_over().checkpoint_of(path).is_some();
+        !is_written && is_left_out(files, path) && !is_unwanted()
     });
     // A folder stands for the files in it.
     let all: BTreeSet<PathBuf> = named.keys().cloned().collect();
@@ -99,13 +101,10 @@ fn is_left_out(files: &Files, path: &Path) -> bool {
     for entry in walk.build().take(ENTRIES_MAX).filter_map(Result::ok) {
         let file = entry.metadata().ok().filter(fs::Metadata::is_file);
         let bytes = file.map_or(0, |file| file.len());
-        match entry
-            .path()
-            .strip_prefix(files.root())
-            .is_ok_and(|inner| files.contains(inner))
-        {
-            true => sent += bytes,
-            false => left_out += bytes,
+        match entry.path().strip_prefix(files.root()) {
+            Ok(inner) if files.contains(inner) => sent += bytes,
+            Ok(inner) if files.left_over().checkpoint_of(inner).is_some() => {}
+            _ => left_out += bytes,
         }
     }
     left_out > sent

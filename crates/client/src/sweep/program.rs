@@ -138,6 +138,7 @@ pub fn warnings(file: &SpecFile) -> Vec<String> {
     }));
     let is_file = |value: &str| value.starts_with('/') && Path::new(value).exists();
     warnings.extend(secret_warnings(&with_shell(program).0, is_file));
+    warnings.extend(files.left_over().warnings());
     let left_out = left_out::find(&files, &program.command);
     for (path, source) in left_out.iter().take(WARNINGS_MAX) {
         let source = source

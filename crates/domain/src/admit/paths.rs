@@ -12,15 +12,15 @@ pub fn script_of(command: &[String]) -> Option<PathBuf> {
     if words.contains(&"cd") {
         return None;
     }
-    let is_script = |word: &&&str| {
-        [".py", ".sh", ".R", ".jl"]
-            .iter()
-            .any(|end| word.ends_with(end))
-    };
     let first = words.iter().find(|word| !word.is_empty());
     let program = first.filter(|word| word.contains('/') && !word.starts_with('/'));
-    let word = program.or_else(|| words.iter().find(is_script))?;
+    let word = program.or_else(|| words.iter().find(|word| is_script(word)))?;
     relative_path(word).filter(|_| !word.contains('{'))
+}
+
+pub(super) fn is_script(name: &str) -> bool {
+    let ends = [".py", ".sh", ".R", ".jl"];
+    ends.iter().any(|end| name.ends_with(end))
 }
 
 /// Splits a line of a shell or a configuration file.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use bonfire_domain::admit::Notices;
+use bonfire_domain::admit::left_over::LeftOver;
 use bonfire_domain::admit::paths::{relative_path, script_of, words};
 use bonfire_domain::spec::{Problem, Program};
 
@@ -20,7 +21,7 @@ pub(super) struct Selection {
     pub(super) notices: Notices,
 }
 
-/// Removes from an archive what is private, and what `files` of the program does not list.
+/// Removes from an archive what is private, what `files` of the program does not list, and checkpoints of earlier runs.
 pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     let mut selection = Selection::default();
     let private = find_private(archive);
@@ -57,6 +58,9 @@ pub(super) fn select(archive: &mut Archive, program: &Program) -> Selection {
     left_out.retain(|path| has(archive, path));
     archive.files.retain(|path, _| is_in(&listed, path));
     left_out.retain(|path| !has(archive, path));
+    let mut left_over = LeftOver::new(program, listed.into_iter().collect());
+    archive.files.retain(|path, _| left_over.keeps(path));
+    selection.notices.warnings.extend(left_over.warnings());
     // `setup` may create the script.
     let script = script_of(&program.command).filter(|_| program.setup.is_none());
     for path in left_out {
