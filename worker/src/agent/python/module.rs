@@ -30,11 +30,15 @@ pub fn install(worker_dir: &Path) -> io::Result<()> {
     for (name, text) in FILES {
         std::fs::write(package.join(name), text)?;
     }
-    let observe = python_dir(worker_dir).join("bonfire_observe.py");
-    std::fs::write(observe, include_str!("observe.py"))?;
-    // `sitecustomize` imports this one.
-    std::fs::write(
-        python_dir(worker_dir).join("bonfire_restored_paths.py"),
+    // `sitecustomize` imports these.
+    let write = |name: &str, text: &str| std::fs::write(python_dir(worker_dir).join(name), text);
+    write("bonfire_observe.py", include_str!("observe.py"))?;
+    write(
+        "bonfire_restored_paths.py",
         include_str!("restored_paths.py"),
+    )?;
+    write(
+        "bonfire_accelerate_launch.py",
+        include_str!("accelerate_launch.py"),
     )
 }
