@@ -108,7 +108,7 @@ for epoch in range(done + 1, args.epochs + 1):
     dist.all_reduce(loss)
     bonfire.log(epoch=epoch, **{"valid.loss": loss / size})
 
-    # Each process writes its own files, and its worker uploads them.
+    # Each process writes its own files, and each machine uploads those that it has.
     folder = f"checkpoint-{epoch}"
     dcp.save(state_of(epoch), checkpoint_id=folder)
     if rank == 0:
@@ -118,6 +118,6 @@ for epoch in range(done + 1, args.epochs + 1):
     if rank == 0:
         print(f"saved epoch {epoch} with {size} processes")
     if "BONFIRE_SAVES" in os.environ:  # started by hand, the script keeps its files
-        shutil.rmtree(folder)
+        shutil.rmtree(folder, ignore_errors=True)  # all on this machine delete it
 
 dist.destroy_process_group()

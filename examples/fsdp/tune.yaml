@@ -4,6 +4,7 @@ version: 1
 name: language-model
 command: [python3, train.py, "--lr={lr}", "--epochs={epochs}"]
 resources: { workers: { min: 2, max: 3 } } # with GPUs, add gpu: 1
+workdir: shared
 train: { epochs: 4 }
 search:
   objective: { metric: valid.loss, goal: minimize }

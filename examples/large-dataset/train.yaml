@@ -7,4 +7,5 @@ files: [train.py]
 env: [DATA_DIR]
 train: { epochs: 3 }
 resources: { workers: 4, gpu: 1 }
+workdir: shared
 search: { objective: { metric: val_loss, goal: minimize } }

@@ -4,3 +4,4 @@ version: 1
 name: together
 command: [python3, distributed.py]
 resources: { workers: 2 }
+workdir: shared

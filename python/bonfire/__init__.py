@@ -23,8 +23,8 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -76,6 +76,7 @@ __all__ = [
 
 _FICLONE = 0x40049409  # ioctl of Linux: share a file's blocks until one of both changes
 _STOP_WAIT_SECONDS_MAX = 60
+_SAVE_WAIT_SECONDS_MAX = 600
 
 
 class _Params(dict[str, Any]):
@@ -193,7 +194,7 @@ def save(
     both get the same epoch or step. Otherwise, call `log` first.
 
     Of several processes only the first one saves. With shard=True all of them do, and their files
-    together are the checkpoint.
+    together are the checkpoint. With `workdir: shared`, they wait for each other to save a folder.
     """
     if _is_first() or shard:
         _save(Path(path), _position(epoch, step), shard)
@@ -271,20 +272,63 @@ def _save(
     _count += 1
     target = _saves / f"{os.getpid()}-{_count}" / source.resolve().name
     target.parent.mkdir(parents=True)
-    if is_shared and not (source.exists() and _claim(_saves / f"shared-{_shards}")):
-        target.mkdir()
-    else:
-        _copy_all(source, target)
-        work = _saves.with_name("work").resolve()
-        others = target.with_name(".beside")
-        for path in {Path(path).resolve() for path in beside} - {source.resolve()}:
-            if path.exists() and work in path.parents:
-                _copy_all(path, others / path.relative_to(work))
-        if in_place and work in source.resolve().parents:
-            others.mkdir(exist_ok=True)
-            origin = {"path": str(source.resolve().relative_to(work))}
-            (others / ".bonfire-checkpoint.json").write_text(json.dumps(origin))
+    work = _saves.with_name("work").resolve()
+    with _turn(source, work, shard) as is_mine:
+        if not is_mine or (
+            is_shared and not (source.exists() and _claim(_saves / f"shared-{_shards}"))
+        ):
+            target.mkdir()
+        else:
+            _copy_all(source, target)
+            others = target.with_name(".beside")
+            for path in {Path(path).resolve() for path in beside} - {source.resolve()}:
+                if path.exists() and work in path.parents:
+                    _copy_all(path, others / path.relative_to(work))
+            if in_place and work in source.resolve().parents:
+                others.mkdir(exist_ok=True)
+                origin = {"path": str(source.resolve().relative_to(work))}
+                (others / ".bonfire-checkpoint.json").write_text(json.dumps(origin))
     _write({**line, "checkpoint": str(target)})
+
+
+@contextmanager
+def _turn(source: Path, work: Path, shard: bool) -> Iterator[bool]:
+    """Whether this process copies what it saves.
+
+    In a shared working directory, the first process copies a folder for all that save it: after all
+    have written their files, and before any goes on and changes them.
+    """
+    if not shard or "sharing" not in _plan:
+        yield True
+        return
+    here, workers = _plan["sharing"]
+    processes = int(os.environ.get("WORLD_SIZE", "1")) * here // workers
+    rank, own = int(os.environ.get("RANK", "0")), str(source.resolve())
+    # Nobody else writes the single file of a process.
+    expected = processes if source.is_dir() else 0
+    meetings = work.with_name("meetings")
+    paths = _meet(
+        meetings / f"{_shards}-written", rank, own, expected, _SAVE_WAIT_SECONDS_MAX
+    )
+    try:
+        yield not expected or rank == min(r for r in paths if paths[r] == own)
+    finally:
+        _meet(meetings / f"{_shards}-copied", rank, "", expected, float("inf"))
+
+
+def _meet(
+    folder: Path, rank: int, text: str, count: int, seconds: float
+) -> dict[int, str]:
+    """Leave a text in a folder, and wait until `count` processes have. Returns the texts by rank."""
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / f".{rank}").write_text(text, "utf-8")
+    (folder / f".{rank}").rename(folder / str(rank))
+    deadline = time.monotonic() + seconds
+    while len(found := list(folder.glob("[0-9]*"))) < count:
+        if time.monotonic() > deadline:
+            raise TimeoutError("all processes must call bonfire.save(..., shard=True)")
+        time.sleep(0.01)
+    return {int(path.name): path.read_text("utf-8") for path in found}
 
 
 def _claim(path: Path) -> bool:

@@ -18,7 +18,7 @@ def test_an_unchanged_script_survives_a_pause_and_a_kill(tmp_path, library, file
     check_pause_and_kill(tmp_path, HERE / "unchanged.py", library, files)
 
 
-def run_with_callback(folder, *arguments, workers=1):
+def run_with_callback(folder, *arguments, workers=1, **settings):
     bonfire = commands_in(folder)
     search = {
         "objective": {"metric": "eval_loss", "goal": "minimize"},
@@ -27,7 +27,8 @@ def run_with_callback(folder, *arguments, workers=1):
         "parameters": {"lr": {"min": 0.001, "max": 0.1}, "decay": {"min": 0.0, "max": 1.0}},
     }
     command = ["python3", "with_callback.py", *arguments]
-    write_spec(folder, files=[str(HERE / command[1])], command=command, search=search, resources={"workers": workers})
+    settings["resources"] = {"workers": workers}
+    write_spec(folder, files=[str(HERE / command[1])], command=command, search=search, **settings)
     bonfire("run", "tune.yaml", "--quiet", f"--workers={workers}", "--slots=1")
     return bonfire
 
@@ -100,3 +101,23 @@ def test_the_fsdp_example_loses_a_worker_and_grows_again(tmp_path):
     losses = [point["value"] for point in points if point["key"] == "valid.loss"][:last]
     assert losses == pytest.approx(expected["losses"], rel=1e-4)
     assert expected["exported"] == pytest.approx(losses[-1], rel=1e-5)
+
+
+@pytest.mark.parametrize("library", ["sharded", "transformers"])
+def test_the_callbacks_give_the_same_weights_in_a_shared_folder(tmp_path, library):
+    def weights(workdir):
+        (tmp_path / workdir).mkdir()
+        bonfire = run_with_callback(tmp_path / workdir, library, "3", workers=2, workdir=workdir)
+        return re.findall(r"\[(\d)\] [^[]*weight (\d\S+)", bonfire("trial", "logs", "last/0"))
+
+    first = dict(weights("separate"))["0"]
+    assert dict(weights("shared")) == {"0": first, "1": first}
+
+
+@pytest.mark.parametrize("options", ["", "--multi_gpu --num_machines 1"])
+def test_accelerate_launch_starts_one_group(tmp_path, options):
+    (tmp_path / "train.py").write_text("import accelerate; print('group of', accelerate.Accelerator().num_processes)")
+    write_spec(tmp_path, command=["sh", "-c", f"accelerate launch {options} train.py"], resources={"workers": 2})
+    bonfire = commands_in(tmp_path)
+    bonfire("run", "tune.yaml", "--quiet", "--workers=2", "--slots=1")
+    assert bonfire("trial", "logs", "last").count("group of 2") == 2

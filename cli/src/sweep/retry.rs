@@ -166,6 +166,7 @@ fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
             old.checkpoint_files != new.checkpoint_files,
         ),
         ("setup", old.setup != new.setup),
+        ("workdir", old.workdir != new.workdir),
         ("env", old.env != new.env),
         ("secrets", old.secrets != new.secrets),
         ("keep", old.keep != new.keep),

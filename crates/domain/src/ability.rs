@@ -8,7 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::placement::Skip;
-use crate::spec::Spec;
+use crate::spec::{Spec, Workdir};
 
 /// All abilities of this version. To add one, add a row. A name never changes, because workers send it.
 const KNOWN: &[Ability] = &[
@@ -27,6 +27,14 @@ const KNOWN: &[Ability] = &[
         name: "tensorboard",
         is_needed: |spec| spec.program.as_ref().is_some_and(|one| one.tensorboard),
         lack: "read event files (metrics: tensorboard): upgrade them",
+    },
+    Ability {
+        name: "shared-workdir",
+        is_needed: |spec| {
+            let workdir = spec.program.as_ref().and_then(|program| program.workdir);
+            workdir == Some(Workdir::Shared)
+        },
+        lack: "share a working directory (workdir: shared): upgrade them",
     },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
@@ -143,6 +151,16 @@ mod tests {
             "positive: fraud, weight: w",
             &["positive-class", "column-inputs"],
         );
+    }
+
+    #[test]
+    fn only_a_shared_working_directory_needs_an_ability() {
+        for (workdir, is_needed) in [("shared", true), ("separate", false)] {
+            let text =
+                format!("kind: sweep\nversion: 1\nname: a\ncommand: [a]\nworkdir: {workdir}");
+            let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
+            assert_eq!(Abilities::NONE.check(&spec).is_err(), is_needed);
+        }
     }
 
     #[test]

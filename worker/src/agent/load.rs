@@ -1,5 +1,6 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
 
+mod folder;
 mod pretrained;
 mod program;
 mod resources;
@@ -30,7 +31,10 @@ use crate::machine::address::AddressFinder;
 use crate::machine::ports::PortRange;
 use crate::protocol::ends::damaged_dataset;
 use crate::protocol::frames::{Begin, LocalBlob, LocalCheckpoint, PrepareOrder};
+use folder::FolderLocks;
 use pretrained::StoredPieces;
+
+pub use folder::TrialFolder;
 
 /// Time between two checks whether the coordinator has accepted prepared data.
 const ACCEPTED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -85,6 +89,7 @@ pub struct Loader {
     prepared: Arc<Mutex<BTreeMap<Digest, Arc<PreparedData>>>>,
     /// Blobs that an executor needed, but of which the fleet had no intact copy.
     gone: Arc<Mutex<BTreeSet<Digest>>>,
+    folders: FolderLocks,
 }
 
 /// Prepared data that an attempt has requested.
@@ -103,6 +108,8 @@ pub struct Loaded {
     pub pins: Vec<Pin>,
     /// Set if rows are read in pieces. Must be kept until the attempt has ended.
     pub blob_server: Option<BlobServer>,
+    /// Set for a program. Must be kept until its files are uploaded.
+    pub folder: Option<TrialFolder>,
 }
 
 impl Loader {
@@ -113,6 +120,7 @@ impl Loader {
             agent,
             prepared: Arc::default(),
             gone: Arc::default(),
+            folders: Arc::default(),
         }
     }
 
@@ -167,6 +175,11 @@ impl Loader {
         if let Some(program) = program.as_mut().filter(|_| order.members.len() > 1) {
             program.blobs = Some(blob_server.insert(self.start_blob_server()?).socket.clone());
         }
+        let mut folder = None;
+        if let Some(program) = &mut program {
+            let taken = folder.insert(self.take_folder(&order).await);
+            program.trial_dir.clone_from(&taken.path);
+        }
         let spool = self.spool_of(&order);
         let member = self.member_info(&order).await;
         Ok(Loaded {
@@ -181,6 +194,7 @@ impl Loader {
             }),
             pins,
             blob_server,
+            folder,
         })
     }
 
@@ -193,6 +207,12 @@ impl Loader {
         let from_error = |error: FetchError| match error {
             FetchError::Gone { .. } => failed(Failure::DamagedCheckpoint { step }, error),
             error => failed(Failure::Io, error),
+        };
+        // Of the attempts that continue from it at the same time, only the first one downloads or checks the chunks.
+        let lock = self.fetcher.cache.transfer_lock(manifest.digest);
+        let (_turn, is_first) = match lock.try_lock() {
+            Ok(turn) => (turn, true),
+            Err(_) => (lock.lock().await, false),
         };
         let json = self
             .fetcher
@@ -211,7 +231,12 @@ impl Loader {
                 .cache
                 .pin(chunks.iter().map(|blob| blob.digest)),
         );
-        let fetch = |fetcher: BlobFetcher, blob| async move { fetcher.fetch(blob, true).await };
+        let fetch = |fetcher: BlobFetcher, blob| async move {
+            match !is_first && fetcher.has_intact(blob, false).await {
+                true => Ok(()),
+                false => fetcher.fetch(blob, true).await,
+            }
+        };
         let fetched = self
             .fetcher
             .transfer_all(chunks.iter().copied().collect(), fetch);

@@ -125,6 +125,7 @@ impl SlotSupervisors {
             preparing: None,
             pins: Vec::new(),
             blob_server: None,
+            folder: None,
             uploads: VecDeque::new(),
             uploading: None,
             progress: Progress::default(),
@@ -285,6 +286,7 @@ impl SlotSupervisors {
                 match result {
                     Ok(loaded) => {
                         attempt.blob_server = loaded.blob_server;
+                        attempt.folder = loaded.folder;
                         return self.send_begin(slot, loaded.begin, loaded.pins);
                     }
                     Err(end) => {

@@ -88,6 +88,8 @@ pub struct LocalProgram {
     pub data: Vec<LocalBlob>,
     /// Data folder of the worker, where the results of `setup` are kept.
     pub worker_dir: PathBuf,
+    /// The folder for its working directory. It has the same path at each start of the trial.
+    pub trial_dir: PathBuf,
     /// Number of cores for the program.
     pub threads: usize,
     /// Environment variables that select the program's GPUs.

@@ -22,9 +22,14 @@ pub fn metrics_file(spool: &Path) -> PathBuf {
     spool.join("metrics.jsonl")
 }
 
-/// The working directory of the program.
+/// A link to the working directory of the program.
 pub fn work_folder(spool: &Path) -> PathBuf {
     spool.join("work")
+}
+
+/// Each member that works in the folder of another one has a shared lock on this file. `trial_dir`: see `LocalProgram`.
+pub fn guest_lock(trial_dir: &Path) -> PathBuf {
+    trial_dir.join("guests")
 }
 
 /// The folder of an executor's preloader. `spool`: that of any attempt.

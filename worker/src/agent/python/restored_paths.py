@@ -1,6 +1,6 @@
 """Lets Lightning find its earlier checkpoints when a trial continues.
 
-ModelCheckpoint stores absolute paths, and each start of a trial has another working directory. It
+ModelCheckpoint stores absolute paths, and a trial has another working directory on another worker. It
 would forget its best score, and `ckpt_path="best"` would load a worse model or none.
 """
 

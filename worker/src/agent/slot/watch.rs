@@ -140,6 +140,7 @@ impl SlotState {
                 return Vec::new();
             };
             let (work, secrets) = (work_folder(&program.spool), secrets_of(&program.secrets));
+            let work = std::fs::read_link(&work).unwrap_or(work);
             collect_stacks(program.processes(executor), &work, &secrets).await
         }
     }

@@ -18,6 +18,7 @@ use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
 use crate::agent::keep::FilesToKeep;
+use crate::agent::load::TrialFolder;
 use crate::agent::slot::Limits;
 use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::WrittenCheckpoint;
@@ -50,6 +51,8 @@ pub(super) struct ActiveAttempt {
     pub(super) pins: Vec<Pin>,
     /// Downloads its rows, if they are read in pieces.
     pub(super) blob_server: Option<BlobServer>,
+    /// Has the working directory of its program, which is deleted with it.
+    pub(super) folder: Option<TrialFolder>,
     /// Checkpoints that wait for their upload.
     pub(super) uploads: VecDeque<WrittenCheckpoint>,
     pub(super) uploading: Option<AbortOnDropHandle<()>>,

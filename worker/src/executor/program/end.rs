@@ -17,6 +17,7 @@ use self::stop::{Action, Facts, Stop, Value};
 use self::writing::Writing;
 use super::save::watch::Exit;
 use super::start::child::signal_delay;
+use super::team::Team;
 use super::{READ_INTERVAL, Run};
 use crate::executor::sigterm;
 use crate::executor::trial::Position;
@@ -172,6 +173,7 @@ impl Run<'_> {
             epoch: self.current_position().epoch,
             has_saved: self.is_past_rung() || stop.has_checkpoint(&self.saves),
             is_pending,
+            follows_first: self.started.team.as_ref().is_some_and(Team::follows_first),
             has_outside_signal: sigterm::is_received(),
         }
     }
@@ -179,6 +181,7 @@ impl Run<'_> {
     /// Must be called when the program gets SIGTERM, from here or from outside.
     fn interrupt(&mut self) {
         self.note_signal();
+        self.started.team.iter().for_each(Team::announce_signal);
         // At a rung, the signal only comes after the evaluation.
         if self.trial.requested_end().is_some() {
             self.evaluations.interrupt();
@@ -230,8 +233,14 @@ impl Run<'_> {
         }
         // The last lines may contain metrics.
         self.read_metrics(true);
+        if let Some(team) = &self.started.team {
+            team.end_program(self.trial, code == Some(0), stop.is_some());
+        }
         self.save_watched(Some(exit));
         self.report_values();
         self.started.shards.finish();
+        if let Some(team) = self.started.team.take() {
+            self.started.shards.misses_worker |= team.leave(self.trial);
+        }
     }
 }

@@ -11,13 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::executor::checkpoint_files::FILES_PART;
 use crate::protocol::frames::{LocalBlob, LocalCheckpoint};
-use crate::protocol::spool::{metrics_file, work_folder};
+use crate::protocol::spool::{guest_lock, metrics_file, work_folder};
 
 /// Name of a folder beside the copy of a checkpoint in `BONFIRE_SAVES`. Its files become further parts of the checkpoint, and are restored
 /// to the same paths in the working directory.
 pub(super) const BESIDE: &str = ".beside";
 /// Name of the file among them that contains an [`Origin`].
 const ORIGIN: &str = ".bonfire-checkpoint.json";
+/// In the attempt's folder: the saved files of an unpacked checkpoint, and those beside them.
+const UNPACKED: &str = "resume";
+const UNPACKED_BESIDE: &str = "resume-beside";
 
 /// Where a program has written a checkpoint that `checkpoint.files` names. Paths are relative to the working directory.
 #[derive(Serialize, Deserialize)]
@@ -25,6 +28,9 @@ pub(super) struct Origin {
     pub path: PathBuf,
     /// The best checkpoint so far, and its value.
     pub best: Option<(PathBuf, f64)>,
+    /// Set if each process has written a file or folder like `path`. The checkpoint is a folder with all of them, from below this one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<PathBuf>,
 }
 
 impl Origin {
@@ -34,13 +40,14 @@ impl Origin {
     }
 
     /// Reads and deletes the restored file, if there is one.
-    fn take(work: &Path) -> io::Result<Option<Origin>> {
-        let Ok(json) = fs::read(work.join(ORIGIN)) else {
+    fn take(beside: &Path) -> io::Result<Option<Origin>> {
+        let Ok(json) = fs::read(beside.join(ORIGIN)) else {
             return Ok(None);
         };
-        fs::remove_file(work.join(ORIGIN))?;
+        fs::remove_file(beside.join(ORIGIN))?;
         let is_inside = |origin: &Origin| {
             origin.path.file_name().is_some()
+                && origin.parent.iter().all(|p| origin.path.starts_with(p))
                 && origin
                     .path
                     .components()
@@ -53,7 +60,7 @@ impl Origin {
     }
 }
 
-/// Paths of an attempt inside its spool folder.
+/// Paths of an attempt. All but the working directory are inside its spool folder.
 pub(super) struct Folder {
     /// Working directory of the program.
     pub work: PathBuf,
@@ -70,16 +77,18 @@ pub(super) struct Folder {
     pub error: PathBuf,
     /// The home folder in a container.
     pub home: PathBuf,
-    resume: PathBuf,
+    spool: PathBuf,
+    /// Set if the working directory is that of another member. Keeps it from being deleted.
+    guest_lock: Option<File>,
 }
 
 impl Folder {
-    /// Creates an empty folder.
-    pub fn make(spool: &Path) -> io::Result<Folder> {
+    /// Creates empty folders. `trial_dir`: the one for the working directory.
+    pub fn make(spool: &Path, trial_dir: &Path) -> io::Result<Folder> {
         // Before a restart, an attempt with the same number may have left files.
         remove(spool)?;
         let folder = Folder {
-            work: work_folder(spool),
+            work: work_folder(trial_dir),
             params: spool.join("params.json"),
             metrics: metrics_file(spool),
             stop: spool.join("stop"),
@@ -88,12 +97,28 @@ impl Folder {
             data: spool.join("data"),
             error: spool.join("error.json"),
             home: spool.join("home"),
-            resume: spool.join("resume"),
+            spool: spool.to_owned(),
+            guest_lock: None,
         };
+        fs::create_dir_all(&folder.saves)?;
+        if trial_dir.exists() {
+            // The agent could not delete all files of the last attempt, for example those of another user in a container.
+            fs::rename(trial_dir, spool.join("undeleted"))?;
+        }
         fs::create_dir_all(&folder.work)?;
-        fs::create_dir(&folder.saves)?;
+        symlink(&folder.work, work_folder(spool))?;
+        File::create(guest_lock(trial_dir))?;
         File::create(&folder.metrics)?;
         Ok(folder)
+    }
+
+    /// Uses the working directory of another member instead.
+    pub fn work_in(&mut self, trial_dir: &Path) -> io::Result<()> {
+        let lock = self.guest_lock.insert(File::open(guest_lock(trial_dir))?);
+        lock.lock_shared()?;
+        self.work = work_folder(trial_dir);
+        fs::remove_file(work_folder(&self.spool))?;
+        symlink(&self.work, work_folder(&self.spool))
     }
 
     /// Links the files of a dataset, in order.
@@ -105,46 +130,89 @@ impl Folder {
         Ok(())
     }
 
-    /// Restores the files of a checkpoint. Returns the saved file or folder, or the folder with all of them if there are several. One that
-    /// has an origin is put back there.
-    pub fn restore(&self, checkpoint: &LocalCheckpoint) -> io::Result<(PathBuf, Option<Origin>)> {
-        for part in &checkpoint.manifest.parts {
-            if part
-                .name
-                .strip_prefix(FILES_PART)
-                .is_some_and(|rest| rest.starts_with('.'))
-            {
-                tar::Archive::new(ChunkReader::new(part, &checkpoint.files)?).unpack(&self.work)?;
-            }
+    /// The first step of restoring a checkpoint.
+    pub fn unpack_checkpoint(&self, checkpoint: &LocalCheckpoint) -> io::Result<()> {
+        let parts = &checkpoint.manifest.parts;
+        if !parts.iter().any(|part| part.name == FILES_PART) {
+            return Err(io::Error::other("it has no files"));
         }
-        let saved = self.restore_saved(checkpoint)?;
-        let Some(origin) = Origin::take(&self.work)? else {
-            return Ok((saved, None));
-        };
-        let path = self.work.join(&origin.path);
-        // The uploaded files may contain one from an earlier training.
-        if path.is_dir() {
-            remove(&path)?;
+        for part in parts {
+            let into = match part.name.strip_prefix(FILES_PART) {
+                Some("") => self.spool.join(UNPACKED),
+                Some(rest) if rest.starts_with('.') => self.spool.join(UNPACKED_BESIDE),
+                _ => continue,
+            };
+            fs::create_dir_all(&into)?;
+            tar::Archive::new(ChunkReader::new(part, &checkpoint.files)?).unpack(into)?;
         }
-        path.parent().map(fs::create_dir_all).transpose()?;
-        fs::rename(saved, &path)?;
-        Ok((path, Some(origin)))
+        Ok(())
     }
 
-    fn restore_saved(&self, checkpoint: &LocalCheckpoint) -> io::Result<PathBuf> {
-        let parts = &checkpoint.manifest.parts;
-        let part = parts.iter().find(|part| part.name == FILES_PART);
-        let part = part.ok_or_else(|| io::Error::other("it has no files"))?;
-        fs::create_dir_all(&self.resume)?;
-        tar::Archive::new(ChunkReader::new(part, &checkpoint.files)?).unpack(&self.resume)?;
-        let mut entries = fs::read_dir(&self.resume)?;
-        let saved = entries.next();
-        let saved = saved.ok_or_else(|| io::Error::other("it is empty"))??;
-        Ok(match entries.next() {
-            None => saved.path(),
-            Some(_) => self.resume.clone(),
-        })
+    /// Replaces the first step: takes the checkpoint that another member has unpacked. Files for a working directory are copied, because
+    /// programs write into them; others are only linked.
+    ///
+    /// - `owns_work`: otherwise that member puts the files into the working directory.
+    pub fn take_checkpoint(&self, from_spool: &Path, owns_work: bool) -> io::Result<()> {
+        let both = |name: &str| (from_spool.join(name), self.spool.join(name));
+        let ((saved, own_saved), (beside, own_beside)) = (both(UNPACKED), both(UNPACKED_BESIDE));
+        if owns_work && beside.exists() {
+            copy(&beside, &own_beside)?;
+        }
+        if !beside.join(ORIGIN).exists() {
+            copy_with(&saved, &own_saved, &link_file)
+        } else if owns_work {
+            copy(&saved, &own_saved)
+        } else {
+            fs::create_dir(&own_beside)?;
+            copy_file(&beside.join(ORIGIN), &own_beside.join(ORIGIN))
+        }
     }
+
+    /// The second step. Returns the saved file or folder, or the folder with all of them if there are several. One that has an origin is
+    /// put back there.
+    pub fn place_checkpoint(&self) -> io::Result<(PathBuf, Option<Origin>)> {
+        let (unpacked, beside) = (self.spool.join(UNPACKED), self.spool.join(UNPACKED_BESIDE));
+        let origin = Origin::take(&beside)?;
+        if beside.exists() {
+            move_into(&beside, &self.work)?;
+        }
+        let Some(origin) = origin else {
+            return Ok((only_entry(&unpacked)?, None));
+        };
+        let path = self.work.join(&origin.path);
+        if unpacked.exists() {
+            // The uploaded files may contain one from an earlier training.
+            if path.is_dir() {
+                remove(&path)?;
+            }
+            path.parent().map(fs::create_dir_all).transpose()?;
+            let to = origin.parent.as_ref().map(|parent| self.work.join(parent));
+            move_into(&only_entry(&unpacked)?, to.as_ref().unwrap_or(&path))?;
+        }
+        Ok((path, Some(origin)))
+    }
+}
+
+/// The only file or folder in a folder, or the folder itself if it has several.
+fn only_entry(folder: &Path) -> io::Result<PathBuf> {
+    let mut entries = fs::read_dir(folder)?;
+    let first = entries.next();
+    let first = first.ok_or_else(|| io::Error::other("it is empty"))??;
+    Ok(match entries.next() {
+        None => first.path(),
+        Some(_) => folder.to_owned(),
+    })
+}
+
+/// Moves a file or folder. Files that are in the way are replaced, and folders are merged.
+fn move_into(from: &Path, to: &Path) -> io::Result<()> {
+    if !(from.is_dir() && to.is_dir()) {
+        return fs::rename(from, to);
+    }
+    let entries: Vec<fs::DirEntry> = fs::read_dir(from)?.collect::<io::Result<_>>()?;
+    entries
+        .iter()
+        .try_for_each(|entry| move_into(&entry.path(), &to.join(entry.file_name())))
 }
 
 /// Deletes a folder, if it exists.
@@ -163,20 +231,38 @@ pub(super) fn unpack(archive: &LocalBlob, into: &Path) -> io::Result<()> {
 
 /// Copies a folder with its content.
 pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    copy_with(from, to, &copy_file)
+}
+
+/// `copy_one`: gets all that is no folder.
+pub(super) fn copy_with(
+    from: &Path,
+    to: &Path,
+    copy_one: &dyn Fn(&Path, &Path) -> io::Result<()>,
+) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (path, to) = (entry.path(), to.join(entry.file_name()));
-        let kind = entry.file_type()?;
-        if kind.is_dir() {
-            copy(&path, &to)?;
-        } else if kind.is_symlink() {
-            symlink(fs::read_link(&path)?, to)?;
-        } else {
-            fs::copy(&path, to)?;
+        match entry.file_type()?.is_dir() {
+            true => copy_with(&path, &to, copy_one)?,
+            false => copy_one(&path, &to)?,
         }
     }
     Ok(())
+}
+
+/// A symbolic link stays one.
+pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::read_link(from) {
+        Ok(target) => symlink(target, to),
+        Err(_) => fs::copy(from, to).map(drop),
+    }
+}
+
+/// Makes a hard link, or a copy if the paths are on different disks.
+pub(super) fn link_file(from: &Path, to: &Path) -> io::Result<()> {
+    fs::hard_link(from, to).or_else(|_| copy_file(from, to))
 }
 
 /// Reads a part of a checkpoint and checks the digest of each chunk.
@@ -226,7 +312,7 @@ mod tests {
     #[test]
     fn programs_can_copy_checkpoints_at_once() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::make(&dir.path().join("spool")).unwrap();
+        let folder = Folder::make(&dir.path().join("spool"), &dir.path().join("trial")).unwrap();
         fs::write(folder.saves.join("model"), "weights").unwrap();
     }
 }

@@ -5,6 +5,7 @@ mod folder;
 mod report;
 mod save;
 mod start;
+mod team;
 
 use std::error::Error;
 use std::io;

@@ -5,7 +5,9 @@ mod arguments;
 pub(super) mod child;
 mod container;
 mod environment;
+mod files;
 pub(super) mod group;
+mod habits;
 pub(super) mod preloader;
 mod torchrun;
 mod variables;
@@ -18,10 +20,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::spec::{PrintedMetrics, Program, Spec};
-use bonfire_domain::view::{parameters_json, value_json};
+use bonfire_domain::spec::{PrintedMetrics, Program, Spec, Torchrun};
 use nix::sys::signal::Signal;
-use serde_json::json;
 
 use self::affinity::Cores;
 use self::arguments::command_of;
@@ -30,13 +30,16 @@ use self::container::{Container, ImageSource, Images, named_paths};
 use self::environment::Environment;
 use self::preloader::Preloader;
 use self::variables::Variables;
-use super::folder::{self, Folder, Origin};
+use super::folder::{Folder, Origin};
 use super::report::printed::Printed;
 use super::report::sources::Sources;
 use super::save::shards::Shards;
-use super::save::watch::Watcher;
+use super::save::watch::{self, Watcher};
 use super::save::watched::Watched;
-use super::{READ_INTERVAL, io_failed, root_cause};
+use super::team::link::Link;
+use super::team::machines::Machine;
+use super::team::{Phase, Team};
+use super::{READ_INTERVAL, io_failed};
 use crate::executor::trial::Trial;
 use crate::machine::ports::PortClaim;
 use crate::machine::process::tree::kill_descendants;
@@ -46,7 +49,7 @@ use crate::protocol::launch::SAME_BINARY;
 use crate::protocol::leftovers::METRICS;
 use crate::protocol::runtime::Runtime;
 use crate::protocol::secrets::secrets_of;
-use crate::protocol::spool::{note_sent, python_dir};
+use crate::protocol::spool::python_dir;
 
 /// Environment variable with the address for MLflow's client.
 const MLFLOW_URI: &str = "MLFLOW_TRACKING_URI";
@@ -64,6 +67,8 @@ pub(super) struct Started {
     pub shards: Shards,
     /// Set if this worker saves what `checkpoint.files` names.
     pub watched: Option<Watched>,
+    /// Set if its members share a working directory, or save what `checkpoint.files` names.
+    pub team: Option<Team>,
     /// Keeps the environment of the program from being deleted.
     _environment: Option<Environment>,
     _cores: Cores,
@@ -75,6 +80,7 @@ struct Launch<'a> {
     program: &'a Program,
     local: &'a LocalProgram,
     folder: Folder,
+    machine: Machine,
     variables: Variables,
     secrets: Vec<String>,
 }
@@ -91,10 +97,17 @@ pub(super) fn start(
     preloader: Option<&mut Preloader>,
 ) -> Result<Started, AttemptEnd> {
     let mut launch = Launch::new(trial, program, local)?;
-    let environment = launch.add_files(preloader.as_deref())?;
-    // Restored files count as written by the program.
-    note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
-    let origin = launch.add_inputs()?;
+    let environment = launch.set_up()?;
+    let image = program.image.as_deref().map(|name| launch.image(name));
+    let image = image.transpose()?;
+    let has_checkpoints = trial.begin.resume.is_some() || !program.checkpoint_files.is_empty();
+    let mut joined = group::join(trial, has_checkpoints || launch.is_shared())?;
+    let mut link = joined.others.as_mut().and_then(|others| others.team.take());
+    let origin = launch.add_inputs(
+        environment.as_ref(),
+        preloader.as_deref(),
+        link.as_mut().map(|(link, _)| link),
+    )?;
     let resume = launch
         .variables
         .0
@@ -106,10 +119,8 @@ pub(super) fn start(
         &trial.begin.order.parameters,
         resume.map(Path::new),
     );
-    let image = program.image.as_deref().map(|name| launch.image(name));
-    let image = image.transpose()?;
     let (others, launch_variables, port) =
-        group::join(trial, command, local.threads, &launch.folder.error)?;
+        joined.launch(trial, command, local.threads, &launch.folder.error);
     for (name, value) in launch_variables {
         // The user's settings take precedence.
         if !program.env.contains_key(name) {
@@ -126,8 +137,8 @@ pub(super) fn start(
         all_upload,
     );
     let shards = shards.map_err(io_failed("start a thread"))?;
-    let watched = launch
-        .watch(origin)
+    let (watched, team) = launch
+        .watch(command, origin, link)
         .map_err(io_failed("watch checkpoint.files"))?;
     let variables = &mut launch.variables.0;
     let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
@@ -147,6 +158,7 @@ pub(super) fn start(
         sources,
         shards,
         watched,
+        team,
         _environment: environment,
         _cores: cores,
         _port: port,
@@ -182,8 +194,8 @@ impl<'a> Launch<'a> {
             .iter()
             .find(|(name, _)| name == MLFLOW_URI);
         secrets.extend(uri.map(|(_, uri)| uri.clone()));
-        let folder =
-            Folder::make(&trial.begin.spool).map_err(io_failed("make the trial's folder"))?;
+        let folder = Folder::make(&trial.begin.spool, &local.trial_dir);
+        let folder = folder.map_err(io_failed("make the trial's folder"))?;
         set(&mut variables, "BONFIRE_PARAMS", &folder.params);
         set(&mut variables, METRICS, &folder.metrics);
         set(&mut variables, "BONFIRE_STOP", &folder.stop);
@@ -196,46 +208,10 @@ impl<'a> Launch<'a> {
             program,
             local,
             folder,
+            machine: Machine::alone(),
             variables,
             secrets,
         })
-    }
-
-    /// Fills the working directory. Runs `setup` if this worker has not done so yet.
-    fn add_files(
-        &mut self,
-        preloader: Option<&Preloader>,
-    ) -> Result<Option<Environment>, AttemptEnd> {
-        let (trial, archive) = (self.trial, self.local.archive.as_ref());
-        let work = self.folder.work.clone();
-        let fill_with = |fill: &dyn Fn(&Path) -> io::Result<()>| match preloader {
-            Some(preloader) => preloader.copy_files(&work, fill),
-            None => fill(&work),
-        };
-        let Some(setup) = &self.program.setup else {
-            if let Some(archive) = archive {
-                fill_with(&|to| folder::unpack(archive, to))
-                    .map_err(io_failed("unpack the files"))?;
-            }
-            return Ok(None);
-        };
-        let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
-        let parent = self.local.worker_dir.join("environments");
-        let seen = self.variables.affecting_setup(self.program);
-        let created = Environment::ensure(
-            &parent,
-            setup,
-            archive,
-            &seen,
-            &mut self.variables,
-            &mut run,
-        );
-        let created = created.map_err(|e| self.failed_step("setup", &e))?;
-        fill_with(&|to| created.copy_files(to)).map_err(io_failed("copy the files"))?;
-        if let Some(installed) = created.installed() {
-            eprintln!("installed: {installed}");
-        }
-        Ok(Some(created))
     }
 
     fn failed_step(&self, step: &str, error: &str) -> AttemptEnd {
@@ -245,69 +221,56 @@ impl<'a> Launch<'a> {
         }
     }
 
-    /// Provides the data, the checkpoint and the parameters.
-    fn add_inputs(&mut self) -> Result<Option<Origin>, AttemptEnd> {
-        let Launch {
-            trial,
-            local,
-            folder,
-            variables,
-            ..
-        } = self;
-        if !local.data.is_empty() {
-            folder
-                .link_data(&local.data)
-                .map_err(io_failed("link the data"))?;
-            set(variables, "BONFIRE_DATA", &folder.data);
-        }
-        let mut origin = None;
-        if let Some(checkpoint) = &trial.begin.resume {
-            let step = checkpoint.manifest.step;
-            let restored = folder.restore(checkpoint).map_err(|e| match e.kind() {
-                io::ErrorKind::Other => failed(Failure::DamagedCheckpoint { step }, root_cause(&e)),
-                // The checkpoint may be intact, for example if the disk of this machine is full.
-                _ => io_failed("restore the checkpoint")(e),
-            })?;
-            set(variables, RESUME, &restored.0);
-            origin = restored.1;
-            if let Some(Origin { path, .. }) = &origin {
-                eprintln!("restored {} of step {step}", path.display());
-            }
-        }
-        let order = &trial.begin.order;
-        let has_length = trial.spec.has_planned_length();
-        let seed = trial.spec.program_seed(&order.parameters);
-        let seed_variable = variables.0.entry("BONFIRE_SEED".to_owned());
-        seed_variable.or_insert_with(|| seed.to_string());
-        let mut params = json!({
-            "seed": value_json(&seed),
-            "parameters": parameters_json(&order.parameters),
-            "epochs": has_length.then_some(trial.spec.train.epochs),
-            "trial": order.label,
-            "attempt": order.id.attempt.without_member().0,
-        });
-        if let Some(from) = &order.from {
-            params["from_epoch"] = json!(from.epoch);
-        }
-        fs::write(&folder.params, params.to_string()).map_err(io_failed("write the parameters"))?;
-        Ok(origin)
-    }
-
-    /// `restored`: the checkpoint from which the program continues.
-    fn watch(&self, restored: Option<Origin>) -> io::Result<Option<Watched>> {
-        if self.program.checkpoint_files.is_empty() || !self.trial.is_reporter() {
-            return Ok(None);
+    /// Must be called before the program starts.
+    ///
+    /// - `restored`: the checkpoint from which it continues.
+    fn watch(
+        &self,
+        command: &[String],
+        restored: Option<Origin>,
+        link: Option<(Link, Phase)>,
+    ) -> io::Result<(Option<Watched>, Option<Team>)> {
+        let (trial, program) = (self.trial, self.program);
+        // Otherwise they have only met to restore the checkpoint.
+        let link = link.filter(|_| self.is_shared() || !program.checkpoint_files.is_empty());
+        let team = |service| link.map(|link| Team::start(trial, link, service));
+        if program.checkpoint_files.is_empty() {
+            return Ok((None, team(None).transpose()?));
         }
         let is_detached = self.local.runtime.is_some_and(Runtime::is_detached);
+        if !trial.is_reporter() {
+            let service = watch::serve(
+                trial,
+                program,
+                &self.folder,
+                self.owns_folder(),
+                is_detached,
+            )?;
+            return Ok((None, team(Some(service)).transpose()?));
+        }
+        let team = team(None).transpose()?;
+        // Other launchers start a process for each GPU.
+        let on_each = Torchrun::find(command).and_then(|torchrun| torchrun.processes());
+        let on_each = on_each.unwrap_or(trial.spec.resources.gpu as u32).max(1);
+        let members = trial
+            .begin
+            .member
+            .as_ref()
+            .map_or(1, |member| member.members);
         let watcher = Watcher::start(
-            self.trial,
-            self.program,
+            trial,
+            program,
             &self.folder,
             restored,
             is_detached,
+            (
+                team.as_ref().map(Team::handle),
+                on_each.saturating_mul(members.into()),
+            ),
         )?;
-        let from = self.trial.begin.order.from.as_ref();
-        Ok(Some(Watched::new(watcher, from.map(|from| from.step))))
+        let from = trial.begin.order.from.as_ref();
+        let watched = Watched::new(watcher, from.map(|from| from.step));
+        Ok((Some(watched), team))
     }
 
     /// Gets the image and reports its digest. Returns the runtime, and what that calls the image.
@@ -377,6 +340,7 @@ impl<'a> Launch<'a> {
         let mut mounts: BTreeMap<PathBuf, bool> =
             named.into_iter().map(|path| (path, true)).collect();
         mounts.extend([(trial.begin.spool.clone(), true), (python.clone(), false)]);
+        mounts.extend(folder.work.parent().map(|trial| (trial.to_owned(), true)));
         mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
         Ok(Container {
             runtime,

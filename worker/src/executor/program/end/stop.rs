@@ -71,6 +71,8 @@ pub struct Facts {
     pub has_saved: bool,
     /// Whether it has begun a checkpoint of `checkpoint.files` that does not count yet.
     pub is_pending: bool,
+    /// Whether the first worker still waits for a checkpoint, to which this one may contribute.
+    pub follows_first: bool,
     /// When it last wrote something large.
     pub last_write: Option<Instant>,
     pub has_outside_signal: bool,
@@ -174,7 +176,7 @@ impl Stop {
             // Some programs print the next epoch while they still write.
             may_begin || (self.is_writing(facts) && facts.epoch <= value.epoch.saturating_add(1))
         });
-        is_awaited || (facts.is_pending && quiet < PENDING_MAX)
+        is_awaited || facts.follows_first || (facts.is_pending && quiet < PENDING_MAX)
     }
 
     fn is_writing(&self, facts: &Facts) -> bool {
@@ -205,6 +207,7 @@ mod tests {
             epoch: 1,
             has_saved: false,
             is_pending: false,
+            follows_first: false,
             last_write: None,
             has_outside_signal: false,
         };

@@ -3,7 +3,9 @@
 mod copies;
 mod evaluations;
 mod listing;
+mod others;
 mod progress;
+mod ranks;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,8 +20,10 @@ use bonfire_domain::spec::Program;
 
 use self::copies::Copies;
 use self::listing::Listing;
+use self::others::{Member, Others};
 use self::progress::{Complete, Progress};
 use crate::executor::program::folder::{Folder, Origin};
+use crate::executor::program::team::{Handle, Service};
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
 use crate::protocol::leftovers::marked;
@@ -70,6 +74,7 @@ impl Watcher {
     ///
     /// - `restored`: the checkpoint from which it continues.
     /// - `is_detached`: whether its processes may not be descendants of this one.
+    /// - `team`: the other members; `processes`: the number of ranks on all members together.
     ///
     /// # Errors
     /// Too many files match, or no thread can be started.
@@ -79,6 +84,7 @@ impl Watcher {
         folder: &Folder,
         restored: Option<Origin>,
         is_detached: bool,
+        (team, processes): (Option<Handle>, u32),
     ) -> io::Result<Watcher> {
         let files = Listing::read(&folder.work, &program.checkpoint_files)?.files;
         let path = restored.as_ref().map(|origin| origin.path.as_path());
@@ -91,8 +97,14 @@ impl Watcher {
             saves: folder.saves.clone(),
             goal: trial.spec.objective.goal,
             is_detached,
-            progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty()),
-            copies: Copies::new(folder.work.clone(), trial.begin.spool.join("copies")),
+            others: Others::new(team, files.clone()),
+            progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
+                .with_processes(processes),
+            copies: Copies::new(
+                folder.work.clone(),
+                trial.begin.spool.join("copies"),
+                processes,
+            ),
             best: restored.and_then(|origin| origin.best),
             writers: BTreeSet::new(),
             count: 0,
@@ -147,6 +159,40 @@ impl Watcher {
     }
 }
 
+/// On the other members, instead of a [`Watcher`]. Must be called before the program starts.
+///
+/// - `owns_folder`: whether this is the first member that has its working directory.
+///
+/// # Errors
+/// Too many files match.
+pub fn serve(
+    trial: &Trial<'_>,
+    program: &Program,
+    folder: &Folder,
+    owns_folder: bool,
+    is_detached: bool,
+) -> io::Result<Service> {
+    let (patterns, spool) = (program.checkpoint_files.clone(), trial.begin.spool.clone());
+    let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
+    let member = Member {
+        rank: trial.id().attempt.member().into(),
+        work: folder.work.clone(),
+        restored: restored.transpose()?.map(|listing| listing.files),
+        patterns,
+        processes: Box::new(move || processes(&spool, is_detached)),
+        listed: listing::Files::new(),
+    };
+    Ok(member.serve())
+}
+
+/// Those of the program on this member.
+fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
+    match is_detached {
+        true => marked(spool),
+        false => descendants(std::process::id()),
+    }
+}
+
 struct Watch {
     patterns: Vec<String>,
     spool: PathBuf,
@@ -154,6 +200,7 @@ struct Watch {
     saves: PathBuf,
     goal: Goal,
     is_detached: bool,
+    others: Others,
     progress: Progress,
     copies: Copies,
     best: Option<(PathBuf, f64)>,
@@ -194,7 +241,11 @@ impl Watch {
         // After an unclear end, only the size of an earlier checkpoint shows that this one is complete.
         let may_count =
             exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
-        if may_count && let Some(complete) = self.progress.finish() {
+        let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
+        if may_count
+            && !lacks_part
+            && let Some(complete) = self.progress.finish()
+        {
             self.hand_over(complete, true);
         }
         match (self.progress.pending(), &self.last_seen) {
@@ -223,16 +274,26 @@ impl Watch {
 
     fn try_look(&mut self, is_running: bool) -> io::Result<Duration> {
         let since = Instant::now();
-        let listing = Listing::read(&self.work, &self.patterns)?;
+        let mut listing = Listing::read(&self.work, &self.patterns)?;
         let pause = (since.elapsed() * PAUSE_FACTOR).clamp(LOOK_INTERVAL, LOOK_INTERVAL_MAX);
+        if self.others.add_files(&mut listing)? {
+            self.progress.discard_copy();
+        }
+        // Only the worker of another member may be shut down.
+        if !self.progress.is_signalled() && self.others.has_signal() {
+            self.progress.interrupt();
+        }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
-        let may_wait = is_running && self.writers.iter().all(is_alive);
-        let copies = &self.copies;
-        if let Some(complete) =
-            self.progress
-                .look(&listing, now, |path| copies.is_prefix(path), may_wait)
-        {
+        let may_wait =
+            is_running && self.writers.iter().all(is_alive) && !self.others.misses_member();
+        let (copies, others) = (&self.copies, &self.others);
+        if let Some(complete) = self.progress.look(
+            &listing,
+            now,
+            |path| copies.is_prefix(path, others),
+            may_wait,
+        ) {
             self.hand_over(complete, false);
         }
         self.is_pending
@@ -244,18 +305,13 @@ impl Watch {
             note_checkpoint(&self.spool, path);
             self.last_seen = Some(path.to_owned());
         }
-        let processes = if self.is_detached {
-            marked(&self.spool)
-        } else {
-            descendants(std::process::id())
-        };
-        let writers = listing.writers(&self.work, processes);
-        if !writers.is_empty() {
+        let writers = listing.writers(&self.work, processes(&self.spool, self.is_detached));
+        if !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
             return Ok(pause);
         }
         let best = self.best.as_ref().map(|(path, _)| path.as_path());
-        self.copies.update(&listing, path, best)?;
+        self.copies.update(&listing, path, best, &self.others)?;
         self.progress.set_copied();
         Ok(Duration::ZERO)
     }
@@ -273,12 +329,16 @@ impl Watch {
         {
             self.best = Some((path.clone(), value));
         }
+        let parts = self.progress.last_parts().to_vec();
+        let has_all = |folder: &&Path| parts.iter().all(|part| part.starts_with(folder));
+        let parent = path.ancestors().find(has_all).filter(|_| parts.len() > 1);
         let origin = Origin {
+            parent: parent.map(Path::to_owned),
             path,
             best: self.best.clone(),
         };
         let folder = self.saves.join(format!("watched-{}", self.count));
-        match self.copies.arrange(&origin, &folder) {
+        match self.copies.arrange(&origin, &parts, &folder) {
             // Fails only if the attempt has ended.
             Ok(copy) => drop(self.found.send(Found {
                 copy,

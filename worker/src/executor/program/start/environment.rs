@@ -1,7 +1,10 @@
 //! Runs `setup` once for each version of a program's files and variables on this machine, and shares the result among all slots.
 
+mod packages;
+
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
@@ -9,11 +12,14 @@ use std::time::SystemTime;
 use bonfire_domain::Digest;
 
 use super::variables::Variables;
-use crate::executor::program::folder::{copy, remove, unpack};
+use crate::executor::program::folder::{copy_file, copy_with, link_file, remove, unpack};
 use crate::protocol::frames::LocalBlob;
 
 /// Maximum number of environments. The least recently used ones are deleted.
 const ENVIRONMENTS_MAX: usize = 20;
+
+/// Changes when environments of earlier releases must not be used any more.
+const FORMAT: u32 = 2;
 
 const ADD_PACKAGES: &str = include_str!("environment/add_packages.py");
 
@@ -44,7 +50,8 @@ impl Environment {
     ) -> Result<Environment, String> {
         let failed = |what: &str, e: &io::Error| format!("cannot {what}: {e}");
         let digest = archive.map_or_else(String::new, |archive| archive.blob.digest.hex());
-        let key = Digest::of(format!("{digest}\n{:?}\n{setup}", seen.0).as_bytes()).short();
+        let inputs = format!("{FORMAT}\n{digest}\n{:?}\n{setup}", seen.0);
+        let key = Digest::of(inputs.as_bytes()).short();
         let folder = parent.join(&key);
         fs::create_dir_all(parent).map_err(|e| failed("make a folder for environments", &e))?;
         let open = |extension: &str| File::create(parent.join(format!("{key}.{extension}")));
@@ -77,32 +84,71 @@ impl Environment {
             packages.args(["-c", ADD_PACKAGES]).arg(environment.venv());
             run(packages)?;
         }
-        environment.activate(variables);
-        let mut shell = variables.command("sh");
+        let mut of_setup = variables.clone();
+        environment.activate(&mut of_setup);
+        if setup.contains("uv sync") {
+            // For the commands that follow it.
+            add_to_path(&mut of_setup, &environment.files().join(".venv"));
+        }
+        let mut shell = of_setup.command("sh");
         shell.arg("-c").arg(setup).current_dir(environment.files());
         run(shell)?;
-        File::create(environment.ready_file()).map_err(|e| failed("finish the environment", &e))?;
+        let finished = environment.finish();
+        finished.map_err(|e| failed("finish the environment", &e))?;
+        environment.activate(variables);
         Ok(environment)
+    }
+
+    fn finish(&self) -> io::Result<()> {
+        let files = self.files();
+        let own = packages::environments_in(&files);
+        for venv in own.iter().chain([&self.venv()]) {
+            packages::redirect_editable(venv, &files)?;
+        }
+        if let Some(venv) = packages::uv_environment(&files) {
+            packages::add_fallback(&venv, &self.venv())?;
+        }
+        File::create(self.ready_file()).map(drop)
     }
 
     /// Copies the program's files, with the changes that `setup` has made.
     pub fn copy_files(&self, to: &Path) -> io::Result<()> {
-        copy(&self.files(), to)
+        let files = self.files().canonicalize()?;
+        let environments = packages::environments_in(&files);
+        copy_with(&files, to, &|path, copy| {
+            // Through a link with an absolute path, all trials would write into the same folder.
+            if let Ok(target) = fs::read_link(path)
+                && let Ok(inner) = target.strip_prefix(&files)
+            {
+                return symlink(to.join(inner), copy);
+            }
+            // Packages may have gigabytes, and installers replace files instead of writing into them.
+            match environments.iter().any(|venv| path.starts_with(venv)) {
+                true => link_file(path, copy),
+                false => copy_file(path, copy),
+            }
+        })
     }
 
     /// Adds the environment variables that activate the virtual environment, if there is one.
     fn activate(&self, variables: &mut Variables) {
         if self.venv().exists() {
-            let path = variables.0.get("PATH").cloned().unwrap_or_default();
-            let path = format!("{}:{path}", self.venv().join("bin").display());
-            variables.0.insert("PATH".to_owned(), path);
+            add_to_path(variables, &self.venv());
             let venv = self.venv().display().to_string();
             variables.0.insert("VIRTUAL_ENV".to_owned(), venv);
+        }
+        if let Some(venv) = packages::uv_environment(&self.files()) {
+            add_to_path(variables, &venv);
+            // `uv run` uses the trial's copy, and would warn of another one.
+            variables.0.remove("VIRTUAL_ENV");
         }
     }
 
     /// The installed packages, for the trial's log.
     pub fn installed(&self) -> Option<String> {
+        if let Some(venv) = packages::uv_environment(&self.files()) {
+            return Some(packages::installed(&venv).join(", ")).filter(|all| !all.is_empty());
+        }
         let python = self.venv().join("bin/python");
         let listed = self.folder.join("installed.txt");
         if !listed.exists() && python.exists() {
@@ -129,6 +175,12 @@ impl Environment {
     fn ready_file(&self) -> PathBuf {
         self.folder.join("ready")
     }
+}
+
+/// Puts the commands of a virtual environment before all others.
+fn add_to_path(variables: &mut Variables, venv: &Path) {
+    let path = variables.0.entry("PATH".to_owned()).or_default();
+    *path = format!("{}:{path}", venv.join("bin").display());
 }
 
 /// Deletes the least recently used environments, except those that are in use or being created.

@@ -12,11 +12,14 @@ use std::time::{Duration, Instant};
 use bonfire_collective::{Group, Identity, Member};
 use bonfire_domain::ability::DIRECT_UPLOADS;
 use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::order::Peer;
 use bonfire_domain::spec::Torchrun;
 use serde_json::Value;
 
 use super::torchrun::{self, Nodes};
 use crate::executor::peers;
+use crate::executor::program::team::Phase;
+use crate::executor::program::team::link::Link;
 use crate::executor::program::{READ_INTERVAL, io_failed};
 use crate::executor::trial::Trial;
 use crate::machine::address::interface_of;
@@ -26,6 +29,12 @@ use crate::protocol::frames::MemberInfo;
 /// Longer than the leader takes to notice that a worker is lost.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The leader finds lost members. Others may take hours to unpack a checkpoint.
+const TEAM_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// Before the port in a member's address: it can form a team. Earlier releases read that as the sign of the number. Unlike the abilities,
+/// which not every leader sends, all members see the same addresses.
+const TEAM_MARK: &str = "+";
+
 /// Environment variables with which the processes of a trial find each other.
 type LaunchVariables = BTreeMap<&'static str, String>;
 
@@ -34,6 +43,8 @@ pub struct Others {
     pub group: Group,
     /// Whether all workers can upload their own files of a shared checkpoint.
     pub all_upload: bool,
+    /// The second connections, if they were asked for and no worker is of an earlier release.
+    pub team: Option<(Link, Phase)>,
 }
 
 /// The connections to the other workers of an attempt.
@@ -41,76 +52,80 @@ struct Connected {
     others: Others,
     /// Becomes `MASTER_ADDR` and `MASTER_PORT`.
     master_address: (String, u16),
-    port: PortClaim,
+    port: (TcpListener, PortClaim),
 }
 
-/// Connects to the other workers of the attempt, if there are any. The claim must be kept as long as the program runs.
-///
-/// - `threads`: for all processes of the command together.
-/// - `error_file`: where PyTorch records an error.
+/// A member that knows where the processes of its trial meet.
+pub struct Joined {
+    pub others: Option<Others>,
+    variables: LaunchVariables,
+    nodes: Nodes,
+    /// The listener keeps the port free until the program starts.
+    port: (TcpListener, PortClaim),
+}
+
+/// Connects to the other workers of the attempt, if there are any. `needs_team` must be the same for all.
 ///
 /// # Errors
 /// How the attempt ends if it must stop.
-pub fn join(
-    trial: &Trial<'_>,
-    command: &[String],
-    threads: usize,
-    error_file: &Path,
-) -> Result<(Option<Others>, LaunchVariables, PortClaim), AttemptEnd> {
-    let has_gpu = trial.spec.resources.gpu > 0.0;
+pub fn join(trial: &Trial<'_>, needs_team: bool) -> Result<Joined, AttemptEnd> {
+    let (label, has_gpu) = (&trial.begin.order.label, trial.spec.resources.gpu > 0.0);
     let mut all = LaunchVariables::new();
-    let mut claim = PortClaim::default();
-    let (others, nodes) = match trial
-        .begin
-        .member
-        .as_ref()
-        .filter(|member| member.members > 1)
-    {
-        Some(member) => {
-            let connected = connect(trial, member)?;
-            let (host, port) = connected.master_address;
-            claim = connected.port;
-            all.extend(variables(
-                member,
-                (host, port),
-                &trial.begin.order.label,
-                has_gpu,
-            ));
-            let host = all.get("MASTER_ADDR").cloned().unwrap_or_default();
-            let (count, rank) = (member.members, member.id);
-            (
-                Some(connected.others),
-                Nodes {
-                    count,
-                    rank,
-                    host,
-                    port,
-                },
-            )
+    let member = trial.begin.member.as_ref();
+    let Some(member) = member.filter(|member| member.members > 1) else {
+        let (port, listener, claim) = reserve_port(None)?;
+        let nodes = Nodes::single(port);
+        if is_elastic(trial) {
+            let address = (nodes.host.clone(), port);
+            all.extend(variables(&only_member(), address, label, has_gpu));
         }
-        None => {
-            let nodes = Nodes::single(reserve_port(None)?.0);
-            if is_elastic(trial) {
-                let address = (nodes.host.clone(), nodes.port);
-                all.extend(variables(
-                    &only_member(),
-                    address,
-                    &trial.begin.order.label,
-                    has_gpu,
-                ));
-            }
-            (None, nodes)
-        }
+        return Ok(Joined {
+            others: None,
+            variables: all,
+            nodes,
+            port: (listener, claim),
+        });
     };
-    let torchrun = Torchrun::find(command);
-    if others.is_some() || torchrun.is_some() {
-        all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
+    let connected = connect(trial, member, needs_team)?;
+    let (host, port) = connected.master_address;
+    all.extend(variables(member, (host, port), label, has_gpu));
+    let nodes = Nodes {
+        count: member.members,
+        rank: member.id,
+        host: all.get("MASTER_ADDR").cloned().unwrap_or_default(),
+        port,
+    };
+    Ok(Joined {
+        others: Some(connected.others),
+        variables: all,
+        nodes,
+        port: connected.port,
+    })
+}
+
+impl Joined {
+    /// Frees the port for the program. The claim must be kept as long as that runs.
+    ///
+    /// - `threads`: for all processes of the command together.
+    /// - `error_file`: where PyTorch records an error.
+    pub fn launch(
+        self,
+        trial: &Trial<'_>,
+        command: &[String],
+        threads: usize,
+        error_file: &Path,
+    ) -> (Option<Others>, LaunchVariables, PortClaim) {
+        let (mut all, torchrun) = (self.variables, Torchrun::find(command));
+        if self.others.is_some() || torchrun.is_some() {
+            all.insert("TORCHELASTIC_ERROR_FILE", error_file.display().to_string());
+        }
+        all.extend(torchrun::defaults(&self.nodes));
+        if let Some(found) = torchrun {
+            let has_gpu = trial.spec.resources.gpu > 0.0;
+            torchrun::adapt(&mut all, &self.nodes, found.processes(), threads, has_gpu);
+        }
+        (self.others, all, self.port.1)
     }
-    all.extend(torchrun::defaults(&nodes));
-    if let Some(found) = torchrun {
-        torchrun::adapt(&mut all, &nodes, found.processes(), threads, has_gpu);
-    }
-    Ok((others, all, claim))
 }
 
 /// Must be called when a program has failed. If another worker is gone, or their number may change, the reason may be a lost worker. The
@@ -160,11 +175,16 @@ fn reserve_port(range: Option<PortRange>) -> Result<(u16, TcpListener, PortClaim
 ///
 /// # Errors
 /// How the attempt ends if it must stop.
-fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<Connected, AttemptEnd> {
+fn connect(
+    trial: &Trial<'_>,
+    member: &MemberInfo,
+    needs_team: bool,
+) -> Result<Connected, AttemptEnd> {
     // Keeps a port free until the program starts. Only that of the first member is used.
-    let (port, _listener, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
+    let (port, reserved, claim) = reserve_port(member.ports.filter(|_| member.id == 0))?;
     let identity = Identity::new(member.encrypts).map_err(io_failed("make a key"))?;
-    let listener = peers::listen(trial, member, &format!("{} {port}", identity.key()))?;
+    let key = format!("{} {TEAM_MARK}{port}", identity.key());
+    let listener = peers::listen(trial, member, &key)?;
     let invalid = || io_failed("read the member list")(io::Error::other("an address is invalid"));
     let peers = peers::wait(trial, None).map_err(|end| end.unwrap_or_else(invalid))?;
     let members = peers.iter().map(|peer| peer.address.rsplit_once(' '));
@@ -185,16 +205,32 @@ fn connect(trial: &Trial<'_>, member: &MemberInfo) -> Result<Connected, AttemptE
         Box::new(move || !flag.load(Ordering::Relaxed) && inbox.requested_end() == Some(false));
     let rank = usize::from(member.id);
     let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
-    let group = group.map_err(|e| match trial.requested_end() {
+    let has_mark = |peer: &Peer| peer.address.contains(&format!(" {TEAM_MARK}"));
+    let connected = group.and_then(|mut group| {
+        if !needs_team || !peers.iter().all(has_mark) {
+            return Ok((group, None));
+        }
+        // A member that still waits for first connections would take a second one for that.
+        group.barrier(0)?;
+        let phase = Phase::default();
+        let cancel = phase.canceller(trial);
+        let second = Group::connect(rank, &members, &identity, &listener, TEAM_TIMEOUT, cancel)?;
+        Ok((group, Some((Link::new(second), phase))))
+    });
+    let (group, team) = connected.map_err(|e| match trial.requested_end() {
         Some(save) => AttemptEnd::on_order(save),
         None => io_failed("connect to the other workers")(io::Error::other(e.to_string())),
     })?;
     is_connected.store(true, Ordering::Relaxed);
     let all_upload = peers.iter().all(|peer| peer.abilities.has(DIRECT_UPLOADS));
     Ok(Connected {
-        others: Others { group, all_upload },
+        others: Others {
+            group,
+            all_upload,
+            team,
+        },
         master_address,
-        port: claim,
+        port: (reserved, claim),
     })
 }
 

@@ -7,25 +7,31 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::listing::{Files, Listing};
-use crate::executor::program::folder::{BESIDE, Origin};
+use super::others::Others;
+use super::ranks;
+use crate::executor::program::folder::{BESIDE, Origin, link_file};
 
 /// Number of checkpoints that are saved together, besides the best. Programs refer to earlier ones, but some never delete any.
 const NEWEST_MAX: usize = 3;
 /// Number of bytes at the end of a copy that are compared with its file.
 const COMPARED_BYTES: u64 = 4096;
+/// Name of a checkpoint that has a file or folder for each process.
+const PARTS: &str = "ranks";
 
 pub(super) struct Copies {
     work: PathBuf,
     folder: PathBuf,
     files: Files,
+    processes: u32,
 }
 
 impl Copies {
-    pub fn new(work: PathBuf, folder: PathBuf) -> Copies {
+    pub fn new(work: PathBuf, folder: PathBuf, processes: u32) -> Copies {
         Copies {
             work,
             folder,
             files: Files::new(),
+            processes,
         }
     }
 
@@ -38,11 +44,19 @@ impl Copies {
         listing: &Listing,
         checkpoint: &Path,
         best: Option<&Path>,
+        others: &Others,
     ) -> io::Result<()> {
         let mut chosen = listing.by_age();
         chosen.retain(|path| *path != checkpoint);
         chosen.truncate(NEWEST_MAX - 1);
         chosen.extend(best.into_iter().chain([checkpoint]));
+        let is_of_rank = |path: &&Path| {
+            let mut chosen = chosen.iter();
+            chosen.any(|chosen| ranks::compare(chosen, path, self.processes).is_some())
+        };
+        let all = listing.checkpoints.iter().map(PathBuf::as_path);
+        let of_ranks: Vec<&Path> = all.filter(is_of_rank).collect();
+        chosen.extend(of_ranks);
         chosen.extend(listing.others.iter().map(PathBuf::as_path));
         let is_chosen = |path: &Path| chosen.iter().any(|chosen| path.starts_with(chosen));
         for (path, stamp) in self.files.clone() {
@@ -55,7 +69,7 @@ impl Copies {
         for (path, stamp) in &listing.files {
             if is_chosen(path) && !self.files.contains_key(path) {
                 let copy = with_parent(self.folder.join(path))?;
-                fs::copy(self.work.join(path), &copy)?;
+                others.copy(&self.work, path, &copy)?;
                 File::open(&copy)?.set_modified(SystemTime::UNIX_EPOCH + stamp.modified)?;
                 self.files.insert(path.clone(), *stamp);
             }
@@ -64,7 +78,7 @@ impl Copies {
     }
 
     /// Whether a file seems to begin with its copy.
-    pub fn is_prefix(&self, path: &Path) -> bool {
+    pub fn is_prefix(&self, path: &Path, others: &Others) -> bool {
         let end = self.files.get(path).map_or(0, |stamp| stamp.bytes);
         let start = end.saturating_sub(COMPARED_BYTES);
         let read = |folder: &Path| {
@@ -75,25 +89,38 @@ impl Copies {
                 .ok()?;
             Some(bytes)
         };
-        read(&self.folder) == read(&self.work)
+        read(&self.folder) == others.read(&self.work, path, start, end - start).ok()
     }
 
     /// Arranges the copies in a new folder, as `bonfire.save` does. Returns the path of the checkpoint in it.
     ///
+    /// - `parts`: the checkpoint, and the files or folders of the other processes that belong to it.
+    ///
     /// # Errors
     /// The disk is full.
-    pub fn arrange(&self, origin: &Origin, folder: &Path) -> io::Result<PathBuf> {
-        let parent = origin.path.parent().unwrap_or(Path::new(""));
+    pub fn arrange(
+        &self,
+        origin: &Origin,
+        parts: &[PathBuf],
+        folder: &Path,
+    ) -> io::Result<PathBuf> {
+        let (saved, from) = match &origin.parent {
+            Some(parent) => (folder.join(PARTS), parent),
+            None => (
+                folder.join(origin.path.file_name().unwrap_or_default()),
+                &origin.path,
+            ),
+        };
         for path in self.files.keys() {
-            let link = with_parent(match path.strip_prefix(parent) {
-                Ok(name) if path.starts_with(&origin.path) => folder.join(name),
+            let link = with_parent(match path.strip_prefix(from) {
+                Ok(_) if path == from => saved.clone(),
+                Ok(name) if parts.iter().any(|part| path.starts_with(part)) => saved.join(name),
                 _ => folder.join(BESIDE).join(path),
             })?;
-            let copy = self.folder.join(path);
-            fs::hard_link(&copy, &link).or_else(|_| fs::copy(&copy, &link).map(drop))?;
+            link_file(&self.folder.join(path), &link)?;
         }
         origin.write(&folder.join(BESIDE))?;
-        Ok(folder.join(origin.path.file_name().unwrap_or_default()))
+        Ok(saved)
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::glob;
+use serde::{Deserialize, Serialize};
 
 /// Maximum number of files that match.
 const FILES_MAX: usize = 10_000;
@@ -16,7 +17,7 @@ const FILES_MAX: usize = 10_000;
 pub(super) type Files = BTreeMap<PathBuf, Stamp>;
 
 /// Changes whenever the content of a file does. Times are counted from 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub inode: u64,
     pub bytes: u64,
@@ -25,7 +26,7 @@ pub(super) struct Stamp {
     pub changed: Duration,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Listing {
     /// The files and folders that match the first pattern.
     pub checkpoints: BTreeSet<PathBuf>,
@@ -81,6 +82,15 @@ impl Listing {
         let changed =
             changed.filter_map(|(path, stamp)| Some((stamp.changed, self.checkpoint_of(path)?)));
         changed.max().map(|(_, checkpoint)| checkpoint)
+    }
+
+    /// The checkpoints with any change since `earlier`.
+    pub fn all_changed(&self, earlier: &Files) -> BTreeSet<&Path> {
+        let files = self.files.iter();
+        let changed = files.filter(|(path, stamp)| earlier.get(*path) != Some(*stamp));
+        changed
+            .filter_map(|(path, _)| self.checkpoint_of(path))
+            .collect()
     }
 
     /// The checkpoints, from the newest to the oldest.

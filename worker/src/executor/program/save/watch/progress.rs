@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use super::evaluations::{Evaluation, Evaluations, Place};
 use super::listing::{Files, Listing};
+use super::ranks::{self, Ranks};
 
 /// A checkpoint that looks finished is complete if nothing has changed for this long.
 const QUIET: Duration = Duration::from_secs(5);
 /// If a file of a folder is written again within this time, that may be a part of the same save.
 const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Processes that save together begin within this time, even if the first one reports a value meanwhile.
+const RANK_DELAY_MAX: Duration = Duration::from_millis(250);
 /// What transformers and `torch.distributed.checkpoint` write last.
 const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
 
@@ -38,11 +41,16 @@ pub(super) struct Progress {
     last_sizes: Option<Sizes>,
     evaluations: Evaluations,
     is_signalled: bool,
+    /// The number of ranks, and the parts of the last complete save.
+    processes: u32,
+    last_parts: Vec<PathBuf>,
 }
 
 /// A save that has begun, and is not known to be complete.
 struct Save {
     path: PathBuf,
+    /// `path`, and the files or folders that other processes write beside it.
+    parts: Vec<PathBuf>,
     /// The first and the last change of its files.
     start: Duration,
     end: Duration,
@@ -51,6 +59,12 @@ struct Save {
     copy: CopyState,
     /// Whether a signal may have cut it short.
     is_interrupted: bool,
+}
+
+impl Save {
+    fn has(&self, file: &Path) -> bool {
+        self.parts.iter().any(|part| file.starts_with(part))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -73,6 +87,25 @@ impl Progress {
             evaluations: Evaluations::new(has_objective),
             ..Progress::default()
         }
+    }
+
+    pub fn with_processes(self, processes: u32) -> Progress {
+        Progress { processes, ..self }
+    }
+
+    pub fn last_parts(&self) -> &[PathBuf] {
+        &self.last_parts
+    }
+
+    pub fn is_signalled(&self) -> bool {
+        self.is_signalled
+    }
+
+    /// The copy has a file from the wrong process.
+    pub fn discard_copy(&mut self) {
+        self.save
+            .iter_mut()
+            .for_each(|save| save.copy = CopyState::Missing);
     }
 
     pub fn add_evaluation(&mut self, evaluation: Evaluation) {
@@ -185,10 +218,7 @@ impl Progress {
     ) -> Option<Complete> {
         let save = self.save.as_ref()?;
         let is_written = |path: &Path| self.before.get(path) != self.current.get(path);
-        let mut files = listing
-            .files
-            .iter()
-            .filter(|(path, _)| path.starts_with(&save.path));
+        let mut files = listing.files.iter().filter(|(path, _)| save.has(path));
         let grows = files.any(|(path, new)| match self.current.get(path) {
             None => true,
             Some(old) if old == new => false,
@@ -200,15 +230,22 @@ impl Progress {
                 !is_written(path) || (new.inode == old.inode && (is_appended || is_same))
             }
         });
-        let mut files = self
-            .current
-            .iter()
-            .filter(|(path, _)| path.starts_with(&save.path));
+        let mut files = self.current.iter().filter(|(path, _)| save.has(path));
         let is_rewritten = files.any(|(path, old)| listing.files.get(path) != Some(old));
-        let has_other = listing
-            .newest_changed(&self.current)
-            .is_some_and(|path| path != save.path);
-        if grows || !(is_rewritten || has_other) {
+        let newest = listing.newest_changed(&self.current);
+        let other = newest.filter(|path| !save.parts.iter().any(|part| part == path));
+        let has_other = other.is_some();
+        let is_part = match other.and_then(|path| ranks::compare(&save.path, path, self.processes))
+        {
+            Some(Ranks::Named) => true,
+            // With a value between them, these are the checkpoints of the first epochs.
+            Some(Ranks::Possible) => {
+                !self.evaluations.has_any_after(save.start)
+                    || now.saturating_sub(save.end) < RANK_DELAY_MAX
+            }
+            None => false,
+        };
+        if grows || is_part || !(is_rewritten || has_other) {
             return None;
         }
         let lifetime = self.last_look.saturating_sub(save.seen);
@@ -232,12 +269,20 @@ impl Progress {
     /// Begins a save, or notes that the pending one has changed.
     fn continue_save(&mut self, listing: &Listing, now: Duration) {
         let earlier = self.save.take();
-        let Some(path) = listing.newest_changed(&self.before) else {
+        let Some(newest) = listing.newest_changed(&self.before) else {
             return;
         };
+        let compare = |path: &Path| ranks::compare(newest, path, self.processes);
+        let mut parts = listing.all_changed(&self.before);
+        parts.retain(|part| *part == newest || compare(part).is_some());
+        // The program continues from the part of the first process, if that is known.
+        let first = parts.first().copied();
+        let first = first.filter(|first| compare(first) == Some(Ranks::Named));
+        let path = first.unwrap_or(newest);
         let files = self.current.iter();
         let files = files.filter(|(file, stamp)| {
-            file.starts_with(path) && self.before.get(*file) != Some(*stamp)
+            parts.iter().any(|part| file.starts_with(part))
+                && self.before.get(*file) != Some(*stamp)
         });
         let times = files.map(|(file, stamp)| match self.before.get(file) {
             // A file that is being truncated has its new size before its new time, for as long as the disk is busy.
@@ -247,6 +292,7 @@ impl Progress {
         let start = earlier.as_ref().map(|save| save.start);
         self.save = Some(Save {
             path: path.to_owned(),
+            parts: parts.iter().map(|part| part.to_path_buf()).collect(),
             start: start.or(times.clone().min()).unwrap_or(now),
             end: times.max().unwrap_or(now),
             seen: now,
@@ -257,7 +303,7 @@ impl Progress {
 
     /// Whether it has all files of the last save, and about their size. Only some folders show that without one.
     fn looks_finished(&self, save: &Save) -> bool {
-        let sizes = written(&self.before, &self.current, &save.path);
+        let sizes = self.sizes(save);
         let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
         let total = |sizes: &Sizes| sizes.values().sum::<u64>();
         let is_like = |last: &Sizes| {
@@ -268,9 +314,23 @@ impl Progress {
         LAST_FILES.into_iter().any(has) || self.last_sizes.as_ref().map_or(has(""), is_like)
     }
 
+    /// The files of further parts are below the number of the part, since its name may differ in the next save.
+    fn sizes(&self, save: &Save) -> Sizes {
+        let mut sizes = written(&self.before, &self.current, &save.path);
+        let further = save.parts.iter().filter(|part| **part != save.path);
+        for (number, part) in further.enumerate() {
+            for (name, bytes) in written(&self.before, &self.current, part) {
+                sizes.insert(Path::new(&format!("/{number}")).join(name), bytes);
+            }
+        }
+        sizes
+    }
+
     fn complete(&mut self, place: Place) -> Option<Complete> {
-        let path = self.save.take()?.path;
-        self.last_sizes = Some(written(&self.before, &self.current, &path));
+        let save = self.save.take()?;
+        self.last_sizes = Some(self.sizes(&save));
+        let Save { path, parts, .. } = save;
+        self.last_parts = parts;
         self.before.clone_from(&self.current);
         Some(Complete { path, place })
     }

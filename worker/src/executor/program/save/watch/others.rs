@@ -1,0 +1,263 @@
+//! Shows the first member what the others write for `checkpoint.files`, as if all had one working directory.
+//!
+//! It lists and copies their files like its own, so the same rules decide when a checkpoint is complete.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::listing::{Files, Listing, Stamp};
+use crate::executor::program::team::link::{decode, encode};
+use crate::executor::program::team::{Handle, Service};
+
+/// Maximum number of bytes of a file in one answer.
+const PIECE_BYTES: u64 = 4 << 20;
+
+/// Each answer is a `Result` with the text of an error.
+#[derive(Serialize, Deserialize)]
+enum Question {
+    /// Which files have they written? `None` if the answer is the last one, else it comes with their time.
+    List,
+    /// Does one of their processes have a matching file open for writing?
+    Writers,
+    /// Does this member still have the file? Its bytes follow the answer.
+    Read {
+        rank: usize,
+        path: PathBuf,
+        offset: u64,
+        bytes: u64,
+    },
+}
+
+/// A member other than the first one.
+pub(super) struct Member {
+    pub rank: usize,
+    pub work: PathBuf,
+    pub patterns: Vec<String>,
+    /// The files before the program started. `None` if another member lists this folder.
+    pub restored: Option<Files>,
+    pub processes: Box<dyn Fn() -> Vec<u32> + Send>,
+    /// The files of the last answer.
+    pub listed: Files,
+}
+
+impl Member {
+    pub fn serve(mut self) -> Service {
+        fn answer(result: io::Result<impl Serialize>) -> io::Result<Vec<u8>> {
+            encode(&result.map_err(|error| error.to_string()))
+        }
+        Box::new(move |question| match decode(question)?.0 {
+            Question::List => answer(self.list()),
+            Question::Writers => answer(self.has_writers()),
+            Question::Read {
+                rank,
+                path,
+                offset,
+                bytes,
+            } if rank == self.rank && self.listed.contains_key(&path) => {
+                match read(&self.work.join(path), offset, bytes) {
+                    Ok(piece) => Ok([answer(Ok(true))?, piece].concat()),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => answer(Ok(false)),
+                    Err(error) => answer(Err::<bool, _>(error)),
+                }
+            }
+            Question::Read { .. } => answer(Ok(false)),
+        })
+    }
+
+    fn list(&mut self) -> io::Result<Option<(Listing, Duration)>> {
+        let Some(restored) = &self.restored else {
+            return Ok(None);
+        };
+        let mut listing = Listing::read(&self.work, &self.patterns)?;
+        let files = &mut listing.files;
+        files.retain(|path, stamp| restored.get(path) != Some(&*stamp));
+        if *files == self.listed {
+            return Ok(None);
+        }
+        self.listed.clone_from(files);
+        Ok(Some((listing, now())))
+    }
+
+    fn has_writers(&self) -> io::Result<bool> {
+        let listing = Listing::read(&self.work, &self.patterns)?;
+        Ok(!listing.writers(&self.work, (self.processes)()).is_empty())
+    }
+}
+
+/// The other members, as the first one sees them.
+#[derive(Default)]
+pub(super) struct Others {
+    /// `None` if there are none.
+    team: Option<Handle>,
+    /// The files of the first member before the program started.
+    restored: Files,
+    /// By rank: what each has written, and for each file the time of its change by this machine's clock.
+    written: BTreeMap<usize, (Listing, BTreeMap<PathBuf, Duration>)>,
+    /// For each path the lowest rank that has ever written it. Only its version counts, also after it has deleted that.
+    owners: BTreeMap<PathBuf, usize>,
+}
+
+impl Others {
+    pub fn new(team: Option<Handle>, restored: Files) -> Others {
+        Others {
+            team,
+            restored,
+            ..Others::default()
+        }
+    }
+
+    /// Adds their files to those of the first member. Returns whether a file now comes from a lower rank than before.
+    pub fn add_files(&mut self, all: &mut Listing) -> io::Result<bool> {
+        if self.team.is_none() {
+            return Ok(false);
+        }
+        self.renew()?;
+        let own = all.files.iter();
+        let own = own.filter(|(path, stamp)| self.restored.get(*path) != Some(*stamp));
+        let theirs = self.written.iter();
+        let theirs =
+            theirs.flat_map(|(rank, (of, _))| of.files.keys().map(move |path| (path, *rank)));
+        let mut is_replaced = false;
+        for (path, rank) in own.map(|(path, _)| (path, 0)).chain(theirs) {
+            let owner = self.owners.entry(path.clone()).or_insert(rank);
+            is_replaced |= rank < *owner;
+            *owner = rank.min(*owner);
+        }
+        all.files.retain(|path, _| self.owner(path).is_none());
+        for (rank, (listing, times)) in &self.written {
+            let files = listing.files.iter();
+            for (path, stamp) in files.filter(|(path, _)| self.owner(path) == Some(*rank)) {
+                let changed = times.get(path).copied().unwrap_or(stamp.changed);
+                all.files.insert(path.clone(), Stamp { changed, ..*stamp });
+                let above = |matches: &BTreeSet<PathBuf>| {
+                    let above = path.ancestors().filter(|path| matches.contains(*path));
+                    Vec::from_iter(above.map(Path::to_owned))
+                };
+                all.checkpoints.extend(above(&listing.checkpoints));
+                all.others.extend(above(&listing.others));
+            }
+        }
+        Ok(is_replaced)
+    }
+
+    /// After a member has left, its last answer stays, so that a checkpoint that is already copied can still count.
+    fn renew(&mut self) -> io::Result<()> {
+        let Some(answers) = self.ask(&Question::List)? else {
+            return Ok(());
+        };
+        // An answer is not repeated, so the error of one member must not hide those of the others.
+        let mut result = Ok(());
+        for (rank, answer) in (1..).zip(answers) {
+            match read_answer::<Option<(Listing, Duration)>>(rank, &answer) {
+                Ok((Some((listing, their_time)), _)) => {
+                    let (old, old_times) = self.written.remove(&rank).unwrap_or_default();
+                    let time = |(path, stamp): (&PathBuf, &Stamp)| {
+                        let is_same = old.files.get(path) == Some(stamp);
+                        let known = old_times.get(path).copied().filter(|_| is_same);
+                        let age = their_time.saturating_sub(stamp.changed);
+                        (path.clone(), known.unwrap_or(now().saturating_sub(age)))
+                    };
+                    let times = listing.files.iter().map(time).collect();
+                    self.written.insert(rank, (listing, times));
+                }
+                Ok((None, _)) => {}
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    /// Whether one of them has failed, so that it may not have written its part.
+    pub fn misses_member(&self) -> bool {
+        self.team.as_ref().is_some_and(Handle::misses_member)
+    }
+
+    pub fn has_signal(&self) -> bool {
+        self.team.as_ref().is_some_and(Handle::has_signal)
+    }
+
+    /// Whether one of their processes has a matching file open for writing.
+    ///
+    /// # Errors
+    /// One has left, and checkpoints need files from other folders.
+    pub fn has_writers(&self) -> io::Result<bool> {
+        let answers = match self.ask(&Question::Writers)? {
+            None if self.owners.values().any(|rank| *rank > 0) => return Err(has_left()),
+            answers => answers.unwrap_or_default(),
+        };
+        (1..).zip(answers).try_fold(false, |any, (rank, answer)| {
+            Ok(any | read_answer::<bool>(rank, &answer)?.0)
+        })
+    }
+
+    /// The member that has a file, unless that is the first one.
+    fn owner(&self, path: &Path) -> Option<usize> {
+        self.owners.get(path).copied().filter(|rank| *rank > 0)
+    }
+
+    /// Up to `bytes` bytes of a file of any member. `work`: the working directory of the first one.
+    pub fn read(&self, work: &Path, path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
+        let Some(rank) = self.owner(path) else {
+            return read(&work.join(path), offset, bytes);
+        };
+        let question = Question::Read {
+            rank,
+            path: path.to_owned(),
+            offset,
+            bytes,
+        };
+        let answers = self.ask(&question)?.ok_or_else(has_left)?;
+        match read_answer(rank, &answers[rank - 1])? {
+            (true, piece) => Ok(piece.to_vec()),
+            (false, _) => Err(io::ErrorKind::NotFound.into()),
+        }
+    }
+
+    /// Copies a file of any member.
+    pub fn copy(&self, work: &Path, path: &Path, to: &Path) -> io::Result<()> {
+        if self.owner(path).is_none() {
+            return std::fs::copy(work.join(path), to).map(drop);
+        }
+        let (mut copy, mut offset) = (File::create(to)?, 0);
+        loop {
+            let piece = self.read(work, path, offset, PIECE_BYTES)?;
+            copy.write_all(&piece)?;
+            if (piece.len() as u64) < PIECE_BYTES {
+                return Ok(());
+            }
+            offset += PIECE_BYTES;
+        }
+    }
+
+    fn ask(&self, question: &Question) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let (team, question) = (self.team.as_ref(), encode(question)?);
+        Ok(team.and_then(|team| team.ask(question)))
+    }
+}
+
+fn read_answer<T: DeserializeOwned>(rank: usize, answer: &[u8]) -> io::Result<(T, &[u8])> {
+    let (result, rest) = decode::<Result<T, String>>(answer)?;
+    let value = result.map_err(|error| io::Error::other(format!("worker {rank}: {error}")))?;
+    Ok((value, rest))
+}
+
+fn has_left() -> io::Error {
+    io::Error::other("a worker that has a part of the files has ended, or cannot be reached")
+}
+
+fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
+    let (mut file, mut piece) = (File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(offset))?;
+    file.take(bytes.min(PIECE_BYTES)).read_to_end(&mut piece)?;
+    Ok(piece)
+}
+
+fn now() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}

@@ -1,0 +1,69 @@
+//! Recognises by their names the files that several processes write side by side for one checkpoint, such as `rank0.pt` and `rank1.pt`.
+
+use std::path::Path;
+
+/// Words before a number that say what it counts.
+const RANK_WORDS: [&str; 7] = ["rank", "shard", "part", "proc", "process", "worker", "gpu"];
+const PROGRESS_WORDS: [&str; 7] = ["epoch", "ep", "e", "step", "iter", "iteration", "it"];
+
+/// Two paths differ only in a number that may be a rank.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ranks {
+    /// The name says so.
+    Named,
+    /// It may also count epochs.
+    Possible,
+}
+
+/// `processes`: their number in the whole trial.
+pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<Ranks> {
+    let (a, b) = (pieces(a.to_str()?), pieces(b.to_str()?));
+    let mut different = (0..a.len().min(b.len())).filter(|i| a[*i] != b[*i]);
+    let at = different.next()?;
+    let is_rank = |piece: &str| piece.parse::<u32>().is_ok_and(|rank| rank < processes);
+    if a.len() != b.len() || different.next().is_some() || !is_rank(a[at]) || !is_rank(b[at]) {
+        return None;
+    }
+    let before = a[..at].last().map_or("", |text| text);
+    let before = before.trim_end_matches(['-', '_', '=', '.']);
+    let word = before.rsplit(|c: char| !c.is_ascii_alphabetic()).next()?;
+    let is_among = |words: &[&str]| words.iter().any(|one| one.eq_ignore_ascii_case(word));
+    match is_among(&RANK_WORDS) {
+        true => Some(Ranks::Named),
+        false => (!is_among(&PROGRESS_WORDS)).then_some(Ranks::Possible),
+    }
+}
+
+/// The numbers of a text, and what is between them.
+fn pieces(mut text: &str) -> Vec<&str> {
+    let mut pieces = Vec::new();
+    while let Some(first) = text.chars().next() {
+        let end = text.find(|c: char| c.is_ascii_digit() != first.is_ascii_digit());
+        let (piece, rest) = text.split_at(end.unwrap_or(text.len()));
+        pieces.push(piece);
+        text = rest;
+    }
+    pieces
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranks_are_small_numbers_that_count_no_epochs() {
+        for (a, b, expected) in [
+            ("out/rank0.pt", "out/rank3.pt", Some(Ranks::Named)),
+            ("e7-Shard_00/a", "e7-Shard_01/a", Some(Ranks::Named)),
+            ("model_1.pt", "model_0.pt", Some(Ranks::Possible)),
+            ("0.pt", "1.pt", Some(Ranks::Possible)),
+            ("rank0.pt", "rank4.pt", None),
+            ("rank0.pt", "rank0.pt", None),
+            ("rank0.pt", "rank1.pt2", None),
+            ("epoch=0.pt", "epoch=1.pt", None),
+            ("1-rank0.pt", "2-rank1.pt", None),
+        ] {
+            assert_eq!(compare(Path::new(a), Path::new(b), 4), expected, "{a} {b}");
+        }
+    }
+}

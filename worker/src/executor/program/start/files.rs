@@ -1,0 +1,182 @@
+//! Fills the working directory of a program, and restores its checkpoint. The first member on a machine does that for the others there.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::process::Command;
+
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::spec::Workdir;
+use bonfire_domain::view::{parameters_json, value_json};
+use serde_json::json;
+
+use super::environment::Environment;
+use super::preloader::Preloader;
+use super::{Launch, RESUME, group, habits, run_to_end, set};
+use crate::executor::program::folder::{self, Origin};
+use crate::executor::program::team::link::Link;
+use crate::executor::program::team::machines::{Folders, Machine};
+use crate::executor::program::{io_failed, root_cause};
+use crate::protocol::spool::note_sent;
+
+impl Launch<'_> {
+    /// Runs `setup` if this worker has not done so yet.
+    pub(super) fn set_up(&mut self) -> Result<Option<Environment>, AttemptEnd> {
+        let Some(setup) = &self.program.setup else {
+            return Ok(None);
+        };
+        let (trial, archive) = (self.trial, self.local.archive.as_ref());
+        let mut run = |command: Command| run_to_end(trial, command, &self.secrets, || {});
+        let parent = self.local.worker_dir.join("environments");
+        let seen = self.variables.affecting_setup(self.program);
+        let created = Environment::ensure(
+            &parent,
+            setup,
+            archive,
+            &seen,
+            &mut self.variables,
+            &mut run,
+        );
+        let created = created.map_err(|e| self.failed_step("setup", &e))?;
+        if let Some(installed) = created.installed() {
+            eprintln!("installed: {installed}");
+        }
+        Ok(Some(created))
+    }
+
+    /// Provides the files, the data, the checkpoint and the parameters. `link`: to the other members, which do the same meanwhile.
+    pub(super) fn add_inputs(
+        &mut self,
+        environment: Option<&Environment>,
+        preloader: Option<&Preloader>,
+        mut link: Option<&mut Link>,
+    ) -> Result<Option<Origin>, AttemptEnd> {
+        let trial = self.trial;
+        if let Some(link) = link.as_deref_mut() {
+            let folders = Folders {
+                spool: trial.begin.spool.clone(),
+                trial: self.local.trial_dir.clone(),
+            };
+            self.machine = Machine::find(link, folders).map_err(|e| self.missed_others(e))?;
+        }
+        // A preloader needs the files in any case.
+        if self.owns_folder() || preloader.is_some() {
+            self.fill(environment, preloader)?;
+        }
+        if self.owns_folder() {
+            // Restored files count as written by the program.
+            note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
+        } else if let Some(host) = &self.machine.host {
+            let shared = self.folder.work_in(&host.trial);
+            shared.map_err(io_failed("use the shared working directory"))?;
+        }
+        let members = trial.begin.order.members.len();
+        if members > 1 && trial.is_reporter() {
+            let is_split = self.machine.members < members;
+            habits::warn(trial, self.program, &self.folder.work, is_split);
+        }
+        let origin = self.restore(&mut link)?;
+        if !self.local.data.is_empty() {
+            let linked = self.folder.link_data(&self.local.data);
+            linked.map_err(io_failed("link the data"))?;
+            set(&mut self.variables, "BONFIRE_DATA", &self.folder.data);
+        }
+        self.write_parameters()?;
+        // No program may start in a folder that is not filled yet.
+        self.wait_for_all(&mut link)?;
+        Ok(origin)
+    }
+
+    /// Whether this member fills its working directory, and keeps the files in it.
+    pub(super) fn owns_folder(&self) -> bool {
+        !self.is_shared() || self.machine.host.is_none()
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.program.workdir == Some(Workdir::Shared)
+    }
+
+    fn fill(
+        &self,
+        environment: Option<&Environment>,
+        preloader: Option<&Preloader>,
+    ) -> Result<(), AttemptEnd> {
+        let fill_with = |fill: &dyn Fn(&Path) -> io::Result<()>| match preloader {
+            Some(preloader) => preloader.copy_files(&self.folder.work, fill),
+            None => fill(&self.folder.work),
+        };
+        match (environment, &self.local.archive) {
+            (Some(environment), _) => {
+                fill_with(&|to| environment.copy_files(to)).map_err(io_failed("copy the files"))
+            }
+            (None, Some(archive)) => {
+                fill_with(&|to| folder::unpack(archive, to)).map_err(io_failed("unpack the files"))
+            }
+            (None, None) => Ok(()),
+        }
+    }
+
+    fn restore(&mut self, link: &mut Option<&mut Link>) -> Result<Option<Origin>, AttemptEnd> {
+        let Some(checkpoint) = &self.trial.begin.resume else {
+            return Ok(None);
+        };
+        let step = checkpoint.manifest.step;
+        let not_restored = |e: io::Error| match e.kind() {
+            io::ErrorKind::Other => failed(Failure::DamagedCheckpoint { step }, root_cause(&e)),
+            // The checkpoint may be intact, for example if the disk of this machine is full.
+            _ => io_failed("restore the checkpoint")(e),
+        };
+        if self.machine.host.is_none() {
+            let unpacked = self.folder.unpack_checkpoint(checkpoint);
+            unpacked.map_err(not_restored)?;
+        }
+        self.wait_for_all(link)?;
+        if let Some(host) = &self.machine.host {
+            let taken = self.folder.take_checkpoint(&host.spool, self.owns_folder());
+            taken.map_err(not_restored)?;
+        }
+        // The host moves the files next.
+        self.wait_for_all(link)?;
+        let (path, origin) = self.folder.place_checkpoint().map_err(not_restored)?;
+        set(&mut self.variables, RESUME, &path);
+        if let Some(Origin { path, .. }) = &origin {
+            eprintln!("restored {} of step {step}", path.display());
+        }
+        Ok(origin)
+    }
+
+    fn write_parameters(&mut self) -> Result<(), AttemptEnd> {
+        let (spec, order) = (&self.trial.spec, &self.trial.begin.order);
+        let seed = spec.program_seed(&order.parameters);
+        let seed_variable = self.variables.0.entry("BONFIRE_SEED".to_owned());
+        seed_variable.or_insert_with(|| seed.to_string());
+        let mut params = json!({
+            "seed": value_json(&seed),
+            "parameters": parameters_json(&order.parameters),
+            "epochs": spec.has_planned_length().then_some(spec.train.epochs),
+            "trial": order.label,
+            "attempt": order.id.attempt.without_member().0,
+        });
+        if let Some(from) = &order.from {
+            params["from_epoch"] = json!(from.epoch);
+        }
+        if self.is_shared() {
+            // For `bonfire.save`: so many of all workers have this working directory.
+            params["sharing"] = json!([self.machine.members, order.members.len().max(1)]);
+        }
+        let written = fs::write(&self.folder.params, params.to_string());
+        written.map_err(io_failed("write the parameters"))
+    }
+
+    fn wait_for_all(&self, link: &mut Option<&mut Link>) -> Result<(), AttemptEnd> {
+        let all = link.as_mut().map(|link| link.exchange(&true)).transpose();
+        all.map(drop).map_err(|e| self.missed_others(e))
+    }
+
+    /// The member that has left reports the cause, such as a damaged checkpoint. This one must not be faster.
+    fn missed_others(&self, error: io::Error) -> AttemptEnd {
+        let told = self.trial.requested_end().map(AttemptEnd::on_order);
+        told.or_else(|| group::wait_for_restart(self.trial, true))
+            .unwrap_or_else(|| io_failed("wait for the other workers")(error))
+    }
+}

@@ -1,0 +1,123 @@
+//! Messages of any content between the members of an attempt. All members must make the matching calls in the same order.
+
+use std::io;
+
+use bonfire_collective::{Group, GroupError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// A longer message means that its sender is broken.
+const MESSAGE_BYTES_MAX: u32 = 64 << 20;
+/// A group only moves real numbers. It leaves their bits as they are.
+const WORD_BYTES: usize = size_of::<f32>();
+
+pub struct Link {
+    group: Group,
+    tag: u64,
+}
+
+impl Link {
+    pub fn new(group: Group) -> Link {
+        Link { group, tag: 0 }
+    }
+
+    pub fn rank(&self) -> usize {
+        self.group.rank()
+    }
+
+    pub fn size(&self) -> usize {
+        self.group.size()
+    }
+
+    /// Waits for all members. Returns what each has said, by rank.
+    pub fn exchange<T: Serialize + DeserializeOwned>(&mut self, own: &T) -> io::Result<Vec<T>> {
+        let (own, tag) = (encode(own)?, self.next_tag());
+        let ones = vec![1; self.size()];
+        let lengths = self.group.all_gather_slices(tag, &[length(&own)], &ones);
+        let lengths = read_lengths(&lengths.map_err(lost)?)?;
+        let all = self
+            .group
+            .all_gather_slices(tag + 1, &words(&own), &word_counts(&lengths));
+        let all = split(&all.map_err(lost)?, &lengths);
+        all.iter().map(|one| Ok(decode(one)?.0)).collect()
+    }
+
+    /// On the first member: sends a question to all others, and returns their answers.
+    pub fn ask(&mut self, question: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+        let (tag, ones) = (self.next_tag(), vec![1; self.size()]);
+        let group = &mut self.group;
+        let sent = group.broadcast(tag, 0, &mut [length(question)]);
+        sent.and_then(|()| group.broadcast(tag + 1, 0, &mut words(question)))
+            .map_err(lost)?;
+        let lengths = read_lengths(&group.gather(tag + 2, &[], &ones).map_err(lost)?)?;
+        let counts = [vec![0], word_counts(&lengths)].concat();
+        let all = group.gather(tag + 3, &[], &counts).map_err(lost)?;
+        Ok(split(&all, &lengths))
+    }
+
+    /// On the other members: waits for a question, and answers it.
+    pub fn answer(&mut self, find: impl FnOnce(&[u8]) -> io::Result<Vec<u8>>) -> io::Result<()> {
+        let tag = self.next_tag();
+        let (group, mut announced) = (&mut self.group, [0.0]);
+        group.broadcast(tag, 0, &mut announced).map_err(lost)?;
+        let lengths = read_lengths(&announced)?;
+        let mut question = vec![0.0; word_counts(&lengths)[0]];
+        group.broadcast(tag + 1, 0, &mut question).map_err(lost)?;
+        let answer = find(&split(&question, &lengths)[0])?;
+        let sent = group.gather(tag + 2, &[length(&answer)], &[]);
+        sent.and_then(|_| group.gather(tag + 3, &words(&answer), &[]))
+            .map(drop)
+            .map_err(lost)
+    }
+
+    /// The first of four.
+    fn next_tag(&mut self) -> u64 {
+        self.tag += 4;
+        self.tag
+    }
+}
+
+pub fn encode(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    postcard::to_stdvec(message).map_err(io::Error::other)
+}
+
+/// A message, and the bytes that follow it.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
+    postcard::take_from_bytes(bytes).map_err(io::Error::other)
+}
+
+fn lost(error: GroupError) -> io::Error {
+    io::Error::other(error.to_string())
+}
+
+fn length(message: &[u8]) -> f32 {
+    f32::from_bits(u32::try_from(message.len()).unwrap_or(u32::MAX))
+}
+
+fn read_lengths(words: &[f32]) -> io::Result<Vec<usize>> {
+    let read = |word: &f32| match word.to_bits() {
+        bytes @ ..=MESSAGE_BYTES_MAX => Ok(bytes as usize),
+        _ => Err(io::Error::other("a message has more than 64 MiB")),
+    };
+    words.iter().map(read).collect()
+}
+
+fn word_counts(lengths: &[usize]) -> Vec<usize> {
+    Vec::from_iter(lengths.iter().map(|bytes| bytes.div_ceil(WORD_BYTES)))
+}
+
+fn words(message: &[u8]) -> Vec<f32> {
+    let mut words = vec![0.0; message.len().div_ceil(WORD_BYTES)];
+    bytemuck::cast_slice_mut::<f32, u8>(&mut words)[..message.len()].copy_from_slice(message);
+    words
+}
+
+fn split(words: &[f32], lengths: &[usize]) -> Vec<Vec<u8>> {
+    let mut rest: &[u8] = bytemuck::cast_slice(words);
+    let next = |bytes: &usize| {
+        let (message, after) = rest.split_at(bytes.next_multiple_of(WORD_BYTES));
+        rest = after;
+        message[..*bytes].to_vec()
+    };
+    lengths.iter().map(next).collect()
+}
