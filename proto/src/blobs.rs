@@ -58,6 +58,8 @@ pub struct HttpClient {
     token: Token,
     http: Client<Connector, Body>,
     store: Arc<SignedClient>,
+    /// A permit for each byte of the pieces that may be on their way to the store.
+    piece_memory: Arc<tokio::sync::Semaphore>,
     /// How long a failed transfer is repeated at least, so that it waits for a new leader.
     retry_time: Duration,
     on_progress: Arc<dyn Fn(u64) + Send + Sync>,
@@ -103,6 +105,7 @@ impl HttpClient {
             token: token.clone(),
             http,
             store: Arc::default(),
+            piece_memory: Arc::new(tokio::sync::Semaphore::new(pieces::MEMORY_BYTES_MAX)),
             retry_time,
             on_progress: Arc::new(|_| {}),
         }

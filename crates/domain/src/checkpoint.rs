@@ -57,7 +57,7 @@ pub struct CheckpointManifest {
 
 /// The format number written into new manifests.
 pub const CHECKPOINT_FORMAT: u16 = 1;
-/// Maximum size of a manifest in bytes, enough for a checkpoint of about 400 GB.
+/// Maximum size of a manifest in bytes, enough for as many chunks as a checkpoint may have.
 pub const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
 impl CheckpointManifest {
@@ -102,8 +102,19 @@ pub struct CheckpointPart {
     pub chunks: Vec<BlobRef>,
 }
 
-/// Largest chunk of a part, in bytes.
+/// Size of the first chunks of a part, and of all chunks that earlier versions wrote, in bytes.
 pub const CHUNK_BYTES: usize = 4 << 20;
+/// Size of the largest chunks, in bytes.
+pub const CHUNK_BYTES_MAX: u64 = 256 << 20;
+
+/// The size in bytes of the chunk that begins at this offset of a part, unless the part ends before.
+///
+/// Each chunk takes about 70 bytes of the replicated state, so chunks grow with their part: each has up to a quarter of what came before it.
+/// The size depends on nothing else, so data that stays in its place has the same chunks in each checkpoint, and is stored once.
+pub fn chunk_bytes(offset: u64) -> u64 {
+    let bytes = (offset / 4).clamp(CHUNK_BYTES as u64, CHUNK_BYTES_MAX);
+    1 << bytes.ilog2()
+}
 
 /// Decides which checkpoints of a trial to delete, and returns their steps in ascending order.
 ///
@@ -158,6 +169,19 @@ mod tests {
         let all: Vec<(u64, Option<f64>)> = (1..).zip(values.iter().copied()).collect();
         let found = decide_retention(&all, last, best, pinned, |a, b| b.total_cmp(&a));
         assert_eq!(found, deleted, "{values:?} last={last} best={best}");
+    }
+
+    #[test]
+    fn chunks_grow_so_that_large_checkpoints_have_few() {
+        let count = |bytes: u64| {
+            let offsets = std::iter::successors(Some(0), |at| Some(at + chunk_bytes(*at)));
+            offsets.take_while(|offset| *offset < bytes).count()
+        };
+        assert_eq!(count(32 << 20), 8);
+        assert_eq!(count(1 << 30), 28);
+        assert_eq!(count(2 << 40), 8_216);
+        // 1,024 workers, each with its share of 2 TiB. Released coordinators accept 65,536 chunks.
+        assert_eq!(1_024 * count(2 << 30), 32_768);
     }
 
     #[test]

@@ -22,6 +22,8 @@ use crate::client::ClientError;
 
 /// Maximum number of pieces of a blob that are sent at a time.
 const PARALLEL_MAX: usize = 4;
+/// Maximum size of the pieces of all blobs that a client and its clones send at a time.
+pub(super) const MEMORY_BYTES_MAX: usize = 128 << 20;
 
 /// Reads the pieces of a blob in order, and computes its digest.
 struct Reader {
@@ -106,13 +108,21 @@ impl HttpClient {
             {
                 return Ok(end);
             }
+            let range = piece_range(bytes, index);
+            let memory = Arc::clone(&self.piece_memory);
+            let permit = memory
+                .acquire_many_owned((range.end - range.start) as u32)
+                .await;
             let read = spawn_blocking(move || reader.read(index, digest).map(|p| (reader, p)));
             let piece;
             (reader, piece) = read.await.map_err(interrupted)??;
             (self.on_progress)(position);
             position += piece.len() as u64;
             let (client, path) = (self.clone(), Arc::clone(&path));
-            sending.spawn(async move { client.send_piece(&path, index, piece).await });
+            sending.spawn(async move {
+                let _permit = permit;
+                client.send_piece(&path, index, piece).await
+            });
         }
         while let Some(sent) = sending.join_next().await {
             if let Sent::Ended(end) = joined(sent)? {

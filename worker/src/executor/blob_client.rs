@@ -1,6 +1,6 @@
 //! Downloads and uploads blobs through the agent's [`BlobSocket`]. Calls wait while the fleet is away, and fail once the attempt has ended.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
@@ -40,14 +40,12 @@ impl BlobSocket {
         }))
     }
 
-    /// Uploads a chunk of a checkpoint.
-    pub(super) fn upload_chunk(&self, bytes: &[u8]) -> io::Result<BlobRef> {
-        let mut upload = Upload(self.send(BlobRequest::WriteChunk)?);
-        upload.write_all(bytes)?;
-        upload.sync()?;
-        Ok(BlobRef {
-            digest: Digest::of(bytes),
-            bytes: bytes.len() as u64,
+    /// Begins the upload of a chunk of a checkpoint.
+    pub(super) fn begin_chunk(&self) -> io::Result<ChunkUpload> {
+        let upload = Upload(self.send(BlobRequest::WriteChunk)?);
+        Ok(ChunkUpload {
+            upload: BufWriter::with_capacity(PART_BYTES_MAX, upload),
+            hash: blake3::Hasher::new(),
         })
     }
 
@@ -82,6 +80,34 @@ impl BlobReader for BlobSocket {
     fn read_range(&self, blob: BlobRef, range: Range<u64>) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
         self.download(blob, Some(range), &mut bytes).map(|()| bytes)
+    }
+}
+
+/// A chunk on its way to the agent, which uploads it when it is complete. It is not held in memory.
+pub(super) struct ChunkUpload {
+    upload: BufWriter<Upload>,
+    hash: blake3::Hasher,
+}
+
+impl ChunkUpload {
+    /// Number of bytes so far.
+    pub fn bytes(&self) -> u64 {
+        self.hash.count()
+    }
+
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.hash.update(bytes);
+        self.upload.write_all(bytes)
+    }
+
+    /// Waits until the fleet has it.
+    pub fn finish(mut self) -> io::Result<BlobRef> {
+        self.upload.flush()?;
+        self.upload.get_mut().sync()?;
+        Ok(BlobRef {
+            digest: Digest(*self.hash.finalize().as_bytes()),
+            bytes: self.hash.count(),
+        })
     }
 }
 

@@ -3,18 +3,20 @@
 //! The files are not synced to disk, because the coordinator does that before it acknowledges an upload. If this machine fails before, the
 //! attempt is lost anyway.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bonfire_domain::Digest;
 use bonfire_domain::checkpoint::{
-    CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart,
+    CHECKPOINT_FORMAT, CHUNK_BYTES, CheckpointManifest, CheckpointPart, chunk_bytes,
 };
 use bonfire_domain::dataset::BlobRef;
 use bonfire_engine::{SavedPart, Sink, Snapshot};
 use bonfire_proto::wire::CHUNKS_MAX;
 
+use crate::machine::disk::blob_of;
 use crate::protocol::frames::LocalCheckpoint;
 
 /// Name of the part of a checkpoint that contains an archive of a program's files.
@@ -23,6 +25,10 @@ pub const FILES_PART: &str = "files";
 /// Names of the parts. With several models, those of the second have names such as `weights.2`.
 const WEIGHTS: &str = "weights";
 const OPTIMIZER: &str = "optimizer";
+/// Name of the file of a chunk whose digest is not known yet.
+const INCOMPLETE: &str = "incomplete";
+/// Number of bytes that are read from a chunk at a time.
+const READ_BYTES: usize = 256 << 10;
 
 /// Why a checkpoint cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +51,7 @@ pub(super) enum LoadError {
     },
 }
 
-/// Writes the parts of each model, and then `manifest`, into `dir`. Holds only one chunk in memory.
+/// Writes the parts of each model, and then `manifest`, into `dir`. Holds only 4 MiB in memory.
 ///
 /// Returns the blob of the manifest and those of all chunks, without duplicates.
 ///
@@ -65,6 +71,7 @@ pub(super) fn write(
             dir,
             on_full_disk,
             buffer: Vec::with_capacity(CHUNK_BYTES),
+            hash: blake3::Hasher::new(),
             parts: Vec::new(),
             model: 0,
         };
@@ -72,18 +79,14 @@ pub(super) fn write(
             chunks.model = model;
             snapshot(&mut chunks)?;
         }
-        chunks.flush()?;
+        chunks.end_chunk()?;
         let ChunkWriter {
             parts,
             on_full_disk,
             ..
         } = chunks;
         manifest.parts = parts;
-        let chunks: Vec<BlobRef> = manifest.chunks().into_iter().collect();
-        if chunks.len() > CHUNKS_MAX {
-            // The coordinator would refuse it, and with it all later events of this worker.
-            return Err(io::Error::other("it has more than 256 GiB, the maximum"));
-        }
+        let chunks = chunks_of(&manifest)?;
         let json = serde_json::to_vec(&manifest).map_err(io::Error::other)?;
         Ok((write_blob(dir, &json, on_full_disk)?, chunks))
     });
@@ -94,12 +97,26 @@ pub(super) fn write(
     written
 }
 
+/// All chunks of a checkpoint, without duplicates.
+///
+/// # Errors
+/// There are too many. The coordinator would refuse the checkpoint, and with it all later events of this worker.
+pub(super) fn chunks_of(manifest: &CheckpointManifest) -> io::Result<Vec<BlobRef>> {
+    let chunks: Vec<BlobRef> = manifest.chunks().into_iter().collect();
+    if chunks.len() > CHUNKS_MAX {
+        return Err(io::Error::other("it has more than 2 TiB, the maximum"));
+    }
+    Ok(chunks)
+}
+
 /// Splits the data of a snapshot into chunks, and writes each one.
 struct ChunkWriter<'a> {
     dir: &'a Path,
     on_full_disk: &'a mut dyn FnMut(&io::Error) -> bool,
-    /// Data of an incomplete chunk.
+    /// Data of the current chunk that is not in its file yet.
     buffer: Vec<u8>,
+    /// Of the data that is in that file.
+    hash: blake3::Hasher,
     /// The last part is still being written.
     parts: Vec<CheckpointPart>,
     /// Index of the current model.
@@ -107,12 +124,41 @@ struct ChunkWriter<'a> {
 }
 
 impl ChunkWriter<'_> {
+    /// Appends the buffer to the file of the current chunk.
     fn flush(&mut self) -> io::Result<()> {
-        if self.buffer.is_empty() {
+        let (path, offset) = (self.dir.join(INCOMPLETE), self.hash.count());
+        retry_if_full(self.on_full_disk, || {
+            let mut options = File::options();
+            let file = options
+                .write(true)
+                .create(true)
+                .truncate(offset == 0)
+                .open(&path)?;
+            file.write_all_at(&self.buffer, offset).inspect_err(|_| {
+                // What was written of it takes up space.
+                let _ = file.set_len(offset);
+            })
+        })?;
+        self.hash.update(&self.buffer);
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Completes the current chunk, if there is one.
+    fn end_chunk(&mut self) -> io::Result<()> {
+        if !self.buffer.is_empty() {
+            self.flush()?;
+        }
+        let blob = BlobRef {
+            digest: Digest(*self.hash.finalize().as_bytes()),
+            bytes: self.hash.count(),
+        };
+        if blob.bytes == 0 {
             return Ok(());
         }
-        let blob = write_blob(self.dir, &self.buffer, self.on_full_disk)?;
-        self.buffer.clear();
+        let (from, to) = (self.dir.join(INCOMPLETE), self.dir.join(blob.digest.hex()));
+        retry_if_full(self.on_full_disk, || fs::rename(&from, &to))?;
+        self.hash.reset();
         let part = self.parts.last_mut();
         let part = part.ok_or_else(|| io::Error::other("bytes before any part"))?;
         part.bytes += blob.bytes;
@@ -123,7 +169,7 @@ impl ChunkWriter<'_> {
 
 impl Sink for ChunkWriter<'_> {
     fn begin(&mut self, part: SavedPart) -> io::Result<()> {
-        self.flush()?;
+        self.end_chunk()?;
         let name = match part {
             SavedPart::Weights => WEIGHTS,
             SavedPart::Optimizer => OPTIMIZER,
@@ -145,6 +191,10 @@ impl Sink for ChunkWriter<'_> {
             bytes = rest;
             if self.buffer.len() == CHUNK_BYTES {
                 self.flush()?;
+                let offset = self.parts.last().map_or(0, |part| part.bytes);
+                if self.hash.count() >= chunk_bytes(offset) {
+                    self.end_chunk()?;
+                }
             }
         }
         Ok(())
@@ -203,7 +253,7 @@ fn is_full(error: &io::Error) -> bool {
 pub(super) fn read<T>(
     checkpoint: &LocalCheckpoint,
     model: usize,
-    load: impl FnOnce(Vec<u8>, &mut dyn io::Read) -> T,
+    load: impl FnOnce(Vec<u8>, &mut dyn Read) -> T,
 ) -> Result<T, LoadError> {
     let found = checkpoint.manifest.format;
     if found != CHECKPOINT_FORMAT {
@@ -211,17 +261,62 @@ pub(super) fn read<T>(
     }
     let part = find_part(checkpoint, part_name(WEIGHTS, model))?;
     let mut weights = Vec::with_capacity(part.bytes as usize);
-    for chunk in &part.chunks {
-        weights.extend_from_slice(&read_chunk(checkpoint, chunk.digest)?);
-    }
+    let mut reader = PartReader::new(checkpoint, part);
+    // Its error is in `damage`.
+    let _ = reader.read_to_end(&mut weights);
+    reader.damage.map_or(Ok(()), Err)?;
     let part = find_part(checkpoint, part_name(OPTIMIZER, model))?;
-    let mut damage = None;
-    let chunks = part.chunks.iter().map_while(|chunk| {
-        let bytes = read_chunk(checkpoint, chunk.digest);
-        bytes.map_err(|error| damage = Some(error)).ok()
-    });
-    let loaded = load(weights, &mut ChunkReader::new(chunks.fuse()));
-    damage.map_or(Ok(loaded), Err)
+    let mut reader = PartReader::new(checkpoint, part);
+    let loaded = load(weights, &mut reader);
+    reader.damage.map_or(Ok(loaded), Err)
+}
+
+/// Reads a part of a checkpoint from the files of its chunks. Each chunk is checked before its first byte is passed on.
+pub(super) struct PartReader<'a> {
+    checkpoint: &'a LocalCheckpoint,
+    chunks: std::slice::Iter<'a, BlobRef>,
+    current: Option<(Digest, BufReader<File>)>,
+    /// The first error. All later reads fail with it, too.
+    damage: Option<LoadError>,
+}
+
+impl<'a> PartReader<'a> {
+    pub fn new(checkpoint: &'a LocalCheckpoint, part: &'a CheckpointPart) -> PartReader<'a> {
+        PartReader {
+            checkpoint,
+            chunks: part.chunks.iter(),
+            current: None,
+            damage: None,
+        }
+    }
+
+    fn read_checked(&mut self, buffer: &mut [u8]) -> Result<usize, LoadError> {
+        loop {
+            if let Some((digest, file)) = &mut self.current {
+                let digest = *digest;
+                let read = file.read(buffer);
+                let count = read.map_err(|source| LoadError::Read { digest, source })?;
+                if count > 0 || buffer.is_empty() {
+                    return Ok(count);
+                }
+            }
+            let Some(chunk) = self.chunks.next() else {
+                return Ok(0);
+            };
+            let file = open_chunk(self.checkpoint, chunk.digest)?;
+            self.current = Some((chunk.digest, BufReader::with_capacity(READ_BYTES, file)));
+        }
+    }
+}
+
+impl Read for PartReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = match self.damage.take() {
+            Some(damage) => Err(damage),
+            None => self.read_checked(buffer),
+        };
+        read.map_err(|damage| io::Error::other(self.damage.insert(damage).to_string()))
+    }
 }
 
 /// Reads the bytes of several chunks, and frees each one when it has been read.
@@ -237,7 +332,7 @@ impl<I: Iterator<Item = Vec<u8>>> ChunkReader<I> {
     }
 }
 
-impl<I: Iterator<Item = Vec<u8>>> io::Read for ChunkReader<I> {
+impl<I: Iterator<Item = Vec<u8>>> Read for ChunkReader<I> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.position() == self.current.get_ref().len() as u64 {
             self.current = io::Cursor::default();
@@ -266,177 +361,20 @@ fn find_part(checkpoint: &LocalCheckpoint, name: String) -> Result<&CheckpointPa
     Ok(part)
 }
 
-fn read_chunk(checkpoint: &LocalCheckpoint, digest: Digest) -> Result<Vec<u8>, LoadError> {
+fn open_chunk(checkpoint: &LocalCheckpoint, digest: Digest) -> Result<File, LoadError> {
     let mut files = checkpoint.files.iter();
     let file = files.find(|file| file.blob.digest == digest);
     let file = file.ok_or(LoadError::NoChunk { digest })?;
-    let chunk = fs::read(&file.path).map_err(|source| LoadError::Read { digest, source })?;
-    let found = Digest::of(&chunk);
+    let unreadable = |source| LoadError::Read { digest, source };
+    let found = blob_of(&file.path).map_err(unreadable)?.digest;
     if found != digest {
         return Err(LoadError::Damaged {
             expected: digest,
             found,
         });
     }
-    Ok(chunk)
+    File::open(&file.path).map_err(unreadable)
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use bonfire_engine::Saved;
-
-    use super::*;
-    use crate::protocol::frames::LocalBlob;
-
-    fn manifest() -> CheckpointManifest {
-        CheckpointManifest {
-            format: CHECKPOINT_FORMAT,
-            step: 7,
-            epoch: 1,
-            best: Some(0.5),
-            spec: Digest::of(b"spec"),
-            prepared: None,
-            numerics: "class".into(),
-            exact: true,
-            threads: Some(1),
-            metrics: vec![],
-            parts: vec![],
-        }
-    }
-
-    /// Writes a checkpoint, calls `damage` with its folder and chunks, and reads it.
-    fn write_and_read(damage: impl Fn(&Path, &[BlobRef])) -> Result<Saved, LoadError> {
-        let dir = tempfile::tempdir().unwrap();
-        let (manifest_blob, chunks) =
-            write(dir.path(), manifest(), vec![snapshot()], &mut |_| false).unwrap();
-        damage(dir.path(), &chunks);
-        let json = fs::read(dir.path().join(manifest_blob.digest.hex())).unwrap();
-        assert_eq!(Digest::of(&json), manifest_blob.digest);
-        let files = chunks
-            .iter()
-            .map(|blob| LocalBlob {
-                blob: *blob,
-                path: dir.path().join(blob.digest.hex()),
-            })
-            .collect();
-        let checkpoint = LocalCheckpoint {
-            manifest: serde_json::from_slice(&json).unwrap(),
-            files,
-        };
-        read(&checkpoint, 0, saved_of)
-    }
-
-    fn saved_of(weights: Vec<u8>, state: &mut dyn io::Read) -> Saved {
-        let mut optimizer = Vec::new();
-        state.read_to_end(&mut optimizer).unwrap();
-        Saved { weights, optimizer }
-    }
-
-    fn saved() -> Saved {
-        let weights: Vec<u8> = (0..CHUNK_BYTES + 5).map(|n| (n % 251) as u8).collect();
-        Saved {
-            weights,
-            optimizer: vec![1, 2, 3],
-        }
-    }
-
-    /// The same data, in pieces of other sizes than the chunks.
-    fn snapshot() -> Snapshot {
-        Box::new(|sink| {
-            let Saved { weights, optimizer } = saved();
-            sink.begin(SavedPart::Weights)?;
-            weights
-                .chunks(100_003)
-                .try_for_each(|piece| sink.write(piece))?;
-            sink.begin(SavedPart::Optimizer)?;
-            sink.write(&optimizer)
-        })
-    }
-
-    #[test]
-    fn written_checkpoints_can_be_read() {
-        assert_eq!(write_and_read(|_, _| {}).unwrap(), saved());
-    }
-
-    #[test]
-    fn each_model_has_its_own_parts() {
-        let second = |sink: &mut dyn Sink| {
-            sink.begin(SavedPart::Weights)?;
-            sink.write(&[9])?;
-            sink.begin(SavedPart::Optimizer)?;
-            sink.write(&[8])
-        };
-        let dir = tempfile::tempdir().unwrap();
-        let models: Vec<Snapshot> = vec![snapshot(), Box::new(second)];
-        let (manifest_blob, chunks) =
-            write(dir.path(), manifest(), models, &mut |_| false).unwrap();
-        let json = fs::read(dir.path().join(manifest_blob.digest.hex())).unwrap();
-        let local = |blob: &BlobRef| LocalBlob {
-            blob: *blob,
-            path: dir.path().join(blob.digest.hex()),
-        };
-        let checkpoint = LocalCheckpoint {
-            manifest: serde_json::from_slice(&json).unwrap(),
-            files: chunks.iter().map(local).collect(),
-        };
-        assert_eq!(read(&checkpoint, 0, saved_of).unwrap(), saved());
-        let second = read(&checkpoint, 1, saved_of).unwrap();
-        assert_eq!((second.weights, second.optimizer), (vec![9], vec![8]));
-        assert!(
-            matches!(read(&checkpoint, 2, saved_of), Err(LoadError::NoPart(name)) if name == "weights.3")
-        );
-    }
-
-    #[test]
-    fn damaged_and_missing_chunks_are_errors() {
-        let flipped = write_and_read(|dir, chunks| {
-            let path = dir.join(chunks[0].digest.hex());
-            let mut bytes = fs::read(&path).unwrap();
-            bytes[0] ^= 1;
-            fs::write(path, bytes).unwrap();
-        });
-        assert!(
-            matches!(flipped, Err(LoadError::Damaged { .. })),
-            "{flipped:?}"
-        );
-        let missing = write_and_read(|dir, chunks| {
-            fs::remove_file(dir.join(chunks[1].digest.hex())).unwrap();
-        });
-        let is_error = matches!(missing, Err(LoadError::Read { .. }));
-        assert!(is_error, "{missing:?}");
-    }
-
-    #[test]
-    fn write_errors_are_returned() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("file"), b"").unwrap();
-        assert!(
-            write(
-                &dir.path().join("file").join("below"),
-                manifest(),
-                vec![snapshot()],
-                &mut |_| panic!("it is not full"),
-            )
-            .is_err()
-        );
-    }
-
-    #[test]
-    fn writes_to_a_full_disk_are_repeated_until_the_callback_returns_false() {
-        let fail = || Err(io::Error::from(io::ErrorKind::StorageFull));
-        let (mut tries, mut calls) = (0, 0);
-        let mut on_full_disk = |_: &io::Error| {
-            calls += 1;
-            true
-        };
-        let written = retry_if_full(&mut on_full_disk, || {
-            tries += 1;
-            if tries < 3 { fail() } else { Ok(()) }
-        });
-        assert!(written.is_ok());
-        assert_eq!((tries, calls), (3, 2));
-        let given_up = retry_if_full(&mut |_| false, fail);
-        assert_eq!(given_up.unwrap_err().kind(), io::ErrorKind::StorageFull);
-    }
-}
+mod tests;

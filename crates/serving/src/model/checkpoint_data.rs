@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 
 use bonfire_client::{Client, Error, cannot_write};
 use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::{
-    CHUNK_BYTES, CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX,
-};
+use bonfire_domain::checkpoint::{CheckpointManifest, CheckpointPart, MANIFEST_BYTES_MAX};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::view::CheckpointDocument;
+use bonfire_proto::blobs::signed::{piece_count, piece_range};
 use bonfire_proto::client::ClientError;
 use tempfile::TempDir;
 use tokio_util::task::AbortOnDropHandle;
@@ -67,6 +66,8 @@ pub fn metrics(manifest: &CheckpointManifest) -> impl Iterator<Item = &(String, 
 
 /// Reads a part in order and checks the digest of each chunk. `trial` is only used for errors.
 ///
+/// Large chunks are read in pieces and checked at their end. So after an error, the consumer must discard all that it got.
+///
 /// # Errors
 /// A chunk is missing or damaged, the part has a wrong length, or the consumer fails.
 pub async fn read_part(
@@ -79,21 +80,39 @@ pub async fn read_part(
     let mut transfer = client
         .reporter
         .transfer(&format!("reading {}", part.name), "bytes");
-    let (mut bytes, mut ahead, mut downloads) = (0, part.chunks.iter(), VecDeque::new());
-    for chunk in &part.chunks {
+    let of_chunk = |chunk: BlobRef| (0..piece_count(chunk.bytes)).map(move |index| (chunk, index));
+    let pieces: Vec<(BlobRef, u64)> = part.chunks.iter().copied().flat_map(of_chunk).collect();
+    let (mut bytes, mut ahead, mut downloads) = (0, pieces.iter(), VecDeque::new());
+    let mut hash = blake3::Hasher::new();
+    for &(chunk, index) in &pieces {
         let free = blobs.transfers_max() - downloads.len();
-        for &BlobRef { digest, bytes } in ahead.by_ref().take(free) {
-            let (blobs, bytes_max) = (blobs.clone(), bytes.max(CHUNK_BYTES as u64));
-            let download = tokio::spawn(async move { blobs.get(digest, bytes_max).await });
+        for &(BlobRef { digest, bytes }, index) in ahead.by_ref().take(free) {
+            let blobs = blobs.clone();
+            let download = tokio::spawn(async move {
+                match piece_count(bytes) {
+                    1 => blobs.get(digest, bytes).await,
+                    _ => blobs.get_range(digest, piece_range(bytes, index)).await,
+                }
+            });
             downloads.push_back(AbortOnDropHandle::new(download));
         }
         let Some(download) = downloads.pop_front() else {
             break;
         };
+        let failed = |error| {
+            download_failure(error, chunk.digest, trial).context(format!("part {}", part.name))
+        };
         let received = download.await.map_err(|e| Error::failed(e.to_string()))?;
-        let received = received.map_err(|e| {
-            download_failure(e, chunk.digest, trial).context(format!("part {}", part.name))
-        })?;
+        let received = received.map_err(failed)?;
+        if let count @ 2.. = piece_count(chunk.bytes) {
+            hash.update(&received);
+            if index + 1 == count
+                && Digest(*std::mem::take(&mut hash).finalize().as_bytes()) != chunk.digest
+            {
+                let text = format!("blob {} is damaged", chunk.digest.hex());
+                return Err(failed(ClientError::Damaged(text)));
+            }
+        }
         bytes += received.len() as u64;
         consume(&received)?;
         transfer.update(bytes, Some(part.bytes));

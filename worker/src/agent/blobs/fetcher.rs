@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
+use bonfire_domain::checkpoint::CHUNK_BYTES;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_proto::backoff::Backoff;
 use bonfire_proto::client::ClientError;
@@ -124,8 +125,8 @@ impl BlobFetcher {
 
     /// Downloads a blob into the cache, unless it is already there.
     ///
-    /// `recheck`: checks the digest of a cached file even if that was done before. So the file need not be synced to disk when it is
-    /// downloaded. For blobs of up to some megabytes.
+    /// `recheck`: checks the digest of a cached file even if that was done before. So a small file need not be synced to disk when it is
+    /// downloaded.
     ///
     /// # Errors
     /// [`FetchError::Gone`] if there is no intact copy; [`FetchError::Disk`].
@@ -137,7 +138,7 @@ impl BlobFetcher {
         }
         let path = &self.cache.path(blob.digest);
         let result = self.call(|coordinator| async move {
-            if !recheck {
+            if !recheck || blob.bytes > CHUNK_BYTES as u64 {
                 return coordinator.blobs.get_file(blob.digest, path).await;
             }
             let bytes = coordinator.blobs.get(blob.digest, blob.bytes).await?;

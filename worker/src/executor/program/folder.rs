@@ -1,15 +1,13 @@
 //! The files of an attempt that runs a program: working directory, data, and those with which it communicates.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
 
-use bonfire_domain::Digest;
-use bonfire_domain::checkpoint::CheckpointPart;
 use serde::{Deserialize, Serialize};
 
-use crate::executor::checkpoint_files::FILES_PART;
+use crate::executor::checkpoint_files::{FILES_PART, PartReader};
 use crate::protocol::frames::{LocalBlob, LocalCheckpoint};
 use crate::protocol::spool::{guest_lock, metrics_file, work_folder};
 
@@ -143,7 +141,7 @@ impl Folder {
                 _ => continue,
             };
             fs::create_dir_all(&into)?;
-            tar::Archive::new(ChunkReader::new(part, &checkpoint.files)?).unpack(into)?;
+            tar::Archive::new(PartReader::new(checkpoint, part)).unpack(into)?;
         }
         Ok(())
     }
@@ -263,46 +261,6 @@ pub(super) fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
 /// Makes a hard link, or a copy if the paths are on different disks.
 pub(super) fn link_file(from: &Path, to: &Path) -> io::Result<()> {
     fs::hard_link(from, to).or_else(|_| copy_file(from, to))
-}
-
-/// Reads a part of a checkpoint and checks the digest of each chunk.
-struct ChunkReader {
-    paths: std::vec::IntoIter<(Digest, PathBuf)>,
-    chunk: io::Cursor<Vec<u8>>,
-}
-
-impl ChunkReader {
-    fn new(part: &CheckpointPart, files: &[LocalBlob]) -> io::Result<ChunkReader> {
-        let path = |digest: Digest| {
-            let file = files.iter().find(|file| file.blob.digest == digest);
-            let file = file.ok_or_else(|| io::Error::other("a chunk is missing"))?;
-            Ok((digest, file.path.clone()))
-        };
-        let paths: io::Result<Vec<_>> = part.chunks.iter().map(|c| path(c.digest)).collect();
-        Ok(ChunkReader {
-            paths: paths?.into_iter(),
-            chunk: io::Cursor::default(),
-        })
-    }
-}
-
-impl Read for ChunkReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let read = self.chunk.read(buffer)?;
-            if read > 0 || buffer.is_empty() {
-                return Ok(read);
-            }
-            let Some((digest, path)) = self.paths.next() else {
-                return Ok(0);
-            };
-            let bytes = fs::read(path)?;
-            if Digest::of(&bytes) != digest {
-                return Err(io::Error::other("a chunk is damaged"));
-            }
-            self.chunk = io::Cursor::new(bytes);
-        }
-    }
 }
 
 #[cfg(test)]

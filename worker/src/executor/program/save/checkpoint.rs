@@ -10,12 +10,14 @@ use bonfire_domain::checkpoint::{
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::{AttemptId, Digest};
 use bonfire_engine::{SavedPart, Sink, Snapshot};
-use bonfire_proto::wire::CHUNKS_MAX;
 
 use crate::executor::checkpoint_files::{self, FILES_PART};
 use crate::executor::outbox::Outbox;
 use crate::executor::trial::{Position, Trial};
 use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
+
+/// Maximum number of large files that get a part of their own. Each part begins with small chunks, and 2 TiB must not have too many.
+const OWN_PARTS_MAX: usize = 1_000;
 
 /// A checkpoint whose files are not written yet.
 pub struct PendingCheckpoint {
@@ -103,10 +105,7 @@ impl PendingCheckpoint {
                 });
             }
         }
-        let chunks: Vec<BlobRef> = self.manifest.chunks().into_iter().collect();
-        if chunks.len() > CHUNKS_MAX {
-            return Err(io::Error::other("it has more than 256 GiB, the maximum"));
-        }
+        let chunks = checkpoint_files::chunks_of(&self.manifest)?;
         let json = serde_json::to_vec(&self.manifest)?;
         let manifest = BlobRef {
             digest: Digest::of(&json),
@@ -162,7 +161,7 @@ fn parts_beside(beside: &Path) -> io::Result<Vec<Snapshot>> {
             .strip_prefix(beside)
             .map_err(io::Error::other)?
             .to_owned();
-        if file.is_file() && file.len() < CHUNK_BYTES as u64 {
+        if file.is_file() && (file.len() < CHUNK_BYTES as u64 || groups.len() > OWN_PARTS_MAX) {
             groups[0].push((path, name));
         } else if file.is_file() {
             groups.push(vec![(path, name)]);

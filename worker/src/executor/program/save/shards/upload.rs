@@ -10,13 +10,14 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use bonfire_collective::Group;
-use bonfire_domain::checkpoint::CHUNK_BYTES;
+use bonfire_domain::checkpoint::chunk_bytes;
 use bonfire_domain::dataset::BlobRef;
 use serde::{Deserialize, Serialize};
 
 use super::super::checkpoint::append;
 use super::waiting::Waiting;
 use super::{LocalFiles, different_files, group_error};
+use crate::executor::blob_client::ChunkUpload;
 use crate::executor::program::folder::BESIDE;
 use crate::machine::disk::blob_of;
 use crate::protocol::frames::{BlobSocket, ExecutorMessage};
@@ -56,7 +57,7 @@ pub(super) fn upload(
         socket,
         progress: &progress,
         is_last: group.rank() + 1 == group.size(),
-        buffer: Vec::new(),
+        current: None,
         chunks: Vec::new(),
         is_closed: false,
     };
@@ -177,8 +178,8 @@ struct Upload<'a> {
     progress: &'a Progress,
     /// Whether this worker has the end of the archive.
     is_last: bool,
-    /// An incomplete chunk.
-    buffer: Vec<u8>,
+    /// An incomplete chunk, and the size at which it is complete.
+    current: Option<(ChunkUpload, u64)>,
     chunks: Vec<BlobRef>,
     /// Whether further bytes are dropped.
     is_closed: bool,
@@ -232,10 +233,8 @@ impl Upload<'_> {
         if self.progress.is_useless.load(Ordering::Relaxed) {
             return Err(not_saved());
         }
-        if !self.buffer.is_empty() {
-            let blob = self
-                .socket
-                .upload_chunk(&std::mem::take(&mut self.buffer))?;
+        if let Some((chunk, _)) = self.current.take() {
+            let blob = chunk.finish()?;
             self.chunks.push(blob);
             let left = &self.progress.left_bytes;
             left.fetch_sub(
@@ -249,12 +248,19 @@ impl Upload<'_> {
 
 impl Write for Upload<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.is_closed {
+        if self.is_closed || bytes.is_empty() {
             return Ok(bytes.len());
         }
-        let fitting = bytes.len().min(CHUNK_BYTES - self.buffer.len());
-        self.buffer.extend_from_slice(&bytes[..fitting]);
-        if self.buffer.len() == CHUNK_BYTES {
+        let (chunk, size) = match &mut self.current {
+            Some(current) => current,
+            none => {
+                let offset = self.chunks.iter().map(|chunk| chunk.bytes).sum();
+                none.insert((self.socket.begin_chunk()?, chunk_bytes(offset)))
+            }
+        };
+        let fitting = bytes.len().min((*size - chunk.bytes()) as usize);
+        chunk.append(&bytes[..fitting])?;
+        if chunk.bytes() == *size {
             self.send_chunk()?;
         }
         Ok(fitting)
