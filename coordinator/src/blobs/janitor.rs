@@ -6,13 +6,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bonfire_domain::command::Command;
-use bonfire_domain::{Cluster, Digest, leader};
+use bonfire_domain::placement::is_server;
+use bonfire_domain::{Cluster, Digest, WallMs, leader};
 use bonfire_records::{RunsError, Write};
 use bonfire_store::{LocalBlobs, StoreError};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::tokens::system_time;
 use crate::app::{App, Input, LoopMessage};
 use crate::blobs::Blobs;
 use crate::blobs::references::{self, BlobUsers, References};
@@ -27,6 +29,8 @@ use crate::tracking::tracker::{Job, Tracker};
 const CONDEMN_MAX: usize = 1_000;
 /// Maximum time between two searches for orphans.
 const ORPHAN_CHECK_PAUSE_MAX: Duration = Duration::from_secs(600);
+/// While an upload may be under way, orphans stay at most this many times as long: by default three days, for 2 TiB at 100 Mbit/s.
+const UPLOAD_AGE_FACTOR: u32 = 72;
 /// Time before a failed deletion is repeated.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -176,7 +180,7 @@ impl Janitor {
             return Ok(()); // the coordinator stops
         };
         let blobs = self.blobs.local.clone();
-        let age = self.orphan_age;
+        let age = age_of_orphans(&cluster, system_time(), self.orphan_age);
         let used = References::read(cluster.clone(), &self.users.runs).await;
         let used = used.map_err(StoreFault::unavailable)?;
         let found =
@@ -215,6 +219,7 @@ pub(crate) async fn delete_orphans_as_follower(
         };
         let blobs = blobs.clone();
         let deleted = spawn_blocking(move || {
+            let age = age_of_orphans(&cluster, system_time(), age);
             let orphans = orphans(&blobs, &cluster, &used, SystemTime::now(), age)?;
             orphans
                 .iter()
@@ -225,6 +230,23 @@ pub(crate) async fn delete_orphans_as_follower(
         }
         runs.delete_unused_files(age).await;
     }
+}
+
+/// The age from which a blob that nothing refers to is an orphan. `usual`: the age if no trial runs.
+///
+/// The upload of a large checkpoint takes hours, and nothing refers to its chunks before it is complete. It may have begun right after the
+/// last checkpoint of any running trial, so the age counts from then.
+pub(super) fn age_of_orphans(cluster: &Cluster, now: WallMs, usual: Duration) -> Duration {
+    let attempts = cluster.workers().flat_map(|worker| worker.attempts());
+    let begins = attempts.filter_map(|(_, id)| {
+        let sweep = cluster.sweep(id.trial.sweep)?;
+        let trial = cluster.current(id).filter(|_| !is_server(&sweep.spec))?;
+        let written = trial.checkpoints.iter().map(|c| c.written);
+        written.chain([trial.history.last()?.started]).max()
+    });
+    let upload_ms = begins.min().map_or(0, |at| now.0.saturating_sub(at.0));
+    let age = usual.saturating_add(Duration::from_millis(upload_ms));
+    age.min(usual.saturating_mul(UPLOAD_AGE_FACTOR))
 }
 
 /// Finds blobs that nothing refers to and that are older than `age`. Also deletes interrupted uploads that are older.
@@ -266,6 +288,68 @@ mod tests {
         assert_eq!(runs.files().list().unwrap().len(), 1);
         runs.delete_unused_files(Duration::ZERO).await;
         assert_eq!(runs.files().list().unwrap().len(), 0);
+    }
+
+    #[test]
+    fn orphans_stay_while_a_running_trial_may_still_upload_their_checkpoint() {
+        use bonfire_domain::order::{SlotInfo, WorkerInfo};
+        use bonfire_domain::{
+            Attempt, AttemptId, LogIndex, Slot, SlotId, SweepId, TrialId, WorkerId,
+        };
+
+        let (worker, sweep, at) = (WorkerId(1), SweepId(0), WallMs(0));
+        let spec = b"kind: sweep\nversion: 1\nname: a\nmodel: { kind: noop }\n";
+        let device = "cpu".to_owned();
+        let info = WorkerInfo {
+            worker,
+            name: "w".to_owned(),
+            slots: vec![SlotInfo { device }],
+            labels: Default::default(),
+            memory: 1 << 30,
+            version: String::new(),
+            numerics: String::new(),
+        };
+        let (trial, attempt, slot) = (TrialId { sweep, number: 0 }, Attempt(1), Slot(0));
+        let mut cluster = Cluster::new();
+        for command in [
+            Command::Join {
+                info,
+                first_unacknowledged: 1,
+                at,
+            },
+            Command::CreateSweep {
+                request: 1,
+                name: "a".to_owned(),
+                spec: bonfire_domain::spec::check(spec, &[]).unwrap().canonical(),
+                dataset: None,
+                at,
+            },
+            Command::CreateTrials {
+                sweep,
+                first: 0,
+                seen: LogIndex(1),
+                parameters: vec![Default::default()],
+                exhausted: None,
+                at,
+            },
+            Command::StartAttempt {
+                id: AttemptId { trial, attempt },
+                slot: SlotId { worker, slot },
+                at,
+            },
+        ] {
+            cluster.apply(LogIndex(1), command);
+        }
+        let hour = Duration::from_secs(3_600);
+        let age = |cluster: &Cluster, hours: u64| {
+            age_of_orphans(cluster, WallMs(hours * 3_600_000), hour)
+        };
+        assert_eq!(
+            (age(&cluster, 5), age(&cluster, 500)),
+            (hour * 6, hour * 72)
+        );
+        cluster.apply(LogIndex(2), Command::Lose { worker, at });
+        assert_eq!(age(&cluster, 5), hour);
     }
 
     #[test]

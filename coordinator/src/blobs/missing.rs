@@ -53,12 +53,16 @@ impl BlobStores {
         &self,
         cluster: Cluster,
     ) -> Result<[(BlobStore, MissingBlobs); 2], String> {
-        let used = References::read(cluster, &self.runs).await;
-        let mut used = used.map_err(|e| e.to_string())?;
-        if self.has_object_store {
-            used.blobs.clear();
-            used.files.clear();
-        }
+        let used = if self.has_object_store {
+            let segments = cluster.library().segments().values();
+            References {
+                segments: segments.map(|blob| blob.digest).collect(),
+                ..References::default()
+            }
+        } else {
+            let used = References::read(cluster, &self.runs).await;
+            used.map_err(|e| e.to_string())?
+        };
         let (blobs, files) = (self.blobs.clone(), self.runs.files().clone());
         let result = tokio::task::spawn_blocking(move || {
             let of_fleet = used.segments.into_iter().chain(used.blobs);

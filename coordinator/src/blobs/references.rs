@@ -46,8 +46,8 @@ impl References {
         let library = cluster.library();
         let segments: BTreeSet<Digest> = library.segments().values().map(|b| b.digest).collect();
         let counted = library.blobs().referenced().map(|(digest, _)| *digest);
-        let mut blobs = uncounted(db)?;
-        blobs.extend(counted.filter(|digest| !segments.contains(digest)));
+        let mut blobs: BTreeSet<Digest> = counted.filter(|d| !segments.contains(d)).collect();
+        blobs.extend(uncounted(db)?);
         Ok(References {
             segments,
             blobs,

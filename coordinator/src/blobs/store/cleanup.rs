@@ -6,9 +6,33 @@ use std::time::Duration;
 
 use bonfire_domain::Digest;
 
+use super::client::Client;
 use super::objects::Copies;
 use super::{Area, FOUND_VALID, LISTINGS_MAX, Store, StoreFault, in_parallel};
+use crate::access::tokens::system_time;
+use crate::app::View;
+use crate::blobs::janitor::age_of_orphans;
 use crate::blobs::references::{BlobUsers, References};
+
+impl Client {
+    /// All blobs of an area. 200 TB are 12 million objects, so only the names of one page are in memory at a time.
+    pub(super) async fn list_copies(
+        &self,
+        area: Area,
+    ) -> Result<BTreeMap<Digest, Copies>, StoreFault> {
+        let (mut all, mut page_token) = (BTreeMap::new(), None);
+        loop {
+            let mut objects = Vec::new();
+            page_token = self
+                .list_page(area.folder(), page_token, &mut objects)
+                .await?;
+            Copies::add(&mut all, area, objects);
+            if page_token.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+}
 
 impl Store {
     /// Deletes all copies of those blobs that are condemned. Those that a backup keeps stay, and become orphans.
@@ -39,7 +63,7 @@ impl Store {
         self.delete(Area::Blobs, digests, names).await
     }
 
-    /// Deletes duplicates, abandoned uploads and unused files of runs that are older than `age`. Returns the unused blobs of that age,
+    /// Deletes duplicates, abandoned uploads and unused files of runs that are older than `age`. Returns the orphans among the blobs,
     /// which must be condemned before they are deleted.
     pub(crate) async fn clean_up(
         &self,
@@ -47,12 +71,16 @@ impl Store {
         now_ms: i64,
         age: Duration,
     ) -> Result<Vec<Digest>, StoreFault> {
+        let read = move |view: &View<'_>| age_of_orphans(view.cluster, system_time(), age);
+        let orphan_age = users.app.read(read).await;
+        let orphan_age = orphan_age.map_err(StoreFault::unavailable)?;
         self.known().blobs.retain(|_, blob| {
-            blob.wanted.is_some_and(|at| at.elapsed() < age)
+            blob.wanted.is_some_and(|at| at.elapsed() < orphan_age)
                 || blob.found.is_some_and(|(_, at)| at.elapsed() < FOUND_VALID)
         });
-        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let old = now_ms.saturating_sub_unsigned(age_ms);
+        let [old, orphaned] = [age, orphan_age].map(|age| {
+            now_ms.saturating_sub_unsigned(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+        });
 
         let files = self.list(Area::Files).await?;
         let blobs = self.list(Area::Blobs).await?;
@@ -81,7 +109,7 @@ impl Store {
             let before = names.len();
             if is_needed(Area::Blobs, &digest) {
                 names.extend(copies.into_surplus(Area::Blobs, old));
-            } else if copies.is_older(old)
+            } else if copies.is_older(orphaned)
                 && !references.is_condemned(&digest)
                 && !references.garbage().contains(&digest)
             {
@@ -91,13 +119,12 @@ impl Store {
         }
         names.extend(kept.expired);
         self.delete(Area::Blobs, &digests, names).await?;
-        orphans.retain(|digest| !self.is_wanted(Area::Blobs, *digest, age));
+        orphans.retain(|digest| !self.is_wanted(Area::Blobs, *digest, orphan_age));
         Ok(orphans)
     }
 
     pub(super) async fn list(&self, area: Area) -> Result<BTreeMap<Digest, Copies>, StoreFault> {
-        let objects = self.client().await?.list(area.folder()).await?;
-        Ok(Copies::by_digest(area, objects))
+        self.client().await?.list_copies(area).await
     }
 
     fn is_wanted(&self, area: Area, digest: Digest, age: Duration) -> bool {

@@ -13,7 +13,6 @@ use bonfire_domain::Digest;
 use bonfire_proto::bodies::BackupSpace;
 
 use super::client::Client;
-use super::objects::Copies;
 use super::{Area, Attachment, Store, StoreFault};
 use crate::access::tokens::system_time;
 use crate::blobs::references::{BlobUsers, References};
@@ -117,7 +116,7 @@ pub(crate) async fn publish_regularly(attachment: Option<Attachment>) {
 pub(super) async fn keep_unknown(client: &Client, known: &References) -> Result<(), StoreFault> {
     let mut unknown = References::default();
     for area in Area::ALL {
-        for (digest, copies) in Copies::by_digest(area, client.list(area.folder()).await?) {
+        for (digest, copies) in client.list_copies(area).await? {
             if copies.complete(area).is_some() && !known.has(area, &digest) {
                 unknown.insert(area, digest);
             }

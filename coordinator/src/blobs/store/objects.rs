@@ -62,9 +62,12 @@ pub(super) struct Object {
 }
 
 /// The objects of one copy.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Pieces {
-    names: Vec<String>,
+    area: Area,
+    copy: BlobCopy,
+    /// The index of each, and whether it is set aside. Names would take twenty times the memory.
+    objects: Vec<(u32, bool)>,
     /// Number of pieces that have the right size and are not set aside.
     usable: u64,
     /// Time of the newest one.
@@ -73,26 +76,41 @@ struct Pieces {
 
 /// All copies of a blob, also incomplete ones.
 #[derive(Debug, Default)]
-pub(super) struct Copies(BTreeMap<BlobCopy, Pieces>);
+pub(super) struct Copies(Vec<Pieces>);
 
 impl Copies {
     /// Sorts the objects of an area by blob. Objects with other names are left out, so they are never deleted.
     pub(super) fn by_digest(area: Area, objects: Vec<Object>) -> BTreeMap<Digest, Copies> {
-        let mut all = BTreeMap::<Digest, Copies>::new();
+        let mut all = BTreeMap::new();
+        Copies::add(&mut all, area, objects);
+        all
+    }
+
+    /// Like [`Copies::by_digest`], for a page of a listing.
+    pub(super) fn add(all: &mut BTreeMap<Digest, Copies>, area: Area, objects: Vec<Object>) {
         for object in objects {
             let Some((copy, index)) = parse(area, &object.name) else {
                 continue;
             };
-            let range = piece_range(copy.bytes, index);
-            let is_usable =
-                object.bytes == range.end - range.start && !object.name.ends_with(DAMAGED);
-            let pieces = all.entry(copy.digest).or_default().0.entry(copy);
-            let pieces = pieces.or_default();
-            pieces.usable += u64::from(is_usable);
+            let copies = &mut all.entry(copy.digest).or_default().0;
+            let known = copies.iter().position(|pieces| pieces.copy == copy);
+            let position = known.unwrap_or(copies.len());
+            if known.is_none() {
+                copies.reserve_exact(1);
+                copies.push(Pieces {
+                    area,
+                    copy,
+                    objects: Vec::new(),
+                    usable: 0,
+                    modified: 0,
+                });
+            }
+            let (pieces, range) = (&mut copies[position], piece_range(copy.bytes, index.into()));
+            let is_damaged = object.name.ends_with(DAMAGED);
+            pieces.usable += u64::from(object.bytes == range.end - range.start && !is_damaged);
             pieces.modified = pieces.modified.max(object.modified);
-            pieces.names.push(object.name);
+            pieces.objects.push((index, is_damaged));
         }
-        all
     }
 
     /// The copy to read.
@@ -102,10 +120,10 @@ impl Copies {
 
     /// One of the copies that were complete at a time.
     fn preferred(&self, area: Area, time: i64) -> Option<BlobCopy> {
-        let complete = self.0.iter().filter(|(copy, pieces)| {
-            pieces.usable == piece_count(copy.bytes) && pieces.modified <= time
+        let complete = self.0.iter().filter(|pieces| {
+            pieces.usable == piece_count(pieces.copy.bytes) && pieces.modified <= time
         });
-        let complete = complete.map(|(copy, pieces)| (pieces.modified, *copy));
+        let complete = complete.map(|pieces| (pieces.modified, pieces.copy));
         let preferred = match area {
             // The first, so that an address from before cannot replace a finished blob.
             Area::Blobs => complete.min(),
@@ -117,25 +135,30 @@ impl Copies {
 
     /// Whether nothing was written after this time.
     pub(super) fn is_older(&self, time: i64) -> bool {
-        self.0.values().all(|pieces| pieces.modified <= time)
+        self.0.iter().all(|pieces| pieces.modified <= time)
     }
 
     pub(super) fn into_names(self) -> impl Iterator<Item = String> {
-        self.0.into_values().flat_map(|pieces| pieces.names)
+        self.0.into_iter().flat_map(|pieces| {
+            let (area, copy) = (pieces.area, pieces.copy);
+            pieces.objects.into_iter().map(move |(index, is_damaged)| {
+                copy.name(area, index.into()) + if is_damaged { DAMAGED } else { "" }
+            })
+        })
     }
 
     /// The objects that a blob in use does not need: duplicates and abandoned uploads from before `time`. Of the complete copies from
     /// before that time, one stays. Without such a copy, everything stays.
     pub(super) fn into_surplus(mut self, area: Area, time: i64) -> impl Iterator<Item = String> {
         let kept = self.preferred(area, time);
-        self.0.retain(|copy, pieces| {
-            pieces.modified <= time && kept.is_some_and(|kept| kept != *copy)
+        self.0.retain(|pieces| {
+            pieces.modified <= time && kept.is_some_and(|kept| kept != pieces.copy)
         });
         self.into_names()
     }
 }
 
-fn parse(area: Area, name: &str) -> Option<(BlobCopy, u64)> {
+fn parse(area: Area, name: &str) -> Option<(BlobCopy, u32)> {
     let name = name.strip_suffix(DAMAGED).unwrap_or(name);
     let mut parts = name.strip_prefix(area.folder())?.split('.');
     let copy = BlobCopy {
@@ -143,8 +166,9 @@ fn parse(area: Area, name: &str) -> Option<(BlobCopy, u64)> {
         upload: u64::from_str_radix(parts.next()?, 16).ok()?,
         bytes: parts.next()?.parse().ok()?,
     };
-    let index = parts.next()?.parse().ok()?;
-    (index < piece_count(copy.bytes) && copy.name(area, index) == name).then_some((copy, index))
+    let index: u32 = parts.next()?.parse().ok()?;
+    let is_piece = u64::from(index) < piece_count(copy.bytes);
+    (is_piece && copy.name(area, index.into()) == name).then_some((copy, index))
 }
 
 #[cfg(test)]
