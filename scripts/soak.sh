@@ -14,6 +14,11 @@
 #   histories  random sequences of what users and operators do, for BONFIRE_HISTORY_MINUTES (30) from the seed BONFIRE_HISTORY_SEED, with
 #          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
 #          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
+#   scale  a fleet with the state of BONFIRE_SCALE_TB (200) terabytes of checkpoints replaces coordinators and is restored; a real checkpoint of
+#          BONFIRE_SCALE_MIB (1,400); BONFIRE_KEEP_SEEDS (100) seeds of checkpoint.keep.trials. BONFIRE_RELEASED may name a released binary
+#   by-hand  generated scripts, each by hand and as a trial with pauses, kills, rungs, limits and slow links: values, weights and files
+#          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
+#          BONFIRE_BIN may name a binary that is already built
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;
 #          `trial stacks` on a rank that hangs, and the examples of
@@ -111,6 +116,11 @@ kills)
 imports)
   export BONFIRE_IMPORT_KILLS="${BONFIRE_IMPORT_KILLS:-200}"
   exec scripts/python.sh -m pytest tests/python/test_incremental.py tests/python/test_streams.py "$@"
+  ;;
+scale)
+  export BONFIRE_SCALE_TB="${BONFIRE_SCALE_TB:-200}" BONFIRE_SCALE_MIB="${BONFIRE_SCALE_MIB:-1400}" BONFIRE_KEEP_SEEDS="${BONFIRE_KEEP_SEEDS:-100}"
+  cargo nextest run --workspace --locked outranked::
+  exec scripts/python.sh -m pytest -s tests/python/test_scale.py "$@"
   ;;
 spark) BONFIRE_PYTHON=tests/spark exec scripts/python.sh -m pytest -s tests/spark "$@" ;;
 ddp | programs)

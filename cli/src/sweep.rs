@@ -162,6 +162,7 @@ async fn show(global: &Global, selector: &str) -> Outcome {
     if let Some(test) = test_metrics(&document) {
         facts.insert(facts.len() - 1, ("test rows", test));
     }
+    facts.extend(bonfire_client::sweep::space::describe(&document).map(|space| ("space", space)));
     if let Some(git) = document.origin.as_ref().and_then(|o| o.git.as_ref()) {
         facts.push(("commit", revision(git)));
     }

@@ -9,6 +9,7 @@ pub mod tensorboard;
 
 use bonfire_client::documents::{self, MetricPoint};
 use bonfire_client::{Error, text};
+use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::command::TrialAction;
 use bonfire_domain::search::{Assignment, Value};
 use bonfire_domain::view::{SweepRow, TrialDocument, value_from_json};
@@ -143,6 +144,9 @@ fn describe(document: &TrialDocument) -> String {
             .iter()
             .map(|note| ("files", text::visible(note))),
     );
+    if row.checkpoints_dropped {
+        facts.push(("checkpoints", DROPPED.to_owned()));
+    }
     if !document.exact {
         facts.push((
             "exact",
@@ -286,7 +290,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
             ));
             return Err(failure.hint(format!("bonfire sweep resume {}{flags}", sweep.sweep)));
         }
-        "completed" if epochs.is_none() => {
+        "completed" if epochs.is_none() && !before.row.checkpoints_dropped => {
             let failure = Error::failed(format!(
                 "{} is completed, after {} epochs",
                 before.row.trial, before.row.epochs
@@ -339,6 +343,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
     if parent.checkpoints.is_empty() {
         let text = format!("{} has no checkpoint to fork from", parent.row.trial);
         let hint = match spec.is_external() {
+            _ if parent.row.checkpoints_dropped => &format!("they were {DROPPED}")[..],
             true => {
                 "bonfire has no checkpoints of external trials; add its parameters to search.start of a new sweep instead"
             }

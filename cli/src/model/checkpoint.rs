@@ -3,6 +3,7 @@
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::checkpoint::CheckpointManifest;
 use bonfire_domain::classes::with_class;
+use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::view::CheckpointDocument;
 use bonfire_proto::wire::DeleteCheckpoint;
 use bonfire_serving::model::checkpoint_data::{self, manifest, metrics};
@@ -36,11 +37,14 @@ async fn list(global: &Global, of: &str) -> Outcome {
             Err(failure) => return Err(failure),
         }
     };
-    let mut checkpoints = Vec::new();
+    let (mut checkpoints, mut is_dropped) = (Vec::new(), false);
     for trial in trials {
-        checkpoints.extend(documents::trial(&link.fleet, &trial).await?.checkpoints);
+        let trial = documents::trial(&link.fleet, &trial).await?;
+        is_dropped |= trial.row.checkpoints_dropped;
+        checkpoints.extend(trial.checkpoints);
     }
     print_result(&checkpoints, || match checkpoints.is_empty() {
+        true if is_dropped => format!("no checkpoints: they were {DROPPED}"),
         true => "no checkpoints".to_owned(),
         false => table::checkpoints(&checkpoints),
     })

@@ -215,6 +215,9 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
     {
         print(&format!("\nlast metrics: {metrics}"));
     }
+    if let Some(space) = bonfire_client::sweep::space::describe(document) {
+        print(&format!("\nspace: {space}"));
+    }
     if let Some(lost) = not_kept(document) {
         print(&format!("\n{lost}"));
     }

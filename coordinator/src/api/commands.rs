@@ -103,6 +103,12 @@ async fn submit_command(
     request: &Submit,
 ) -> Result<impl Fn(String) -> Command, CommandError> {
     check_name(&request.name)?;
+    if let (Some(replicator), Some(nodes)) = (&context.replicator, &context.nodes)
+        && let Ok(spec) = Spec::from_canonical(&request.spec)
+    {
+        let checked = crate::replication::settings::check(replicator, nodes, &spec).await;
+        checked.map_err(CommandError::InvalidRequest)?;
+    }
     let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
     let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
     Ok(move |name| Command::SubmitSweep {

@@ -436,6 +436,7 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
             lost: lost.unwrap_or_default(),
             notices: conditions.notices(view),
             pools: conditions.pools,
+            settings: bonfire_domain::settings::known(),
         };
         (document, view.cluster.applied().0)
     });

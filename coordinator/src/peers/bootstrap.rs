@@ -28,6 +28,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerStatus {
     pub(crate) id: u64,
+    /// The [newer settings](bonfire_domain::settings) that it knows.
+    #[serde(default)]
+    pub(crate) settings: Vec<String>,
     /// The `--join` list that it was started with.
     pub(crate) join: BTreeSet<String>,
     /// Its group, as in [`Coordinators`].

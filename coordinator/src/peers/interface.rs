@@ -1,9 +1,10 @@
 //! The HTTP interface between coordinators: messages of Raft, copies of blobs, metrics and runs, and their status. It uses the port after
 //! the normal one.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Path, Request, State};
@@ -40,6 +41,7 @@ use crate::observe::health::Health;
 use crate::observe::metrics::Metrics;
 use crate::replication::group::{Coordinators, peer_port};
 use crate::replication::messages::split_messages;
+use crate::replication::pieces::{PieceError, Pieces};
 use crate::replication::replicator::{FILES_PATH, REACHES_STORE};
 use crate::server::accept;
 use crate::server::connections::Acceptor;
@@ -47,7 +49,7 @@ use crate::server::disk::Disk;
 use crate::server::listen::bind;
 use crate::tracking::runs::{DATABASE, Runs, copy_runs};
 
-/// Maximum size of a request. Larger than any snapshot.
+/// Maximum size of a request. Earlier versions send a snapshot in a single one.
 const BODY_BYTES_MAX: usize = 512 << 20;
 
 /// The folder in the data directory with temporary copies of the database of runs.
@@ -72,6 +74,7 @@ struct Inner {
     tokens: Tokens,
     encryption: Option<Encryption>,
     journals: FollowerJournals,
+    pieces: Mutex<Pieces>,
     /// Whether the last reports could be stored. Of several errors in a row, only the first is logged.
     stores_reports: AtomicBool,
     runs: Runs,
@@ -100,6 +103,7 @@ impl PeerServer {
         };
         PeerServer(Arc::new(Inner {
             journals: FollowerJournals::new(disk.data.tracker()),
+            pieces: Mutex::default(),
             stores_reports: AtomicBool::new(true),
             runs: disk.runs.clone(),
             stores: disk.blob_stores(),
@@ -182,6 +186,10 @@ pub(super) async fn listen(
         .route("/v1/peers/whole", post(has_all_blobs))
         .route("/v1/peers/{from}/log/{generation}", post(receive_messages))
         .route(
+            "/v1/peers/{from}/log/{generation}/pieces",
+            post(receive_piece),
+        )
+        .route(
             "/v1/peers/{from}/reports/{journal}/{kind}",
             post(store_reports),
         )
@@ -215,6 +223,7 @@ async fn status(State(peer_server): State<PeerServer>) -> Json<PeerStatus> {
     let encryption = peer_server.0.encryption.as_ref();
     Json(PeerStatus {
         names: encryption.map(Encryption::own_names).unwrap_or_default(),
+        settings: bonfire_domain::settings::known(),
         id: nodes.own_id,
         join: peer_server.0.join.iter().cloned().collect(),
         addresses: nodes.addresses,
@@ -259,6 +268,37 @@ async fn receive_messages(
         let _ = app.try_send(Input::Peer { from, message });
     }
     StatusCode::NO_CONTENT
+}
+
+async fn receive_piece(
+    State(peer_server): State<PeerServer>,
+    Path((from, generation)): Path<(u64, u64)>,
+    body: Bytes,
+) -> StatusCode {
+    let nodes = peer_server.nodes();
+    if nodes.generation != generation || !nodes.addresses.contains_key(&from) {
+        return StatusCode::FORBIDDEN;
+    }
+    let added = {
+        let pieces = peer_server.0.pieces.lock();
+        pieces
+            .unwrap_or_else(PoisonError::into_inner)
+            .add(from, body)
+    };
+    match (added, peer_server.app()) {
+        (Err(error @ PieceError::TooLarge(_)), _) => {
+            tracing::error!(%error, "cannot take the state of the leader: delete sweeps that you no longer need");
+            StatusCode::PAYLOAD_TOO_LARGE
+        }
+        (Err(PieceError::OutOfOrder), _) => StatusCode::CONFLICT,
+        (Ok(_), None) => StatusCode::SERVICE_UNAVAILABLE,
+        (Ok(None), _) => StatusCode::NO_CONTENT,
+        (Ok(Some(message)), Some(app)) => {
+            // Waits if the main loop is busy, because sending all this again would take longer.
+            let _ = app.send(Input::Peer { from, message }).await;
+            StatusCode::NO_CONTENT
+        }
+    }
 }
 
 /// The replicated state of this coordinator; `None` if its log is not open.
@@ -313,7 +353,7 @@ async fn missing(peer_server: &PeerServer) -> Result<Vec<Digest>, String> {
 
 /// Whether this coordinator has all blobs that the leader has. The request lists the blobs that the leader lacks.
 async fn has_all_blobs(State(peer_server): State<PeerServer>, body: Bytes) -> StatusCode {
-    let Ok(missing_on_leader) = postcard::from_bytes::<Vec<Digest>>(&body) else {
+    let Ok(missing_on_leader) = postcard::from_bytes::<BTreeSet<Digest>>(&body) else {
         return StatusCode::BAD_REQUEST;
     };
     match missing(&peer_server).await {

@@ -1,20 +1,22 @@
-//! Sends the messages of Raft to the other coordinators, several in one request.
+//! Sends the messages of Raft to the other coordinators, several in one request, and large ones in pieces.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bonfire_consensus::is_heartbeat;
 use bonfire_proto::Token;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::client::Fleet;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use http::Method;
+use http::{Method, StatusCode};
 use tokio::sync::mpsc;
 
 use super::group::{Coordinators, peer_address};
+use super::pieces;
 
 /// Maximum number of messages that wait for one coordinator. Further ones are dropped, and Raft sends them again.
 const MESSAGES_MAX: usize = 4_096;
-/// Messages are added to a request until it has this size.
+/// Messages are added to a request until it has this size. A message that is larger by itself is sent in pieces.
 const BODY_BYTES_TARGET: usize = 4 << 20;
 /// Time before the next request after a failed one.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -30,8 +32,12 @@ impl Peers {
             let (sender, queue) = mpsc::channel(MESSAGES_MAX);
             let address = peer_address(address).unwrap_or_default();
             if let Ok(fleet) = Fleet::at(&address, token) {
-                let path = format!("/v1/peers/{}/log/{}", nodes.own_id, nodes.generation);
-                tokio::spawn(send_messages(path, fleet.blobs(), queue));
+                let sender = Sender {
+                    path: format!("/v1/peers/{}/log/{}", nodes.own_id, nodes.generation),
+                    to: fleet.blobs(),
+                    queue,
+                };
+                tokio::spawn(sender.run());
             }
             (*id, sender)
         };
@@ -46,23 +52,69 @@ impl Peers {
     }
 }
 
-/// Sends the queued messages to one coordinator, one request at a time, until the queue is closed.
-async fn send_messages(path: String, to: HttpClient, mut queue: mpsc::Receiver<Vec<u8>>) {
-    while let Some(first) = queue.recv().await {
-        let mut body = BytesMut::new();
-        append_message(&mut body, &first);
-        while body.len() < BODY_BYTES_TARGET
-            && let Ok(next) = queue.try_recv()
-        {
-            append_message(&mut body, &next);
+/// Sends the queued messages to one coordinator, one request at a time.
+struct Sender {
+    path: String,
+    to: HttpClient,
+    queue: mpsc::Receiver<Vec<u8>>,
+}
+
+impl Sender {
+    /// Ends when the queue is closed.
+    async fn run(mut self) {
+        while let Some(first) = self.queue.recv().await {
+            let (mut body, mut next) = (BytesMut::new(), Some(first));
+            while let Some(message) = next.take_if(|message| message.len() <= BODY_BYTES_TARGET) {
+                append_message(&mut body, &message);
+                if body.len() < BODY_BYTES_TARGET {
+                    next = self.queue.try_recv().ok();
+                }
+            }
+            if !body.is_empty() {
+                self.post(&self.path, body.freeze()).await;
+            }
+            if let Some(large) = next {
+                self.send_in_pieces(&large).await;
+            }
         }
-        let sent = to.call(Method::POST, &path, body.freeze());
-        if !matches!(
-            tokio::time::timeout(RESPONSE_TIMEOUT, sent).await,
-            Ok(Ok(_))
-        ) {
-            tokio::time::sleep(RETRY_PAUSE).await;
+    }
+
+    /// Heartbeats go on meanwhile: the leader would step down if this is its only follower and does not answer. Other messages are dropped,
+    /// because the follower would refuse entries that come before its snapshot, and the leader would send the snapshot again.
+    async fn send_in_pieces(&mut self, message: &[u8]) {
+        let path = format!("{}/pieces", self.path);
+        for piece in pieces::split(message) {
+            let mut body = BytesMut::new();
+            while let Ok(other) = self.queue.try_recv() {
+                if is_heartbeat(&other) {
+                    append_message(&mut body, &other);
+                }
+            }
+            if !body.is_empty() {
+                self.post(&self.path, body.freeze()).await;
+            }
+            match self.post(&path, piece).await {
+                Some(status) if status.is_success() && !self.queue.is_closed() => {}
+                // Earlier versions only take whole messages.
+                Some(StatusCode::NOT_FOUND) => {
+                    let mut body = BytesMut::new();
+                    append_message(&mut body, message);
+                    self.post(&self.path, body.freeze()).await;
+                    return;
+                }
+                _ => return,
+            }
         }
+    }
+
+    /// Returns `None`, after a pause, if there is no response.
+    async fn post(&self, path: &str, body: Bytes) -> Option<StatusCode> {
+        let sent = self.to.call(Method::POST, path, body);
+        if let Ok(Ok((status, _))) = tokio::time::timeout(RESPONSE_TIMEOUT, sent).await {
+            return Some(status);
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+        None
     }
 }
 

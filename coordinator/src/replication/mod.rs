@@ -2,4 +2,6 @@
 
 pub(crate) mod group;
 pub(crate) mod messages;
+pub(crate) mod pieces;
 pub(crate) mod replicator;
+pub(crate) mod settings;

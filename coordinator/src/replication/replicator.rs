@@ -177,6 +177,11 @@ impl Replicator {
         }
     }
 
+    /// A client for each of the other coordinators.
+    pub(super) fn clients(&self) -> Vec<HttpClient> {
+        Vec::from_iter(self.0.peers.iter().map(|peer| peer.client.clone()))
+    }
+
     /// Number of other coordinators.
     pub(crate) fn peer_count(&self) -> usize {
         self.0.peers.len()

@@ -10,5 +10,6 @@ pub mod old_rows;
 pub mod origin;
 pub mod program;
 pub mod progress;
+pub mod space;
 pub mod spec_file;
 pub mod submit;

@@ -14,9 +14,12 @@ mod tests;
 /// Larger terms and indices are refused, because calculations with them might overflow.
 const NUMBER_MAX: u64 = 1 << 48;
 
+/// Maximum size of a message between nodes in bytes, and so of a snapshot.
+pub const MESSAGE_BYTES_MAX: u64 = 2 << 30;
+
 /// The limits for messages from other nodes.
 pub(crate) const MESSAGE_LIMITS: Limits = Limits {
-    bytes_max: 256 << 20,
+    bytes_max: MESSAGE_BYTES_MAX,
     fields_max: 1 << 16,
 };
 
@@ -38,6 +41,15 @@ pub(crate) enum MessageError {
     TooLarge { bytes: u64, bytes_max: u64 },
     #[error("the leader has committed index {commit}, but the log here ends at {last}")]
     LostData { commit: u64, last: u64 },
+}
+
+/// Whether an encoded message is a heartbeat of a leader. These may overtake all other messages.
+pub fn is_heartbeat(frame: &[u8]) -> bool {
+    let short = Limits {
+        bytes_max: 256,
+        ..MESSAGE_LIMITS
+    };
+    decode(frame, short).is_ok_and(|message| message.get_msg_type() == MessageType::MsgHeartbeat)
 }
 
 /// Decodes a message, after checking its size and the number of its fields.

@@ -19,6 +19,7 @@ mod view;
 
 pub use config::{HostConfig, OpenError};
 pub use event::{Batch, Capture, Input, Output, Refusal, Role, SnapshotFile};
+pub use guard::{MESSAGE_BYTES_MAX, is_heartbeat};
 pub use host::{Host, Opened};
 pub use log::{DiskLog, LogDone, LogError, LogStore, LogThread, MemoryLog, Recovered};
 pub use machine::{RestoreError, StateMachine};

@@ -13,10 +13,13 @@ use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::{WorkerEvent, WorkerInfo};
 use crate::origin::Origin;
-use crate::spec::Limits;
+use crate::settings;
+use crate::spec::{Limits, Spec};
 
-/// The format that is written.
+/// The format of most entries.
 pub const COMMAND_FORMAT: u16 = 1;
+/// The same encoding, for an entry that submits a sweep with [newer settings](settings). Versions that would ignore these stop at it.
+const WITH_SETTINGS: u16 = 2;
 
 /// A change of the replicated state. `at` is the time of the leader's clock.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -320,7 +323,7 @@ pub enum SweepEnding {
 pub enum DecodeError {
     #[error("it has {found} bytes, fewer than a format number")]
     Short { found: usize },
-    #[error("it has format {found}, and this version reads up to {COMMAND_FORMAT}")]
+    #[error("it has format {found}, and this version reads up to {WITH_SETTINGS}")]
     Format { found: u16 },
     #[error("it cannot be decoded: {0}")]
     Postcard(String),
@@ -328,10 +331,24 @@ pub enum DecodeError {
 
 /// Encodes one entry of the log.
 pub fn encode(commands: &[Command]) -> Vec<u8> {
-    let mut bytes = COMMAND_FORMAT.to_le_bytes().to_vec();
+    let format = match commands.iter().any(has_newer_settings) {
+        true => WITH_SETTINGS,
+        false => COMMAND_FORMAT,
+    };
+    let mut bytes = format.to_le_bytes().to_vec();
     // Writing plain data to a vector cannot fail.
     bytes.extend(postcard::to_stdvec(commands).unwrap_or_default());
     bytes
+}
+
+fn has_newer_settings(command: &Command) -> bool {
+    match command {
+        Command::By { command, .. } => has_newer_settings(command),
+        Command::SubmitSweep { spec, .. } => {
+            Spec::from_canonical(spec).is_ok_and(|spec| settings::used_by(&spec).next().is_some())
+        }
+        _ => false,
+    }
 }
 
 /// Decodes one entry of the log.
@@ -343,7 +360,7 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Command>, DecodeError> {
         return Err(DecodeError::Short { found: bytes.len() });
     };
     let found = u16::from_le_bytes(*format);
-    if found != COMMAND_FORMAT {
+    if !(COMMAND_FORMAT..=WITH_SETTINGS).contains(&found) {
         return Err(DecodeError::Format { found });
     }
     postcard::from_bytes(body).map_err(|e| DecodeError::Postcard(e.to_string()))

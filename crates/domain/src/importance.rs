@@ -103,6 +103,7 @@ mod tests {
                 repeats: None,
                 seed: None,
                 feasible: None,
+                checkpoints_dropped: false,
                 violation: None,
                 metrics: BTreeMap::new(),
                 at_rungs: Vec::new(),

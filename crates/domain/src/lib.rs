@@ -28,6 +28,7 @@ pub mod restore;
 pub mod retraining;
 pub mod select;
 pub mod session;
+pub mod settings;
 pub mod stacks;
 pub mod suggest;
 pub mod view;

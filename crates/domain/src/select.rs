@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{Cluster, Sweep};
+use crate::cluster::{Cluster, DROPPED, Sweep};
 use crate::id::{SweepId, TrialId, WorkerId};
 use crate::placement::is_server;
 use crate::retraining::is_job;
@@ -36,6 +36,10 @@ pub enum SelectError {
     )]
     NothingSaved { trial: String },
     #[error(
+        "the checkpoints of {trial} were {DROPPED}: bonfire checkpoint list {sweep} shows these"
+    )]
+    Dropped { trial: String, sweep: String },
+    #[error(
         "no checkpoint of {trial} was saved with an evaluation, so none is the best: choose one from bonfire checkpoint list {trial}"
     )]
     NoneEvaluated { trial: String },
@@ -62,6 +66,7 @@ impl SelectError {
                 | SelectError::NoTrials { .. }
                 | SelectError::NoBest
                 | SelectError::NothingSaved { .. }
+                | SelectError::Dropped { .. }
                 | SelectError::NoneEvaluated { .. }
                 | SelectError::OnlyInherited { .. }
         )
@@ -198,6 +203,10 @@ pub fn checkpoint(
     let id = trial(cluster, name)?;
     let trial = cluster.trial(id).ok_or_else(missing)?;
     let sweep = cluster.sweep(id.sweep);
+    if let Some(sweep) = sweep.filter(|sweep| sweep.has_dropped_checkpoints(id.number)) {
+        let (trial, sweep) = (sweep.label_of(id.number), sweep.name.clone());
+        return Err(SelectError::Dropped { trial, sweep });
+    }
     if let Some(sweep) = sweep.filter(|s| s.spec.program.is_some() && trial.checkpoints.is_empty())
     {
         let trial = sweep.label_of(id.number);

@@ -9,6 +9,7 @@ mod outline;
 mod pools;
 mod reported;
 mod row;
+mod space;
 mod suggestions;
 mod text;
 mod warnings;
@@ -37,6 +38,7 @@ pub use pools::{JobDocument, PoolDocument};
 pub use reported::reported_values;
 pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
+pub use space::SpaceDocument;
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,
 };
@@ -98,6 +100,8 @@ pub struct SweepDocument {
     pub positive: Option<String>,
     pub best: Option<BestDocument>,
     pub trials: Vec<TrialRow>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<SpaceDocument>,
     /// `limit.trials`, if it is set.
     #[serde(default)]
     pub limit: Option<u32>,
@@ -364,6 +368,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
             ..best
         }),
         trials: trial_rows(sweep),
+        space: Some(space::of(cluster, sweep)),
         limit: trials_max(sweep),
         started: time_text(sweep.started),
         seconds: seconds(sweep, wall),

@@ -5,13 +5,13 @@
 
 use std::path::Path;
 
-use bonfire_domain::Digest;
 use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit, own_warnings};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
 use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
+use bonfire_domain::{Digest, settings};
 use bonfire_proto::client::Fleet;
 use bonfire_proto::wire::Submit;
 
@@ -62,6 +62,7 @@ pub async fn prepare(
                 _ => failure,
             })?;
     }
+    check_settings(&client.fleet, &spec).await?;
     spec.program = program::upload(client, file).await?;
     let origin = origin::of(&file.path);
     let (mut name, mut manifest) = match &file.source {
@@ -149,6 +150,15 @@ pub fn admit_file(
     let known = own_warnings(spec);
     admitted.notices.warnings.retain(|one| !known.contains(one));
     Ok(admitted)
+}
+
+/// Refuses a spec of which the coordinator would ignore a part.
+async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
+    if settings::used_by(spec).next().is_none() {
+        return Ok(());
+    }
+    let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;
+    settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
 }
 
 /// The workers of the fleet.

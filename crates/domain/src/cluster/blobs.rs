@@ -3,16 +3,17 @@
 //! `Condemn` marks blobs that nothing refers to for deletion. While they are condemned, commands that refer to them are refused, so the
 //! leader can delete them on every node. `Deleted` removes the marks, and the blobs may be uploaded again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::reference_counts::ReferenceCounts;
 use crate::effect::{Effect, Refusal};
 use crate::id::Digest;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Blobs {
-    references: BTreeMap<Digest, u32>,
+    references: ReferenceCounts,
     /// Blobs that nothing refers to, before they are condemned.
     garbage: BTreeSet<Digest>,
     /// Blobs that are marked for deletion.
@@ -21,7 +22,7 @@ pub struct Blobs {
 
 impl Blobs {
     pub fn is_referenced(&self, digest: &Digest) -> bool {
-        self.references.contains_key(digest)
+        self.references.contains(digest)
     }
 
     pub fn is_condemned(&self, digest: &Digest) -> bool {
@@ -40,7 +41,7 @@ impl Blobs {
 
     /// All blobs with references, and their number.
     pub fn referenced(&self) -> impl Iterator<Item = (&Digest, u32)> {
-        self.references.iter().map(|(d, n)| (d, *n))
+        self.references.iter()
     }
 
     pub(super) fn condemned_among(&self, digests: &[Digest]) -> Vec<Digest> {
@@ -53,7 +54,7 @@ impl Blobs {
 
     pub(super) fn add_references(&mut self, digests: &[Digest]) {
         for digest in digests {
-            *self.references.entry(*digest).or_insert(0) += 1;
+            self.references.add(*digest);
             self.garbage.remove(digest);
         }
     }
@@ -71,12 +72,7 @@ impl Blobs {
     /// Removes references. Blobs that are left without any become garbage.
     pub(super) fn release(&mut self, digests: &[Digest]) {
         for digest in digests {
-            let Some(count) = self.references.get_mut(digest) else {
-                continue;
-            };
-            *count -= 1;
-            if *count == 0 {
-                self.references.remove(digest);
+            if self.references.remove(digest) {
                 self.garbage.insert(*digest);
             }
         }
@@ -93,7 +89,7 @@ impl Blobs {
     pub(super) fn condemn(&mut self, chunks: Vec<Digest>) -> Vec<Effect> {
         let chunks: Vec<Digest> = chunks
             .into_iter()
-            .filter(|d| !self.references.contains_key(d))
+            .filter(|d| !self.references.contains(d))
             .collect();
         for digest in &chunks {
             self.garbage.remove(digest);

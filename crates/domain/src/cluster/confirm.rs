@@ -30,15 +30,20 @@ impl Sweep {
             .then(|| self.compare(&self.steering.candidates))?
     }
 
-    /// The mean of the winner, and the trial with its model: the winner itself, or its first repeat if it was stopped early or
-    /// has lost its large files.
+    /// The mean of the winner, and the trial with its model.
     pub(super) fn confirmed_best(&self) -> Option<(f64, u32)> {
         let (mean, winner) = self.comparison()?.winner()?;
+        Some((mean, self.model_of(winner)))
+    }
+
+    /// The trial with the model of a candidate: that one itself, or its first repeat if it was stopped early or has lost its checkpoints or
+    /// its large files.
+    pub(super) fn model_of(&self, candidate: u32) -> u32 {
         let repeats = self
             .steering
             .repeats
             .iter()
-            .filter(|(_, repeat)| repeat.of == winner);
+            .filter(|(_, repeat)| repeat.of == candidate);
         let is_complete = |number: &u32| {
             self.trial(*number).is_some_and(|trial| {
                 trial.state == TrialState::Completed
@@ -46,12 +51,15 @@ impl Sweep {
                     && self.feasible_value(&trial).is_some()
             })
         };
-        let numbers = [winner]
+        let numbers = [candidate]
             .into_iter()
             .chain(repeats.map(|(number, _)| *number));
         let complete = numbers.filter(is_complete);
-        let model = complete.min_by_key(|number| !self.not_kept(*number).is_empty());
-        Some((mean, model.unwrap_or(winner)))
+        let model = complete.min_by_key(|number| {
+            let lacks_files = !self.not_kept(*number).is_empty();
+            (self.has_dropped_checkpoints(*number), lacks_files)
+        });
+        model.unwrap_or(candidate)
     }
 
     /// The command for the next round, for a sweep that would otherwise be complete now.
@@ -60,7 +68,9 @@ impl Sweep {
         let confirm = self.spec.confirm();
         let confirm = confirm.filter(|_| !is_reopened || self.is_confirming())?;
         // A trial that was retried or resumed since the last round may be among them now.
-        let candidates = self.best_numbers(confirm.trials as usize);
+        let trials = self.trials();
+        let trials = trials.iter().map(|trial| &**trial);
+        let candidates = self.best_candidates(trials, confirm.trials as usize);
         let missing = self.compare(&candidates)?.missing.into_iter();
         let repeats = missing.map(|(of, round)| Repeat {
             of,
@@ -78,9 +88,12 @@ impl Sweep {
     }
 
     /// The best trials that their parameters describe completely, which is not so for forks.
-    fn best_numbers(&self, count: usize) -> Vec<u32> {
-        let trials = self.trials();
-        let usable = trials.iter().filter(|trial| {
+    pub(super) fn best_candidates<'a>(
+        &self,
+        trials: impl Iterator<Item = &'a Trial>,
+        count: usize,
+    ) -> Vec<u32> {
+        let usable = trials.filter(|trial| {
             let is_stopped = matches!(trial.state, TrialState::Failed | TrialState::Cancelled);
             !is_stopped && trial.parent.is_none() && self.is_searched(trial)
         });

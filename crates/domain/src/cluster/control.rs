@@ -196,6 +196,9 @@ impl Cluster {
         at: WallMs,
     ) -> Outcome {
         let sweep = self.sweep_mut(id.sweep)?;
+        if action == TrialAction::Resume {
+            sweep.check_not_dropped(id.number)?;
+        }
         let budget = sweep.spec.budget();
         let external = sweep.spec.is_external();
         let averages = sweep.spec.is_mean_over_instances();

@@ -76,6 +76,7 @@ impl Cluster {
         if sweep.spec.is_external() {
             return refused("its trials are external: the client that reports their values decides how long they train".to_owned());
         }
+        sweep.check_not_dropped(id.number)?;
         let trial = sweep.live_mut(id.number)?;
         if matches!(trial.state, TrialState::Running | TrialState::Pending) {
             return refused(format!(
@@ -187,7 +188,9 @@ impl Sweep {
         let old_end = old_end.unwrap_or_else(|| self.scheduler.budget());
         let is_longer = kind.max().unwrap_or(budget) > old_end;
         let trials: Vec<Trial> = self.trials().into_iter().map(|t| t.into_owned()).collect();
+        let dropped = self.outranked.clone();
         let reopens = |trial: &Trial| match trial.state {
+            _ if dropped.contains(&trial.number) => false,
             TrialState::Completed => is_longer && trial.reason.is_none(),
             _ => trial.ended_with_sweep(),
         };

@@ -34,22 +34,26 @@ impl Sweep {
         if self.spec.other_objectives().is_empty() {
             return None;
         }
-        let search = self.spec.search.as_ref();
-        let requires = search.is_some_and(|search| !search.require.metrics().is_empty());
         let candidate = |trial: &Trial| {
-            let metrics = self.metrics_of(trial.number);
-            let feasible = metrics.and_then(TrialMetrics::is_feasible);
-            // A failed trial may have lost the model of this evaluation.
-            self.value_of(trial)
-                .filter(|value| Some(*value) == trial.value)?;
             let values = self.objective_values(trial)?;
-            (!requires || feasible == Some(true)).then_some((trial.number, values))
+            self.may_be_on_front(trial)
+                .then_some((trial.number, values))
         };
         let candidates: Vec<(u32, Vec<f64>)> =
             self.trials().iter().filter_map(|t| candidate(t)).collect();
         let values: Vec<&[f64]> = candidates.iter().map(|(_, values)| &values[..]).collect();
         let front = bonfire_search::front(&self.spec.goals(), &values).into_iter();
         Some(front.map(|i| candidates[i].0).collect())
+    }
+
+    pub(super) fn may_be_on_front(&self, trial: &Trial) -> bool {
+        let search = self.spec.search.as_ref();
+        let requires = search.is_some_and(|search| !search.require.metrics().is_empty());
+        let metrics = self.metrics_of(trial.number);
+        let is_feasible = metrics.and_then(TrialMetrics::is_feasible) == Some(true);
+        // A failed trial may have lost the model of this evaluation.
+        let has_model = trial.value.is_some() && self.value_of(trial) == trial.value;
+        has_model && (!requires || is_feasible)
     }
 
     /// The best value, and the number of its trial. With several objectives, that is the best first objective on the Pareto front: a

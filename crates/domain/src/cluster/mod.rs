@@ -24,10 +24,12 @@ mod group;
 mod history;
 mod kept;
 mod library;
+mod outranked;
 mod population;
 mod postponed;
 mod preempt;
 mod program;
+mod reference_counts;
 mod reopen;
 mod report;
 mod resources;
@@ -57,6 +59,7 @@ pub(crate) use fork::check_program_parameters;
 pub use group::MEMBERS_MAX;
 pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, not_kept_note};
 pub use library::Library;
+pub use outranked::DROPPED;
 pub use population::Move;
 pub use postponed::POSTPONED_MAX;
 pub(crate) use postponed::Turn;
@@ -250,6 +253,7 @@ impl Cluster {
         let effects = outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)]);
         let effects = self.stop_each_member(effects);
         self.record_last_events(&effects);
+        self.drop_outranked_checkpoints(&effects);
         self.sweeps.pack_finished_trials();
         debug_assert_eq!(crate::invariant::check_touched(self, &effects), Ok(()));
         effects

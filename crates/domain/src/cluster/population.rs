@@ -105,6 +105,7 @@ impl Sweep {
         target: impl FnOnce(&mut Sweep, u64, u64) -> Option<u64>,
     ) -> Result<Vec<crate::id::Digest>, Refusal> {
         let (from, step) = parent;
+        self.check_not_dropped(from)?;
         let source = self.trial(from).ok_or(Refusal::NoSuchTrial)?.into_owned();
         let checkpoint = source.checkpoints.iter().find(|c| c.step == step);
         let checkpoint = checkpoint

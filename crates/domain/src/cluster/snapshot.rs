@@ -26,6 +26,8 @@ const FINDINGS: u16 = 6;
 const POSTPONED: u16 = 9;
 /// Tag of the section with the mark of the last restore.
 const RESTORE: u16 = 7;
+/// Tag of the section with the trials whose checkpoints `checkpoint.keep.trials` has deleted.
+const OUTRANKED: u16 = 4;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -86,6 +88,7 @@ impl Cluster {
         newer.extend(section(POSTPONED, &self.postponed()));
         let mark = Some(self.sweeps.restore_mark).filter(|mark| mark.0 != 0);
         newer.extend(mark.map(|mark| (RESTORE, postcard::to_stdvec(&mark).unwrap_or_default())));
+        newer.extend(section(OUTRANKED, &self.outranked()));
         let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
@@ -158,6 +161,7 @@ impl Cluster {
                     FINDINGS => cluster.set_findings(decode_whole(bytes)?),
                     POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
                     RESTORE => cluster.sweeps.restore_mark = decode_whole(bytes)?,
+                    OUTRANKED => cluster.set_outranked(decode_whole(bytes)?),
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }

@@ -122,6 +122,9 @@ pub struct Sweep {
     /// Stored in the same way.
     #[serde(skip)]
     pub(crate) kept: Kept,
+    /// Trials whose checkpoints `checkpoint.keep.trials` has deleted. Stored in the same way.
+    #[serde(skip)]
+    pub(crate) outranked: BTreeSet<u32>,
 }
 
 impl Sweep {
@@ -414,6 +417,7 @@ impl Cluster {
             findings: Findings::default(),
             steering: Steering::default(),
             kept: Kept::default(),
+            outranked: BTreeSet::new(),
         };
         self.sweeps.insert(sweep, self.applied);
         Ok(vec![Effect::SweepCreated { sweep: id }])

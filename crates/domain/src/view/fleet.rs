@@ -55,6 +55,9 @@ pub struct FleetDocument {
     pub notices: Vec<String>,
     #[serde(default)]
     pub pools: Vec<PoolDocument>,
+    /// The [newer settings](crate::settings) that the leader knows.
+    #[serde(default)]
+    pub settings: Vec<String>,
 }
 
 /// The workers. Only the leader knows which are connected, and how busy their GPUs are.

@@ -50,6 +50,9 @@ pub struct TrialRow {
     /// Files and checkpoints that were too large or could not be kept, with the reasons.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_kept: Vec<String>,
+    /// Whether `checkpoint.keep.trials` has deleted its checkpoints.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checkpoints_dropped: bool,
 }
 
 impl TrialRow {
@@ -126,6 +129,7 @@ pub fn trial_row(sweep: &Sweep, trial: &Trial) -> TrialRow {
             .unwrap_or_default(),
         pareto: None,
         not_kept: not_kept(sweep, trial),
+        checkpoints_dropped: sweep.has_dropped_checkpoints(trial.number),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Says why the fleet does not have the weights of a sweep's winner.
 
-use crate::cluster::{Cluster, Sweep, Trial, TrialState};
+use crate::cluster::{Cluster, DROPPED, Sweep, Trial, TrialState};
 use crate::fault::{AttemptEnd, LostCause};
 use crate::spec::{ModelSpec, TrialValue};
 
@@ -26,11 +26,14 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
     let has_file = files.any(|(name, _)| may_be_weights(name));
     let has_lost = !sweep.not_kept(trial.number).is_empty() || loss(&trial).is_some();
     // Of a program that was stopped, or that has checkpoints, the files may be incomplete or of any other epoch.
-    let are_files_final = trial.state == TrialState::Completed && trial.checkpoints.is_empty();
+    let is_dropped = sweep.has_dropped_checkpoints(trial.number);
+    let are_files_final =
+        trial.state == TrialState::Completed && trial.checkpoints.is_empty() && !is_dropped;
     if has_checkpoint_of_value(sweep, &trial) || (has_file && are_files_final && !has_lost) {
         return None;
     }
     let mut why = match (loss(&trial), sweep.not_kept(trial.number).first()) {
+        _ if is_dropped => format!("its checkpoints were {DROPPED}, which got worse later"),
         (Some(cause), _) => format!("it was lost before the upload had ended ({cause})"),
         (_, Some(note)) => note.clone(),
         _ if !is_program => "checkpoint.keep has left them out, or they were deleted".to_owned(),

@@ -11,6 +11,7 @@ mod extend;
 mod external;
 mod gpus;
 mod groups;
+mod outranked;
 mod population;
 mod postponed;
 mod preempt;

@@ -1,0 +1,46 @@
+//! Asks the other coordinators whether they know the [newer settings](bonfire_domain::settings) of a spec.
+
+use std::time::Duration;
+
+use bonfire_domain::settings;
+use bonfire_domain::spec::Spec;
+use bytes::Bytes;
+use http::Method;
+use serde::Deserialize;
+
+use super::group::Coordinators;
+use super::replicator::Replicator;
+
+/// A coordinator that is away must not keep sweeps from starting. If it is an older one, it stops at the sweep when it comes back.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A part of the status of a coordinator.
+#[derive(Deserialize)]
+struct Status {
+    id: u64,
+    #[serde(default)]
+    settings: Vec<String>,
+}
+
+/// # Errors
+/// Which coordinator lacks which setting, and what to do.
+pub(crate) async fn check(
+    replicator: &Replicator,
+    nodes: &Coordinators,
+    spec: &Spec,
+) -> Result<(), String> {
+    if settings::used_by(spec).next().is_none() {
+        return Ok(());
+    }
+    for client in replicator.clients() {
+        let response = client.call(Method::GET, "/v1/peers", Bytes::new());
+        if let Ok(Ok((_, body))) = tokio::time::timeout(RESPONSE_TIMEOUT, response).await
+            && let Ok(status) = serde_json::from_slice::<Status>(&body)
+            && let Some(address) = nodes.addresses.get(&status.id)
+        {
+            let name = format!("the coordinator {address}");
+            settings::check(spec, &name, &status.settings)?;
+        }
+    }
+    Ok(())
+}

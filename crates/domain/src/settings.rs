@@ -1,0 +1,49 @@
+//! Settings of a sweep that released coordinators do not know. Those would accept the spec, ignore the setting, and remove it at the next
+//! change of the sweep. Their state would then differ from that of the other coordinators.
+//!
+//! So a coordinator names the settings that it knows, and a sweep is refused if one that responds lacks a setting that it uses. In case one
+//! was away, the sweep's log entry and all snapshots with it have formats at which earlier versions stop.
+
+use crate::spec::Spec;
+
+/// A name, which never changes because coordinators send it, and whether a spec uses the setting.
+type Setting = (&'static str, fn(&Spec) -> bool);
+
+const KNOWN: [Setting; 3] = [
+    ("checkpoint.keep.trials", |spec| {
+        spec.checkpoint.keep_trials.is_some()
+    }),
+    ("workdir", |spec| {
+        spec.program.as_ref().is_some_and(|p| p.workdir.is_some())
+    }),
+    ("metrics: tensorboard", |spec| {
+        spec.program.as_ref().is_some_and(|p| p.tensorboard)
+    }),
+];
+
+/// The names of all of them.
+pub fn known() -> Vec<String> {
+    KNOWN.iter().map(|(name, _)| (*name).to_owned()).collect()
+}
+
+/// The names of those that a spec uses.
+pub fn used_by(spec: &Spec) -> impl Iterator<Item = &'static str> {
+    let used = KNOWN.into_iter().filter(move |(_, is_used)| is_used(spec));
+    used.map(|(name, _)| name)
+}
+
+/// Checks that a coordinator can run a spec.
+///
+/// - `coordinator`: how to call it in the error.
+/// - `known`: the names that it has sent.
+///
+/// # Errors
+/// The first setting that it lacks, and what to do.
+pub fn check(spec: &Spec, coordinator: &str, known: &[String]) -> Result<(), String> {
+    match used_by(spec).find(|name| !known.iter().any(|known| known == name)) {
+        Some(name) => Err(format!(
+            "{coordinator} is an older version of bonfire, and would ignore {name}: upgrade it, or remove that setting"
+        )),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,38 @@
+//! The space that a sweep takes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{Cluster, Sweep};
+use crate::dataset::BlobRef;
+
+/// Sizes in bytes. What several trials share, such as the checkpoint from which a fork began, counts once. Datasets, metrics and the copies
+/// in registered models do not count.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SpaceDocument {
+    /// Checkpoints and artifacts together.
+    pub bytes: u64,
+    pub checkpoint_bytes: u64,
+    /// Number of trials that have checkpoints.
+    pub trials: u32,
+}
+
+pub(super) fn of(cluster: &Cluster, sweep: &Sweep) -> SpaceDocument {
+    let trials = sweep.trials();
+    let checkpoints = trials.iter().flat_map(|trial| &trial.checkpoints);
+    let mut blobs: Vec<BlobRef> = checkpoints.flat_map(|c| c.blobs().copied()).collect();
+    let checkpoint_bytes = distinct_bytes(&mut blobs);
+    let artifacts = (0..sweep.next).filter_map(|n| cluster.library().artifacts(sweep.id_of(n)));
+    blobs.extend(artifacts.flat_map(|named| named.values()).map(|a| a.blob));
+    SpaceDocument {
+        bytes: distinct_bytes(&mut blobs),
+        checkpoint_bytes,
+        trials: trials.iter().filter(|t| !t.checkpoints.is_empty()).count() as u32,
+    }
+}
+
+fn distinct_bytes(blobs: &mut Vec<BlobRef>) -> u64 {
+    blobs.sort();
+    blobs.dedup();
+    let sizes = blobs.iter().map(|blob| blob.bytes);
+    sizes.fold(0, u64::saturating_add)
+}
