@@ -237,6 +237,23 @@ import a_package_for_plots
     assert slow.exported().read_bytes() == weights(1, 2 * MB)
 
 
+def test_a_process_that_fails_because_the_first_one_has_ended_at_a_rung_does_not_fail_the_trial(slow):
+    for _ in range(2):
+        slow.worker(rate=2 * MB)
+    script = f"""
+flag = {str(slow.folder / "ended")!r}
+if rank == 0:
+    signal.signal(signal.SIGTERM, lambda *_: (open(flag, "w"), sys.exit(0)))
+    weights("model.pt", 1, 2_000_000); bonfire.log(epoch=1, loss=0.5); bonfire.save("model.pt", epoch=1); time.sleep(600)
+while not os.path.exists(flag): time.sleep(0.02)
+time.sleep(0.3); sys.exit("connection reset")
+"""
+    scheduler = {"kind": "asha", "pause": True, "min": 1, "max": 4, "eta": 2}
+    slow.submit(script, resources={"workers": 2}, search=search() | {"scheduler": scheduler})
+    wait_until(lambda: slow.sweep()["trials"] and any(one["end"] for one in slow.trial()["attempt_history"]))
+    assert slow.trial()["attempt_history"][0]["end"] == "reached its target"
+
+
 def test_files_of_each_start_stay_also_if_they_may_be_incomplete_checkpoints(slow):
     slow.worker()
     script = f"""

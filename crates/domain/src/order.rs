@@ -126,6 +126,10 @@ pub enum Order {
     Discard {
         id: AttemptId,
     },
+    /// Like `Stop` without a checkpoint, because another member has failed. This one keeps its files as if it had failed itself.
+    StopAfterFailure {
+        id: AttemptId,
+    },
 }
 
 /// A member of an attempt, and how the others connect to it.

@@ -35,6 +35,7 @@ impl RestoreMark {
             | Order::UploadAgain { id, .. }
             | Order::TakeBack { id }
             | Order::Discard { id }
+            | Order::StopAfterFailure { id }
             | Order::Meet { id, .. }
             | Order::Stacks { id, .. } => id,
             Order::Acknowledge { .. } | Order::Leave | Order::Stay => return,

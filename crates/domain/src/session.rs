@@ -148,6 +148,7 @@ impl Session {
         match order {
             Order::Start(order) => self.start(now, order),
             Order::Stop { id, save } => self.stop(now, id, save),
+            Order::StopAfterFailure { id } => self.stop(now, id, false),
             Order::Acknowledge { sequence } => {
                 self.outbox.remove(&sequence);
                 vec![]

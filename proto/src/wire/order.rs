@@ -22,6 +22,12 @@ impl From<Order> for Message {
             Order::Stop { id, save } => Message::Stop(pb::Stop {
                 attempt: Some(id.into()),
                 save,
+                after_failure: false,
+            }),
+            Order::StopAfterFailure { id } => Message::Stop(pb::Stop {
+                attempt: Some(id.into()),
+                save: false,
+                after_failure: true,
             }),
             Order::Acknowledge { sequence } => Message::Acknowledge(sequence),
             Order::UploadAgain { id, chunks } => Message::UploadAgain(pb::UploadAgain {
@@ -159,7 +165,10 @@ impl TryFrom<pb::meet::Peer> for Peer {
 
 pub(super) fn stop(m: pb::Stop) -> Result<Order, WireError> {
     let id = attempt_id("stop.attempt", m.attempt)?;
-    Ok(Order::Stop { id, save: m.save })
+    Ok(match m.after_failure {
+        true => Order::StopAfterFailure { id },
+        false => Order::Stop { id, save: m.save },
+    })
 }
 
 pub(super) fn upload_again(m: pb::UploadAgain) -> Result<Order, WireError> {

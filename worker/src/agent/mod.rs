@@ -343,7 +343,12 @@ impl Agent {
                     let inputs = self.supervisors.discard(id);
                     self.step_all(inputs);
                 }
-                order => self.step(SessionInput::Order(order)),
+                order => {
+                    if let Order::StopAfterFailure { id } = order {
+                        self.supervisors.note_failure(id);
+                    }
+                    self.step(SessionInput::Order(order));
+                }
             },
             LinkEvent::Disconnected => {
                 self.is_connected = false;

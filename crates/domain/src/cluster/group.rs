@@ -121,7 +121,7 @@ impl Cluster {
         Ok(vec![])
     }
 
-    /// Records that an attempt has failed, but lets it stay current: the first member may still be uploading a checkpoint. Of several
+    /// Records that an attempt has failed, but lets it stay current: other members may still be uploading their files. Of several
     /// failures the first one counts, because it has probably caused the others.
     pub(super) fn fail_member(&mut self, id: AttemptId, end: AttemptEnd, at: WallMs) -> Outcome {
         if self.current(id).is_some_and(|trial| !trial.has_failed()) {

@@ -1,6 +1,7 @@
 //! Handles connections, heartbeats and events of workers, and removes workers that are lost.
 
 use super::files::keep_earlier_files;
+use super::member_ends::judge_member_end;
 use super::{Action, Leader, Loss, Pending, Time, orders};
 use crate::ability::Abilities;
 use crate::cluster::{Cluster, Turn, WorkerState};
@@ -325,20 +326,8 @@ impl Leader {
                 pending.ends.push((id.trial, slot));
             }
             keep_earlier_files(cluster, &mut event);
-            if let WorkerEvent::Ended { id, end } = &event
-                && id.attempt.member() > 0
-                && cluster.current(*id).is_some()
-                && let Some(sweep) = cluster.sweep(id.trial.sweep)
-                && sweep.spec.program.is_some()
-            {
-                let (id, at) = (id.without_member(), time.wall);
-                commands.extend(match end.clone() {
-                    AttemptEnd::Yielded | AttemptEnd::Stopped => {
-                        Some(Command::Interrupt { id, at })
-                    }
-                    end @ AttemptEnd::Failed { .. } => Some(Command::FailMember { id, end, at }),
-                    AttemptEnd::Reached | AttemptEnd::Lost(_) => None,
-                });
+            if let WorkerEvent::Ended { id, end } = &mut event {
+                commands.extend(judge_member_end(cluster, *id, end, time.wall));
             }
             commands.push(Command::Report {
                 worker,

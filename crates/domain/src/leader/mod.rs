@@ -17,6 +17,7 @@ mod input;
 mod job_time;
 mod liveness;
 mod lost;
+mod member_ends;
 mod orders;
 mod place;
 mod preempt;
@@ -37,7 +38,6 @@ use crate::cluster::{Cluster, Sweep};
 use crate::command::{Admission, Command};
 use crate::effect::Effect;
 use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
-use crate::order::Order;
 use agenda::Agenda;
 
 /// Limits and times of the leader.
@@ -299,7 +299,7 @@ impl Leader {
             }
             Effect::Stop { slot, id, save } => {
                 let save = save && !self.moving.contains(&id.without_member());
-                let (worker, order) = (slot.worker, Order::Stop { id, save });
+                let (worker, order) = (slot.worker, orders::stop(cluster, id, save));
                 vec![Action::Order { worker, order }]
             }
             Effect::Order { worker, order } => vec![Action::Order { worker, order }],

@@ -41,6 +41,14 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
     })
 }
 
+/// The order to stop an attempt.
+pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
+    match cluster.current(id).is_some_and(Trial::has_failed) {
+        true => Order::StopAfterFailure { id },
+        false => Order::Stop { id, save },
+    }
+}
+
 /// The members of an attempt that runs on several workers.
 fn members(cluster: &Cluster, sweep: &Sweep, id: AttemptId) -> Vec<Member> {
     if sweep.spec.resources.workers == 1 {
@@ -74,7 +82,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
                 None => Some(false),
             };
             if let Some(save) = save {
-                let order = Order::Stop { id, save };
+                let order = stop(cluster, id, save);
                 actions.push(Action::Order { worker, order });
             }
         }

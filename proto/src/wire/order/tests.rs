@@ -25,6 +25,7 @@ fn check_round_trip(order: Order) {
 #[test]
 fn orders_round_trip() {
     check_round_trip(Order::Stop { id: ID, save: true });
+    check_round_trip(Order::StopAfterFailure { id: ID });
     check_round_trip(Order::Acknowledge { sequence: 88 });
     check_round_trip(Order::UploadAgain {
         id: ID,

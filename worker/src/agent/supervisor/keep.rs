@@ -25,7 +25,7 @@ impl SlotSupervisors {
             return;
         };
         files.stored_steps = attempt.published.iter().map(|c| c.step).collect();
-        files.has_failed = matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
+        files.has_failed |= matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
         let fetcher = attempt.progress.next_upload(&self.loader.fetcher, 0);
         let (id, results) = (attempt.id, self.results.clone());
         let task = tokio::spawn(async move {
@@ -34,6 +34,20 @@ impl SlotSupervisors {
             let _ = results.send(TaskResult::Kept { slot, id, kept }).await;
         });
         attempt.keeping = Some(AbortOnDropHandle::new(task));
+    }
+
+    /// Another member of an attempt has failed.
+    pub(in crate::agent) fn note_failure(&mut self, id: AttemptId) {
+        let attempts = self
+            .supervisors
+            .iter_mut()
+            .filter_map(|s| s.attempt.as_mut());
+        for files in attempts
+            .filter(|a| a.id == id)
+            .filter_map(|a| a.keep.as_mut())
+        {
+            files.has_failed = true;
+        }
     }
 
     pub(super) fn report_kept(
