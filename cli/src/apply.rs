@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bonfire_client::Error;
 use bonfire_client::dataset::feature::View;
+use bonfire_client::sweep::old_rows;
 use bonfire_client::sweep::spec_file::{SpecFile, problems_failure};
 use bonfire_domain::spec::{BrokenRule, DeploymentSpec, FileKind, check_file, json_schema};
 use serde::Serialize;
@@ -95,22 +96,24 @@ pub async fn apply(global: &Global, args: &Apply) -> Outcome {
             in_use::check_view_change(&link.api(), &view).await?;
             dataset::feature::apply(&link, &view).await
         }
-        File::Sweep(mut file) => {
-            file.is_applied = true;
-            submit_once(global, &file).await
-        }
+        File::Sweep(mut file) => submit_once(global, &mut file).await,
         File::Deployment(spec) => deployment::deploy(global, path, &spec).await,
     }
 }
 
 /// Submits a sweep, unless there is one with the same spec.
-async fn submit_once(global: &Global, file: &SpecFile) -> Outcome {
+async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
     let local = LocalArgs {
         workers: None,
         slots: None,
     };
     let existing = Foreground::with(global, IfMissing::Create, local, async |front| {
-        resume::find_exact(front, file).await
+        let found = resume::find_exact(front, file).await?;
+        // The spec may get other rows than those of its file, and an earlier `apply` may have got the same.
+        match found.is_none() && old_rows::for_apply(&front.link, file, false).await? {
+            true => resume::find_exact(front, file).await,
+            false => Ok(found),
+        }
     });
     if let Some(row) = existing.await? {
         return print_result(&row, || {

@@ -98,10 +98,17 @@ def test_the_file_of_a_spec_puts_no_old_rows_back(server, tmp_path):
         write(tmp_path / "days.csv", table(count, by_sum))
         served.apply()
         assert newest() == 300
+    # It is the same file from another folder.
+    write(tmp_path / "days.csv", table(310, by_sum))
+    (tmp_path / "link").symlink_to(tmp_path)
+    server.run("apply", str(tmp_path / "link" / "deployment.yaml"))
+    assert newest() == 310
     # Nobody knows whether rows that the fleet does not have are older than those from elsewhere.
     server.run("dataset", "add", write(tmp_path / "nightly.csv", table(400, by_sum)), "--name", "days")
     write(tmp_path / "days.csv", table(100, by_sum))
     assert f"{days} is not read" in said(server, "apply", deployment) and newest() == 400
+    applied = served.write("applied.yaml", served.spec | {"name": "applied"})
+    assert f"{days} is not read" in said(server, "apply", applied) and newest() == 400
 
     write(tmp_path / "days.csv", table(300, by_sum))
     assert "an earlier version of days" in said(server, "run", spec) and newest() == 400

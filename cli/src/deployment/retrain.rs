@@ -43,7 +43,7 @@ pub async fn prepare(
         return Ok(None);
     };
     let _signals = Signals::watch()?;
-    old_rows::for_retraining(link, &mut file).await?;
+    old_rows::for_apply(link, &mut file, true).await?;
     let submission = spec::prepare(link, &file).await?;
     crate::sweep::validate::show_submission(&submission);
     Ok(Some(Retrain {

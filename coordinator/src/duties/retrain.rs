@@ -37,6 +37,7 @@ pub(crate) struct Stored {
     pub(crate) deployment: Deployment,
     pub(crate) retrainings: Vec<Retraining>,
     served: Option<i64>,
+    is_newest_served: bool,
     pub(crate) rollout: Option<retraining::Rollout>,
 }
 
@@ -46,7 +47,11 @@ impl Stored {
             Err(RunsError::Refused(_)) => None,
             found => Some(found?),
         };
+        let serves_newest =
+            |one: &Deployment| one.model == deployment.model && one.spec.selector().is_none();
+        let is_newest_served = bonfire_records::deployments(db)?.iter().any(serves_newest);
         Ok(Stored {
+            is_newest_served,
             retrainings: Retraining::read_all(&deployment.retrainings),
             served: deployment.version(db)?,
             rollout: rollout.map(|rollout| {
@@ -207,6 +212,7 @@ impl Retrainer {
                 deployment: &stored.deployment.spec,
                 spec: spec.as_deref(),
                 served: stored.served,
+                is_newest_served: stored.is_newest_served,
                 rollout: stored.rollout.as_ref(),
                 origin: &origin,
                 at: view.time.wall,

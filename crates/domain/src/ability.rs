@@ -36,6 +36,11 @@ const KNOWN: &[Ability] = &[
         },
         lack: "share a working directory (workdir: shared): upgrade them",
     },
+    Ability {
+        name: "takeover-checks",
+        is_needed: crate::retraining::is_job,
+        lack: "check whether a retrained model may take over: upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 
@@ -161,6 +166,15 @@ mod tests {
             let spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
             assert_eq!(Abilities::NONE.check(&spec).is_err(), is_needed);
         }
+    }
+
+    #[test]
+    fn earlier_workers_do_not_judge_retrained_models() {
+        let text = "kind: sweep\nversion: 1\nname: a\ncommand: [a]\n";
+        let mut spec = crate::spec::check(text.as_bytes(), &[]).unwrap();
+        let tag = crate::retraining::JOB_TAG.to_owned();
+        spec.tracking.tags.insert(tag, "d".to_owned());
+        assert!(Abilities::NONE.check(&spec).is_err());
     }
 
     #[test]

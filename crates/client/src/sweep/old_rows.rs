@@ -11,13 +11,19 @@ use crate::sweep::spec_file::{SpecFile, SpecRows};
 use crate::sweep::submit::valid_name;
 use crate::{Client, Error, documents};
 
-/// Prepares the spec of a retraining, which trains on the newest versions of its datasets.
+/// Prepares a spec that is applied. `retrains`: it is that of a deployment, which will follow its datasets.
 ///
-/// If the newest version has come from another file, nothing says which rows are newer. The spec then gets the dataset instead of its file.
+/// If the newest version of a followed dataset has come from another file, nothing says which rows are newer: the version with the rows of
+/// the spec's file may have been deleted. The spec then gets the dataset instead of its file, and this returns true.
 ///
 /// # Errors
 /// The fleet does not answer.
-pub async fn for_retraining(client: &Client, file: &mut SpecFile) -> Result<(), Error> {
+pub async fn for_apply(
+    client: &Client,
+    file: &mut SpecFile,
+    retrains: bool,
+) -> Result<bool, Error> {
+    let mut has_changed = false;
     file.is_applied = true;
     let dataset = file.dataset_name().unwrap_or_default();
     let valid = match &file.valid {
@@ -28,18 +34,20 @@ pub async fn for_retraining(client: &Client, file: &mut SpecFile) -> Result<(), 
         if let SpecRows::Files(path) = rows
             && let Some(newest) = find(client, &name).await?
             && !is_same_file(path, Path::new(&newest.source))
+            && (retrains || is_followed(client, &name).await?)
             // That is refused later.
             && not_from_files(client, &name).await?.is_none()
         {
             let (path, source) = (path.display(), newest.source);
             client.reporter.alert(&format!(
-                "{path} is not read: retraining uses the newest version of {name}, which is from {source}. To replace it: bonfire dataset add {path} --name {name}"
+                "{path} is not read: the spec gets the newest version of {name}, which is from {source}. To replace it: bonfire dataset add {path} --name {name}"
             ));
             let version = None;
             *rows = SpecRows::Registered { name, version };
+            has_changed = true;
         }
     }
-    Ok(())
+    Ok(has_changed)
 }
 
 /// Whether rows that were read for a spec are an earlier version of the dataset `name`, which must not become the newest again: the spec is
@@ -74,14 +82,9 @@ async fn find(client: &Client, name: &str) -> Result<Option<DatasetDocument>, Er
     Ok(all.into_iter().find(|dataset| dataset.name == name))
 }
 
-/// Patterns, which name no existing file, are compared as they are written.
+/// Only names are compared: a source is stored as it was typed, perhaps in another folder or checkout.
 fn is_same_file(one: &Path, other: &Path) -> bool {
-    let whole = |path: &Path| {
-        path.canonicalize()
-            .or_else(|_| std::path::absolute(path))
-            .ok()
-    };
-    whole(one) == whole(other)
+    one.file_name() == other.file_name()
 }
 
 async fn is_followed(client: &Client, name: &str) -> Result<bool, Error> {

@@ -25,6 +25,8 @@ pub struct Situation<'a> {
     pub spec: Option<&'a str>,
     /// The version that the deployment serves now.
     pub served: Option<i64>,
+    /// Whether this or another deployment serves the newest version of the model, whichever that is.
+    pub is_newest_served: bool,
     /// The newest rollout of the model.
     pub rollout: Option<&'a Rollout>,
     pub origin: &'a Origin,
@@ -264,14 +266,14 @@ fn await_sweep(retraining: &Retraining, now: &Situation<'_>) -> Decision {
     Ok(Some(Step::Store(retraining.in_state(next))))
 }
 
-/// Without an alias, servers switch to each version that is registered.
+/// The servers of a deployment without an alias switch to each version that is registered.
 fn check_may_register(retraining: &Retraining, now: &Situation<'_>) -> Result<(), String> {
     let (model, sweep) = (
         &now.deployment.model,
         retraining.last_sweep().unwrap_or_default(),
     );
     match retraining.doubt() {
-        Some(doubt) if now.deployment.selector().is_none() => Err(format!(
+        Some(doubt) if now.is_newest_served => Err(format!(
             "the new model {doubt}; to serve it anyway: bonfire model register {sweep} {model}"
         )),
         _ => Ok(()),

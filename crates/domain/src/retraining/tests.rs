@@ -20,10 +20,12 @@ fn step(retraining: &Retraining, on_drift: Value, rollout: Option<Rollout>) -> O
 }
 
 fn step_for(file: Value, retraining: &Retraining, rollout: Option<Rollout>) -> Option<Step> {
+    let deployment = StoredDeploymentSpec::from(file);
     let situation = Situation {
         cluster: &Cluster::default(),
         name: "-d",
-        deployment: &StoredDeploymentSpec::from(file),
+        deployment: &deployment,
+        is_newest_served: deployment.selector().is_none(),
         spec: Some(&spec("command: [train]\nfiles: []")),
         served: Some(1),
         rollout: rollout.as_ref(),

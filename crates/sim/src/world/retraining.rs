@@ -226,6 +226,7 @@ impl World<'_> {
             deployment: &StoredDeploymentSpec::from(file),
             spec: Some(&self.specs[0].canonical()),
             served: Some(copy.served),
+            is_newest_served: false,
             rollout: copy.rollout.as_ref(),
             origin: &Origin::default(),
             at: self.time().wall,
