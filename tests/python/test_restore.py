@@ -24,6 +24,7 @@ if not bonfire.resume:
     pathlib.Path("state").write_text("saved")
     bonfire.log(epoch=1, loss=1000)
     bonfire.save("state", epoch=1)
+go.with_suffix(".folder").write_text(os.getcwd())
 go.with_suffix(".began").write_text(str(bool(bonfire.resume)))
 while not go.exists():
     time.sleep(0.02)
@@ -115,6 +116,7 @@ def test_reports_of_a_surviving_worker_do_not_count_also_after_a_second_restore(
     take("ann.began")
     wait_until(lambda: fleet.json("checkpoint", "list", "ann/0"), 180)
     back_up(fleet)
+    folder = take("ann.folder")
     for value in (1, 2):
         # The trial ends with a value that only the lost fleet may get. Each restored fleet gives it the attempt 2.
         fleet.end("coordinator", kill=True)
@@ -124,6 +126,7 @@ def test_reports_of_a_surviving_worker_do_not_count_also_after_a_second_restore(
         assert restore(fleet, f"restored{value}") == (0, [])
         start_on_disk(fleet, f"restored{value}")
         take("ann.began")
+        assert take("ann.folder") == folder
     go(fleet, "ann", 3)
     wait_until(lambda: fleet.json("sweep", "show", "ann")["state"] == "completed", 180)
     trial = fleet.json("trial", "show", "ann/0")
@@ -184,6 +187,8 @@ def test_a_change_is_refused_if_the_flag_and_the_variable_name_different_fleets(
     for data in ("drill", "copy", "misspelt"):
         refused = named("sweep", "cancel", "asked", "--data", data)
         assert refused.returncode == 2 and "BONFIRE_COORDINATOR" in refused.stderr
+    assert named("token", "rotate", "--data", "drill").returncode == 2
+    assert named("token", "create", "ann", "--role", "read", "--data", "data").returncode == 0
     read = named("sweep", "show", "asked", "--data", "drill", "-o", "json")
     assert json.loads(read.stdout)["state"] == "running" and "not the one in drill" in read.stderr
     # The variable names the fleet by another address than its directory has.
@@ -213,7 +218,10 @@ def test_a_backup_is_whole_on_a_follower_that_was_away_and_fails_on_a_stopped_on
         for done in command("backup", file, "--data", data), command("restore", file, "--data", tmp_path / "new"):
             assert done.returncode == 0, done.stderr
         variables = {**os.environ, "BONFIRE_COORDINATOR": three.addresses}
-        for folder, code in (tmp_path / "new", 2), (data, 0):
+        (tmp_path / "copy").mkdir()
+        for name in ("format", "token", "nodes.json"):
+            shutil.copy(data / name, tmp_path / "copy")
+        for folder, code in (tmp_path / "new", 2), (tmp_path / "copy", 2), (data, 0):
             delete = [BONFIRE, "sweep", "delete", "empty", "--data", folder]
             assert subprocess.run(delete, env=variables, capture_output=True).returncode == code
     (tmp_path / "later").mkdir()
@@ -241,6 +249,8 @@ def test_drills_notice_a_lost_file_and_a_copy_of_the_bucket_gives_a_fleet(fleet)
     put(fleet, "early")
     (early,) = fleet.objects("files/")
     put(fleet, "late")
+    blind = fleet.attempt("coordinator", "backup", "blind", "--data", fleet.data, environment=WITHOUT_CREDENTIALS)
+    assert blind.returncode == 0 and "would not be noticed" in blind.stderr
     back_up(fleet)
     fleet.end("coordinator")
     for copy, names in ("mirror", [early, "fleet.json"]), ("bare", [early]):
@@ -248,6 +258,8 @@ def test_drills_notice_a_lost_file_and_a_copy_of_the_bucket_gives_a_fleet(fleet)
             fleet.s3.copy_object(Bucket=BUCKET, Key=f"{fleet.prefix}-{copy}/{name}", CopySource=key(name))
     assert restore(fleet, "first", "--store", f"{fleet.store}-drill") == (0, [])
     fleet.s3.delete_object(**key(early))
+    done = offline(fleet, fleet.data, "coordinator", "backup", "later.backup")
+    assert (done.returncode, json.loads(done.stdout)["lacks"]) == (1, ["file 0/early"])
     code, (lost,) = restore(fleet, "second", "--store", f"{fleet.store}-drill")
     assert code == 1 and lost.startswith("file 0/early (gone from the store of the backup")
     assert restore(fleet, "third", "--store", f"{fleet.store}-new") == (1, ["file 0/early"])

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use bonfire_client::{Error, documents};
-use bonfire_coordinator::node_of;
-use bonfire_domain::view::FleetDocument;
+use bonfire_client::{Error, connect, documents};
+use bonfire_coordinator::{discover, node_of};
+use bonfire_domain::view::{FleetDocument, NodeDocument};
 use bonfire_proto::client::Fleet;
 
-use super::connect_to_running;
+use super::{connect_to_running, find_token};
 use crate::args::Global;
 use crate::output::note;
 
@@ -39,6 +39,21 @@ pub(super) async fn check_data_flag(global: &Global, fleet: &Fleet) -> Result<()
     Err(Error::invalid(text).hint("unset BONFIRE_COORDINATOR, or leave out --data"))
 }
 
+/// Like [`check_data_flag`], for a command that changes the data directory itself. It must also work while no fleet answers.
+///
+/// # Errors
+/// `BONFIRE_COORDINATOR` names another fleet.
+pub async fn check_own_directory(global: &Global) -> Result<(), Error> {
+    if global.data.is_some()
+        && global.is_from_environment
+        && let Ok(token) = find_token(global)
+        && let Ok(fleet) = connect(&global.addresses(), &token).await
+    {
+        check_data_flag(global, &fleet).await?;
+    }
+    Ok(())
+}
+
 /// Copies and drills have the token of the original, and may have its address on another machine. So neither decides.
 async fn is_same_fleet(data: &Path, fleet: &Fleet) -> Result<bool, Error> {
     let nodes = async |fleet: &Fleet| {
@@ -50,7 +65,10 @@ async fn is_same_fleet(data: &Path, fleet: &Fleet) -> Result<bool, Error> {
         return Ok(data.join("token").exists());
     }
     if let Some(own) = node_of(data) {
-        return Ok(nodes(fleet).await?.iter().any(|node| node.node == own));
+        // If this member runs, but not in this directory, the directory is a copy.
+        let runs_here = discover(data).is_some();
+        let is_own = |node: &NodeDocument| node.node == own && (runs_here || node.role == "away");
+        return Ok(nodes(fleet).await?.iter().any(is_own));
     }
     let Some(running) = connect_to_running(data).await? else {
         return Ok(false);

@@ -36,6 +36,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
     let Created {
         gaps,
         is_unannounced,
+        store_problem,
     } = create_backup(&data, scratch.path(), file)
         .await
         .map_err(failed)?;
@@ -44,6 +45,11 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
         warn(
             "the other coordinators may delete files of this backup from the store until this one runs in the current version and reaches the store",
         );
+    }
+    if let Some(problem) = store_problem {
+        warn(&format!(
+            "lost files in the store would not be noticed: {problem}"
+        ));
     }
     let file = file.display().to_string();
     let store = store_of(&data);

@@ -12,6 +12,7 @@ use bonfire_domain::view::time_text;
 use serde_json::{Value, json};
 
 use crate::args::{Global, TokenCommand, TokenRole};
+use crate::connect::identity::check_own_directory;
 use crate::connect::local::{Owner, is_listening};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left};
@@ -19,6 +20,9 @@ use crate::output::{is_json, note, print_result};
 
 pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
     let data = global.data_dir();
+    if !matches!(command, TokenCommand::List) {
+        check_own_directory(global).await?;
+    }
     match command {
         TokenCommand::Create {
             name,

@@ -12,7 +12,7 @@ use super::files::{self, BLOBS, RUNS_FILES, TRACKER, TRIES_MAX};
 use super::gaps::Gaps;
 use crate::blobs::backup::{Backup, Replayed, drop_later_reports, replay};
 use crate::blobs::references::References;
-use crate::blobs::store::{Area, store_of};
+use crate::blobs::store::{Area, lost_in_store, store_of};
 use crate::peers::catch_up;
 use crate::replication::group::has_others;
 use crate::tracking::tracker::merge;
@@ -27,6 +27,8 @@ pub struct Created {
     pub gaps: Gaps,
     /// The other coordinators do not know yet that they must keep its blobs in the store.
     pub is_unannounced: bool,
+    /// Why nobody knows whether the store has all files. That is no gap: a backup needs no credentials.
+    pub store_problem: Option<String>,
 }
 
 /// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on the disk.
@@ -42,7 +44,14 @@ pub async fn create_backup(data: &Path, scratch: &Path, file: &Path) -> io::Resu
     let state = copy_moment(&backup, data, &copy)?;
     let references = state.references().map_err(io::Error::other)?;
     let gets_more = has_others(data) && caught_up.is_ok();
-    let missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
+    let mut missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
+    let mut store_problem = None;
+    if let Some(address) = store_of(data) {
+        match lost_in_store(&address, &references).await {
+            Ok(lost) => lost.for_each(|(area, digest)| missing.insert(area, digest)),
+            Err(fault) => store_problem = Some(fault.to_string()),
+        }
+    }
     let (mut gaps, tracker) = (Gaps::default(), copy.join(TRACKER));
     match caught_up {
         // Merging reads all segments.
@@ -66,6 +75,7 @@ pub async fn create_backup(data: &Path, scratch: &Path, file: &Path) -> io::Resu
     Ok(Created {
         gaps,
         is_unannounced,
+        store_problem,
     })
 }
 

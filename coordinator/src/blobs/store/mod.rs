@@ -34,7 +34,7 @@ pub(crate) use objects::{Area, BlobCopy};
 pub(crate) use owner::STORE_FILE;
 pub use owner::store_of;
 pub(crate) use owner::{Attachment, Record};
-pub(crate) use restore::restore_store;
+pub(crate) use restore::{lost_in_store, restore_store};
 pub(crate) use transfer::Reader;
 
 /// How long the result of a listing is used. Only other programs can make it wrong.

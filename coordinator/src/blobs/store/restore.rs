@@ -174,6 +174,18 @@ pub(crate) async fn restore_store(
     Ok(Some(restored))
 }
 
+/// The blobs that a store should have, but has lost.
+///
+/// # Errors
+/// It cannot be listed.
+pub(crate) async fn lost_in_store(
+    address: &str,
+    references: &References,
+) -> Result<impl Iterator<Item = Name> + use<>, StoreFault> {
+    let (_, gone) = open_source(address, &references.storable().collect()).await?;
+    Ok(gone.into_iter())
+}
+
 /// Opens the store of the backup for reading. Also returns the named blobs that it lacks.
 async fn open_source(
     address: &str,

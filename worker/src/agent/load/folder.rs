@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bonfire_domain::Digest;
 use bonfire_domain::order::StartOrder;
 use tokio::sync::OwnedMutexGuard;
 
@@ -33,8 +34,9 @@ impl Loader {
         let is_before = |number: u16| number < order.id.attempt.member();
         let members = order.members.iter();
         let before = members.filter(|m| m.slot.worker == self.host.worker && is_before(m.number));
-        let (sweep, trial) = (order.id.trial.sweep.0, order.id.trial.number);
-        let name = format!("trial-{sweep}-{trial}-{}", before.count());
+        // Unlike the id of the trial, its name stays when the fleet is restored.
+        let trial = Digest::of(order.label.as_bytes()).short();
+        let name = format!("trial-{trial}-{}", before.count());
         let path = self.host.spool.join(name);
         let lock = {
             let mut locks = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
