@@ -250,3 +250,19 @@ def test_a_file_that_has_changed_is_refused(up, tmp_path):
     save(archive, *image("two"))
     up.run("sweep", "resume", sweep)
     assert "has changed since the first trial" in trial(up, sweep)["reason"]
+
+
+def test_containers_share_a_working_directory(up, tmp_path):
+    save(tmp_path / "project" / "train.tar", *image("one", python=True))
+    script = """
+import os, pathlib, time
+pathlib.Path("of-" + os.environ["RANK"]).touch()
+while not (os.path.exists("of-0") and os.path.exists("of-1")):
+    time.sleep(0.05)
+"""
+    (tmp_path / "project" / "train.py").write_text(script)
+    keys = {"command": [str(PYTHON), "train.py"], "resources": {"workers": 2}, "workdir": "shared"}
+    sweep = submit(up, image="train.tar", **keys)
+    assert trial(up, sweep, "completed")["state"] == "completed"
+    kept = up.run("trial", "artifact", "list", f"{sweep}/0")
+    assert "of-0" in kept and "of-1" in kept and "member-1" not in kept

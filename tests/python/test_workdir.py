@@ -222,8 +222,9 @@ def test_a_machine_downloads_and_unpacks_once_and_has_the_same_paths(tmp_path, s
         with new_worker(running, tmp_path / "worker", address):
             command = ["python3", "train.py", str(size)]
             sweep = submit(running, tmp_path / "project", LARGE, command=command, resources={"workers": 4})
-            pause_after_checkpoint(running, sweep)
+            wait_for(running, sweep, "running")
             wait_until(lambda: running.run("trial", "logs", f"{sweep}/0").count("works in") == 4)
+            pause_after_checkpoint(running, sweep)
         with counting_proxy(address) as (proxy, received), new_worker(running, tmp_path / "worker", proxy):
             running.run("sweep", "resume", sweep)
             log = wait_for(running, sweep, "completed")
