@@ -176,11 +176,13 @@ pub fn serve(
     let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
     let member = Member {
         rank: trial.id().attempt.member().into(),
+        spool: spool.clone(),
         work: folder.work.clone(),
         restored: restored.transpose()?.map(|listing| listing.files),
         patterns,
         processes: Box::new(move || processes(&spool, is_detached)),
         listed: listing::Files::new(),
+        noted: BTreeSet::new(),
     };
     Ok(member.serve())
 }
@@ -339,12 +341,15 @@ impl Watch {
         };
         let folder = self.saves.join(format!("watched-{}", self.count));
         match self.copies.arrange(&origin, &parts, &folder) {
-            // Fails only if the attempt has ended.
-            Ok(copy) => drop(self.found.send(Found {
-                copy,
-                place,
-                is_last,
-            })),
+            Ok(copy) => {
+                self.others.report_saved(self.copies.files());
+                // Fails only if the attempt has ended.
+                let _ = self.found.send(Found {
+                    copy,
+                    place,
+                    is_last,
+                });
+            }
             Err(error) => self.log(&error),
         }
     }

@@ -77,6 +77,10 @@ impl Copies {
         Ok(())
     }
 
+    pub fn files(&self) -> &Files {
+        &self.files
+    }
+
     /// Whether a file seems to begin with its copy.
     pub fn is_prefix(&self, path: &Path, others: &Others) -> bool {
         let end = self.files.get(path).map_or(0, |stamp| stamp.bytes);

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::listing::{Files, Listing, Stamp};
 use crate::executor::program::team::link::{decode, encode};
 use crate::executor::program::team::{Handle, Service};
+use crate::protocol::spool::{note_checkpoint, note_saved};
 
 /// Maximum number of bytes of a file in one answer.
 const PIECE_BYTES: u64 = 4 << 20;
@@ -25,6 +26,8 @@ enum Question {
     List,
     /// Does one of their processes have a matching file open for writing?
     Writers,
+    /// These files are in a checkpoint, so they need not become artifacts, too.
+    Saved(Files),
     /// Does this member still have the file? Its bytes follow the answer.
     Read {
         rank: usize,
@@ -37,6 +40,7 @@ enum Question {
 /// A member other than the first one.
 pub(super) struct Member {
     pub rank: usize,
+    pub spool: PathBuf,
     pub work: PathBuf,
     pub patterns: Vec<String>,
     /// The files before the program started. `None` if another member lists this folder.
@@ -44,6 +48,8 @@ pub(super) struct Member {
     pub processes: Box<dyn Fn() -> Vec<u32> + Send>,
     /// The files of the last answer.
     pub listed: Files,
+    /// The checkpoints whose names are noted.
+    pub noted: BTreeSet<PathBuf>,
 }
 
 impl Member {
@@ -54,6 +60,10 @@ impl Member {
         Box::new(move |question| match decode(question)?.0 {
             Question::List => answer(self.list()),
             Question::Writers => answer(self.has_writers()),
+            Question::Saved(files) => {
+                self.note_saved(&files);
+                answer(Ok(true))
+            }
             Question::Read {
                 rank,
                 path,
@@ -81,7 +91,23 @@ impl Member {
             return Ok(None);
         }
         self.listed.clone_from(files);
+        for path in &listing.checkpoints {
+            if self.noted.insert(path.clone()) {
+                note_checkpoint(&self.spool, path);
+            }
+        }
         Ok(Some((listing, now())))
+    }
+
+    fn note_saved(&self, files: &Files) {
+        let version = |stamp: &Stamp| (stamp.inode, stamp.bytes, stamp.modified);
+        for (path, saved) in files.iter().filter(|_| self.restored.is_some()) {
+            let path = self.work.join(path);
+            let file = std::fs::metadata(&path);
+            if file.is_ok_and(|file| version(&Stamp::of(&file)) == version(saved)) {
+                note_saved(&self.spool, &path, None);
+            }
+        }
     }
 
     fn has_writers(&self) -> io::Result<bool> {
@@ -194,6 +220,16 @@ impl Others {
         (1..).zip(answers).try_fold(false, |any, (rank, answer)| {
             Ok(any | read_answer::<bool>(rank, &answer)?.0)
         })
+    }
+
+    /// Must be called with the files of each complete checkpoint.
+    pub fn report_saved(&self, files: &Files) {
+        let mut theirs = files.clone();
+        theirs.retain(|path, _| self.owner(path).is_some());
+        if !theirs.is_empty() {
+            // Without that, they keep these files like any others.
+            let _ = self.ask(&Question::Saved(theirs));
+        }
     }
 
     /// The member that has a file, unless that is the first one.
