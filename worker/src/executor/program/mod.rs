@@ -199,14 +199,14 @@ impl<'a> Run<'a> {
                         .find(|(name, _)| name == metric)
                         .map(|(_, value)| *value);
                     let is_evaluation = value.is_some() || line.not_finite.contains(metric);
-                    let is_only_position = line == MetricsLine::default();
+                    let is_only_position = line.is_empty();
                     self.handle_line(line.clone());
                     if metric.is_empty() {
                         self.note_evaluation(line.metrics.first().map(|one| one.1), &line);
                     } else if is_evaluation {
                         self.note_evaluation(value, &line);
                     } else if is_only_position {
-                        self.note_move();
+                        self.note_move(&line);
                     }
                 }
                 Err(problem) => {

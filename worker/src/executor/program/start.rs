@@ -14,7 +14,7 @@ mod variables;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -383,11 +383,9 @@ impl<'a> Launch<'a> {
         let mut printed = Printed::new(metrics, self.trial.begin.order.first_epoch, has_objective);
         let file = File::options().append(true).open(&self.folder.metrics);
         let mut file = file.map_err(io_failed("open the file for metrics"))?;
+        let needs_times = !self.program.checkpoint_files.is_empty();
         let on_line = move |line: &str| {
-            if let Some(Err(error)) = printed
-                .read(line)
-                .map(|line| file.write_all(line.as_bytes()))
-            {
+            if let Err(error) = printed.record(line, &mut file, needs_times) {
                 eprintln!("cannot record a printed metric: {error}");
             }
         };

@@ -158,7 +158,7 @@ impl Run<'_> {
             }
             Note::Optimizer(is_seen) => self.checks.has_optimizer = is_seen,
             Note::Warning(topic, text) => self.warn(&topic, &text),
-            Note::EventFile(_) => {}
+            Note::EventFile(_) | Note::Time(_) => {}
         }
     }
 

@@ -72,7 +72,7 @@ impl Evaluations {
             (Some(_), Some(_)) => step != line.step,
             _ => line.epoch.is_some() && epoch != line.epoch,
         };
-        if *line == MetricsLine::default() || self.open.is_some_and(has_left) {
+        if line.is_empty() || self.open.is_some_and(has_left) {
             self.close();
         }
     }

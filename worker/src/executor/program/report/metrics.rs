@@ -31,9 +31,9 @@ pub struct MetricsLine {
     pub shard: Option<Shard>,
     /// A line with a note has nothing else.
     pub note: Option<Note>,
-    /// For the scalars of event files: when the program wrote them, counted from 1970.
+    /// When the program wrote it, counted from 1970, if that is known.
     pub time: Option<Duration>,
-    /// Whether their step may count something else than that of the objective, so that it must not move the position.
+    /// For scalars of event files: whether their step may count something else than that of the objective, so that it must not move the position.
     pub is_beside: bool,
     /// Whether `epoch` is only the number of the objective's values.
     pub is_epoch_counted: bool,
@@ -49,6 +49,8 @@ pub enum Note {
     EventFile(PathBuf),
     /// Whether an optimiser has made a step while `observe.py` was watching.
     Optimizer(bool),
+    /// The time of the next line.
+    Time(Duration),
     /// A topic and a text.
     Warning(String, String),
 }
@@ -63,6 +65,15 @@ impl From<Note> for MetricsLine {
 }
 
 impl MetricsLine {
+    /// Whether it has at most a time. Such a line says that the program has printed a new epoch or step.
+    pub fn is_empty(&self) -> bool {
+        let empty = MetricsLine {
+            time: self.time,
+            ..MetricsLine::default()
+        };
+        *self == empty
+    }
+
     /// Whether the other line reports further metrics of the same evaluation.
     fn continues_with(&self, other: &MetricsLine) -> bool {
         let has_position = self.epoch.is_some() || self.step.is_some();
@@ -98,6 +109,8 @@ pub struct MetricsFile {
     partial: Vec<u8>,
     /// Number of lines so far.
     lines: u64,
+    /// See [`Note::Time`].
+    next_time: Option<Duration>,
 }
 
 impl MetricsFile {
@@ -107,6 +120,7 @@ impl MetricsFile {
             offset: 0,
             partial: Vec::new(),
             lines: 0,
+            next_time: None,
         }
     }
 
@@ -157,9 +171,18 @@ impl MetricsFile {
             true => Err(format!("longer than {LINE_BYTES_MAX} bytes")),
             false => parse(&String::from_utf8_lossy(&line)),
         };
+        let time = self.next_time.take();
+        if let Ok(line) = &mut parsed {
+            if let Some(Note::Time(next_time)) = line.note {
+                self.next_time = Some(next_time);
+                return;
+            }
+            line.time = time;
+        }
         if let (Ok(line), Some(Ok(last))) = (&mut parsed, found.last_mut())
             && last.continues_with(line)
         {
+            last.time = line.time;
             last.metrics.append(&mut line.metrics);
             last.not_finite.append(&mut line.not_finite);
             last.not_numbers.append(&mut line.not_numbers);

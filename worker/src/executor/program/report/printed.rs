@@ -1,6 +1,9 @@
 //! Turns what a program prints into lines of its metrics file.
 
+use std::fs::File;
+use std::io::{self, Write};
 use std::ops::Range;
+use std::time::{Duration, SystemTime};
 
 use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::PrintedMetrics;
@@ -12,6 +15,8 @@ use super::counting::{Counting, OF_TRAINER};
 const POSITION: [&str; 2] = ["epoch", "step"];
 /// Maximum number of different lines with epoch 0 that are remembered.
 const HEADINGS_MAX: usize = 16;
+/// Lines that arrive within this time get the same one: the program may have held them back in a buffer.
+const TOGETHER: Duration = Duration::from_millis(10);
 
 pub struct Printed {
     metrics: PrintedMetrics,
@@ -21,6 +26,8 @@ pub struct Printed {
     counting: Counting,
     /// While the program has only printed epoch 0, and no metric with it: the letters before that number in each line.
     headings: Option<Vec<String>>,
+    /// The time of the last recorded line, counted from 1970.
+    time: Duration,
 }
 
 impl Printed {
@@ -31,11 +38,35 @@ impl Printed {
             has_objective,
             counting: Counting::new(first_epoch),
             headings: (first_epoch == FirstEpoch::Unknown).then(Vec::new),
+            time: Duration::ZERO,
         }
     }
 
+    /// Appends what a line of the output has to the metrics file. `needs_times`: whether checkpoints are matched with it by its time. The
+    /// reader of that file may be busy for a whole epoch, so the time is noted here.
+    pub fn record(&mut self, line: &str, file: &mut File, needs_times: bool) -> io::Result<()> {
+        let Some(mut lines) = self.read(line) else {
+            return Ok(());
+        };
+        if needs_times {
+            // A network file system has a clock of its own, and the times of checkpoints come from that.
+            file.write_all(b"\n")?;
+            let time = file.metadata()?.modified()?;
+            let time = time
+                .duration_since(SystemTime::UNIX_EPOCH)
+                .unwrap_or_default();
+            if !self.has_objective || time.abs_diff(self.time) > TOGETHER {
+                self.time = time;
+            }
+            let last_line = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
+            let note = json!({ "bonfire": { "time": self.time } });
+            lines.insert_str(last_line, &format!("{note}\n"));
+        }
+        file.write_all(lines.as_bytes())
+    }
+
     /// The lines for the metrics file, if this line of the output has metrics or a new position.
-    pub fn read(&mut self, line: &str) -> Option<String> {
+    fn read(&mut self, line: &str) -> Option<String> {
         if self.metrics.is_empty() {
             return None;
         }
@@ -184,6 +215,23 @@ mod tests {
             let found: Vec<f64> = lines.lines().filter_map(epoch).collect();
             assert_eq!(found, expected, "{output}");
         }
+    }
+
+    #[test]
+    fn lines_keep_their_times_if_they_are_read_late() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        let patterns = [("epoch", r"epoch (\S+)"), ("loss", r"loss (\S+)")];
+        let mut printed = printed(&patterns, FirstEpoch::Unknown);
+        let mut expected = Vec::new();
+        for line in ["epoch 0", "loss 1"] {
+            printed.record(line, file.as_file_mut(), true).unwrap();
+            expected.push((Some(printed.time), line == "epoch 0"));
+        }
+        file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let lines = super::super::metrics::MetricsFile::new(file.path().to_owned()).read(true);
+        let lines = lines.iter().flatten().filter(|line| line.note.is_none());
+        let found = Vec::from_iter(lines.map(|line| (line.time, line.is_empty())));
+        assert_eq!(found, expected);
     }
 
     #[test]

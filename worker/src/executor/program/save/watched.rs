@@ -37,9 +37,12 @@ impl Watched {
     }
 }
 
-/// Counted from 1970. This is nearer to the truth than the time at which the line is read, and comes from the same clock as that of the
-/// checkpoints.
-fn time_of_last_line(metrics: &Path) -> Duration {
+/// Counted from 1970. For a line without a time, that of the metrics file is nearer to the truth than the time at which it is read, and
+/// comes from the same clock as that of the checkpoints.
+fn time_of(line: &MetricsLine, metrics: &Path) -> Duration {
+    if let Some(time) = line.time {
+        return time;
+    }
     let time = fs::metadata(metrics).and_then(|file| file.modified());
     let time = time.unwrap_or_else(|_| SystemTime::now());
     time.duration_since(SystemTime::UNIX_EPOCH)
@@ -59,9 +62,7 @@ impl Run<'_> {
             std::mem::replace(&mut watched.given, given) == given && given != (None, None);
         watched.evaluated_before = watched.evaluated.replace(position);
         watched.watcher.add_evaluation(Evaluation {
-            time: line
-                .time
-                .unwrap_or_else(|| time_of_last_line(&self.started.folder.metrics)),
+            time: time_of(line, &self.started.folder.metrics),
             position,
             value,
             is_repeat,
@@ -71,11 +72,11 @@ impl Run<'_> {
     }
 
     /// Must be called after the program has printed a new epoch or step without any metric.
-    pub fn note_move(&self) {
+    pub fn note_move(&self, line: &MetricsLine) {
         if let Some(watched) = &self.started.watched {
             watched
                 .watcher
-                .add_move(time_of_last_line(&self.started.folder.metrics));
+                .add_move(time_of(line, &self.started.folder.metrics));
         }
     }
 

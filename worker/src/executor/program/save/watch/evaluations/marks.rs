@@ -54,7 +54,9 @@ impl Marks {
         let first = earlier.take_while(|one| one.position.epoch == epoch).last();
         let span = previous.time.saturating_sub(first.unwrap_or(previous).time);
         // After a heading, or after lines throughout an epoch, that epoch lasts until the next line, however near that is.
-        let is_within = has_headings && (previous.value.is_none() || span > gap);
+        let is_heading = |line: &Evaluation| line.value.is_none();
+        let is_headed = self.lines.front().is_some_and(is_heading) && first.is_some_and(is_heading);
+        let is_within = has_headings && (is_headed || is_heading(previous) || span > gap);
         let wait = next.map_or(until, |next| next.time).saturating_sub(end);
         // A checkpoint that waits can be lost. So it only waits long if the time between the last two epochs shows that a line is due.
         let mut earlier = self.lines.range(..count).rev();
@@ -115,6 +117,7 @@ mod tests {
             "1500 save 5 head",
             "head 1500 save",
             "head 1500 loss save",
+            "head 900 loss 1900 save",
             "head 1500 save 3000 loss",
             "5 loss 700 loss 700 loss 500 save",
         ] {
