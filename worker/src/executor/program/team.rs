@@ -31,8 +31,9 @@ enum State {
     /// It must end, but may still finish a checkpoint.
     Ending,
     Signalled,
-    /// It has succeeded, or has ended because it was told to.
     Ended,
+    /// It has ended after a signal, or was killed because it had to end.
+    Interrupted,
     Failed,
 }
 
@@ -72,8 +73,19 @@ struct Board {
 }
 
 impl State {
+    /// `is_told`: whether the program had to end. The first member may miss the short time between a signal and the end.
+    fn after_end(self, is_success: bool, is_told: bool) -> State {
+        if self == State::Signalled || (is_told && !is_success) {
+            State::Interrupted
+        } else if is_success {
+            State::Ended
+        } else {
+            State::Failed
+        }
+    }
+
     fn has_ended(self) -> bool {
-        matches!(self, State::Ended | State::Failed)
+        matches!(self, State::Ended | State::Interrupted | State::Failed)
     }
 }
 
@@ -171,10 +183,9 @@ impl Team {
         if is_told {
             self.handle.note_order();
         }
-        self.handle.lock().states[rank] = match is_success || is_told {
-            true => State::Ended,
-            false => State::Failed,
-        };
+        let mut board = self.handle.lock();
+        board.states[rank] = board.states[rank].after_end(is_success, is_told);
+        drop(board);
         if rank == 0 {
             self.wait(trial);
         }
@@ -236,7 +247,7 @@ impl Handle {
         let board = self.lock();
         let is_missed = |state: &State| match state {
             State::Running | State::Ending | State::Signalled => board.is_broken,
-            State::Ended => false,
+            State::Ended | State::Interrupted => false,
             State::Failed => true,
         };
         board.states.iter().skip(1).any(is_missed)
@@ -244,7 +255,8 @@ impl Handle {
 
     /// Whether a signal may have interrupted the program of another member.
     pub fn has_signal(&self) -> bool {
-        self.lock().states[1..].contains(&State::Signalled)
+        let is_signalled = |state: &State| matches!(state, State::Signalled | State::Interrupted);
+        self.lock().states[1..].iter().any(is_signalled)
     }
 
     fn note_order(&self) {
@@ -318,8 +330,16 @@ impl Talk {
 
 #[cfg(test)]
 mod tests {
-    use super::State::{Ended, Ending, Failed, Running};
+    use super::State::{Ended, Ending, Failed, Interrupted, Running, Signalled};
     use super::*;
+
+    #[test]
+    fn a_signal_still_shows_after_the_end() {
+        assert_eq!(Signalled.after_end(true, true), Interrupted);
+        assert_eq!(Ending.after_end(false, true), Interrupted);
+        assert_eq!(Ending.after_end(true, true), Ended);
+        assert_eq!(Running.after_end(false, false), Failed);
+    }
 
     #[test]
     fn members_wait_only_for_programs_that_will_end() {
