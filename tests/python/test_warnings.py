@@ -14,7 +14,7 @@ FROM_ZERO = """lr=$1; first=0; [ -z "$2" ] || first=$(cat "$2")
 for epoch in $(seq $first 3); do
   echo "Epoch $epoch loss $((lr / (epoch + 1)))"; sleep 0.3
   echo $((epoch + 1)) > "$BONFIRE_SAVES/$epoch"
-  echo "{\\"checkpoint\\": \\"$BONFIRE_SAVES/$epoch\\"}" >> "$BONFIRE_METRICS"
+  echo "{\\"epoch\\": $epoch, \\"checkpoint\\": \\"$BONFIRE_SAVES/$epoch\\"}" >> "$BONFIRE_METRICS"
   sleep 0.1; [ ! -e "$BONFIRE_STOP" ] || exit 0
 done
 """
@@ -55,6 +55,7 @@ def test_epochs_from_zero_are_counted_also_after_a_pause_and_a_fork(tmp_path):
     assert warnings_of(tmp_path, "run", "tune.yaml", "--slots=2") == {}
     best = json.loads(commands_in(tmp_path)("trial", "show", "best", "-o", "json"))
     assert (best["epochs"], best["attempts"]) == (4, 2)
+    assert {(one["epoch"], one["value"]) for one in best["checkpoints"]} <= {(1, 12), (2, 6), (3, 4), (4, 3)}
     assert curve(tmp_path, "best") == [(1, 12), (2, 6), (3, 4), (4, 3)]
     warnings = warnings_of(tmp_path, "trial", "fork", "last/1@2", "--set", "lr=120")
     assert curve(tmp_path, "last/2")[2:] == [(3, 40), (4, 30)]

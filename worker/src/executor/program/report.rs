@@ -9,6 +9,7 @@ pub mod log;
 pub mod metrics;
 pub mod objective;
 pub mod objective_values;
+pub mod own_epochs;
 pub mod position;
 pub mod printed;
 pub mod reported;

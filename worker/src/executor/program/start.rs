@@ -32,7 +32,7 @@ use self::preloader::Preloader;
 use self::variables::Variables;
 use super::folder::{Folder, Origin};
 use super::report::printed::Printed;
-use super::report::sources::Sources;
+use super::report::sources::{Sources, first_printed_epoch};
 use super::save::shards::Shards;
 use super::save::watch::{self, Watcher};
 use super::save::watched::Watched;
@@ -380,10 +380,15 @@ impl<'a> Launch<'a> {
         let metrics = PrintedMetrics::new(&self.program.metrics);
         let metrics = metrics.map_err(|e| failed(Failure::Unusable, e))?;
         let has_objective = !self.trial.spec.objective.metric.is_empty();
-        let mut printed = Printed::new(metrics, self.trial.begin.order.first_epoch, has_objective);
+        let mut printed = Printed::new(
+            metrics,
+            first_printed_epoch(self.trial, self.program),
+            has_objective,
+        );
         let file = File::options().append(true).open(&self.folder.metrics);
         let mut file = file.map_err(io_failed("open the file for metrics"))?;
-        let needs_times = !self.program.checkpoint_files.is_empty();
+        let needs_times =
+            !self.program.checkpoint_files.is_empty() || self.program.metrics.contains_key("epoch");
         let on_line = move |line: &str| {
             if let Err(error) = printed.record(line, &mut file, needs_times) {
                 eprintln!("cannot record a printed metric: {error}");

@@ -87,6 +87,7 @@ impl Run<'_> {
             self.report_beside(&line);
             return None;
         }
+        self.position.has_step_zero = self.program.tensorboard && self.checks.from_zero;
         let objective = &self.trial.spec.objective.metric;
         let has_value = line.metrics.iter().any(|(name, _)| name == objective);
         let is_result = has_value || (objective.is_empty() && !line.metrics.is_empty());

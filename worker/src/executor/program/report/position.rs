@@ -11,6 +11,8 @@ pub struct ReportedPosition {
     /// The last reported step. If the program reports none, steps are counted.
     pub step: u64,
     pub epoch: f64,
+    /// Whether the first step of the objective may be 0, and so that of each epoch one less than its number.
+    pub has_step_zero: bool,
     /// Whether any line had a step.
     has_steps: bool,
     /// Step of the last checkpoint.
@@ -69,8 +71,12 @@ impl ReportedPosition {
                 self.epoch = epoch.unwrap_or(self.epoch);
             }
             (None, Some(epoch)) => {
-                if epoch > self.epoch {
-                    let next = self.step + u64::from(!self.has_steps);
+                if epoch > self.epoch && self.has_step_zero && line.checkpoint.is_some() {
+                    // It comes before its value. That has the next step at least, and the next checkpoint may come after its value.
+                    let used = self.saved_step.max(self.has_steps.then_some(self.step));
+                    self.step = used.map_or(0, |used| used + 1);
+                } else if epoch > self.epoch {
+                    let next = self.step + u64::from(!self.has_steps || saves_again);
                     self.step = next.max(epoch as u64);
                 }
                 self.epoch = epoch;
@@ -176,6 +182,14 @@ mod tests {
             line.step.unwrap()
         });
         assert_eq!(steps, [50, 99, 149, 198, 297, 297]);
+    }
+
+    #[test]
+    fn checkpoints_before_and_after_their_values_have_different_steps() {
+        let value = |step, epoch| (Some(step), Some(epoch), "loss");
+        let saved = |epoch| (None, Some(epoch), "");
+        let lines = [value(50, 1.0), saved(1.0), saved(2.0), value(100, 2.0)];
+        check("loss", &lines, &[50, 50, 51, 100]);
     }
 
     #[test]

@@ -42,8 +42,8 @@ impl Printed {
         }
     }
 
-    /// Appends what a line of the output has to the metrics file. `needs_times`: whether checkpoints are matched with it by its time. The
-    /// reader of that file may be busy for a whole epoch, so the time is noted here.
+    /// Appends what a line of the output has to the metrics file. `needs_times`: whether to note its time. The reader of that file may
+    /// be busy for a whole epoch, and also knows printed lines by their time.
     pub fn record(&mut self, line: &str, file: &mut File, needs_times: bool) -> io::Result<()> {
         let Some(mut lines) = self.read(line) else {
             return Ok(());

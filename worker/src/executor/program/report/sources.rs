@@ -1,21 +1,28 @@
 //! All that a program reports: the lines of its metrics file, and the scalars in its event files.
 
 use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, SystemTime};
 
+use bonfire_domain::order::FirstEpoch;
 use bonfire_domain::spec::{Program, Spec};
 
 use super::checks::{changed_rates, parameters::Unread};
 use super::metrics::{MetricsFile, MetricsLine, Note};
+use super::own_epochs::OwnEpochs;
 use super::tensorboard::EventFiles;
 use crate::executor::program::folder::Folder;
 use crate::executor::trial::Trial;
 
 /// Environment variable that tells `observe.py` what to observe.
 const OBSERVE: &str = "BONFIRE_OBSERVE";
+/// How far the times of files may lag behind the clock.
+const FILE_TICK: Duration = Duration::from_millis(10);
 
 pub struct Sources {
     file: MetricsFile,
     events: Option<EventFiles>,
+    own_epochs: OwnEpochs,
     /// Set while the program has parameters that it has not got.
     pub unread: Option<Unread>,
 }
@@ -38,7 +45,13 @@ impl Sources {
             variables.insert(OBSERVE.to_owned(), observed.join(","));
         }
         let unread = || Unread::watch(program, sweep, &order.parameters, &folder.params);
+        let first_epoch = match reads_events {
+            true => order.first_epoch,
+            false => first_printed_epoch(trial, program),
+        };
+        let from_epoch = order.from.as_ref().map_or(0, |from| from.epoch);
         Sources {
+            own_epochs: OwnEpochs::new(first_epoch, from_epoch),
             file: MetricsFile::new(folder.metrics.clone()),
             events: reads_events.then(|| EventFiles::new(trial, program, &folder.work)),
             unread: is_reporter.then(unread).flatten(),
@@ -47,6 +60,11 @@ impl Sources {
 
     /// See [`MetricsFile::read`].
     pub fn read(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {
+        let lines = self.read_all(has_ended);
+        self.own_epochs.count(lines, has_ended)
+    }
+
+    fn read_all(&mut self, has_ended: bool) -> Vec<Result<MetricsLine, String>> {
         let lines = self.file.read(has_ended);
         let Some(events) = &mut self.events else {
             return lines;
@@ -58,8 +76,45 @@ impl Sources {
                 events.add(path);
             }
         }
-        // A checkpoint without a position belongs to the value before it, so scalars come first and do not wait.
+        // A checkpoint without a position belongs to the value before it, so scalars do not wait.
         let scalars = events.read(has_ended, has_checkpoint);
-        scalars.into_iter().map(Ok).chain(lines).collect()
+        let mut scalars = scalars.into_iter().peekable();
+        let mut all = Vec::new();
+        for line in lines {
+            if let Some(saved) = line.as_ref().ok().filter(|line| line.checkpoint.is_some()) {
+                while let Some(scalar) = scalars.next_if(|scalar| !is_after(scalar, saved)) {
+                    all.push(Ok(scalar));
+                }
+            }
+            all.push(line);
+        }
+        all.extend(scalars.map(Ok));
+        all
+    }
+}
+
+/// How the printed epochs of a program count. If it reports its objective in another way, they must agree with that, and stay as they are.
+pub fn first_printed_epoch(trial: &Trial<'_>, program: &Program) -> FirstEpoch {
+    let objective = &trial.spec.objective.metric;
+    let is_printed = |name: &str| program.metrics.contains_key(name);
+    let has_epochs = is_printed("epoch") && (objective.is_empty() || is_printed(objective));
+    match has_epochs && trial.is_reporter() {
+        true => trial.begin.order.first_epoch,
+        false => FirstEpoch::One,
+    }
+}
+
+/// Whether a value of the objective is later than a checkpoint. A busy worker reads those of several epochs at once.
+fn is_after(scalar: &MetricsLine, saved: &MetricsLine) -> bool {
+    let saved_at = || {
+        let copy = fs::metadata(saved.checkpoint.as_ref()?).ok()?;
+        let time = copy.created().ok()?;
+        time.duration_since(SystemTime::UNIX_EPOCH).ok()
+    };
+    match (saved.step, saved.epoch) {
+        _ if scalar.is_beside || scalar.note.is_some() => false,
+        (Some(_), _) => scalar.step > saved.step,
+        (None, Some(_)) => scalar.epoch > saved.epoch,
+        (None, None) => saved_at().is_some_and(|time| scalar.time > Some(time + FILE_TICK)),
     }
 }

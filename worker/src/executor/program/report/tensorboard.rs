@@ -92,7 +92,7 @@ impl EventFiles {
     /// The new scalars. `is_urgent`: none may wait for further ones of its step.
     pub fn read(&mut self, has_ended: bool, is_urgent: bool) -> Vec<MetricsLine> {
         let since = Instant::now();
-        if has_ended || since >= self.next_search {
+        if has_ended || (is_urgent && self.files.is_empty()) || since >= self.next_search {
             for (path, bytes) in search(&self.work) {
                 if !self.files.contains_key(&path) && self.earlier.get(&path) != Some(&bytes) {
                     self.add(&path);

@@ -85,6 +85,11 @@ impl Lines {
     ) -> Lines {
         let mut wanted = judged.clone();
         wanted.insert(objective.to_owned());
+        // A program may evaluate its checkpoint again. But if its steps are epochs from 0, a step like the epoch is that of the next one.
+        let evaluated = |from: &Checkpoint| {
+            let is_next = first_epoch == FirstEpoch::Zero && from.step == from.epoch;
+            (from.value.is_some() && !is_next).then_some(from.step)
+        };
         Lines {
             objective: objective.to_owned(),
             wanted,
@@ -94,7 +99,7 @@ impl Lines {
             written_epoch: None,
             expects_epoch: false,
             counts_values: false,
-            last_value: from.map(|from| (from.value.map(|_| from.step), from.epoch as f64)),
+            last_value: from.map(|from| (evaluated(from), from.epoch as f64)),
             notes: Vec::new(),
         }
     }

@@ -24,6 +24,8 @@ pub(super) struct Stamp {
     pub modified: Duration,
     /// The last change of the inode, for example by a rename. Programs cannot set it.
     pub changed: Duration,
+    /// From the creation of the inode to that change. Zero if the file system does not know it.
+    pub age: Duration,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -41,11 +43,15 @@ impl Stamp {
         let time = |seconds: i64, nanoseconds: i64| {
             Duration::new(seconds.max(0) as u64, nanoseconds as u32)
         };
+        let changed = time(file.ctime(), file.ctime_nsec());
+        let created = file.created().ok();
+        let created = created.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
         Stamp {
             inode: file.ino(),
             bytes: file.len(),
             modified: time(file.mtime(), file.mtime_nsec()),
-            changed: time(file.ctime(), file.ctime_nsec()),
+            changed,
+            age: changed.saturating_sub(created.unwrap_or(changed)),
         }
     }
 }

@@ -284,6 +284,15 @@ impl Progress {
             parts.iter().any(|part| file.starts_with(part))
                 && self.before.get(*file) != Some(*stamp)
         });
+        // A file that was written under another name began long before it got this one. One that is written in place is older than its save.
+        let new = files.clone().filter(|(file, stamp)| {
+            let old = self.before.get(*file);
+            old.is_none_or(|old| old.inode != stamp.inode)
+        });
+        // So is a link to a file of an earlier save.
+        let last_save = self.before.values().map(|stamp| stamp.changed).max();
+        let created = new.map(|(_, stamp)| stamp.changed.saturating_sub(stamp.age));
+        let created = created.filter(|time| Some(*time) > last_save).min();
         let times = files.map(|(file, stamp)| match self.before.get(file) {
             // A file that is being truncated has its new size before its new time, for as long as the disk is busy.
             Some(old) if old.changed == stamp.changed => now,
@@ -293,7 +302,7 @@ impl Progress {
         self.save = Some(Save {
             path: path.to_owned(),
             parts: parts.iter().map(|part| part.to_path_buf()).collect(),
-            start: start.or(times.clone().min()).unwrap_or(now),
+            start: start.or(times.clone().chain(created).min()).unwrap_or(now),
             end: times.max().unwrap_or(now),
             seen: now,
             copy: CopyState::Missing,

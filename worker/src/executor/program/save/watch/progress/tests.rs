@@ -34,8 +34,12 @@ fn check(story: &str, expected: &[&str]) {
                 bytes: old.map_or(0, |old| old.bytes) + bytes.parse::<u64>().unwrap(),
                 modified: now,
                 changed: now,
+                age: Duration::ZERO,
             };
             files.insert(name.into(), stamp);
+        } else if let Some((name, ms)) = word.split_once('<') {
+            let stamp = files.get_mut(Path::new(name)).unwrap();
+            (stamp.inode, stamp.age) = (step + 1, Duration::from_millis(ms.parse().unwrap()));
         } else if let Some(name) = word.strip_suffix('!') {
             files.get_mut(Path::new(name)).unwrap().bytes = 0;
         } else if word == "value" || word == "again" {
@@ -105,6 +109,13 @@ fn a_checkpoint_before_a_running_mean_has_its_last_value() {
     // The mean is one of the training.
     let story = "value 900 again 900 again 200 a=5 100 value 900 again 100 exit";
     check(story, &["a [5] near 5"]);
+}
+
+/// `a<3000`: the file was written under another name, for so many milliseconds.
+#[test]
+fn a_renamed_file_belongs_to_the_evaluation_before_its_writing() {
+    let story = "value 3000 a=5 a<3000 500 value 3000 a=5 a<3000 100 exit";
+    check(story, &["a [5] at 1", "a [5] at 2"]);
 }
 
 #[test]
