@@ -99,7 +99,7 @@ def test_checkpoints_have_the_files_of_all_processes(running, tmp_path, workdir,
     assert log.count("found ['1 of 0', '1 of 1', '1 of 2']") == 3, log
     running.run("checkpoint", "export", f"{sweep}/0", str(tmp_path / "exported"))
     assert contents(tmp_path / "exported") == ["2 of 0", "2 of 1", "2 of 2"], log
-    assert json.loads(running.run("trial", "artifact", "list", f"{sweep}/0", "-o", "json")) == [], log
+    assert "member-" not in running.run("trial", "artifact", "list", f"{sweep}/0", "-o", "json"), log
     wait_until(lambda: not list(running.data.glob("workers/*/spool/trial-*")))
 
 

@@ -342,7 +342,7 @@ impl Watch {
         let folder = self.saves.join(format!("watched-{}", self.count));
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
-                self.others.report_saved(self.copies.files());
+                self.others.report_saved(self.copies.files(), &parts);
                 // Fails only if the attempt has ended.
                 let _ = self.found.send(Found {
                     copy,

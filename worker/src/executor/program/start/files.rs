@@ -63,10 +63,11 @@ impl Launch<'_> {
         if self.owns_folder() || preloader.is_some() {
             self.fill(environment, preloader)?;
         }
-        if self.owns_folder() {
-            // Restored files count as written by the program.
-            note_sent(&trial.begin.spool).map_err(io_failed("list the files"))?;
-        } else if let Some(host) = &self.machine.host {
+        // Restored files count as written by the program, but only on the first member: the others have the same.
+        let note = || note_sent(&trial.begin.spool).map_err(io_failed("list the files"));
+        if trial.is_reporter() {
+            note()?;
+        } else if let Some(host) = self.machine.host.as_ref().filter(|_| !self.owns_folder()) {
             let shared = self.folder.work_in(&host.trial);
             shared.map_err(io_failed("use the shared working directory"))?;
         }
@@ -76,6 +77,9 @@ impl Launch<'_> {
             habits::warn(trial, self.program, &self.folder.work, is_split);
         }
         let origin = self.restore(&mut link)?;
+        if self.owns_folder() && !trial.is_reporter() {
+            note()?;
+        }
         if !self.local.data.is_empty() {
             let linked = self.folder.link_data(&self.local.data);
             linked.map_err(io_failed("link the data"))?;

@@ -222,10 +222,11 @@ impl Others {
         })
     }
 
-    /// Must be called with the files of each complete checkpoint.
-    pub fn report_saved(&self, files: &Files) {
+    /// Must be called with the files of each complete checkpoint. Only those in its `parts` can be exported from it.
+    pub fn report_saved(&self, files: &Files, parts: &[PathBuf]) {
         let mut theirs = files.clone();
-        theirs.retain(|path, _| self.owner(path).is_some());
+        let is_exported = |path: &Path| parts.iter().any(|part| path.starts_with(part));
+        theirs.retain(|path, _| self.owner(path).is_some() && is_exported(path));
         if !theirs.is_empty() {
             // Without that, they keep these files like any others.
             let _ = self.ask(&Question::Saved(theirs));
