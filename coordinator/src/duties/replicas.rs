@@ -1,6 +1,7 @@
 //! The running servers of deployed models. Each one reports every second, so nothing is stored on disk.
 
 mod route;
+mod silence;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,6 +11,7 @@ use bonfire_domain::deployment::{Announced, SILENCE_MS_MAX};
 
 pub(crate) use self::route::Route;
 use self::route::Traffic;
+use self::silence::Silences;
 
 /// A running server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,16 +40,18 @@ pub(crate) struct Replicas {
     all: Arc<Mutex<ReplicasByDeployment>>,
     /// By deployment.
     traffic: Arc<Mutex<BTreeMap<String, Traffic>>>,
+    silences: Arc<Mutex<Silences>>,
     /// When this coordinator began to receive reports.
     since: u64,
 }
 
 impl Replicas {
     pub(crate) fn new(since: u64) -> Replicas {
-        let (all, traffic) = Default::default();
+        let (all, traffic, silences) = Default::default();
         Replicas {
             all,
             traffic,
+            silences,
             since,
         }
     }
@@ -56,17 +60,25 @@ impl Replicas {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn silences(&self) -> MutexGuard<'_, Silences> {
+        self.silences.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn announced(&self, deployment: &str, now: u64) -> Announced {
         let running = self.running(deployment, now).into_iter();
         let steady = running.filter(|replica| replica.is_steady);
         Announced {
             attempts: steady.filter_map(|replica| replica.attempt).collect(),
+            hanging: self.silences().hanging(now),
             is_complete: self.since + SILENCE_MS_MAX <= now,
         }
     }
 
     /// Records the report of a server.
     pub(crate) fn update(&self, deployment: &str, mut replica: Replica, now: u64) {
+        if let Some(attempt) = replica.attempt {
+            self.silences().hear(attempt, replica.leaves);
+        }
         let mut replicas = self.lock();
         let replicas = replicas.entry(deployment.to_owned()).or_default();
         replicas.retain(|_, (_, at)| *at + SILENCE_MS_MAX > now);

@@ -46,6 +46,8 @@ impl Wanted {
 #[derive(Clone, Debug)]
 pub struct Announced {
     pub attempts: BTreeSet<AttemptId>,
+    /// Attempts that were ready, and have been silent for so long that they are replaced.
+    pub hanging: BTreeSet<AttemptId>,
     /// False while a new leader has not listened for that long.
     pub is_complete: bool,
 }

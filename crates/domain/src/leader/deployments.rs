@@ -53,6 +53,18 @@ impl Leader {
         let (replicas, at) = (wanted.map_or(0, |wanted| wanted.replicas), time.wall);
         let step = decide(replicas, &servers, announced.is_complete || replicas == 0);
         let step = step.or_else(|| {
+            let hangs = |server: &&Server| {
+                let attempt = cluster
+                    .sweep(server.trial.sweep)
+                    .zip(cluster.trial(server.trial));
+                let attempt = attempt.map(|(sweep, trial)| sweep.attempt_of(&trial));
+                // An old one stays until its successor is ready, like any other that may come back.
+                let is_awaited = server.is_new && server.phase == Phase::Starting;
+                is_awaited && attempt.is_some_and(|id| announced.hanging.contains(&id))
+            };
+            servers.iter().find(hangs).map(|one| Step::Stop(one.trial))
+        });
+        let step = step.or_else(|| {
             let is_settled = announced.is_complete && servers.len() == replicas;
             let sweep = target.filter(|_| is_settled)?;
             self.server_to_move(cluster, sweep, &servers)

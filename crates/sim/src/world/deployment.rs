@@ -248,6 +248,7 @@ impl World<'_> {
             .filter(|(_, at)| **at + SILENCE_MS_MAX > now);
         let mut announced = Announced {
             attempts: heard.map(|(id, _)| *id).collect(),
+            hanging: Default::default(),
             is_complete: listener.since + SILENCE_MS_MAX <= now,
         };
         let (cluster, wanted) = (node.cluster(), self.deployment.wanted.as_ref());
