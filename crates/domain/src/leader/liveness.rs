@@ -272,6 +272,9 @@ impl Leader {
         worker: WorkerId,
         (sequence, event): (u64, WorkerEvent),
     ) -> Vec<Action> {
+        if let Some(contact) = self.contacts.get_mut(&worker) {
+            contact.last_message = time.now;
+        }
         // Two events change nothing, so their blobs do not matter: one that is repeated, and a checkpoint of an outdated attempt.
         let turn = cluster.worker(worker).map(|w| w.turn_of(sequence, &event));
         let is_outdated = matches!(&event, WorkerEvent::Checkpointed { id, .. } if cluster.current(*id).is_none());

@@ -100,6 +100,16 @@ fn the_checkpoint_of_an_outdated_attempt_waits_for_nothing() {
     assert!(story.cluster.trial(a.trial).unwrap().checkpoints.is_empty());
 }
 
+/// Its heartbeats may be behind these events.
+#[test]
+fn a_worker_whose_events_wait_is_not_silent() {
+    let (mut story, a, _) = started();
+    story.pass(6_000);
+    check(&mut story, &[saved(a, 1)], &[1], &[]);
+    story.pass(6_000);
+    assert!(story.cluster.worker(WORKER).is_some());
+}
+
 /// A follower between them has hung for a while.
 #[test]
 fn a_worker_may_connect_again_after_its_stream_has_broken_late() {

@@ -66,11 +66,11 @@ impl EventChecks {
         if earlier.is_some_and(|check| !check.is_finished()) {
             return false;
         }
-        // Waiting for each repetition would let the stream fall behind during an outage.
-        let is_first = earlier.is_none();
+        // Waiting for each repetition, or for each of many slow checks, would let the stream fall behind, and its heartbeats with it.
+        let may_wait = earlier.is_none() && self.postponed.values().all(|c| c.is_finished());
         let check = tokio::spawn(check_and_pass_on(session.clone(), event));
         let mut check = AbortOnDropHandle::new(check);
-        if is_first && matches!(timeout_at(deadline, &mut check).await, Ok(Ok(true))) {
+        if may_wait && matches!(timeout_at(deadline, &mut check).await, Ok(Ok(true))) {
             return true;
         }
         self.postponed.insert(sequence, check);
