@@ -61,10 +61,10 @@ def test_only_a_leader_that_is_alone_without_the_store_hands_over(tmp_path, monk
     (tmp_path / "c.toml").write_text(f'store = "s3://{BUCKET}/fleet"\n')
     (tmp_path / "rows.csv").write_text("x,y\n1,2\n")
 
-    def request(path, body=None):
+    def request(path, body=None, more=()):
         headers = {"authorization": f"Bearer {three.token}", "content-type": "application/json"}
         with closing(HTTPConnection("127.0.0.1", three.leader(), timeout=60)) as connection:
-            connection.request("POST" if body else "GET", path, body, headers)
+            connection.request("POST" if body else "GET", path, body, headers | dict(more))
             response = connection.getresponse()
             return response.status, response.read().decode()
 
@@ -102,6 +102,10 @@ def test_only_a_leader_that_is_alone_without_the_store_hands_over(tmp_path, monk
             refusing.remove(follower)
             wait_until(lambda: three.leader() == follower, 120, details=three.logs)
             assert metrics()["bonfire_store_failing"] == "0"
+
+            # The problem of one client does not keep a retraining from failing.
+            request(f"/v1/blobs/{'0' * 64}", more={"store-problem": "slow"})
+            assert (metrics()["bonfire_store_failing"], report_failed_job()) == ("1", 404)
         finally:
             for process in [*three.others, *three.processes.values()]:
                 process.kill()

@@ -12,7 +12,6 @@ use serde_json::json;
 use super::{HttpError, error_response};
 use crate::api::context::Context;
 use crate::duties::retrain::Stored;
-use crate::observe::health::Notice;
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -69,8 +68,12 @@ async fn report(
     Path((name, number)): Path<(String, u32)>,
     Json(result): Json<JobResult>,
 ) -> Result<Response, HttpError> {
-    // The store may be the reason, whatever the error says. The job then does its work again.
-    if matches!(result, JobResult::Failed(_)) && context.health.has_notice(Notice::Store) {
+    // The store may be the reason, whatever the error says. The job then does its work again. A notice is not enough for that,
+    // because it also stays while deletions are refused, or one client has a problem.
+    if matches!(result, JobResult::Failed(_))
+        && let Some(store) = &context.blobs.store
+        && !store.is_reachable().await
+    {
         let text = "the retraining waits for the store";
         return Ok(error_response(StatusCode::SERVICE_UNAVAILABLE, text));
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Store;
 use super::owner::{Attachment, Marker};
 
 /// A store that needs longer counts as away.
@@ -15,5 +16,14 @@ impl Attachment {
         };
         let read = tokio::time::timeout(TIMEOUT, Marker::read(client)).await;
         matches!(read, Ok(Ok(_)))
+    }
+}
+
+impl Store {
+    pub(crate) async fn is_reachable(&self) -> bool {
+        match self.lease() {
+            Some(lease) => lease.parts.attachment.is_reachable().await,
+            None => false,
+        }
     }
 }
