@@ -111,6 +111,14 @@ fn placeholders_that_cannot_be_filled_in_are_refused() {
 }
 
 #[test]
+fn workdir_needs_a_command() {
+    let text = "kind: sweep\nversion: 1\nname: a\nmodel: { kind: noop }\nworkdir: shared\n";
+    let problems = check(text.as_bytes(), &[]).unwrap_err();
+    let paths: Vec<&str> = problems.iter().map(|problem| &*problem.path).collect();
+    assert_eq!(paths, ["workdir"]);
+}
+
+#[test]
 fn groups_and_checkpoint_files_can_be_written_and_read_again() {
     let text = |files: &str| {
         format!(

@@ -319,6 +319,10 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             "is only for your own programs; built-in models save their checkpoints by themselves";
         sink.push(root.position_of(files), files, message);
     }
+    if is_set("workdir") {
+        let message = "is only for your own programs: add a command, or remove it";
+        sink.push(root.position_of("workdir"), "workdir", message);
+    }
     if spec.is_external() {
         return external::complete(root, spec, sink);
     }
