@@ -281,3 +281,17 @@ print("Epoch 1\\nloss 0.05\\nloss 0.5\\nEpoch 2\\nloss 0.05\\nwaits", flush=True
     best = slow.ended()["best"]
     assert best["value"] == 0.5
     assert "stopped before its program saved" in best["no_weights"]
+
+
+def test_a_checkpoint_that_is_nearer_to_the_next_value_has_the_one_before_it(slow):
+    slow.worker()
+    script = """
+for epoch in range(1, 5):
+    time.sleep(0.5); print(f"Epoch {epoch} loss {1 / epoch}", flush=True)
+    time.sleep(2); weights("last.pt", epoch, 100)
+"""
+    slow.submit(script, metrics=PRINTED, checkpoint={"files": "last.pt"}, search=search(stop_at=0.5))
+    sweep = slow.ended()
+    assert sweep["best"]["value"] == 0.5
+    assert slow.exported("--best").read_bytes() == weights(2, 100)
+    assert "checkpoint-order" in [warning["topic"] for warning in sweep["warnings"]]

@@ -41,6 +41,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         _ if trial.state == TrialState::Completed => {
             "its program has written no weights, or keep leaves them out".to_owned()
         }
+        _ if has_file => "it was stopped, and has no checkpoint".to_owned(),
         _ => "it was stopped before its program saved one; save after each epoch, and name the file in checkpoint.files"
             .to_owned(),
     };

@@ -91,9 +91,21 @@ impl Run<'_> {
             epoch: at.epoch,
             save_by: Instant::now() + wait,
         });
+        self.saves.reported_at = Some(Instant::now());
         if is_saved {
             self.saves.add_checkpoint(at.step);
         }
+    }
+
+    /// Must be called when the program hands in a checkpoint.
+    pub(super) fn note_save(&mut self, at: Position) {
+        let is_own = |value: Value| (value.step, value.epoch) == (at.step, at.epoch);
+        if self.saves.unsaved_value().is_some_and(is_own)
+            && let Some(time) = self.saves.reported_at
+        {
+            self.saves.note_delay(time.elapsed());
+        }
+        self.saves.add_checkpoint(at.step);
     }
 
     fn is_known_to_save(&self) -> bool {
@@ -173,6 +185,7 @@ impl Run<'_> {
             epoch: self.current_position().epoch,
             has_saved: self.is_past_rung() || stop.has_checkpoint(&self.saves),
             is_pending,
+            save_delay: self.saves.delay,
             follows_first: self.started.team.as_ref().is_some_and(Team::follows_first),
             has_outside_signal: sigterm::is_received(),
         }

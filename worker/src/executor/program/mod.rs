@@ -297,7 +297,7 @@ impl<'a> Run<'a> {
             self.add_value(&line, at, None);
         }
         if let Some(path) = line.checkpoint {
-            self.saves.add_checkpoint(at.step);
+            self.note_save(at);
             self.evaluations.close();
             self.report_values();
             self.trial.outbox.flush();

@@ -19,7 +19,7 @@ const WRITING_MAX: Duration = Duration::from_secs(1_800);
 pub struct Value {
     pub step: u64,
     pub epoch: u64,
-    /// If the program has not begun to save by then, it will not.
+    /// If the program has not begun to save by then, it will not, unless it has been that late before.
     pub save_by: Instant,
 }
 
@@ -27,6 +27,9 @@ pub struct Value {
 #[derive(Debug, Default)]
 pub struct Saves {
     pub last_value: Option<Value>,
+    pub reported_at: Option<Instant>,
+    /// The longest time from a value to its checkpoint.
+    pub delay: Duration,
     count: u64,
     /// The highest step of a checkpoint.
     step: Option<u64>,
@@ -38,6 +41,10 @@ impl Saves {
     pub fn add_checkpoint(&mut self, step: u64) {
         self.count += 1;
         self.step = self.step.max(Some(step));
+    }
+
+    pub fn note_delay(&mut self, delay: Duration) {
+        self.delay = self.delay.max(delay);
     }
 
     pub fn unsaved_value(&self) -> Option<Value> {
@@ -71,6 +78,8 @@ pub struct Facts {
     pub has_saved: bool,
     /// Whether it has begun a checkpoint of `checkpoint.files` that does not count yet.
     pub is_pending: bool,
+    /// See [`Saves::delay`].
+    pub save_delay: Duration,
     /// Whether the first worker still waits for a checkpoint, to which this one may contribute.
     pub follows_first: bool,
     /// When it last wrote something large.
@@ -172,7 +181,8 @@ impl Stop {
         }
         let quiet = facts.now - facts.last_write.unwrap_or(self.since);
         let is_awaited = self.awaited.is_some_and(|value| {
-            let may_begin = facts.now < value.save_by && facts.epoch <= value.epoch;
+            let may_begin =
+                facts.now < value.save_by + facts.save_delay * 2 && facts.epoch <= value.epoch;
             // Some programs print the next epoch while they still write.
             may_begin || (self.is_writing(facts) && facts.epoch <= value.epoch.saturating_add(1))
         });
@@ -207,6 +217,7 @@ mod tests {
             epoch: 1,
             has_saved: false,
             is_pending: false,
+            save_delay: Duration::ZERO,
             follows_first: false,
             last_write: None,
             has_outside_signal: false,
@@ -240,6 +251,8 @@ mod tests {
         assert_eq!(signals(true, true, |_, _| {}), [30, 79]);
         assert_eq!(signals(true, true, |s, f| f.has_saved = s >= 7)[0], 7);
         assert_eq!(signals(true, true, |s, f| f.epoch = 1 + s / 3)[0], 3);
+        let is_late = |_, facts: &mut Facts| facts.save_delay = Duration::from_secs(100);
+        assert_eq!(signals(true, true, is_late)[0], 230);
         assert_eq!(signals(true, true, writes_until(600))[0], 604);
         assert_eq!(signals(true, true, writes_until(u64::MAX))[0], 1_800);
         assert_eq!(signals(true, false, |_, f| f.is_pending = true)[0], 15);

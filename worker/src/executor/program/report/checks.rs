@@ -232,7 +232,7 @@ impl Run<'_> {
         }
     }
 
-    fn warn(&mut self, topic: &str, text: &str) {
+    pub fn warn(&mut self, topic: &str, text: &str) {
         let topics = &mut self.checks.topics;
         if topics.len() < WARNINGS_MAX && topics.insert(topic.to_owned()) {
             self.trial.outbox.warn(topic, text);

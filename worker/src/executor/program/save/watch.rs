@@ -42,6 +42,8 @@ pub struct Found {
     /// In a folder of its own in `BONFIRE_SAVES`.
     pub copy: PathBuf,
     pub place: Place,
+    /// When the program began to write it, counted from 1970.
+    pub start: Duration,
     /// Whether the program has ended well, and left it behind.
     pub is_last: bool,
 }
@@ -318,7 +320,7 @@ impl Watch {
         Ok(Duration::ZERO)
     }
 
-    fn hand_over(&mut self, Complete { path, place }: Complete, is_last: bool) {
+    fn hand_over(&mut self, Complete { path, place, start }: Complete, is_last: bool) {
         self.writers.clear();
         self.count += 1;
         if let Place::At(Evaluation {
@@ -347,6 +349,7 @@ impl Watch {
                 let _ = self.found.send(Found {
                     copy,
                     place,
+                    start,
                     is_last,
                 });
             }

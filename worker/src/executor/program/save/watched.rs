@@ -11,6 +11,9 @@ use crate::executor::program::Run;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
+const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it, but is nearer to the next one. That is wrong if \
+the program saves before it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
+
 pub struct Watched {
     watcher: Watcher,
     /// The positions of the last evaluation, and of the one before it.
@@ -68,6 +71,7 @@ impl Run<'_> {
             is_repeat,
             is_at_rung: self.is_at_rung,
             is_after_rung: self.is_after_rung,
+            is_assumed: false,
         });
     }
 
@@ -107,6 +111,12 @@ impl Run<'_> {
                 continue;
             };
             let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
+            if let (Place::At(own), Some(_)) = (found.place, value) {
+                self.saves.note_delay(found.start.saturating_sub(own.time));
+                if own.is_assumed {
+                    self.warn("checkpoint-order", ASSUMED_ORDER);
+                }
+            }
             self.saves.add_checkpoint(at.step);
             self.evaluations.release_up_to(at.step);
             self.report_values();

@@ -1,12 +1,14 @@
 //! Finds the evaluation to which a checkpoint belongs: the nearest in time, unless the program has printed another epoch or step between
-//! them. Some programs save before they report a value, others after it.
+//! them. Some programs save before they report a value, others after it. A later value needs evidence of that (`order.rs`).
 
 mod marks;
+mod order;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use self::marks::Marks;
+use self::order::Order;
 use crate::executor::trial::Position;
 
 /// Maximum number of evaluations that are remembered.
@@ -29,6 +31,8 @@ pub struct Evaluation {
     pub is_repeat: bool,
     pub is_at_rung: bool,
     pub is_after_rung: bool,
+    /// In a [`Place`]: the checkpoint was written after this value, but nearer to the next one, and nothing shows which is its own.
+    pub is_assumed: bool,
 }
 
 /// Where a checkpoint is in the training.
@@ -48,6 +52,7 @@ pub(super) struct Evaluations {
     are_expected: bool,
     /// Takes the place of the others if no evaluations are expected.
     marks: Marks,
+    order: Order,
 }
 
 impl Evaluations {
@@ -65,7 +70,13 @@ impl Evaluations {
         if self.latest.len() == EVALUATIONS_MAX {
             self.latest.pop_front();
         }
+        self.order.add_value(evaluation.time);
         self.latest.push_back(evaluation);
+    }
+
+    /// Must be called when a save begins, before its place is asked for.
+    pub fn add_save(&mut self, start: Duration) {
+        self.order.add_save(start);
     }
 
     pub fn add_move(&mut self, time: Duration) {
@@ -122,11 +133,18 @@ impl Evaluations {
             until.saturating_sub(next.time) >= wait
                 || (has_trained && self.has_move(next.time, until))
         };
-        let nearest = match previous
-            .filter(|_| !has_trained && start.saturating_sub(previous_time) <= wait)
-        {
-            Some(previous) => previous,
-            None => next.filter(is_only_one)?,
+        let mut is_assumed = false;
+        let nearest = match (previous.filter(|_| !has_trained), next) {
+            (Some(previous), _) if start.saturating_sub(previous_time) <= wait => previous,
+            (Some(previous), Some(next)) if !self.order.saves_first(previous, wait) => {
+                if !self.order.is_first_after(previous) {
+                    return Some(Place::After(Some(previous.position.step)));
+                }
+                // A move well before the next value shows that the training has gone on after the save.
+                is_assumed = is_apart && !self.has_move(start, next.time.saturating_sub(DELAY_MAX));
+                previous
+            }
+            _ => next.filter(is_only_one)?,
         };
         // Values that arrive together have the same time. The last one of a step counts.
         let together = self
@@ -184,6 +202,7 @@ impl Evaluations {
         {
             nearest.value = None;
         }
+        nearest.is_assumed = is_assumed;
         Some(Place::At(nearest))
     }
 

@@ -28,6 +28,7 @@ type Sizes = BTreeMap<PathBuf, u64>;
 pub(super) struct Complete {
     pub path: PathBuf,
     pub place: Place,
+    pub start: Duration,
 }
 
 /// Follows the saves of a program. All times are counted from 1970.
@@ -299,10 +300,14 @@ impl Progress {
             _ => stamp.changed,
         });
         let start = earlier.as_ref().map(|save| save.start);
+        let start = start.or(times.clone().chain(created).min()).unwrap_or(now);
+        if earlier.is_none() {
+            self.evaluations.add_save(start);
+        }
         self.save = Some(Save {
             path: path.to_owned(),
             parts: parts.iter().map(|part| part.to_path_buf()).collect(),
-            start: start.or(times.clone().chain(created).min()).unwrap_or(now),
+            start,
             end: times.max().unwrap_or(now),
             seen: now,
             copy: CopyState::Missing,
@@ -338,10 +343,12 @@ impl Progress {
     fn complete(&mut self, place: Place) -> Option<Complete> {
         let save = self.save.take()?;
         self.last_sizes = Some(self.sizes(&save));
-        let Save { path, parts, .. } = save;
+        let Save {
+            path, parts, start, ..
+        } = save;
         self.last_parts = parts;
         self.before.clone_from(&self.current);
-        Some(Complete { path, place })
+        Some(Complete { path, place, start })
     }
 }
 

@@ -97,6 +97,7 @@ mod tests {
                     is_repeat: false,
                     is_at_rung: false,
                     is_after_rung: false,
+                    is_assumed: false,
                 }),
             }
         }

@@ -18,6 +18,7 @@ fn check(story: &str, expected: &[&str]) {
     let (mut copy, mut found) = (Vec::new(), Vec::new());
     let show = |complete: Complete, copy: &[u64]| {
         let place = match complete.place {
+            Place::At(at) if at.is_assumed => format!("assumed at {}", at.position.step),
             Place::At(at) if at.value.is_some() => format!("at {}", at.position.step),
             Place::At(at) => format!("near {}", at.position.step),
             Place::After(step) => format!("after {}", step.unwrap_or(0)),
@@ -57,6 +58,7 @@ fn check(story: &str, expected: &[&str]) {
                 is_repeat: word == "again",
                 is_at_rung: false,
                 is_after_rung: false,
+                is_assumed: false,
             });
         } else if word == "epoch" {
             progress.add_move(now);
@@ -99,6 +101,29 @@ fn a_checkpoint_belongs_to_the_evaluation_before_or_after_it() {
 }
 
 #[test]
+fn a_checkpoint_has_a_later_value_only_if_the_program_saves_first() {
+    let twice = |epoch: &str| format!("{epoch} {epoch} 100 exit");
+    let expected = ["a [5] at 1", "a [5] at 2"];
+    check(
+        &twice("400 value 7000 a=5"),
+        &["a [5] assumed at 1", "a [5] at 2"],
+    );
+    check(&twice("epoch 400 value 7000 a=5"), &expected);
+    check(&twice("7000 a=5 400 value"), &expected);
+    // It evaluates before it trains, too.
+    let expected = ["a [5] at 2", "a [5] at 3"];
+    check(&format!("value {}", twice("7000 a=5 value")), &expected);
+    check(
+        &format!("value {}", twice("epoch 7000 a=5 400 value")),
+        &expected,
+    );
+    check(
+        "value a=5 3000 a=5 400 value 900 exit",
+        &["a [5] at 1", "a [5] after 1"],
+    );
+}
+
+#[test]
 fn a_checkpoint_before_a_running_mean_has_its_last_value() {
     for delay in [1, 400] {
         let epoch = format!("2000 a=5 {delay} value 300 again 300 again ");
@@ -108,7 +133,8 @@ fn a_checkpoint_before_a_running_mean_has_its_last_value() {
     check("a=5 100 value 100 again 6000", &["a [5] at 2"]);
     // The mean is one of the training.
     let story = "value 900 again 900 again 200 a=5 100 value 900 again 100 exit";
-    check(story, &["a [5] near 5"]);
+    check(story, &["a [5] at 3"]);
+    check(&format!("a=5 100 {story}"), &["a [5] at 3", "a [5] near 5"]);
 }
 
 /// `a<3000`: the file was written under another name, for so many milliseconds.
