@@ -295,3 +295,15 @@ for epoch in range(1, 5):
     assert sweep["best"]["value"] == 0.5
     assert slow.exported("--best").read_bytes() == weights(2, 100)
     assert "checkpoint-order" in [warning["topic"] for warning in sweep["warnings"]]
+
+
+def test_the_best_checkpoint_that_meets_the_requirements_is_not_replaced_while_it_waits(slow):
+    slow.worker(rate=MB)
+    script = """
+for epoch in range(1, 7):
+    bonfire.log(epoch=epoch, loss=1 / epoch, size=epoch)
+    weights("model.pt", epoch, 300_000); bonfire.save("model.pt", epoch=epoch)
+"""
+    slow.submit(script, checkpoint={"keep": {"last": 1, "best": 1}}, search=search() | {"require": ["metrics.size <= 4"]})
+    assert slow.ended()["best"]["value"] == 0.25
+    assert slow.exported("--best").read_bytes() == weights(4, 300_000)

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dataset::BlobRef;
 use crate::id::{Attempt, Digest, WallMs};
+use crate::spec::{CheckpointSpec, Spec};
 
 /// A published checkpoint of a trial. Its id is (trial, step): written `name/17@1200`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -145,6 +146,17 @@ pub(crate) fn decide_retention(
     keep.extend_from_slice(pinned);
     let steps = checkpoints.iter().map(|(step, _)| *step);
     steps.filter(|step| !keep.contains(step)).collect()
+}
+
+/// How many of the checkpoints that wait for their upload must stay. `sweep`: the spec with the search.
+pub fn waiting_retention(sweep: &Spec) -> CheckpointSpec {
+    let mut keep = sweep.checkpoint;
+    let search = sweep.search.as_ref();
+    // Only the coordinator knows which evaluations meet the requirements, so any value may be the best one.
+    if keep.keep_best > 0 && search.is_some_and(|search| !search.require.metrics().is_empty()) {
+        keep.keep_best = u32::MAX;
+    }
+    keep
 }
 
 /// Decides which checkpoints need not be uploaded, because retention would delete them as soon as the later ones are published.

@@ -10,7 +10,7 @@ mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::checkpoint::{Checkpoint, waiting_retention};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Peer, StartOrder, WorkerEvent, WorkerStatus};
 use bonfire_domain::session::SessionInput;
@@ -116,7 +116,7 @@ impl SlotSupervisors {
         let retention = spec
             .as_ref()
             .ok()
-            .map(|spec| (spec.checkpoint, spec.objective.goal));
+            .map(|spec| (waiting_retention(spec), spec.objective.goal));
         let attempt = supervisor.attempt.insert(ActiveAttempt {
             id,
             limits: Limits::default(),

@@ -131,6 +131,7 @@ pub(super) fn start(
     let group = others.map(|others| others.group);
     let shards = Shards::start(
         trial,
+        sweep,
         launch.folder.shards.clone(),
         group,
         local.blobs.clone(),

@@ -15,6 +15,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
+use bonfire_domain::spec::Spec;
 
 use self::offer::{Agreed, Offer, agree};
 use self::waiting::{Key, Waiting};
@@ -63,6 +64,7 @@ impl Shards {
     /// No thread can be started.
     pub fn start(
         trial: &Trial<'_>,
+        sweep: &Spec,
         folder: PathBuf,
         group: Option<Group>,
         socket: Option<BlobSocket>,
@@ -84,7 +86,7 @@ impl Shards {
             folder,
             incomplete: BTreeMap::new(),
             workers,
-            waiting: Waiting::new(trial, workers > 1),
+            waiting: Waiting::new(trial, sweep, workers > 1),
             writer: Some((sender, thread)),
             misses_worker: false,
         })

@@ -9,9 +9,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bonfire_domain::checkpoint::decide_superseded;
+use bonfire_domain::checkpoint::{decide_superseded, waiting_retention};
 use bonfire_domain::search::Goal;
-use bonfire_domain::spec::CheckpointSpec;
+use bonfire_domain::spec::{CheckpointSpec, Spec};
 
 use super::super::checkpoint::PendingCheckpoint;
 use super::{LocalFiles, delete};
@@ -62,10 +62,10 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    pub fn new(trial: &Trial<'_>, has_others: bool) -> Waiting {
+    pub fn new(trial: &Trial<'_>, sweep: &Spec, has_others: bool) -> Waiting {
         Waiting {
             queue: Arc::default(),
-            retention: (trial.spec.checkpoint, trial.spec.objective.goal),
+            retention: (waiting_retention(sweep), trial.spec.objective.goal),
             has_others,
             spool: trial.begin.spool.clone(),
             outbox: trial.outbox.clone(),
