@@ -221,6 +221,33 @@ signal.signal(signal.SIGTERM, save); print("trains", flush=True); time.sleep(600
     assert slow.trial()["attempt_history"][0]["end"] == "saved and yielded its slot"
 
 
+def test_the_parts_of_a_shared_checkpoint_that_cannot_be_joined_are_kept_as_files(slow):
+    for _ in range(2):
+        slow.worker()
+    script = """
+open("model.pt", "w").write(f"weights {rank}"); bonfire.save("model.pt", epoch=1, shard=True)
+"""
+    slow.submit(script, resources={"workers": 2})
+    slow.ended()
+    assert sorted(slow.files().values()) == ["weights 0", "weights 1"]
+
+
+def test_a_killed_process_does_not_cost_the_checkpoint_of_another(slow):
+    for _ in range(2):
+        slow.worker(rate=2 * MB)
+    script = f"""
+flag = {str(slow.folder / "saved")!r}
+if os.path.exists(flag + "-killed"): sys.exit(0)
+if rank == 0:
+    weights("model.pt", 1, 2_000_000); bonfire.save("model.pt", epoch=1); open(flag, "w"); time.sleep(600)
+while not os.path.exists(flag): time.sleep(0.02)
+open(flag + "-killed", "w"); os.kill(os.getpid(), signal.SIGKILL)
+"""
+    slow.submit(script, resources={"workers": 2})
+    slow.ended()
+    assert slow.exported().read_bytes() == weights(1, 2 * MB)
+
+
 def test_the_error_of_another_process_does_not_cost_the_checkpoint(slow):
     for _ in range(2):
         slow.worker(rate=2 * MB)

@@ -110,7 +110,7 @@ impl Cluster {
         let is_unfinished = self.current(id).is_some_and(|trial| {
             matches!(trial.stop_request, None | Some(StopRequest::Yield))
                 && trial.epochs() < trial.target_epoch
-                && !trial.has_failed()
+                && !trial.is_failing()
         });
         if is_unfinished {
             let trial = self.sweep_mut(id.trial.sweep)?.live_mut(id.trial.number)?;
@@ -124,7 +124,7 @@ impl Cluster {
     /// Records that an attempt has failed, but lets it stay current: other members may still be uploading their files. Of several
     /// failures the first one counts, because it has probably caused the others.
     pub(super) fn fail_member(&mut self, id: AttemptId, end: AttemptEnd, at: WallMs) -> Outcome {
-        if self.current(id).is_some_and(|trial| !trial.has_failed()) {
+        if self.current(id).is_some_and(|trial| !trial.is_failing()) {
             let trial = self.sweep_mut(id.trial.sweep)?.live_mut(id.trial.number)?;
             if let Some(record) = trial.history.last_mut() {
                 record.end(at, end);
@@ -186,7 +186,7 @@ impl Cluster {
             save,
         };
         // See `fail_member`. The last member ends the attempt with the recorded failure, below.
-        let is_failing = trial.has_failed();
+        let is_failing = trial.is_failing();
         if is_failing && has_others {
             return vec![stop(false)];
         }

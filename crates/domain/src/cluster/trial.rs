@@ -243,6 +243,13 @@ impl Trial {
         ended.is_some_and(|(_, end)| matches!(end, AttemptEnd::Failed { .. }))
     }
 
+    /// For a running trial: whether a member of its attempt has failed or was lost, so that the others only finish their uploads.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.history
+            .last()
+            .is_some_and(AttemptRecord::failed_or_lost)
+    }
+
     /// Number of attempts in a row that ended with an unexplained SIGKILL and no new checkpoint. Trials that need too much memory end like
     /// that.
     pub(super) fn kills_without_progress(&self) -> u32 {

@@ -25,7 +25,9 @@ pub(super) fn judge_member_end(
             *end = AttemptEnd::Reached;
             None
         }
-        AttemptEnd::Failed { .. } if !is_first || cluster.fleet().members(id).len() > 1 => {
+        AttemptEnd::Failed { .. } | AttemptEnd::Lost(_)
+            if !is_first || cluster.fleet().members(id).len() > 1 =>
+        {
             let end = end.clone();
             Some(Command::FailMember { id, end, at })
         }

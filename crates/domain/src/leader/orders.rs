@@ -43,7 +43,7 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
 
 /// The order to stop an attempt.
 pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
-    match cluster.current(id).is_some_and(Trial::has_failed) {
+    match cluster.current(id).is_some_and(Trial::is_failing) {
         true => Order::StopAfterFailure { id },
         false => Order::Stop { id, save },
     }
@@ -73,7 +73,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             let is_draining = state.admission == Admission::Draining;
             let save = match cluster.current(id) {
                 Some(_) if cluster.has_only_idle_members(id) => Some(false),
-                Some(trial) if trial.has_failed() => Some(false),
+                Some(trial) if trial.is_failing() => Some(false),
                 Some(trial) => cluster
                     .sweep(id.trial.sweep)
                     .and_then(|sweep| sweep.saves_at_stop(trial))

@@ -115,13 +115,19 @@ pub(super) fn upload(
     let others = group
         .gather(tag + 1, &numbers, &lengths)
         .map_err(group_error)?;
-    // No worker may disconnect before the first one has received everything.
-    group.barrier(tag + 2).map_err(group_error)?;
     let all: Vec<u8> = json
         .into_iter()
         .chain(others.into_iter().map(|byte| byte as u8))
         .collect();
-    Ok(join(&all))
+    let joined = join(&all);
+    // No worker may disconnect before the first one has received everything. If the parts do not fit, each keeps its own as files.
+    let state = if joined.is_ok() { 0.0 } else { FAILED };
+    let states = group.all_gather(tag + 2, &[state]).map_err(group_error)?;
+    let is_refused = joined.is_ok() && states.concat().contains(&FAILED);
+    Ok(match is_refused {
+        true => Err(io::Error::other("the first worker cannot join its parts")),
+        false => joined,
+    })
 }
 
 /// Sends the state of this worker, and returns those of all. With it go the number of its newest checkpoint and, from the first worker,
