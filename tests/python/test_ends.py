@@ -334,3 +334,23 @@ for epoch in range(1, 7):
     slow.submit(script, checkpoint={"keep": {"last": 1, "best": 1}}, search=search() | {"require": ["metrics.size <= 4"]})
     assert slow.ended()["best"]["value"] == 0.25
     assert slow.exported("--best").read_bytes() == weights(4, 300_000)
+
+
+def test_the_last_checkpoint_has_the_parts_of_all_processes_also_if_one_is_late(slow):
+    for _ in range(2):
+        slow.worker()
+    script = f"""
+flag = {str(slow.folder / "ended")!r}
+if rank == 0:
+    weights("rank0.pt", 0, 100); print("Epoch 1 loss 0.5", flush=True)
+    time.sleep(1); print("Epoch 2 loss 0.4", flush=True)
+while rank == 1 and not os.path.exists(flag): time.sleep(0.02)
+if rank == 1: weights("rank1.pt", 1, 100)
+"""
+    slow.submit(script, resources={"workers": 2}, metrics=PRINTED, checkpoint={"files": "rank*.pt"}, search=search())
+    wait_until(lambda: slow.sweep()["trials"] and slow.trial()["checkpoints"])
+    (slow.folder / "ended").touch()
+    slow.ended()
+    folder = slow.exported()
+    for rank in (0, 1):
+        assert next(folder.rglob(f"rank{rank}.pt")).read_bytes() == weights(rank, 100)

@@ -136,8 +136,17 @@ impl Progress {
         let save = self
             .save
             .as_ref()
-            .filter(|save| save.copy == CopyState::Missing);
+            .filter(|save| save.copy == CopyState::Missing && !self.is_emptied(save));
         save.map(|save| save.path.as_path())
+    }
+
+    /// Whether it has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
+    /// process is seen to have it open.
+    fn is_emptied(&self, save: &Save) -> bool {
+        let mut files = self.current.iter().filter(|(path, _)| save.has(path));
+        let had_content = |path: &Path| self.before.get(path).is_some_and(|old| old.bytes > 0);
+        files.clone().all(|(_, stamp)| stamp.bytes == 0)
+            || files.any(|(path, stamp)| stamp.bytes == 0 && had_content(path))
     }
 
     pub fn set_copied(&mut self) {
@@ -188,7 +197,21 @@ impl Progress {
         let place = self
             .evaluations
             .final_place(save.start, save.end, Duration::MAX);
-        self.complete(place)
+        let earlier_parts = self.last_parts.clone();
+        let mut complete = self.complete(place)?;
+        // One process may have written its last part long after the others.
+        let is_missing = |part: &PathBuf| {
+            ranks::compare(&complete.path, part, self.processes) == Some(Ranks::Named)
+                && !self.last_parts.contains(part)
+                && self.current.keys().any(|file| file.starts_with(part))
+        };
+        let missing: Vec<PathBuf> = earlier_parts.into_iter().filter(is_missing).collect();
+        if !missing.is_empty() && !self.is_signalled {
+            self.last_parts.extend(missing);
+            self.last_parts.sort();
+            complete.path.clone_from(&self.last_parts[0]);
+        }
+        Some(complete)
     }
 
     fn unchanged(&mut self, now: Duration, may_wait: bool) -> Option<Complete> {
@@ -228,7 +251,9 @@ impl Progress {
                     new.bytes > old.bytes && (save.copy == CopyState::Missing || is_prefix(path));
                 // A new link or mode changes only the time of the inode.
                 let is_same = (new.bytes, new.modified) == (old.bytes, old.modified);
-                !is_written(path) || (new.inode == old.inode && (is_appended || is_same))
+                let is_opened = old.bytes == 0 && self.is_emptied(save);
+                !is_written(path)
+                    || (new.inode == old.inode && (is_appended || is_same || is_opened))
             }
         });
         let mut files = self.current.iter().filter(|(path, _)| save.has(path));

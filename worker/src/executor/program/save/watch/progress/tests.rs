@@ -153,6 +153,20 @@ fn a_file_that_is_emptied_before_its_time_changes_belongs_to_the_next_evaluation
 }
 
 #[test]
+fn an_emptied_file_is_no_checkpoint() {
+    check(
+        "value a=5 900 value a! 2000 a=0 2000 a+5 100 exit",
+        &["a [5] at 1", "a [5] at 2"],
+    );
+    check("value a=0 2000 value a=0 2000 exit", &[]);
+    check(
+        "value a/x=1 a/y=1 900 value a/x=1 a/y=0 2000 exit",
+        &["a [1, 1] at 1"],
+    );
+    check("value a/x=1 a/done=0 100 exit", &["a [0, 1] at 1"]);
+}
+
+#[test]
 fn a_file_that_is_closed_between_its_pieces_is_incomplete() {
     check(
         "value a=1 300 a+1 300 a+1 100 value a=1 300 a+1 300",
