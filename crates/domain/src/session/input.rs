@@ -67,6 +67,10 @@ pub enum ExecutorEvent {
 
 /// What the state machine wants to be done.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "actions are few, and handled at once"
+)]
 pub enum SessionAction {
     /// Send events on the control stream, in this order.
     Send(Vec<(u64, WorkerEvent)>),

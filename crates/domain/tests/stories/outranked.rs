@@ -1,5 +1,7 @@
 //! `checkpoint.keep.trials`: examples, and random histories in which no weights may be lost that anybody can still need.
 
+#![allow(clippy::print_stdout)] // a test that fails shows its seed
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bonfire_domain::cluster::{Sweep, SweepState, Trial, TrialState};
