@@ -44,6 +44,7 @@ pub use server::connections::raise_open_files_limit;
 pub use server::running::RunningCoordinator;
 
 use app::{Input, MainLoopParts, RunningLoop};
+use config::data_dir::check_restore_finished;
 use observe::clock::Clock;
 use observe::health::Health;
 use observe::metrics::Metrics;
@@ -66,6 +67,7 @@ pub async fn start(
     if !config.join.is_empty() {
         return peers::start(config, shutdown).await;
     }
+    check_restore_finished(&config.data)?;
     if is_joined(&config.data) {
         return Err(StartError::Joined { data: config.data });
     }

@@ -3,6 +3,8 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use bonfire_client::{Error, scratch, text};
 use bonfire_coordinator::{Created, Gaps, create_backup, store_of};
@@ -10,7 +12,10 @@ use serde_json::{Value, json};
 
 use crate::args::Global;
 use crate::output::errors::Outcome;
-use crate::output::{print_result, warn};
+use crate::output::{note, print_result, warn};
+
+/// Steps that take longer are shown.
+const SLOW_STEP: Duration = Duration::from_secs(3);
 
 pub async fn backup(global: &Global, file: &Path) -> Outcome {
     let data = global.data_dir();
@@ -37,7 +42,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
         gaps,
         is_unannounced,
         store_problem,
-    } = create_backup(&data, scratch.path(), file)
+    } = create_backup(&data, scratch.path(), file, show_slow_steps())
         .await
         .map_err(failed)?;
     let bytes = fs::metadata(file).map_err(failed)?.len();
@@ -61,6 +66,22 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
     let hint =
         "keep the last whole backup; with several coordinators, make this one on another that runs";
     print_with_gaps(document, line, &gaps).map_err(|e| e.context(file).hint(hint))
+}
+
+/// Returns a function that takes each step as it begins. Steps block their thread, so another one watches the time.
+fn show_slow_steps() -> impl Fn(&'static str) {
+    let (sender, steps) = mpsc::channel::<&'static str>();
+    std::thread::spawn(move || {
+        let mut current = None;
+        loop {
+            match steps.recv_timeout(SLOW_STEP) {
+                Ok(step) => current = Some(step),
+                Err(RecvTimeoutError::Timeout) => current.take().into_iter().for_each(note),
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    });
+    move |step: &'static str| sender.send(step).unwrap_or_default()
 }
 
 /// Prints the result of a backup or a restore.

@@ -34,16 +34,26 @@ pub struct Created {
 /// Writes the backup, also if it lacks something: it may be all that is left of a fleet. Blocks on the disk.
 ///
 /// - `scratch`: an empty folder on the disk of `data`, so that blobs can be linked.
+/// - `step`: gets each step as it begins, for users who wonder what takes so long.
 ///
 /// # Errors
 /// The data directory cannot be read, or the file cannot be written.
-pub async fn create_backup(data: &Path, scratch: &Path, file: &Path) -> io::Result<Created> {
+pub async fn create_backup(
+    data: &Path,
+    scratch: &Path,
+    file: &Path,
+    step: impl Fn(&'static str),
+) -> io::Result<Created> {
     let output = AtomicFile::create_private(file)?; // the token is in it
+    step("waiting for the coordinator to answer, and to catch up with the others");
     let caught_up = catch_up(data).await;
+    step("waiting for the coordinator to stop deleting files");
     let (copy, mut backup) = (scratch.join("data"), Backup::begin(data)?);
+    step("waiting for the lock of the database of runs, and copying it and the log");
     let state = copy_moment(&backup, data, &copy)?;
     let references = state.references().map_err(io::Error::other)?;
     let gets_more = has_others(data) && caught_up.is_ok();
+    step("checking that no file is missing");
     let mut missing = wait_for_blobs(data, &copy, &references, gets_more).await?;
     let mut store_problem = None;
     if let Some(address) = store_of(data) {
@@ -69,8 +79,10 @@ pub async fn create_backup(data: &Path, scratch: &Path, file: &Path) -> io::Resu
     let added = gaps.add_files(&state, &missing, "");
     added.map_err(io::Error::other)?;
     drop(state); // closes the database
+    step("waiting for the coordinator to tell the store which files to keep");
     let is_unannounced = !backup.finish(&copy, &references)?;
     drop(backup); // deletions may go on
+    step("writing the backup");
     files::write(&copy, output)?;
     Ok(Created {
         gaps,
@@ -89,6 +101,8 @@ fn copy_moment(backup: &Backup, data: &Path, copy: &Path) -> io::Result<Replayed
             Ok(state)
         });
         match copied {
+            // A coordinator that hangs keeps its lock.
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => return Err(error),
             Err(_) if tries < TRIES_MAX => tries += 1,
             result => return result,
         }

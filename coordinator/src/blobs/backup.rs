@@ -19,7 +19,7 @@ use crate::config::error::{RunError, StartError};
 use crate::replication::group::is_joined;
 use crate::tracking::runs::{self, DATABASE, FILES};
 
-/// How long to try to get between two transactions of the coordinator, and the pause between two attempts.
+/// How long to try to get between two transactions or deletions of the coordinator, and the pause between two attempts.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(60);
 const FREEZE_PAUSE: Duration = Duration::from_micros(200);
 /// How long to wait until one of several coordinators has moved a list to the store.
@@ -37,7 +37,7 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// # Errors
-    /// The data directory cannot be written, or lacks a part of the runs.
+    /// The data directory cannot be written, lacks a part of the runs, or stays locked.
     pub(crate) fn begin(data: &Path) -> io::Result<Backup> {
         check_restore_finished(data).map_err(io::Error::other)?;
         let database = data.join("runs").join(DATABASE);
@@ -48,11 +48,11 @@ impl Backup {
         let folders = [data.join("blobs"), data.join("runs").join(FILES)];
         let locks = folders
             .iter()
-            .filter_map(|dir| LocalBlobs::hold_deletions(dir));
+            .filter_map(|dir| hold_deletions(dir).transpose());
         let backup = Backup {
             data: data.to_owned(),
             name: store_of(data).map(|_| kept::new_name()).transpose()?,
-            _locks: locks.collect(),
+            _locks: locks.collect::<io::Result<_>>()?,
         };
         if let Some(name) = &backup.name {
             kept::write(data, name, None).map_err(io::Error::other)?;
@@ -75,7 +75,7 @@ impl Backup {
             return copy_log();
         }
         let reader = bonfire_records::open_reader(&from).map_err(io::Error::other)?;
-        let frozen = freeze(&from).map_err(io::Error::other)?;
+        let frozen = freeze(&from)?;
         let begun = reader.execute_batch("BEGIN; SELECT count(*) FROM sqlite_schema");
         begun.map_err(io::Error::other)?;
         copy_log()?;
@@ -129,20 +129,43 @@ impl Drop for Backup {
     }
 }
 
+/// Keeps others from deleting blobs in a folder until the result is dropped.
+fn hold_deletions(dir: &Path) -> io::Result<Option<File>> {
+    let began = Instant::now();
+    loop {
+        match LocalBlobs::hold_deletions(dir) {
+            Ok(lock) => return Ok(lock),
+            Err(_) if began.elapsed() < FREEZE_TIMEOUT => std::thread::sleep(FREEZE_PAUSE),
+            Err(_) => return Err(stays_locked(dir)),
+        }
+    }
+}
+
+fn stays_locked(path: &Path) -> io::Error {
+    let (path, seconds) = (path.display(), FREEZE_TIMEOUT.as_secs());
+    let text = format!(
+        "{path} is still locked after {seconds} s: end the coordinator if it hangs, or wait until another backup has ended"
+    );
+    io::Error::new(io::ErrorKind::TimedOut, text)
+}
+
 /// Keeps others from writing to a database until the result is dropped.
-fn freeze(path: &Path) -> rusqlite::Result<Connection> {
-    let (connection, began) = (Connection::open(path)?, Instant::now());
+fn freeze(path: &Path) -> io::Result<Connection> {
+    let connection = Connection::open(path).map_err(io::Error::other)?;
+    let began = Instant::now();
     // SQLite's own pauses are too long to find a gap between the transactions of a busy coordinator.
-    connection.busy_timeout(Duration::ZERO)?;
+    connection
+        .busy_timeout(Duration::ZERO)
+        .map_err(io::Error::other)?;
     loop {
         match connection.execute_batch("BEGIN IMMEDIATE") {
-            Err(error)
-                if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy)
-                    && began.elapsed() < FREEZE_TIMEOUT =>
-            {
+            Err(error) if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
+                if began.elapsed() > FREEZE_TIMEOUT {
+                    return Err(stays_locked(path));
+                }
                 std::thread::sleep(FREEZE_PAUSE);
             }
-            begun => return begun.map(|()| connection),
+            begun => return begun.map(|()| connection).map_err(io::Error::other),
         }
     }
 }

@@ -25,6 +25,8 @@ pub(crate) enum Behind {
     NoMajority,
     #[error("this coordinator does not catch up with the others")]
     Slow,
+    #[error("this coordinator does not answer")]
+    Silent,
 }
 
 /// Returns the metrics and log lines in the journals of the others. They are not in the log, and only a majority has each of them.
@@ -83,7 +85,7 @@ async fn try_once(
     }
     let own = nodes.addresses.get(&nodes.own_id).ok_or(Behind::Stopped)?;
     loop {
-        let status = status_of(own, token).await.ok_or(Behind::Slow)?;
+        let status = status_of(own, token).await.ok_or(Behind::Silent)?;
         if status.applied.is_none_or(|applied| applied >= target) {
             return Ok(reports);
         }

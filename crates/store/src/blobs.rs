@@ -3,6 +3,7 @@
 //! A blob is first written to `DIGEST.part`, checked, synced and renamed. So a file with the final name is always complete. Partial files
 //! are kept, so that uploads can continue. Later damage is found when a blob is read, or when it is reused instead of uploaded again.
 
+mod hold;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -234,11 +235,6 @@ impl LocalBlobs {
         self.delete_part(digest);
         remove(&path)?;
         remove(&self.damaged(digest))
-    }
-
-    /// Lets all processes wait with deleting blobs in a directory until the result is dropped. `None` if the directory cannot be locked.
-    pub fn hold_deletions(dir: &Path) -> Option<File> {
-        File::open(dir).ok().filter(|dir| dir.lock().is_ok())
     }
 
     /// Deletes an incomplete upload, unless it is active.
