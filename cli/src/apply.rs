@@ -108,12 +108,15 @@ async fn submit_once(global: &Global, file: &mut SpecFile) -> Outcome {
         slots: None,
     };
     let existing = Foreground::with(global, IfMissing::Create, local, async |front| {
-        let found = resume::find_exact(front, file).await?;
-        // The spec may get other rows than those of its file, and an earlier `apply` may have got the same.
-        match found.is_none() && old_rows::for_apply(&front.link, file, false).await? {
-            true => resume::find_exact(front, file).await,
-            false => Ok(found),
+        let mut written = SpecFile::clone(file);
+        written.is_outdated = old_rows::for_apply(&front.link, file, false).await?;
+        // The spec has got other rows than those of its file, which an earlier `apply` may still have used.
+        if written.is_outdated
+            && let Some(row) = resume::find_exact(front, &written).await?
+        {
+            return Ok(Some(row));
         }
+        resume::find_exact(front, file).await
     });
     if let Some(row) = existing.await? {
         return print_result(&row, || {

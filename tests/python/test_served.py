@@ -101,8 +101,13 @@ def test_the_file_of_a_spec_puts_no_old_rows_back(server, tmp_path):
     # It is the same file from another folder.
     write(tmp_path / "days.csv", table(310, by_sum))
     (tmp_path / "link").symlink_to(tmp_path)
-    server.run("apply", str(tmp_path / "link" / "deployment.yaml"))
+    assert "310 rows instead of 300" in said(server, "apply", str(tmp_path / "link" / "deployment.yaml"))
     assert newest() == 310
+    # Fewer rows do not count, also if they are no stored version, and if a sweep has the same spec.
+    write(tmp_path / "days.csv", table(250, by_sum))
+    for file in [deployment, spec]:
+        assert f"bonfire dataset add {days} --name days" in said(server, "apply", file) and newest() == 310
+    assert "nothing to do" in server.run("apply", spec)
     # Nobody knows whether rows that the fleet does not have are older than those from elsewhere.
     server.run("dataset", "add", write(tmp_path / "nightly.csv", table(400, by_sum)), "--name", "days")
     write(tmp_path / "days.csv", table(100, by_sum))
@@ -127,7 +132,7 @@ def test_views_follow_new_rows_or_are_out_of_date(server, tmp_path):
     def state():
         views = json.loads(server.run("feature", "list", "-o", "json"))
         found = call(server, "/v1/features", {"views": ["doubled"], "entities": [1]})["rows"][0]["doubled"]
-        return found["amount"], [view["out_of_date"] for view in views.values()]
+        return found["amount"], [view["out_of_date"] for name, view in views.items() if name in ("paid", "doubled")]
 
     add(amount=10)
     for name, amount, source in [("paid", "amount", "orders"), ("doubled", "2 * amount as amount", "paid")]:
@@ -140,6 +145,50 @@ def test_views_follow_new_rows_or_are_out_of_date(server, tmp_path):
     assert state() == (100, [True, True])
     for words in [("show", "doubled"), ("get", "doubled", "--entity", "1")]:
         assert "doubled is out of date, because the rows of orders" in said(server, "feature", *words)
+
+
+def test_the_file_of_a_followed_dataset_puts_no_old_rows_back(server, tmp_path):
+    def apply(**document):
+        (tmp_path / "file.yaml").write_text(json.dumps(document))
+        return said(server, "apply", str(tmp_path / "file.yaml"))
+
+    def apply_rows(count, amount=1):
+        url = write(tmp_path / "sales.csv", [{"who": who, "at": 100, "amount": amount} for who in range(count)])
+        return "bonfire dataset update sales" in apply(kind="dataset", name="sales", source={"url": url})
+
+    def newest():
+        return json.loads(server.run("dataset", "show", "sales", "-o", "json"))["rows"]
+
+    apply_rows(5)
+    apply(kind="feature_view", name="sold", entity="who", time="at", dataset="sales")
+    assert not apply_rows(7) and not apply_rows(7, amount=2)
+    for count in [7, 5, 6]:
+        assert apply_rows(count) and newest() == 7
+    server.run("dataset", "update", "sales")
+    assert newest() == 6
+    server.run("feature", "delete", "sold")
+
+
+def test_views_that_a_served_view_reads_are_not_changed(server, tmp_path):
+    def apply(name, source, amount="amount"):
+        view = {"kind": "feature_view", "name": name, "entity": "x", "time": "day"}
+        (tmp_path / "view.yaml").write_text(json.dumps(view | {"sql": f"select x, day, {amount} from {source}"}))
+        server.run("apply", str(tmp_path / "view.yaml"))
+
+    rows = [row | {"x": row["day"] % 5} for row in table(100, by_sum)]
+    server.run("dataset", "add", write(tmp_path / "visits.csv", rows))
+    apply("low", "visits", "y as amount")
+    for name, source in [("middle", "low"), ("top", "middle"), ("beside", "low")]:
+        apply(name, source)
+    served = Served(server, tmp_path, rows, data={"entity": "x", "time": "day", "join": ["top"], "drop": []})
+    with pytest.raises(AssertionError, match=f"low is not changed.*{served.name}@1.*through the view top"):
+        apply("low", "visits", "2 * y as amount")
+    apply("beside", "low", "2 * amount as amount")
+
+    server.run("model", "register", "best", served.name)
+    assert "falls back" in said(server, "model", "delete", f"{served.name}@2")
+    server.run("deployment", "delete", served.name)
+    apply("low", "visits", "2 * y as amount")
 
 
 def family(pid):

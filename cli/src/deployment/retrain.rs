@@ -158,7 +158,9 @@ fn describe_state(retraining: &Retraining) -> String {
     let sweep = retraining.last_sweep().unwrap_or_default();
     let version = retraining.version.unwrap_or_default();
     match retraining.state {
-        State::Wanted | State::Chosen => "choosing the rows, which needs a free slot".to_owned(),
+        State::Wanted | State::Chosen => {
+            "choosing the rows, which waits while no slot is free or the store is away".to_owned()
+        }
         State::Searching => format!("{sweep} trains on the newest data"),
         State::Judging | State::Judged if retraining.not_compared.is_some() => {
             "preparing to train the new model again on all rows".to_owned()

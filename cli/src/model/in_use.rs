@@ -9,7 +9,7 @@ use bonfire_client::{Error, ErrorKind, text};
 use bonfire_domain::description::ModelDescription;
 use bonfire_proto::bodies::mlflow::ModelsPage;
 use bonfire_proto::bodies::{DeploymentDocument, Rollout};
-use bonfire_serving::model::{find_description, rollout};
+use bonfire_serving::model::{find_description, find_version, rollout};
 
 struct UsedVersion {
     /// `NAME@VERSION`
@@ -86,22 +86,43 @@ async fn versions(api: &Api) -> Result<Vec<UsedVersion>, Error> {
     Ok(found.into_values().collect())
 }
 
-/// Refuses a new definition of a view while a version that is in use needs the current one.
+/// The deployments that serve this version because it is the newest of its model.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn followers(api: &Api, model: &str, version: &str) -> Result<Vec<String>, Error> {
+    let newest = find_version(api, model, "").await?;
+    if newest.is_none_or(|newest| newest.version != version) {
+        return Ok(Vec::new());
+    }
+    let all: Vec<DeploymentDocument> = api.get("/v1/deployments").await?;
+    let all = all.into_iter().map(|document| document.deployment);
+    let following = all.filter(|one| one.model == model && one.spec.selector().is_none());
+    Ok(following.map(|one| one.name).collect())
+}
+
+/// Refuses a new definition of a view while a version that is in use needs the current one, also through views that read it.
 ///
 /// # Errors
 /// The names of these versions.
 pub async fn check_view_change(api: &Api, new: &View) -> Result<(), Error> {
     let name = &new.name;
-    let Some(current) = feature::replaced_definition(api, new).await? else {
+    let affected = feature::affected_views(api, new).await?;
+    if affected.is_empty() {
         return Ok(());
-    };
+    }
     let mut users = Vec::new();
     for used in versions(api).await? {
         let model = &used.description;
-        // Versions of earlier releases have no record.
-        let needs_current = model.views.get(name).is_none_or(|own| *own == current);
-        if needs_current && model.joined_views().contains(name) {
-            users.push(used.to_string());
+        let needed = affected.iter().find(|&(view, current)| {
+            // Versions of earlier releases have no record.
+            model.views.get(view).is_none_or(|own| own == current)
+                && model.joined_views().contains(view)
+        });
+        match needed {
+            Some((view, _)) if view == name => users.push(used.to_string()),
+            Some((view, _)) => users.push(format!("{used} through the view {view}")),
+            None => {}
         }
     }
     if users.is_empty() {

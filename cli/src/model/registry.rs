@@ -272,9 +272,15 @@ pub async fn delete(global: &Global, model: &str) -> Outcome {
         Err(invalid) if model.contains('@') => return Err(invalid),
         Err(_) => ("registered-models/delete", json!({ "name": model })),
     };
-    link.api()
-        .change(Method::DELETE, &mlflow_path(path), &body)
+    let (api, (name, version)) = (link.api(), model.split_once('@').unwrap_or((model, "")));
+    let followers = super::in_use::followers(&api, name, version).await?;
+    api.change(Method::DELETE, &mlflow_path(path), &body)
         .await?;
+    for deployment in followers {
+        output::warn(&format!(
+            "the deployment {deployment} served {model}, and falls back to the newest version that is left; see bonfire model show {name}"
+        ));
+    }
     let document = json!({ "model": model, "deleted": true });
     print_result(&document, || format!("{model} is deleted"))
 }

@@ -280,7 +280,7 @@ async fn with_same_data(
         let dataset = matched.dataset.and_then(|dataset| manifests.get(&dataset));
         dataset.is_some_and(|d| d.source_digest == source || Some(d.version) == version)
     };
-    if matches.iter().any(is_same) || version.is_some() {
+    if matches.iter().any(is_same) || version.is_some() || file.is_outdated {
         return Ok(matches.into_iter().filter(is_same).collect());
     }
     file.check_data()?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bonfire_client::dataset::name::derived_name;
 use bonfire_client::dataset::{feature, import, newest_version, store_source, stored_source};
+use bonfire_client::sweep::old_rows;
 use bonfire_client::{Client, Error, ErrorKind, documents};
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::{ColumnKind, Reading};
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::checks::{Check, CheckResult};
 use super::ingestion::Ingestion;
 use super::merge::{OTHER_ORDER, column_changes, note_quarantined};
-use crate::remote::{FetchOptions, Fetched, Identity, Position, Remote};
+use crate::remote::{FetchOptions, Fetched, Identity, Position, Remote, is_url};
 use crate::{command, consent};
 
 /// How often a database is tried again, and the pauses before that.
@@ -265,6 +266,26 @@ pub async fn ingest(
     }
     if !source.is_named {
         check_still_stored(client, name, &source, fetched.key.is_empty()).await?;
+    }
+    // Other sources have the rows of the moment, but a file may be an old copy. If its bytes are the same, only settings have changed.
+    if source.is_named
+        && source.remote.command.is_empty()
+        && !is_url(&source.remote.url)
+        && let Some(newest) = &before
+        && newest.source_digest != after.source_digest
+        && let Some(reason) = old_rows::why_held_back(client, name, &after).await?
+    {
+        client.reporter.alert(&format!(
+            "{} is not added, because {reason}. To add it: bonfire dataset update {name}",
+            source.remote.display_name()
+        ));
+        consent::remember(client, name, &source).await?;
+        store_source(client, name, &source).await?;
+        return Ok(Ingested {
+            before: Some(newest.clone()),
+            after: newest.clone(),
+            tables: Vec::new(),
+        });
     }
     let mut state = State {
         version: after.version.hex(),

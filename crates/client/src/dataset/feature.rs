@@ -20,7 +20,7 @@ use crate::{Client, Error, text};
 
 pub use bonfire_proto::bodies::is_view;
 pub use compute::bring_up_to_date;
-pub use definition::{changed_view, check_unchanged, joined_definitions, replaced_definition};
+pub use definition::{affected_views, changed_view, check_unchanged, joined_definitions};
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;

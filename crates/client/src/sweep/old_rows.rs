@@ -2,22 +2,23 @@
 
 use std::path::Path;
 
+use bonfire_data::ImportOptions;
 use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::view::DatasetDocument;
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 
+use crate::dataset::import::Import;
 use crate::dataset::{feature, not_from_files};
 use crate::sweep::spec_file::{SpecFile, SpecRows};
 use crate::sweep::submit::valid_name;
-use crate::{Client, Error, documents};
+use crate::{Client, Error, documents, text};
 
 /// Prepares a spec that is applied. `retrains`: it is that of a deployment, which will follow its datasets.
 ///
-/// If the newest version of a followed dataset has come from another file, nothing says which rows are newer: the version with the rows of
-/// the spec's file may have been deleted. The spec then gets the dataset instead of its file, and this returns true.
+/// If a file may have older rows than a followed dataset, the spec gets the dataset instead of the file, and this returns true.
 ///
 /// # Errors
-/// The fleet does not answer.
+/// The fleet does not answer, a file cannot be read, Ctrl-C.
 pub async fn for_apply(
     client: &Client,
     file: &mut SpecFile,
@@ -30,17 +31,18 @@ pub async fn for_apply(
         SpecRows::Files(path) => valid_name(path, &dataset),
         _ => String::new(),
     };
+    let options = file.import_options();
     for (rows, name) in [(&mut file.source, dataset), (&mut file.valid, valid)] {
         if let SpecRows::Files(path) = rows
             && let Some(newest) = find(client, &name).await?
-            && !is_same_file(path, Path::new(&newest.source))
             && (retrains || is_followed(client, &name).await?)
             // That is refused later.
             && not_from_files(client, &name).await?.is_none()
+            && let Some(reason) = why_maybe_older(client, path, &options, &newest).await?
         {
-            let (path, source) = (path.display(), newest.source);
+            let path = path.display();
             client.reporter.alert(&format!(
-                "{path} is not read: the spec gets the newest version of {name}, which is from {source}. To replace it: bonfire dataset add {path} --name {name}"
+                "{path} is not read, because {reason}. The spec gets that version. To replace it: bonfire dataset add {path} --name {name}"
             ));
             let version = None;
             *rows = SpecRows::Registered { name, version };
@@ -50,8 +52,79 @@ pub async fn for_apply(
     Ok(has_changed)
 }
 
+/// Why a file may be older than the newest version. The stored versions do not tell, because that of the file may have been deleted, and
+/// neither does the time of the file, which a checkout sets.
+async fn why_maybe_older(
+    client: &Client,
+    path: &Path,
+    options: &ImportOptions,
+    newest: &DatasetDocument,
+) -> Result<Option<String>, Error> {
+    let (name, source) = (&newest.name, &newest.source);
+    if !is_same_file(path, Path::new(source)) {
+        return Ok(Some(format!(
+            "the newest version of {name} is from {source}"
+        )));
+    }
+    // Most files are unchanged, and hashing is faster than importing.
+    let stored = documents::version_manifest(&client.fleet, name, None).await?;
+    let owned = path.to_owned();
+    let digest = tokio::task::spawn_blocking(move || bonfire_data::source_digest(&owned)).await;
+    if matches!(digest, Ok(Ok(digest)) if digest == stored.source_digest) {
+        return Ok(None);
+    }
+    let import = Import {
+        source: path,
+        display_name: None,
+        options: options.clone(),
+        name,
+    };
+    let read = import.run_if(client, async |_| Ok(false)).await?;
+    // The spec can have the rows of a stored version without making it the newest.
+    let is_stored = newest.versions.contains(&read.version.hex());
+    Ok(has_fewer_rows(&read, newest).filter(|_| !is_stored))
+}
+
+/// Why the rows in the file of a `kind: dataset` must not become the newest version with `apply`.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn why_held_back(
+    client: &Client,
+    name: &str,
+    rows: &DatasetManifest,
+) -> Result<Option<String>, Error> {
+    let Some(newest) = find(client, name).await? else {
+        return Ok(None);
+    };
+    let reason = match is_earlier(rows, &newest) {
+        true => Some(format!("it has the rows of an earlier version of {name}")),
+        false => has_fewer_rows(rows, &newest),
+    };
+    match reason.is_some() && is_followed(client, name).await? {
+        true => Ok(reason),
+        false => Ok(None),
+    }
+}
+
+fn has_fewer_rows(rows: &DatasetManifest, newest: &DatasetDocument) -> Option<String> {
+    (rows.rows < newest.rows).then(|| {
+        let (count, name) = (text::count(rows.rows, "row"), &newest.name);
+        format!(
+            "it has {count}, and the newest version of {name} has {}",
+            newest.rows
+        )
+    })
+}
+
+fn is_earlier(rows: &DatasetManifest, newest: &DatasetDocument) -> bool {
+    let version = rows.version.hex();
+    newest.version != version && newest.versions.contains(&version)
+}
+
 /// Whether rows that were read for a spec are an earlier version of the dataset `name`, which must not become the newest again: the spec is
-/// applied, or a deployment or a feature view follows the dataset. The sweep gets these rows either way.
+/// applied, or a deployment or a feature view follows the dataset. The sweep gets these rows either way. Also says when `apply` replaces
+/// the newest version.
 ///
 /// # Errors
 /// The fleet does not answer.
@@ -61,20 +134,25 @@ pub(super) async fn must_stay_behind(
     name: &str,
     rows: &DatasetManifest,
 ) -> Result<bool, Error> {
-    let version = rows.version.hex();
-    let is_later =
-        |newest: &DatasetDocument| newest.version != version && newest.versions.contains(&version);
-    let Some(newest) = find(client, name).await?.filter(is_later) else {
+    let Some(newest) = find(client, name).await? else {
         return Ok(false);
     };
-    let stays = file.is_applied || is_followed(client, name).await?;
-    if stays {
+    let source = &rows.source;
+    if is_earlier(rows, &newest) && (file.is_applied || is_followed(client, name).await?) {
         client.reporter.note(&format!(
-            "{} has the rows of an earlier version of {name}; the newest one remains {name}@{:.12}",
-            rows.source, newest.version
+            "{source} has the rows of an earlier version of {name}; the newest one remains {name}@{:.12}. To replace it: bonfire dataset add {source} --name {name}",
+            newest.version
+        ));
+        return Ok(true);
+    }
+    if file.is_applied && newest.version != rows.version.hex() {
+        client.reporter.note(&format!(
+            "{source} becomes the newest version of {name}: {} instead of {}",
+            text::count(rows.rows, "row"),
+            newest.rows
         ));
     }
-    Ok(stays)
+    Ok(false)
 }
 
 async fn find(client: &Client, name: &str) -> Result<Option<DatasetDocument>, Error> {

@@ -33,6 +33,8 @@ pub struct SpecFile {
     pub environment: Option<PathBuf>,
     /// Whether `apply` submits it, which never puts old rows back.
     pub is_applied: bool,
+    /// Whether its files may have old rows. They are then only compared with those of sweeps, and not imported.
+    pub is_outdated: bool,
     text: Vec<u8>,
     /// Settings of `--set`.
     overrides: Vec<(String, String)>,
@@ -89,6 +91,7 @@ impl SpecFile {
             valid,
             environment,
             is_applied: false,
+            is_outdated: false,
             text,
             overrides: overrides.to_vec(),
         })

@@ -79,13 +79,21 @@ pub async fn check_unchanged(api: &Api, name: &str, model: &ModelDescription) ->
     Ok(())
 }
 
-/// The digest of the stored definition of a view, if `new` would replace it.
+/// The views whose features `new` would change, with the digests of their definitions: the one that it replaces, and those that read that
+/// one, also through other views.
 ///
 /// # Errors
 /// The fleet does not answer.
-pub async fn replaced_definition(api: &Api, new: &View) -> Result<Option<String>, Error> {
-    let current = all(api).await?.remove(&new.name).map(|stored| stored.view);
-    Ok(current.filter(|view| view != new).map(|view| view.digest()))
+pub async fn affected_views(api: &Api, new: &View) -> Result<BTreeMap<String, String>, Error> {
+    let views = all(api).await?;
+    let replaced = views.get(&new.name).filter(|stored| stored.view != *new);
+    let (mut affected, mut next) = (BTreeMap::new(), Vec::from_iter(replaced));
+    while let Some(StoredView { view, .. }) = next.pop() {
+        if affected.insert(view.name.clone(), view.digest()).is_none() {
+            next.extend(views.values().filter(|v| v.from.contains_key(&view.name)));
+        }
+    }
+    Ok(affected)
 }
 
 #[cfg(test)]
