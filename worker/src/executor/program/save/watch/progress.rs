@@ -40,6 +40,8 @@ pub(super) struct Progress {
     last_look: Duration,
     save: Option<Save>,
     last_sizes: Option<Sizes>,
+    /// When the last complete save began.
+    last_start: Option<Duration>,
     evaluations: Evaluations,
     is_signalled: bool,
     /// The number of ranks, and the parts of the last complete save.
@@ -277,7 +279,10 @@ impl Progress {
         let lifetime = self.last_look.saturating_sub(save.seen);
         // Otherwise the rest of this save may have happened unseen.
         let was_watched = lifetime > now.saturating_sub(self.last_look);
+        // It has stayed for much of a short epoch. The next value may still be on its way, as those of event files are.
+        let has_lasted = |last: Duration| lifetime * 2 >= save.start.saturating_sub(last);
         let is_certain = has_other
+            || self.last_start.is_some_and(has_lasted)
             || lifetime >= REWRITE_PAUSE_MIN
             || self.evaluations.has_any_after(save.start)
             || self.looks_finished(save);
@@ -372,6 +377,7 @@ impl Progress {
             path, parts, start, ..
         } = save;
         self.last_parts = parts;
+        self.last_start = Some(start);
         self.before.clone_from(&self.current);
         Some(Complete { path, place, start })
     }

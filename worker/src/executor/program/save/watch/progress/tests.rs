@@ -153,6 +153,16 @@ fn a_file_that_is_emptied_before_its_time_changes_belongs_to_the_next_evaluation
 }
 
 #[test]
+fn a_smaller_checkpoint_of_a_short_epoch_counts_before_the_next_value_has_come() {
+    let start = "value a=9 500 value a=5";
+    check(
+        &format!("{start} 500 a=4 100"),
+        &["a [9] at 1", "a [5] at 2"],
+    );
+    check(&format!("{start} 100 a=4 100"), &["a [9] at 1"]);
+}
+
+#[test]
 fn an_emptied_file_is_no_checkpoint() {
     check(
         "value a=5 900 value a! 2000 a=0 2000 a+5 100 exit",
