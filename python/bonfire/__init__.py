@@ -75,6 +75,7 @@ __all__ = [
 ]
 
 _FICLONE = 0x40049409  # ioctl of Linux: share a file's blocks until one of both changes
+_FILE_CLOCK = 5  # CLOCK_REALTIME_COARSE of Linux, from which files get their times
 _STOP_WAIT_SECONDS_MAX = 60
 _SAVE_WAIT_SECONDS_MAX = 600
 
@@ -381,6 +382,8 @@ def _write(line: dict[str, Any]) -> None:
         )
         print("  ".join(shown), flush=True)
         return
+    if _plan.get("needs_times"):
+        line = {**line, "bonfire": {"logged": time.clock_gettime(_FILE_CLOCK)}}
     with _metrics.open("a", encoding="utf-8") as file:
         file.write(json.dumps(line, default=_plain) + "\n")
 

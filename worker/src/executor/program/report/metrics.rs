@@ -33,6 +33,8 @@ pub struct MetricsLine {
     pub note: Option<Note>,
     /// When the program wrote it, counted from 1970, if that is known.
     pub time: Option<Duration>,
+    /// Instead of `time`, for the lines of the Python module.
+    pub logged: Option<Duration>,
     /// For scalars of event files: whether their step may count something else than that of the objective, so that it must not move the position.
     pub is_beside: bool,
     /// Whether `epoch` is only the number of the objective's values.
@@ -69,6 +71,7 @@ impl MetricsLine {
     pub fn is_empty(&self) -> bool {
         let empty = MetricsLine {
             time: self.time,
+            logged: self.logged,
             ..MetricsLine::default()
         };
         *self == empty
@@ -183,6 +186,7 @@ impl MetricsFile {
             && last.continues_with(line)
         {
             last.time = line.time;
+            last.logged = line.logged;
             last.metrics.append(&mut line.metrics);
             last.not_finite.append(&mut line.not_finite);
             last.not_numbers.append(&mut line.not_numbers);
@@ -217,6 +221,11 @@ fn parse(line: &str) -> Result<MetricsLine, String> {
             ("shard", value @ Value::Object(_)) => {
                 let shard = serde_json::from_value(value);
                 parsed.shard = Some(shard.map_err(|e| format!("shard: {e}"))?);
+            }
+            // The Python module adds this if the file of the parameters asks for it.
+            ("bonfire", Value::Object(own)) if own.contains_key("logged") => {
+                let seconds = own.get("logged").and_then(Value::as_f64);
+                parsed.logged = seconds.and_then(|s| Duration::try_from_secs_f64(s).ok());
             }
             (_, _) if name.is_empty() || name.len() > METRIC_NAME_BYTES_MAX => {
                 return Err(format!(
@@ -305,6 +314,13 @@ mod tests {
             r#"{"epoch": null, "stage": "fit", "loss": 2, "sizes": [1]}"#,
             Ok(r#"None None [("loss", 2.0)] ["no stage", "no sizes"] None"#),
         );
+    }
+
+    #[test]
+    fn a_line_of_the_module_has_its_own_time() {
+        let line = parse(r#"{"loss": 2, "bonfire": {"logged": 1.5}}"#).unwrap();
+        assert_eq!(line.logged, Some(Duration::from_millis(1500)));
+        assert_eq!((line.metrics.len(), line.not_numbers.len()), (1, 0));
     }
 
     #[test]

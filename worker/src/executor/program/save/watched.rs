@@ -43,7 +43,7 @@ impl Watched {
 /// Counted from 1970. For a line without a time, that of the metrics file is nearer to the truth than the time at which it is read, and
 /// comes from the same clock as that of the checkpoints.
 fn time_of(line: &MetricsLine, metrics: &Path) -> Duration {
-    if let Some(time) = line.time {
+    if let Some(time) = line.time.or(line.logged) {
         return time;
     }
     let time = fs::metadata(metrics).and_then(|file| file.modified());

@@ -164,6 +164,10 @@ impl Launch<'_> {
         if let Some(from) = &order.from {
             params["from_epoch"] = json!(from.epoch);
         }
+        if !self.program.checkpoint_files.is_empty() {
+            // For `bonfire.log`: checkpoints find their values by the time.
+            params["needs_times"] = json!(true);
+        }
         if self.is_shared() {
             // For `bonfire.save`: so many of all workers have this working directory.
             params["sharing"] = json!([self.machine.members, order.members.len().max(1)]);
