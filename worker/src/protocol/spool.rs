@@ -1,6 +1,6 @@
 //! The files of a program that both the agent and its executor use. `spool` is the folder of an attempt.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
@@ -54,6 +54,24 @@ pub fn written_files(spool: &Path) -> Option<Listing> {
     let mut files = list(&work_folder(spool));
     files.retain(|name, state| sent.get(name) != Some(&*state));
     Some(files)
+}
+
+/// The versions of the files that [`note_sent`] has found.
+pub fn sent_versions(spool: &Path) -> BTreeSet<Version> {
+    let bytes = fs::read(spool.join(SENT)).unwrap_or_default();
+    let sent: Listing = postcard::from_bytes(&bytes).unwrap_or_default();
+    sent.into_iter().map(version).collect()
+}
+
+/// The files below a folder with their versions, by relative path.
+pub fn versions_below(folder: &Path) -> Vec<(String, Version)> {
+    let files = list(folder).into_iter();
+    files.map(|file| (file.0.clone(), version(file))).collect()
+}
+
+fn version((path, (bytes, changed)): (String, (u64, i128))) -> Version {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    (name.to_owned(), bytes, changed)
 }
 
 /// Notes that the program uses the name of this file or folder for checkpoints.

@@ -3,6 +3,7 @@
 //! What each process saves in its n-th call belongs to the n-th checkpoint. Each worker uploads its files, and the first one reports the
 //! checkpoint. If one of the workers cannot do that, the first worker collects all files.
 
+mod leftovers;
 mod offer;
 mod upload;
 mod waiting;
@@ -276,6 +277,8 @@ fn gather(
                     let socket = socket
                         .as_ref()
                         .ok_or_else(|| io::Error::other("this worker cannot upload"))?;
+                    leftovers::remove(group, tag, &files.folder, &waiting.spool)?;
+                    let tag = tag + leftovers::TAGS;
                     upload::upload(group, socket, files, waiting, tag).map(Gathered::Uploaded)
                 }
             }

@@ -57,7 +57,7 @@ pub(super) struct Waiting {
     queue: Arc<Mutex<Queue>>,
     retention: (CheckpointSpec, Goal),
     has_others: bool,
-    spool: PathBuf,
+    pub spool: PathBuf,
     pub outbox: Outbox,
 }
 
