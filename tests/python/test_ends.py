@@ -232,6 +232,21 @@ open("model.pt", "w").write(f"weights {rank}"); bonfire.save("model.pt", epoch=1
     assert sorted(slow.files().values()) == ["weights 0", "weights 1"]
 
 
+def test_written_parts_replace_those_that_a_run_by_hand_has_left(slow):
+    for _ in range(2):
+        slow.worker()
+    (old := slow.folder / "project/last").mkdir(parents=True)
+    for name in ("rank0.pt", "rank1.pt", "notes"):
+        (old / name).write_text("old")
+    script = """
+open(f"last/rank{rank}.pt", "w").write(f"new {rank}"); bonfire.save("last", epoch=1, shard=True)
+"""
+    slow.submit(script, resources={"workers": 2})
+    slow.ended()
+    found = {file.name: file.read_text() for file in slow.exported().rglob("*") if file.is_file()}
+    assert found == {"rank0.pt": "new 0", "rank1.pt": "new 1", "notes": "old"}
+
+
 def test_a_killed_process_does_not_cost_the_checkpoint_of_another(slow):
     for _ in range(2):
         slow.worker(rate=2 * MB)
