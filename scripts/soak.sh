@@ -15,7 +15,7 @@
 #          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
 #          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
 #   scale  a fleet with the state of BONFIRE_SCALE_TB (200) terabytes of checkpoints replaces coordinators and is restored; a real checkpoint of
-#          BONFIRE_SCALE_MIB (1,400); BONFIRE_KEEP_SEEDS (2,000) histories of checkpoint.keep.trials. BONFIRE_RELEASED may name a released binary
+#          BONFIRE_SCALE_MIB (1,400); BONFIRE_KEEP_SEEDS (100) seeds of checkpoint.keep.trials. BONFIRE_RELEASED may name a released binary
 #   by-hand  generated scripts, each by hand and as a trial with pauses, kills, rungs, limits and slow links: values, weights and files
 #          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
 #          BONFIRE_BIN may name a binary that is already built

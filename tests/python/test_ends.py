@@ -286,7 +286,8 @@ def test_a_process_that_fails_because_the_first_one_has_ended_at_a_rung_does_not
 flag = {str(slow.folder / "ended")!r}
 if rank == 0:
     signal.signal(signal.SIGTERM, lambda *_: (open(flag, "w"), sys.exit(0)))
-    weights("model.pt", 1, 2_000_000); bonfire.log(epoch=1, loss=0.5); bonfire.save("model.pt", epoch=1); time.sleep(600)
+    weights("model.pt", 1, 2_000_000); bonfire.log(epoch=1, loss=0.5); bonfire.save("model.pt", epoch=1)
+    time.sleep(600)
 while not os.path.exists(flag): time.sleep(0.02)
 time.sleep(0.3); sys.exit("connection reset")
 """
@@ -346,7 +347,9 @@ for epoch in range(1, 7):
     bonfire.log(epoch=epoch, loss=1 / epoch, size=epoch)
     weights("model.pt", epoch, 300_000); bonfire.save("model.pt", epoch=epoch)
 """
-    slow.submit(script, checkpoint={"keep": {"last": 1, "best": 1}}, search=search() | {"require": ["metrics.size <= 4"]})
+    slow.submit(
+        script, checkpoint={"keep": {"last": 1, "best": 1}}, search=search() | {"require": ["metrics.size <= 4"]}
+    )
     assert slow.ended()["best"]["value"] == 0.25
     assert slow.exported("--best").read_bytes() == weights(4, 300_000)
 

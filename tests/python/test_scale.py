@@ -313,8 +313,8 @@ def test_a_large_fleet_replaces_coordinators_and_is_restored(fleet, monkeypatch,
         check_state(three.run, sizes)
         done("a coordinator was replaced, and the leader killed", [three.processes[three.leader()]])
 
-        backup = [BONFIRE, "coordinator", "backup", fleet.folder / "backup", "--data", three.folder / str(three.leader())]
-        made = subprocess.run(backup, capture_output=True, text=True, env=fleet.credentials)
+        backup = ["backup", fleet.folder / "backup", "--data", three.folder / str(three.leader())]
+        made = subprocess.run([BONFIRE, "coordinator", *backup], capture_output=True, text=True, env=fleet.credentials)
         assert (fleet.folder / "backup").exists(), made.stderr
         done("backup")
     restore = ["coordinator", "restore", "backup", "--data", fleet.data, "-o", "json"]
