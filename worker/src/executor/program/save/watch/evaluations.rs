@@ -216,6 +216,7 @@ impl Evaluations {
     /// Whether there is an evaluation after the end of a checkpoint, other than its own. If it has none, a move counts.
     pub fn has_gone_on(&self, place: &Place, end: Duration) -> bool {
         match place {
+            Place::At(own) if !self.are_expected => self.marks.has_gone_on(own, end),
             Place::At(own) => self.has_any_after(own.time.max(end)),
             Place::After(_) => self.are_expected && self.has_move(end + DELAY_MAX, Duration::MAX),
         }

@@ -25,6 +25,14 @@ impl Marks {
         self.lines.push_back(line);
     }
 
+    /// Whether a value of a later epoch has come well after the end of a checkpoint.
+    pub fn has_gone_on(&self, own: &Evaluation, end: Duration) -> bool {
+        let newest = self.lines.iter().rev();
+        newest
+            .take_while(|line| line.time > end + DELAY_MAX)
+            .any(|line| line.value.is_some() && line.position.epoch > own.position.epoch)
+    }
+
     /// See [`Evaluations::place`](super::Evaluations::place). With `is_final`, nothing more will be known.
     pub fn place(
         &self,
