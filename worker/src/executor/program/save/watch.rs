@@ -9,6 +9,7 @@ mod ranks;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +23,7 @@ use self::copies::Copies;
 use self::listing::Listing;
 use self::others::{Member, Others};
 use self::progress::{Complete, Progress};
+use super::shards::delete;
 use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::program::team::{Handle, Service};
 use crate::executor::trial::Trial;
@@ -110,6 +112,7 @@ impl Watcher {
             best: restored.and_then(|origin| origin.best),
             writers: BTreeSet::new(),
             count: 0,
+            held: None,
             last_seen: None,
             problem: String::new(),
             found: sender,
@@ -212,6 +215,8 @@ struct Watch {
     writers: BTreeSet<u32>,
     /// Number of complete checkpoints.
     count: u64,
+    /// See [`Progress::take_doubtful`].
+    held: Option<(Found, Range<Duration>)>,
     /// The last checkpoint that the program has begun.
     last_seen: Option<PathBuf>,
     /// The last error that was logged.
@@ -225,7 +230,7 @@ impl Watch {
         let mut next_look = Instant::now();
         loop {
             match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
-                Ok(Event::Evaluated(evaluation)) => self.progress.add_evaluation(evaluation),
+                Ok(Event::Evaluated(evaluation)) => self.add_evaluation(evaluation),
                 Ok(Event::Moved(time)) => self.progress.add_move(time),
                 Ok(Event::Signalled) => self.progress.interrupt(),
                 Ok(Event::Ended(exit)) => return self.finish(exit),
@@ -235,6 +240,15 @@ impl Watch {
                     next_look = Instant::now() + pause;
                 }
             }
+        }
+    }
+
+    fn add_evaluation(&mut self, evaluation: Evaluation) {
+        self.progress.add_evaluation(evaluation);
+        let is_due = |held: &mut (Found, Range<Duration>)| held.1.contains(&evaluation.time);
+        if let Some((found, _)) = self.held.take_if(is_due) {
+            // Fails only if the attempt has ended.
+            let _ = self.found.send(found);
         }
     }
 
@@ -250,7 +264,7 @@ impl Watch {
             && !lacks_part
             && let Some(complete) = self.progress.finish()
         {
-            self.hand_over(complete, true);
+            self.hand_over(complete, true, None);
         }
         match (self.progress.pending(), &self.last_seen) {
             (Some(path), _) => eprintln!(
@@ -298,7 +312,10 @@ impl Watch {
             |path| copies.is_prefix(path, others),
             may_wait,
         ) {
-            self.hand_over(complete, false);
+            self.hand_over(complete, false, None);
+        }
+        if let Some((complete, times)) = self.progress.take_doubtful() {
+            self.hand_over(complete, false, Some(times));
         }
         self.is_pending
             .store(self.progress.pending().is_some(), Ordering::Relaxed);
@@ -320,7 +337,16 @@ impl Watch {
         Ok(Duration::ZERO)
     }
 
-    fn hand_over(&mut self, Complete { path, place, start }: Complete, is_last: bool) {
+    /// `awaited`: the checkpoint is held back until a value from these times has come.
+    fn hand_over(
+        &mut self,
+        Complete { path, place, start }: Complete,
+        is_last: bool,
+        awaited: Option<Range<Duration>>,
+    ) {
+        if let Some((held, _)) = self.held.take() {
+            held.copy.parent().into_iter().for_each(delete);
+        }
         self.writers.clear();
         self.count += 1;
         if let Place::At(Evaluation {
@@ -344,14 +370,19 @@ impl Watch {
         let folder = self.saves.join(format!("watched-{}", self.count));
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
-                self.others.report_saved(self.copies.files(), &parts);
-                // Fails only if the attempt has ended.
-                let _ = self.found.send(Found {
+                let found = Found {
                     copy,
                     place,
                     start,
                     is_last,
-                });
+                };
+                if let Some(times) = awaited {
+                    self.held = Some((found, times));
+                    return;
+                }
+                self.others.report_saved(self.copies.files(), &parts);
+                // Fails only if the attempt has ended.
+                let _ = self.found.send(found);
             }
             Err(error) => self.log(&error),
         }

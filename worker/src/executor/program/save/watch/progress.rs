@@ -4,6 +4,7 @@
 //! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -42,6 +43,7 @@ pub(super) struct Progress {
     last_sizes: Option<Sizes>,
     /// When the last complete save began.
     last_start: Option<Duration>,
+    doubtful: Option<(Complete, Range<Duration>)>,
     evaluations: Evaluations,
     is_signalled: bool,
     /// The number of ranks, and the parts of the last complete save.
@@ -180,6 +182,11 @@ impl Progress {
         complete
     }
 
+    /// A checkpoint that the last look has found overwritten. It was complete if a value from these times is still on its way.
+    pub fn take_doubtful(&mut self) -> Option<(Complete, Range<Duration>)> {
+        self.doubtful.take()
+    }
+
     /// Whether there is an earlier checkpoint to compare with.
     pub fn knows_size(&self) -> bool {
         self.last_sizes.is_some()
@@ -290,7 +297,15 @@ impl Progress {
             let place = self
                 .evaluations
                 .final_place(save.start, save.end, save.end + lifetime);
-            return self.complete(place).filter(|_| is_certain);
+            let end = save.end;
+            let complete = self.complete(place)?;
+            if is_certain {
+                return Some(complete);
+            }
+            if let Place::At(own) = place {
+                self.doubtful = Some((complete, own.time.max(end)..now));
+            }
+            return None;
         }
         self.save = None;
         self.before.clone_from(&self.current);
