@@ -231,7 +231,7 @@ def test_the_state_has_less_than_a_third_of_a_megabyte_for_each_terabyte(fleet):
     assert size < sum(sizes) / 3e6
 
 
-@pytest.mark.parametrize("terabytes, grows", [(TERABYTES, True)] + [(20, False)] * IS_SOAK)
+@pytest.mark.parametrize("terabytes, grows", [(TERABYTES, True), (20, False)])
 def test_a_large_fleet_replaces_coordinators_and_is_restored(fleet, monkeypatch, terabytes, grows):
     began = time.monotonic()
 
@@ -279,8 +279,7 @@ def test_a_large_fleet_replaces_coordinators_and_is_restored(fleet, monkeypatch,
             return others, min(snapshot(three.folder / str(other))[0] for other in others)
 
         def check_no_election(before):
-            # A machine that is busy with other tests can delay any heartbeat.
-            assert not IS_SOAK or term() == before
+            assert term() == before
 
         behind = min(set(three.ports) - {three.leader()})
         others, index = leave_behind(behind)
@@ -296,13 +295,12 @@ def test_a_large_fleet_replaces_coordinators_and_is_restored(fleet, monkeypatch,
         check_no_election(before)
         done("a follower got the snapshot", three.processes.values())
 
-        if IS_SOAK:
-            # The leader cannot commit until its only follower has the snapshot.
-            others, index = leave_behind(behind)
-            for port in (others[0], behind):
-                three.start(port, *more)
-            assert three.leader() == others[0]
-            done("the same with only two coordinators", [three.processes[port] for port in (others[0], behind)])
+        # The leader cannot commit until its only follower has the snapshot.
+        others, index = leave_behind(behind)
+        for port in (others[0], behind):
+            three.start(port, *more)
+        assert three.leader() == others[0]
+        done("the same with only two coordinators", [three.processes[port] for port in (others[0], behind)])
 
         other = next(port for port in reversed(others) if port != three.leader())
         three.kill(other)
@@ -325,3 +323,7 @@ def test_a_large_fleet_replaces_coordinators_and_is_restored(fleet, monkeypatch,
     with coordinators(fleet.folder, fleet.data, count=1, more=[*more, "--anew"]) as one:
         check_state(one.run, sizes)
         done("start", one.processes.values())
+
+
+if not IS_SOAK:
+    del test_a_large_fleet_replaces_coordinators_and_is_restored
