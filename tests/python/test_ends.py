@@ -362,7 +362,7 @@ flag = {str(slow.folder / "ended")!r}
 if rank == 0:
     weights("rank0.pt", 0, 100); print("Epoch 1 loss 0.5", flush=True)
     time.sleep(1); print("Epoch 2 loss 0.4", flush=True)
-while rank == 1 and not os.path.exists(flag): time.sleep(0.02)
+while not os.path.exists(flag): time.sleep(0.02)
 if rank == 1: weights("rank1.pt", 1, 100)
 """
     slow.submit(script, resources={"workers": 2}, metrics=PRINTED, checkpoint={"files": "rank*.pt"}, search=search())
