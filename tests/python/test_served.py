@@ -188,7 +188,20 @@ def test_views_that_a_served_view_reads_are_not_changed(server, tmp_path):
     server.run("model", "register", "best", served.name)
     assert "falls back" in said(server, "model", "delete", f"{served.name}@2")
     server.run("deployment", "delete", served.name)
+
+    def predict():
+        return served.read("predict", served.name, str(tmp_path / "rows.csv"))
+
+    # A model that is not in use allows the change, and is refused until it is undone.
+    before = predict()
     apply("low", "visits", "2 * y as amount")
+    for use in [predict, served.apply, lambda: server.run("model", "register", "best", served.name)]:
+        with pytest.raises(AssertionError, match="the feature view low has changed since"):
+            use()
+    # MLflow's clients can give it an alias all the same.
+    call(server, "/api/2.0/mlflow/registered-models/alias", {"name": served.name, "alias": "live", "version": "1"})
+    apply("low", "visits", "y as amount")
+    assert predict() == before
 
 
 def family(pid):

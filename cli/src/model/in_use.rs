@@ -107,21 +107,15 @@ pub async fn followers(api: &Api, model: &str, version: &str) -> Result<Vec<Stri
 /// The names of these versions.
 pub async fn check_view_change(api: &Api, new: &View) -> Result<(), Error> {
     let name = &new.name;
-    let affected = feature::affected_views(api, new).await?;
-    if affected.is_empty() {
+    let views = feature::all(api).await?;
+    if views.get(name).is_none_or(|stored| stored.view == *new) {
         return Ok(());
     }
     let mut users = Vec::new();
     for used in versions(api).await? {
-        let model = &used.description;
-        let needed = affected.iter().find(|&(view, current)| {
-            // Versions of earlier releases have no record.
-            model.views.get(view).is_none_or(|own| own == current)
-                && model.joined_views().contains(view)
-        });
-        match needed {
-            Some((view, _)) if view == name => users.push(used.to_string()),
-            Some((view, _)) => users.push(format!("{used} through the view {view}")),
+        match feature::needed_through(&views, name, &used.description) {
+            Some(view) if view == *name => users.push(used.to_string()),
+            Some(view) => users.push(format!("{used} through the view {view}")),
             None => {}
         }
     }

@@ -20,7 +20,7 @@ use crate::{Client, Error, text};
 
 pub use bonfire_proto::bodies::is_view;
 pub use compute::bring_up_to_date;
-pub use definition::{affected_views, changed_view, check_unchanged, joined_definitions};
+pub use definition::{check_unchanged, needed_through, trained_definitions, unchanged_definitions};
 pub use entity::{drop_entry, entity_column};
 pub use join::{join, join_file, joined_name};
 pub use newest::lookup;
@@ -129,7 +129,7 @@ pub struct StoredView {
     /// How the result was computed and stored for lookups. A view with an earlier number is computed again when it is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<u16>,
-    /// The dataset versions that joins with this view have made, each with [`View::digest`] at that time. The newest is last.
+    /// The dataset versions that joins with this view or its readers have made, each with [`View::digest`] at that time. The newest is last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joins: Vec<(String, String)>,
 }

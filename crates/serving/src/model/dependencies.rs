@@ -24,7 +24,9 @@ const IMAGE: &str = "image";
 /// # Errors
 /// The fleet does not answer.
 pub async fn record(client: &Client, model: &mut ModelDescription) -> Result<(), Error> {
-    model.views = feature::joined_definitions(&client.api(), model).await?;
+    if !model.joined_views().is_empty() {
+        model.views = feature::trained_definitions(&feature::all(&client.api()).await?, model);
+    }
     if model.model_kind().is_some() {
         return Ok(());
     }

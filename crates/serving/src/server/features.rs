@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bonfire_client::Error;
 use bonfire_client::api::Api;
 use bonfire_client::dataset::feature::{self, View};
+use bonfire_domain::description::ModelDescription;
 use bonfire_domain::spec::DataSpec;
 use bonfire_proto::bodies::FeatureQuery;
 use serde_json::{Map, Value};
@@ -54,10 +55,10 @@ pub async fn fill(
 /// The views with which the training rows were joined.
 pub struct JoinedViews {
     data: DataSpec,
-    /// The name of the model, and the digests of the definitions that it was trained with.
+    /// The name of the model.
     model: String,
-    digests: BTreeMap<String, String>,
-    /// Their definitions, in the order of `data.join`. With the time at which they were read.
+    description: ModelDescription,
+    /// The definitions of the views, in the order of `data.join`. With the time at which they were read.
     views: Mutex<Option<(Instant, Arc<[View]>)>>,
 }
 
@@ -67,7 +68,7 @@ impl JoinedViews {
         (!data.join.is_empty()).then(|| JoinedViews {
             data,
             model: trained.label(),
-            digests: trained.description.views.clone(),
+            description: trained.description.clone(),
             views: Mutex::default(),
         })
     }
@@ -81,13 +82,8 @@ impl JoinedViews {
         {
             return Ok(views);
         }
-        let views: Arc<[View]> = feature::definitions(api, &self.data.join).await?.into();
-        for view in views.iter() {
-            let trained = self.digests.get(&view.name);
-            if trained.is_some_and(|trained| *trained != view.digest()) {
-                return Err(feature::changed_view(&view.name, &self.model));
-            }
-        }
+        let views = feature::unchanged_definitions(api, &self.model, &self.description);
+        let views: Arc<[View]> = views.await?.into();
         *lock() = Some((Instant::now(), views.clone()));
         Ok(views)
     }

@@ -9,7 +9,7 @@ use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::ColumnKind;
 use bonfire_domain::view::DatasetDocument;
 
-use super::{StoredView, View, is_view, newest};
+use super::{StoredView, View, all, definition, is_view, newest};
 use crate::dataset::import::{self, Import};
 use crate::dataset::lineage::Job;
 use crate::dataset::sql::{self, Sql, Uses, WrittenColumn, quoted};
@@ -121,13 +121,19 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
             let text = format!("the feature view {name} was changed or deleted meanwhile");
             return Err(Error::failed(text).hint("nothing was added; run the command again"));
         }
+        let joins = match stored {
+            Some(stored) if stored.view != *view => {
+                definition::joins_before_change(&all(&client.api()).await?, &stored)
+            }
+            stored => stored.map(|stored| stored.joins).unwrap_or_default(),
+        };
         let stored = StoredView {
             view: view.clone(),
             reads,
             from: versions,
             made: dataset.version.hex(),
             format: Some(FORMAT),
-            joins: stored.map(|stored| stored.joins).unwrap_or_default(),
+            joins,
         };
         newest::publish(client, view, &dataset, folder).await?;
         store_source(client, &view.name, &stored).await?;

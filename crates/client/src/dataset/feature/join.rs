@@ -8,7 +8,7 @@ use bonfire_domain::dataset::DatasetManifest;
 use bonfire_domain::spec::DataSpec;
 
 use super::entity::{entity_column, name_entities};
-use super::{View, compute, definition, find};
+use super::{View, all, compute, definition, find, named};
 use crate::dataset::import::{self, Import};
 use crate::dataset::name::{dataset_name, derived_name};
 use crate::dataset::{files, manifest_of};
@@ -35,8 +35,9 @@ pub async fn join(
     let (scratch, _lock) = client.scratch()?;
     let folder = scratch.path();
     let mut views = Vec::with_capacity(data.join.len());
+    let stored = all(&client.api()).await?;
     for view in &data.join {
-        let view = find(client, view).await?.view;
+        let view = named(&stored, view)?.view;
         let view_rows = compute::bring_up_to_date(client, &view).await?;
         views.push((view, view_rows));
     }
@@ -52,9 +53,7 @@ pub async fn join(
     let joined = add(client, rows, data, &views, folder).await?;
     let name = joined_name(name);
     import::register(client, &name, &joined, folder).await?;
-    for (view, _) in &views {
-        definition::record_join(client, view, joined.version).await?;
-    }
+    definition::record_join(client, &stored, &data.join, joined.version).await?;
     Ok((name, joined))
 }
 
