@@ -154,6 +154,12 @@ impl PeerServer {
         app.as_ref().map(|(app, _)| app.clone())
     }
 
+    /// Whether the sender of a message belongs to the group as this coordinator knows it.
+    fn is_member(&self, node: u64, generation: u64) -> bool {
+        let nodes = self.nodes();
+        nodes.generation == generation && nodes.addresses.contains_key(&node)
+    }
+
     /// Whether the given coordinator leads, as far as this one knows.
     fn follows(&self, node: u64) -> bool {
         let app = self.0.app.read();
@@ -256,8 +262,7 @@ async fn receive_messages(
     Path((from, generation)): Path<(u64, u64)>,
     body: Bytes,
 ) -> StatusCode {
-    let nodes = peer_server.nodes();
-    if nodes.generation != generation || !nodes.addresses.contains_key(&from) {
+    if !peer_server.is_member(from, generation) {
         return StatusCode::FORBIDDEN;
     }
     let Some(app) = peer_server.app() else {
@@ -275,8 +280,7 @@ async fn receive_piece(
     Path((from, generation)): Path<(u64, u64)>,
     body: Bytes,
 ) -> StatusCode {
-    let nodes = peer_server.nodes();
-    if nodes.generation != generation || !nodes.addresses.contains_key(&from) {
+    if !peer_server.is_member(from, generation) {
         return StatusCode::FORBIDDEN;
     }
     let added = {

@@ -1,7 +1,5 @@
 //! Events that workers report.
 
-use std::collections::BTreeMap;
-
 use bonfire_domain::AttemptId;
 use bonfire_domain::cluster::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, NOT_KEPT_NOTES_MAX};
 use bonfire_domain::dataset::BlobRef;
@@ -24,15 +22,7 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 step,
                 epoch,
                 value,
-            } => Event::Observed(pb::Observed {
-                attempt: Some(id.into()),
-                step,
-                epoch,
-                value,
-                metrics: BTreeMap::new(),
-                replaces: None,
-                withdraws: false,
-            }),
+            } => Event::Observed(observed(id, step, epoch, value)),
             WorkerEvent::Measured {
                 id,
                 step,
@@ -40,13 +30,8 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 value,
                 metrics,
             } => Event::Observed(pb::Observed {
-                attempt: Some(id.into()),
-                step,
-                epoch,
-                value,
                 metrics,
-                replaces: None,
-                withdraws: false,
+                ..observed(id, step, epoch, value)
             }),
             WorkerEvent::Replaced {
                 id,
@@ -56,16 +41,12 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 metrics,
                 steps,
             } => Event::Observed(pb::Observed {
-                attempt: Some(id.into()),
-                step,
-                epoch,
-                value,
                 metrics,
-                withdraws: false,
                 replaces: Some(pb::observed::Steps {
                     first: *steps.start(),
                     last: *steps.end(),
                 }),
+                ..observed(id, step, epoch, value)
             }),
             WorkerEvent::Checkpointed { id, checkpoint } => Event::Checkpointed(pb::Checkpointed {
                 attempt: Some(id.into()),
@@ -77,16 +58,12 @@ impl From<(u64, WorkerEvent)> for pb::NumberedEvent {
                 epoch,
                 value,
             } => Event::Observed(pb::Observed {
-                attempt: Some(id.into()),
-                step,
-                epoch,
-                value,
-                metrics: BTreeMap::new(),
                 replaces: Some(pb::observed::Steps {
                     first: step,
                     last: step,
                 }),
                 withdraws: true,
+                ..observed(id, step, epoch, value)
             }),
             WorkerEvent::Ended { id, end } => Event::Ended(pb::Ended {
                 attempt: Some(id.into()),
@@ -203,6 +180,16 @@ impl TryFrom<pb::NumberedEvent> for (u64, WorkerEvent) {
             },
         };
         Ok((message.sequence, event))
+    }
+}
+
+fn observed(id: AttemptId, step: u64, epoch: u64, value: f64) -> pb::Observed {
+    pb::Observed {
+        attempt: Some(id.into()),
+        step,
+        epoch,
+        value,
+        ..pb::Observed::default()
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests of the conversions of events.
 
 #![allow(clippy::unwrap_used)]
+use std::collections::BTreeMap;
+
 use super::*;
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId, WallMs};
