@@ -13,7 +13,8 @@
 #          seconds (600). BONFIRE_BIN may name a binary that is already built
 #   histories  random sequences of what users and operators do, for BONFIRE_HISTORY_MINUTES (30) from the seed BONFIRE_HISTORY_SEED, with
 #          one or three coordinators, with and without SeaweedFS; 0 minutes are three short ones on moto. With a released binary in
-#          BONFIRE_RELEASED, every third one begins with that and is upgraded. BONFIRE_BIN may name a binary that is already built
+#          BONFIRE_RELEASED, every third one begins with that and is upgraded. Also a backup of a coordinator that hangs.
+#          BONFIRE_BIN may name a binary that is already built
 #   scale  a fleet with the state of BONFIRE_SCALE_TB (200) terabytes of checkpoints replaces coordinators and is restored; a real checkpoint of
 #          BONFIRE_SCALE_MIB (1,400); BONFIRE_KEEP_SEEDS (100) seeds of checkpoint.keep.trials. BONFIRE_RELEASED may name a released binary
 #   by-hand  generated scripts, each by hand and as a trial with pauses, kills, rungs, limits and slow links: values, weights and files
@@ -89,7 +90,7 @@ if [ "$name" = histories ]; then
   weed="$(bench/peers/install.sh weed)"
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" PATH="$PATH:${weed%/*}"
   export BONFIRE_HISTORY_MINUTES="${BONFIRE_HISTORY_MINUTES:-30}"
-  exec scripts/python.sh -m pytest -s tests/histories "$@"
+  exec scripts/python.sh -m pytest -s -o python_files='test_*.py soak_*.py' tests/histories "$@"
 fi
 
 if [ "$name" = by-hand ]; then

@@ -229,21 +229,12 @@ def test_a_backup_is_whole_on_a_follower_that_was_away_and_fails_on_a_stopped_on
         assert metrics and json.loads(one.run("trial", "metrics", "empty/0", "-o", "json")) == metrics
 
 
-def test_a_backup_of_a_frozen_coordinator_ends_and_says_what_it_waits_for(tmp_path):
+def test_an_unfinished_restore_is_named_before_a_missing_join(tmp_path):
     with coordinators(tmp_path) as three:
         three.wait()
-        port = next(port for port, role in three.roles().items() if role != "leader")
-        command = [BONFIRE, "coordinator", "backup", tmp_path / "fleet.backup", "--data", tmp_path / str(port)]
-        three.processes[port].send_signal(signal.SIGSTOP)
-        try:
-            done = subprocess.run(command, capture_output=True, text=True, timeout=180)
-        finally:
-            three.processes[port].send_signal(signal.SIGCONT)
-    assert done.returncode == 1 and "waiting for the coordinator to answer" in done.stderr, done.stderr
-
-    # An interrupted restore of one of several coordinators has this file.
-    (tmp_path / str(port) / "restoring").touch()
-    done = subprocess.run([BONFIRE, "sweep", "list", "--data", tmp_path / str(port)], capture_output=True, text=True)
+        data = tmp_path / str(next(iter(three.processes)))
+    (data / "restoring").touch()
+    done = subprocess.run([BONFIRE, "sweep", "list", "--data", data], capture_output=True, text=True)
     assert "has not finished" in done.stderr
 
 
