@@ -118,7 +118,7 @@ pub struct Worker {
     /// Address at which other workers reach this one, for trials on several workers [default: detected]
     #[arg(long, value_name = "HOST", value_parser = NonEmptyStringValueParser::new())]
     pub address: Option<String>,
-    /// Ports on which trials on several workers listen for each other, such as 7500-7599, for firewalls [default: any free port]
+    /// Ports for trials on several workers and for servers of deployments, such as 7500-7599, for firewalls [default: any free port]
     #[arg(long, value_name = "FIRST-LAST")]
     pub ports: Option<bonfire_worker::PortRange>,
     /// Name of the worker [default: the host name and four digits]

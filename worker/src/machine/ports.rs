@@ -1,4 +1,4 @@
-//! The ports on which members of an attempt listen for each other.
+//! The ports on which members of an attempt listen for each other, and servers for the coordinator.
 
 use std::fmt;
 use std::io;

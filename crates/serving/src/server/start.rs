@@ -80,7 +80,9 @@ impl Listening {
             .deployment
             .as_ref()
             .map(|_| std::env::var("BONFIRE_HOST").unwrap_or_else(|_| "127.0.0.1".to_owned()));
-        let (listener, address) = listen::open(settings.listen, host.as_deref()).await?;
+        let ports = std::env::var("BONFIRE_PORTS").ok();
+        let ports = ports.and_then(|ports| ports.parse().ok());
+        let (listener, address) = listen::open(settings.listen, host.as_deref(), ports).await?;
         let own_token = std::env::var("BONFIRE_SERVE_TOKEN").unwrap_or_default();
         let token: Option<Arc<str>> = match address.ip().is_loopback() && host.is_none() {
             _ if !own_token.is_empty() => Some(own_token.as_str().into()),

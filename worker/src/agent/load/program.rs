@@ -62,6 +62,8 @@ impl Loader {
             .unwrap_or_default();
         let host = self.host.address.for_coordinator().await;
         mlflow_variables.push(("BONFIRE_HOST".to_owned(), host));
+        let ports = self.host.ports.map(|ports| ports.to_string());
+        mlflow_variables.extend(ports.map(|ports| ("BONFIRE_PORTS".to_owned(), ports)));
         let worker_dir = self.host.spool.parent().unwrap_or(Path::new("")).to_owned();
         Ok(LocalProgram {
             archive,
