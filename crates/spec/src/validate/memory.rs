@@ -13,7 +13,7 @@ const PROCESS_BYTES: f64 = 32.0 * 1_048_576.0;
 /// For each output of a layer, training also keeps those of its normalisation and activation, and their gradients.
 const OUTPUT_COPIES: f64 = 4.0;
 /// A coordinator accepts checkpoints up to this size.
-const CHECKPOINT_GIB_MAX: f64 = 256.0;
+const CHECKPOINT_GIB_MAX: f64 = 2_048.0;
 
 /// The memory of a trial on one of its workers or GPUs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
