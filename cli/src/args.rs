@@ -98,7 +98,7 @@ pub struct Global {
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value_t = OutputForm::Table)]
     #[arg(help_heading = "Output")]
     pub output: OutputForm,
-    /// Print only results and errors
+    /// Print only results, errors, and warnings about specs and trials
     #[arg(long, global = true, help_heading = "Output")]
     pub quiet: bool,
     /// `coordinator` is from `BONFIRE_COORDINATOR`.

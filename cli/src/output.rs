@@ -132,18 +132,18 @@ pub fn hint(text: &str) {
 
 /// Like [`note`], for a probable mistake. People see `warning: ` before the text.
 pub fn warn(text: &str) {
-    warn_at(&[], text);
-}
-
-/// Like [`warn`], for a text that describes these problems of a spec.
-pub fn warn_at(problems: &[Problem], text: &str) {
-    let problems = problems.iter().map(Into::into).collect();
+    let problems = Vec::new();
     tell(&Kind::Warning { problems }, text);
 }
 
 /// Like [`warn`], also with `--quiet`.
 pub fn warn_always(text: &str) {
-    let problems = Vec::new();
+    warn_at(&[], text);
+}
+
+/// Like [`warn_always`], for a text that describes these problems of a spec.
+pub fn warn_at(problems: &[Problem], text: &str) {
+    let problems = problems.iter().map(Into::into).collect();
     send(&Kind::Warning { problems }, text, Passwords::Hide);
 }
 

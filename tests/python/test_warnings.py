@@ -114,3 +114,10 @@ def test_checkpoints_have_their_epochs_without_a_search(tmp_path):
     for number, one in enumerate(saved):
         bonfire("checkpoint", "export", one["checkpoint"], f"exported-{number}")
         assert int((tmp_path / f"exported-{number}").read_text()) + 1 == one["epoch"]
+
+
+def test_a_quiet_run_names_the_checkpoints_that_it_leaves_out(tmp_path):
+    (tmp_path / "last.pt").write_text("from a run by hand")
+    write_spec(tmp_path, command=["true"], checkpoint={"files": "last.pt"})
+    done = subprocess.run([BONFIRE, "run", "tune.yaml", "--quiet"], cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 0 and "warning: left out" in done.stderr and "last.pt" in done.stderr
