@@ -2,6 +2,7 @@
 
 import json
 import random
+import signal
 import socket
 import subprocess
 import sys
@@ -341,17 +342,87 @@ for epoch in range(1, 5):
 
 
 def test_the_best_checkpoint_that_meets_the_requirements_is_not_replaced_while_it_waits(slow):
-    slow.worker(rate=MB)
+    slow.worker(rate=MB / 10)
     script = """
-for epoch in range(1, 7):
+for epoch in range(1, 21):
     bonfire.log(epoch=epoch, loss=1 / epoch, size=epoch)
-    weights("model.pt", epoch, 300_000); bonfire.save("model.pt", epoch=epoch)
+    weights("model.pt", epoch, 1_000_000); bonfire.save("model.pt", epoch=epoch)
 """
     slow.submit(
         script, checkpoint={"keep": {"last": 1, "best": 1}}, search=search() | {"require": ["metrics.size <= 4"]}
     )
+    wait_until(lambda: list(slow.folder.glob("worker-1/spool/*/checkpoint-20")))
+    wait_until(lambda: len(list(slow.folder.glob("worker-1/spool/*/checkpoint-*"))) <= 3)
+    slow.relays[0].rate = None
     assert slow.ended()["best"]["value"] == 0.25
-    assert slow.exported("--best").read_bytes() == weights(4, 300_000)
+    assert slow.exported("--best").read_bytes() == weights(4, MB)
+    assert slow.relays[0].sent < 6 * MB
+
+
+def replace_worker(slow, worker, number):
+    """Kills a worker, and starts one in its folder, so that the coordinator need not wait for it."""
+    worker.kill()
+    worker.wait()
+    slow.start("worker", "--gpus", "none", "--config", slow.folder / f"worker-{number}.toml")
+
+
+def start_pair(slow, script, rate, **more):
+    """Returns the workers with their numbers, by rank. A program that has continued or started again only prints that."""
+    workers = [(slow.worker(rate=rate), number) for number in (1, 2)]
+    head = f"""
+place = {str(slow.folder)!r} + f"/rank-{{rank}}"
+if os.path.exists(place): print("again from", os.environ.get("BONFIRE_RESUME"), flush=True); sys.exit(0)
+open(place, "w").write(os.environ["BONFIRE_METRICS"])
+"""
+    slow.submit(head + script + '\nprint("has saved", flush=True); time.sleep(600)', resources={"workers": 2}, **more)
+    slow.wait_for_log("has saved", count=2)
+    return workers if "worker-1" in (slow.folder / "rank-0").read_text() else workers[::-1]
+
+
+def test_a_lost_worker_does_not_cost_the_checkpoint_that_another_one_uploads(slow):
+    script = 'if rank == 0: weights("model.pt", 1, 20_000_000); bonfire.save("model.pt", epoch=1)'
+    replace_worker(slow, *start_pair(slow, script, MB / 4)[1])
+    wait_until(lambda: slow.trial()["attempt_history"][0]["end"], details=slow.trial)
+    assert slow.trial()["checkpoints"] == []
+    for relay in slow.relays:
+        relay.rate = None
+    assert slow.ended()["state"] == "completed"
+    assert slow.exported().read_bytes() == weights(1, 20 * MB)
+    assert "again from /" in slow.run("trial", "logs", "last/0")
+
+
+@pytest.mark.parametrize("rank, event", [(0, "kill"), (1, "freeze")])
+def test_a_shared_checkpoint_without_the_part_of_a_lost_worker_is_named(slow, rank, event):
+    """The executor of a frozen worker still answers the other one, but uploads nothing."""
+    script = 'weights(f"{rank}.bin", rank, 20_000_000); bonfire.save(f"{rank}.bin", epoch=7, shard=True)'
+    worker, number = start_pair(slow, script, MB / 4)[rank]
+    if event == "kill":
+        replace_worker(slow, worker, number)
+    else:
+        worker.send_signal(signal.SIGSTOP)
+        slow.worker()
+    for relay in slow.relays:
+        relay.rate = None
+    sweep = slow.ended()
+    assert sweep["state"] == "completed" and slow.trial()["checkpoints"] == []
+    [text] = [warning["text"] for warning in sweep["warnings"] if warning["topic"] == "checkpoint-not-kept"]
+    assert text.endswith("the checkpoint of epoch 7")
+
+
+def test_the_checkpoint_of_the_first_process_is_stored_while_another_one_still_runs(slow):
+    for _ in range(2):
+        slow.worker()
+    script = """
+if rank == 1: time.sleep(600)
+for epoch in (1, 2):
+    time.sleep(0.5); print(f"Epoch {epoch} loss {1 / epoch}", flush=True)
+    with open("last.pt", "wb") as file:
+        file.write(random.Random(epoch).randbytes(100)); file.flush(); time.sleep(0.3)
+"""
+    slow.submit(script, resources={"workers": 2}, metrics=PRINTED, checkpoint={"files": "last.pt"}, search=search())
+    wait_until(lambda: slow.sweep()["trials"] and 2 in [one["epoch"] for one in slow.trial()["checkpoints"]])
+    assert slow.trial()["state"] == "running"
+    assert slow.exported().read_bytes() == weights(2, 100)
 
 
 def test_the_last_checkpoint_has_the_parts_of_all_processes_also_if_one_is_late(slow):

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::dataset::BlobRef;
 use crate::id::{Attempt, Digest, WallMs};
-use crate::spec::{CheckpointSpec, Spec};
 
 /// A published checkpoint of a trial. Its id is (trial, step): written `name/17@1200`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -148,30 +147,6 @@ pub(crate) fn decide_retention(
     steps.filter(|step| !keep.contains(step)).collect()
 }
 
-/// How many of the checkpoints that wait for their upload must stay. `sweep`: the spec with the search.
-pub fn waiting_retention(sweep: &Spec) -> CheckpointSpec {
-    let mut keep = sweep.checkpoint;
-    let search = sweep.search.as_ref();
-    // Only the coordinator knows which evaluations meet the requirements, so any value may be the best one.
-    if keep.keep_best > 0 && search.is_some_and(|search| !search.require.metrics().is_empty()) {
-        keep.keep_best = u32::MAX;
-    }
-    keep
-}
-
-/// Decides which checkpoints need not be uploaded, because retention would delete them as soon as the later ones are published.
-///
-/// Takes the checkpoints that wait for their upload, and returns steps, as `decide_retention` does.
-pub fn decide_superseded(
-    waiting: &[(u64, Option<f64>)],
-    keep_last: u32,
-    keep_best: u32,
-    better: impl Fn(f64, f64) -> std::cmp::Ordering,
-) -> Vec<u64> {
-    // The newest checkpoint is always uploaded: the trial continues from it.
-    decide_retention(waiting, keep_last.max(1), keep_best, &[], better)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -241,27 +216,5 @@ mod tests {
         check(&[None, None, None], 1, 1, &[], &[1, 2]);
         check(&[Some(0.9), None, None], 1, 0, &[1], &[2]);
         check(&[], 1, 1, &[], &[]);
-    }
-
-    #[test]
-    fn only_checkpoints_that_retention_would_keep_are_uploaded() {
-        let check = |waiting: &[(u64, Option<f64>)], last, best, superseded: &[u64]| {
-            let found = decide_superseded(waiting, last, best, |a, b| b.total_cmp(&a));
-            assert_eq!(found, superseded, "{waiting:?} {last} {best}");
-        };
-        let waiting = [
-            (1, Some(0.5)),
-            (2, Some(0.9)),
-            (3, None),
-            (4, Some(0.9)),
-            (5, Some(0.1)),
-        ];
-        check(&waiting, 1, 1, &[1, 3, 4]); // ties to the earlier one
-        check(&waiting, 2, 1, &[1, 3]);
-        check(&waiting, 1, 0, &[1, 2, 3, 4]);
-        check(&waiting, 0, 0, &[1, 2, 3, 4]);
-        check(&waiting, 9, 9, &[]);
-        check(&waiting[..1], 1, 1, &[]);
-        check(&[], 1, 1, &[]);
     }
 }

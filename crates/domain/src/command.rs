@@ -236,7 +236,7 @@ pub enum Command {
         sequence: u64,
         attempt: Option<AttemptId>,
     },
-    /// A member of a program has failed. The attempt ends in this way, but only with its last member.
+    /// A member has failed or is lost. The attempt ends in this way, but only with its last member.
     FailMember {
         id: AttemptId,
         end: AttemptEnd,

@@ -6,6 +6,7 @@ pub mod ability;
 pub mod admit;
 pub mod change;
 pub mod checkpoint;
+pub mod checkpoint_queue;
 pub mod cluster;
 pub mod command;
 pub mod confirm;

@@ -10,7 +10,8 @@ mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bonfire_domain::checkpoint::{Checkpoint, waiting_retention};
+use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Peer, StartOrder, WorkerEvent, WorkerStatus};
 use bonfire_domain::session::SessionInput;
@@ -18,7 +19,7 @@ use bonfire_domain::{AttemptId, Digest, Slot};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
-use self::attempt::{ActiveAttempt, NO_CHECKPOINTS, event_input, limits};
+use self::attempt::{ActiveAttempt, event_input, limits};
 use self::uploads::Progress;
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
@@ -113,10 +114,6 @@ impl SlotSupervisors {
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return vec![];
         };
-        let retention = spec
-            .as_ref()
-            .ok()
-            .map(|spec| (waiting_retention(spec), spec.objective.goal));
         let attempt = supervisor.attempt.insert(ActiveAttempt {
             id,
             limits: Limits::default(),
@@ -143,7 +140,7 @@ impl SlotSupervisors {
                 false => format!("[{}] ", id.attempt.member()),
             },
             end: None,
-            retention: retention.unwrap_or(NO_CHECKPOINTS),
+            retention: QueueRetention::default(),
         });
         let spec = match spec {
             Ok(spec) => spec,
@@ -153,6 +150,7 @@ impl SlotSupervisors {
             }
         };
         attempt.limits = limits(&spec);
+        attempt.retention = QueueRetention::new(&spec, &order);
         attempt.devices = self.loader.gpus_of(&order, &spec);
         attempt.keep = spec.program.as_ref().map(|program| FilesToKeep {
             spool: self.loader.spool_of(&order),

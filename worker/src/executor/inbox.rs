@@ -117,6 +117,10 @@ impl Inbox {
         self.wait_while(time, waits).peers.take()
     }
 
+    pub fn has_new_peers(&self) -> bool {
+        self.lock().peers.is_some()
+    }
+
     /// Whether there is a new member list, or the attempt must end.
     pub fn has_interrupt(&self) -> bool {
         let state = self.lock();

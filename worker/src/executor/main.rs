@@ -5,8 +5,10 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Instant;
 
+use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::ModelSpec;
 use bonfire_engine::{TrainError, numerics_class};
@@ -129,6 +131,7 @@ impl Executor {
         let trial = Trial {
             spec,
             judged_metrics: judged_metrics.map(str::to_owned).collect(),
+            retention: Arc::new(QueueRetention::new(&sweep_spec, &begin.order).into()),
             is_reporter: Cell::new(begin.order.id.attempt.member() == 0),
             unreported: RefCell::default(),
             last_progress: Cell::new(Instant::now()),

@@ -3,9 +3,11 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::AttemptId;
+use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::metric::{Point, TEST_PREFIX};
 use bonfire_domain::spec::{Period, Spec};
@@ -25,6 +27,8 @@ pub(super) struct Trial<'a> {
     pub(super) spec: Spec,
     /// Metrics that requirements or further objectives use. They are reported together with the main objective.
     pub(super) judged_metrics: BTreeSet<String>,
+    /// Shared with the thread that writes the checkpoints of a program.
+    pub(super) retention: Arc<Mutex<QueueRetention>>,
     pub(super) begin: Begin,
     pub(super) inbox: &'a Inbox,
     pub(super) outbox: &'a Outbox,
@@ -151,6 +155,10 @@ impl Trial<'_> {
             name.starts_with(TEST_PREFIX) || self.judged_metrics.contains(name)
         });
         let (step, epoch) = (at.step, at.epoch);
+        let retention = self.retention.lock();
+        retention
+            .unwrap_or_else(PoisonError::into_inner)
+            .add_evaluation(step, &metrics);
         self.outbox.queue(&ExecutorMessage::Observed {
             step,
             epoch,

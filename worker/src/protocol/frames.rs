@@ -283,6 +283,9 @@ pub enum ExecutorMessage {
     },
     /// A note that the newest checkpoint was not kept.
     CheckpointLost(String),
+    /// The same for a shared checkpoint that another worker would have reported. It only counts if one has failed or is lost: otherwise
+    /// the first one may have ended on purpose, as it does at a rung.
+    PartLost(String),
     /// The program starts in the image with this digest.
     ImageResolved {
         digest: String,

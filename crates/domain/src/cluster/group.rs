@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Whether an attempt can continue with `others` members after one has ended like this. Built-in models can if enough members are left.
-    pub(super) fn can_continue_with(&self, others: usize, id: TrialId, end: &AttemptEnd) -> bool {
+    pub(crate) fn can_continue_with(&self, others: usize, id: TrialId, end: &AttemptEnd) -> bool {
         let Some(sweep) = self.sweeps.all.get(&id.sweep) else {
             return false;
         };

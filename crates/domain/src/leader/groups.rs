@@ -116,7 +116,7 @@ impl Leader {
                 if trial.stop_request.is_some() || trial.epochs() >= trial.target_epoch {
                     continue;
                 }
-                if !can_resize(sweep, trial) || self.finishing.contains(&id) {
+                if !can_resize(sweep, trial) || self.finishing.contains(&id) || trial.is_failing() {
                     continue;
                 }
                 let has_time = |id| self.job_time(id).is_none_or(|time| time.is_enough(0));

@@ -1,7 +1,7 @@
 //! Handles connections, heartbeats and events of workers, and removes workers that are lost.
 
 use super::files::keep_earlier_files;
-use super::member_ends::judge_member_end;
+use super::member_ends::{judge_loss, judge_member_end};
 use super::{Action, Leader, Loss, Pending, Time, orders};
 use crate::ability::Abilities;
 use crate::cluster::{Cluster, Turn, WorkerState};
@@ -144,13 +144,13 @@ impl Leader {
         self.pending.values().any(|p| p.worker == Some(worker))
     }
 
-    /// Proposes a command that adds, removes or drains a worker.
-    fn change_worker(&mut self, worker: WorkerId, command: Command) -> Action {
+    /// Proposes the commands that add, remove or drain a worker.
+    fn change_worker(&mut self, worker: WorkerId, commands: Vec<Command>) -> Action {
         let pending = Pending {
             worker: Some(worker),
             ..Pending::default()
         };
-        self.propose(vec![command], pending)
+        self.propose(commands, pending)
     }
 
     fn join(&mut self, time: Time, info: WorkerInfo, first_unacknowledged: u64) -> Action {
@@ -160,7 +160,7 @@ impl Leader {
             first_unacknowledged,
             at: time.wall,
         };
-        self.change_worker(worker, command)
+        self.change_worker(worker, vec![command])
     }
 
     /// Drains a worker that wants to leave, and lets it exit when it has no attempts left.
@@ -191,7 +191,7 @@ impl Leader {
                     admission: Admission::Draining,
                     at: time.wall,
                 };
-                vec![self.change_worker(worker, command)]
+                vec![self.change_worker(worker, vec![command])]
             }
         }
     }
@@ -252,16 +252,19 @@ impl Leader {
     fn remove(&mut self, time: Time, cluster: &Cluster, worker: WorkerId) -> Action {
         // A new leader has no description of a worker that has not connected to it.
         let is_job = |state: &WorkerState| state.info.labels.contains_key(JOB_LABEL);
-        if !cluster.worker(worker).is_some_and(is_job) {
-            return self.lose(time, worker);
-        }
         let at = time.wall;
-        self.change_worker(worker, Command::EndJob { worker, at })
+        let (cause, command) = match cluster.worker(worker).is_some_and(is_job) {
+            true => (LostCause::JobEnded, Command::EndJob { worker, at }),
+            false => (LostCause::WorkerGone, Command::Lose { worker, at }),
+        };
+        let mut commands = judge_loss(cluster, worker, cause, at);
+        commands.push(command);
+        self.change_worker(worker, commands)
     }
 
     pub(super) fn lose(&mut self, time: Time, worker: WorkerId) -> Action {
         let at = time.wall;
-        self.change_worker(worker, Command::Lose { worker, at })
+        self.change_worker(worker, vec![Command::Lose { worker, at }])
     }
 
     /// Lets the worker's later events go on without one whose blobs cannot be confirmed now.

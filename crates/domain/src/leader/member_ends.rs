@@ -1,9 +1,9 @@
-//! What the end of one member means for a program that runs on several workers.
+//! What the end of one member means for an attempt that runs on several workers.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, WorkerState};
 use crate::command::Command;
-use crate::fault::AttemptEnd;
-use crate::id::{AttemptId, WallMs};
+use crate::fault::{AttemptEnd, LostCause};
+use crate::id::{AttemptId, WallMs, WorkerId};
 
 /// Returns the command that must come before the report of this end, and corrects a failure that is none.
 pub(super) fn judge_member_end(
@@ -36,4 +36,33 @@ pub(super) fn judge_member_end(
         }
         _ => None,
     }
+}
+
+/// Returns the commands that must come before the removal of a lost worker. Without them its attempts would end at once, and the
+/// checkpoints that their other members are uploading would no longer count.
+pub(super) fn judge_loss(
+    cluster: &Cluster,
+    worker: WorkerId,
+    cause: LostCause,
+    at: WallMs,
+) -> Vec<Command> {
+    let end = AttemptEnd::Lost(cause);
+    let must_wait = |id: &AttemptId| {
+        let spec = cluster.sweep(id.trial.sweep).map(|sweep| &sweep.spec);
+        let has_weights = spec.is_some_and(|spec| spec.program.is_some() || spec.data.is_some());
+        let members = cluster.fleet().members(*id).into_iter();
+        let others = members.filter(|(_, slot)| slot.worker != worker).count();
+        has_weights && others > 0 && !cluster.can_continue_with(others, id.trial, &end)
+    };
+    let fail = |id| Command::FailMember {
+        id,
+        end: end.clone(),
+        at,
+    };
+    let attempts = cluster
+        .worker(worker)
+        .into_iter()
+        .flat_map(WorkerState::attempts);
+    let attempts = attempts.map(|(_, id)| id.without_member());
+    attempts.filter(must_wait).map(fail).collect()
 }

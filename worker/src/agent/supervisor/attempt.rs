@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bonfire_domain::checkpoint::{Checkpoint, decide_superseded};
+use bonfire_domain::checkpoint::Checkpoint;
+use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Listening, Preparing, Unreachable, WorkerEvent};
-use bonfire_domain::search::Goal;
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
-use bonfire_domain::spec::{CheckpointSpec, Millis, Period, Spec};
+use bonfire_domain::spec::{Millis, Spec};
 use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -25,17 +25,6 @@ use crate::protocol::frames::WrittenCheckpoint;
 
 /// An executor that waits for space repeats that more often.
 const NO_SPACE_VALID: Duration = Duration::from_secs(3);
-
-/// Retention for an attempt without a valid spec, which writes no checkpoints.
-pub(super) const NO_CHECKPOINTS: (CheckpointSpec, Goal) = (
-    CheckpointSpec {
-        every: Period::Never,
-        keep_last: 0,
-        keep_best: 0,
-        keep_trials: None,
-    },
-    Goal::Minimize,
-);
 
 /// An attempt on its slot.
 pub(super) struct ActiveAttempt {
@@ -79,8 +68,7 @@ pub(super) struct ActiveAttempt {
     pub(super) log_prefix: String,
     /// Set when the executor has finished. Reported after the last upload.
     pub(super) end: Option<AttemptEnd>,
-    /// How many checkpoints the sweep keeps, and whether a lower or a higher objective is better.
-    pub(super) retention: (CheckpointSpec, Goal),
+    pub(super) retention: QueueRetention,
 }
 
 impl ActiveAttempt {
@@ -110,11 +98,8 @@ impl ActiveAttempt {
     pub(super) fn queue_upload(&mut self, written: WrittenCheckpoint) -> Vec<PathBuf> {
         self.uploads.push_back(written);
         self.progress.lost_checkpoint = None;
-        let (keep, goal) = self.retention;
         let waiting: Vec<_> = self.uploads.iter().map(|w| (w.step, w.value)).collect();
-        let superseded = decide_superseded(&waiting, keep.keep_last, keep.keep_best, |a, b| {
-            goal.order(a, b)
-        });
+        let superseded = self.retention.superseded(&waiting);
         let (dropped, kept) = self
             .uploads
             .drain(..)

@@ -139,10 +139,13 @@ impl SlotSupervisors {
                 },
                 Some(id),
             ) => {
-                let metrics = metrics.into_iter().collect();
-                if let Some(keep) = self.attempt(slot, id).and_then(|a| a.keep.as_mut()) {
-                    keep.large.add_value(value);
+                if let Some(attempt) = self.attempt(slot, id) {
+                    attempt.retention.add_evaluation(step, &metrics);
+                    if let Some(keep) = &mut attempt.keep {
+                        keep.large.add_value(value);
+                    }
                 }
+                let metrics = metrics.into_iter().collect();
                 let event = WorkerEvent::evaluation(id, (step, epoch), value, metrics, replaces);
                 return vec![event_input(slot, event)];
             }
@@ -171,7 +174,8 @@ impl SlotSupervisors {
             (
                 message @ (ExecutorMessage::Storing(_)
                 | ExecutorMessage::Uploading { .. }
-                | ExecutorMessage::CheckpointLost(_)),
+                | ExecutorMessage::CheckpointLost(_)
+                | ExecutorMessage::PartLost(_)),
                 Some(id),
             ) => {
                 if let Some(attempt) = self.attempt(slot, id) {

@@ -42,11 +42,11 @@ impl SlotSupervisors {
             .supervisors
             .iter_mut()
             .filter_map(|s| s.attempt.as_mut());
-        for files in attempts
-            .filter(|a| a.id == id)
-            .filter_map(|a| a.keep.as_mut())
-        {
-            files.has_failed = true;
+        for attempt in attempts.filter(|a| a.id == id) {
+            attempt.progress.misses_member = true;
+            if let Some(files) = &mut attempt.keep {
+                files.has_failed = true;
+            }
         }
     }
 

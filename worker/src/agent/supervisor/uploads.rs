@@ -23,7 +23,9 @@ use crate::protocol::frames::{ExecutorMessage, WrittenCheckpoint};
 
 /// Shorter uploads are not shown.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
-const DISCARDED: &str = "the trial was cancelled without --save, or has lost a worker";
+const DISCARDED: &str = "the trial was cancelled without --save, or this worker counted as lost";
+/// The topic of the warning that a trial's newest checkpoint was not kept.
+const NOT_KEPT: &str = "checkpoint-not-kept";
 
 /// How far an attempt is with storing what it has written.
 #[derive(Default)]
@@ -42,6 +44,10 @@ pub(super) struct Progress {
     pub epoch: u64,
     /// A note, if its newest checkpoint was not kept.
     pub lost_checkpoint: Option<String>,
+    /// See [`ExecutorMessage::PartLost`].
+    lost_part: Option<String>,
+    /// Whether another member has failed or is lost.
+    pub misses_member: bool,
 }
 
 impl Progress {
@@ -53,6 +59,7 @@ impl Progress {
             ExecutorMessage::Storing(false) => self.storing = self.storing.saturating_sub(1),
             ExecutorMessage::Uploading { left_bytes } => self.shared_left_bytes = left_bytes,
             ExecutorMessage::CheckpointLost(note) => self.lost_checkpoint = Some(note),
+            ExecutorMessage::PartLost(note) => self.lost_part = Some(note),
             _ => {}
         }
     }
@@ -208,7 +215,9 @@ impl SlotSupervisors {
 
     /// Logs what became of the last checkpoint, and returns the last events of an attempt.
     fn report_end(&self, attempt: ActiveAttempt) -> impl Iterator<Item = WorkerEvent> + use<> {
-        let (id, note) = (attempt.id, attempt.progress.lost_checkpoint);
+        let (id, progress) = (attempt.id, attempt.progress);
+        let lost_part = progress.lost_part.filter(|_| progress.misses_member);
+        let note = progress.lost_checkpoint.or(lost_part);
         let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
         let result = match attempt.published.is_empty() {
             true => SAVED_NOTHING.to_owned(),
@@ -222,8 +231,15 @@ impl SlotSupervisors {
         if let Some(spool) = attempt.spool {
             tokio::spawn(async move { remove(&spool).await });
         }
+        // The trial's notes are only those of its latest attempt, so a restart would leave nothing but the log.
+        let text = note.clone().filter(|note| !note.contains(DISCARDED));
+        let warning = text.map(|text| WorkerEvent::Warned {
+            id,
+            topic: NOT_KEPT.to_owned(),
+            text,
+        });
         let note = note.map(|note| WorkerEvent::kept(id, Vec::new(), Vec::new(), vec![note]));
         let end = attempt.end.map(|end| WorkerEvent::Ended { id, end });
-        note.into_iter().chain(end)
+        warning.into_iter().chain(note).chain(end)
     }
 }

@@ -17,7 +17,7 @@ use self::stop::{Action, Facts, Stop, Value};
 use self::writing::Writing;
 use super::save::watch::Exit;
 use super::start::child::signal_delay;
-use super::team::Team;
+use super::team::{CHECK_INTERVAL, Team};
 use super::{READ_INTERVAL, Run};
 use crate::executor::sigterm;
 use crate::executor::trial::Position;
@@ -247,7 +247,18 @@ impl Run<'_> {
         // The last lines may contain metrics.
         self.read_metrics(true);
         if let Some(team) = &self.started.team {
-            team.end_program(self.trial, code == Some(0), stop.is_some());
+            team.end_program(code == Some(0), stop.is_some());
+        }
+        // The others may run for hours, or until this worker is lost.
+        while self
+            .started
+            .team
+            .as_ref()
+            .is_some_and(Team::awaits_programs)
+        {
+            self.save_watched(None);
+            self.trial.report_progress();
+            std::thread::sleep(CHECK_INTERVAL);
         }
         self.save_watched(Some(exit));
         self.report_values();

@@ -131,7 +131,6 @@ pub(super) fn start(
     let group = others.map(|others| others.group);
     let shards = Shards::start(
         trial,
-        sweep,
         launch.folder.shards.clone(),
         group,
         local.blobs.clone(),

@@ -20,7 +20,7 @@ use crate::executor::trial::Trial;
 
 /// Maximum time between two exchanges of the states.
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(50);
-const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// An order that the leader gives to all members reaches them within this time.
 const ORDER_DELAY_MAX: Duration = Duration::from_secs(2);
 
@@ -174,21 +174,21 @@ impl Team {
         self.handle.rank > 0 && is_open && !board.is_broken
     }
 
-    /// Must be called when the processes of this member have ended. The first member then waits for the programs of the others, since they
-    /// may still write their parts of a checkpoint.
+    /// Must be called when the processes of this member have ended.
     ///
     /// - `is_told`: whether the program was told to end, or has reached a rung.
-    pub fn end_program(&self, trial: &Trial<'_>, is_success: bool, is_told: bool) {
+    pub fn end_program(&self, is_success: bool, is_told: bool) {
         let rank = self.handle.rank;
         if is_told {
             self.handle.note_order();
         }
         let mut board = self.handle.lock();
         board.states[rank] = board.states[rank].after_end(is_success, is_told);
-        drop(board);
-        if rank == 0 {
-            self.wait(trial);
-        }
+    }
+
+    /// Whether this is the first member, and waits for the programs of the others. They may still write their parts of a checkpoint.
+    pub fn awaits_programs(&self) -> bool {
+        self.handle.rank == 0 && self.is_waiting()
     }
 
     /// The other members stay until the first one has fetched their files, and until nobody works in their folders any more.
@@ -196,25 +196,19 @@ impl Team {
     /// Returns whether another member is ending or gone. That may be why the program of this one has failed.
     pub fn leave(self, trial: &Trial<'_>) -> bool {
         let rank = self.handle.rank;
-        if rank > 0 {
-            self.wait(trial);
+        let progress = trial.outbox.progress_reporter();
+        while rank > 0 && self.is_waiting() {
+            progress();
+            std::thread::sleep(CHECK_INTERVAL);
         }
         let board = self.handle.lock();
         let mut others = board.states.iter().enumerate().filter(|(i, _)| *i != rank);
         board.is_broken || others.any(|(_, state)| !matches!(state, State::Running | State::Failed))
     }
 
-    fn wait(&self, trial: &Trial<'_>) {
-        let progress = trial.outbox.progress_reporter();
-        loop {
-            let board = self.handle.lock();
-            if board.is_broken || !must_wait(&board.states, self.handle.rank, board.is_late()) {
-                return;
-            }
-            drop(board);
-            progress();
-            std::thread::sleep(CHECK_INTERVAL);
-        }
+    fn is_waiting(&self) -> bool {
+        let board = self.handle.lock();
+        !board.is_broken && must_wait(&board.states, self.handle.rank, board.is_late())
     }
 }
 
@@ -251,6 +245,11 @@ impl Handle {
             State::Failed => true,
         };
         board.states.iter().skip(1).any(is_missed)
+    }
+
+    /// Whether the program of this member has ended by itself, without an error.
+    pub fn has_ended_well(&self) -> bool {
+        self.lock().states[self.rank] == State::Ended
     }
 
     /// Whether a signal may have interrupted the program of another member.

@@ -85,6 +85,7 @@ fn evaluations_report_progress_and_end_when_told_to() {
     );
     let long_ago = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
     let mut trial = Trial {
+        retention: std::sync::Arc::default(),
         judged_metrics: Default::default(),
         begin: begin(&spec, dir.path()),
         spec,

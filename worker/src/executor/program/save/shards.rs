@@ -16,7 +16,6 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
 
 use bonfire_collective::{Group, GroupError};
-use bonfire_domain::spec::Spec;
 
 use self::offer::{Agreed, Offer, agree};
 use self::waiting::{Key, Waiting};
@@ -25,6 +24,7 @@ use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{BESIDE, copy, remove};
 use crate::executor::program::report::metrics::Shard;
 use crate::executor::trial::Trial;
+use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::{BlobSocket, ExecutorMessage};
 
 /// Maximum number of bytes that a worker sends at once.
@@ -38,6 +38,7 @@ type WriteTask = Box<dyn FnOnce(&mut OtherWorkers) + Send>;
 /// What the processes of this worker have saved for a checkpoint.
 struct LocalFiles {
     checkpoint_number: u64,
+    epoch: u64,
     folder: PathBuf,
     /// Whether all files could be read.
     is_complete: bool,
@@ -65,7 +66,6 @@ impl Shards {
     /// No thread can be started.
     pub fn start(
         trial: &Trial<'_>,
-        sweep: &Spec,
         folder: PathBuf,
         group: Option<Group>,
         socket: Option<BlobSocket>,
@@ -87,7 +87,7 @@ impl Shards {
             folder,
             incomplete: BTreeMap::new(),
             workers,
-            waiting: Waiting::new(trial, sweep, workers > 1),
+            waiting: Waiting::new(trial, workers > 1),
             writer: Some((sender, thread)),
             misses_worker: false,
         })
@@ -130,7 +130,7 @@ impl Shards {
     /// It cannot be read, or another process has saved a different file with the same name.
     pub fn add(
         &mut self,
-        shard: Shard,
+        (shard, epoch): (Shard, u64),
         path: &Path,
         is_copy: bool,
         pending: impl FnOnce() -> Option<PendingCheckpoint>,
@@ -145,6 +145,7 @@ impl Shards {
         if *saved >= shard.processes.div_ceil(self.workers) {
             let files = LocalFiles {
                 checkpoint_number,
+                epoch,
                 folder,
                 is_complete: *is_complete,
                 pending: pending(),
@@ -299,6 +300,10 @@ fn write(others: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io:
         Err(error) => {
             // Closes the connections, so that the others do not wait.
             *others = OtherWorkers::Lost;
+            if files.pending.is_none() {
+                let note = lost_checkpoint(files.epoch, &error);
+                waiting.outbox.send(&ExecutorMessage::PartLost(note));
+            }
             return Err(error);
         }
     };
@@ -322,7 +327,10 @@ fn write(others: &mut OtherWorkers, files: LocalFiles, waiting: &Waiting) -> io:
 
 /// Adds the likely reasons to an error of the connections.
 fn group_error(error: GroupError) -> io::Error {
-    let text = format!("{error}; it has ended, or did not call save(..., shard=True)");
+    let text = match error {
+        GroupError::Cancelled => "another worker is gone".to_owned(),
+        error => format!("{error}; it has ended, or did not call save(..., shard=True)"),
+    };
     io::Error::other(text)
 }
 

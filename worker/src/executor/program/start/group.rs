@@ -198,11 +198,14 @@ fn connect(
     let master_address = master_address.ok_or_else(invalid)?;
     let members: Vec<Member> = members.into_iter().map(|(member, _)| member).collect();
     let inbox = trial.inbox.clone();
-    // Once the program runs, no order ends the connections: the workers need them until its checkpoints are stored.
+    // Once the program runs, an order alone does not end the connections: the workers need them until its checkpoints are stored. A new
+    // member list shows that one is gone. If it is only cut off from the coordinator, it would answer for ever and upload nothing.
     let is_connected = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_connected);
-    let must_end =
-        Box::new(move || !flag.load(Ordering::Relaxed) && inbox.requested_end() == Some(false));
+    let must_end = Box::new(move || {
+        let is_needed = flag.load(Ordering::Relaxed) && !inbox.has_new_peers();
+        !is_needed && inbox.requested_end() == Some(false)
+    });
     let rank = usize::from(member.id);
     let group = peers::connect(trial, rank, &members, &identity, &listener, must_end);
     let has_mark = |peer: &Peer| peer.address.contains(&format!(" {TEAM_MARK}"));

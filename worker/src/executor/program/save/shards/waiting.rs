@@ -9,9 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bonfire_domain::checkpoint::{decide_superseded, waiting_retention};
-use bonfire_domain::search::Goal;
-use bonfire_domain::spec::{CheckpointSpec, Spec};
+use bonfire_domain::checkpoint_queue::QueueRetention;
 
 use super::super::checkpoint::PendingCheckpoint;
 use super::{LocalFiles, delete};
@@ -55,17 +53,17 @@ struct Queue {
 #[derive(Clone)]
 pub(super) struct Waiting {
     queue: Arc<Mutex<Queue>>,
-    retention: (CheckpointSpec, Goal),
+    retention: Arc<Mutex<QueueRetention>>,
     has_others: bool,
     pub spool: PathBuf,
     pub outbox: Outbox,
 }
 
 impl Waiting {
-    pub fn new(trial: &Trial<'_>, sweep: &Spec, has_others: bool) -> Waiting {
+    pub fn new(trial: &Trial<'_>, has_others: bool) -> Waiting {
         Waiting {
             queue: Arc::default(),
-            retention: (waiting_retention(sweep), trial.spec.objective.goal),
+            retention: Arc::clone(&trial.retention),
             has_others,
             spool: trial.begin.spool.clone(),
             outbox: trial.outbox.clone(),
@@ -163,10 +161,10 @@ impl Waiting {
         let entries = entries.filter(|entry| entry.is_complete && is_candidate(entry.key));
         let places = entries.clone().filter_map(|entry| entry.place);
         let places: Vec<_> = places.map(|(step, _, value)| (step, value)).collect();
-        let (keep, goal) = self.retention;
-        let steps = decide_superseded(&places, keep.keep_last, keep.keep_best, |a, b| {
-            goal.order(a, b)
-        });
+        let retention = self.retention.lock();
+        let steps = retention
+            .unwrap_or_else(PoisonError::into_inner)
+            .superseded(&places);
         let replaced =
             entries.filter(|entry| entry.place.is_none_or(|place| steps.contains(&place.0)));
         let keys: Vec<Key> = replaced.map(|entry| entry.key).take(count_max).collect();
