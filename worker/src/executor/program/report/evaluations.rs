@@ -106,13 +106,19 @@ impl Evaluations {
 
     /// Whether the value at this step is from a validation that was cut short.
     pub fn is_cut_short(&self, step: u64) -> bool {
-        let open = self.steps.iter().filter(|_| self.is_incomplete());
+        let is_cut = self.is_incomplete() || self.is_first_interrupted();
+        let open = self.steps.iter().filter(|_| is_cut);
         open.chain(&self.cut_steps)
             .any(|steps| steps.contains(&step))
     }
 
     fn is_incomplete(&self) -> bool {
         self.is_interrupted && self.usual_count.is_some_and(|usual| self.count < usual)
+    }
+
+    /// Nothing says how long the first validation is, and the program has not shown that it is over.
+    fn is_first_interrupted(&self) -> bool {
+        self.is_interrupted && self.usual_count.is_none() && self.count > 1
     }
 
     /// Makes the last value final, for example because a checkpoint has it.
@@ -130,8 +136,7 @@ impl Evaluations {
 
     /// Must be called after the last line.
     pub fn finish(&mut self) {
-        // Nothing says how long the first validation is, and the program has not shown that it is over.
-        if self.is_interrupted && self.usual_count.is_none() && self.count > 1 {
+        if self.is_first_interrupted() {
             self.drop_open();
         }
         self.close();

@@ -24,6 +24,7 @@ use self::listing::Listing;
 use self::others::{Member, Others};
 use self::progress::{Complete, Progress};
 use super::shards::delete;
+use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
 use crate::executor::program::team::{Handle, Service};
 use crate::executor::trial::Trial;
@@ -31,13 +32,16 @@ use crate::machine::process::tree::descendants;
 use crate::protocol::leftovers::marked;
 use crate::protocol::spool::note_checkpoint;
 
-pub use self::evaluations::{Evaluation, Place};
+pub use self::evaluations::{Doubt, Evaluation, Place};
 
 /// Minimum time between two looks at the files.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// With many files, the pause is this many times as long as it takes to list them, up to `LOOK_INTERVAL_MAX`.
 const PAUSE_FACTOR: u32 = 10;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
+trains, and then after each validation. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
 
 /// The copy of a complete checkpoint.
 pub struct Found {
@@ -63,6 +67,7 @@ pub enum Exit {
 enum Event {
     Evaluated(Evaluation),
     Moved(Duration),
+    Hurried,
     Signalled,
     Ended(Exit),
 }
@@ -103,7 +108,8 @@ impl Watcher {
             is_detached,
             others: Others::new(team, files.clone()),
             progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
-                .with_processes(processes),
+                .with_processes(processes)
+                .with_start(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
             copies: Copies::new(
                 folder.work.clone(),
                 trial.begin.spool.join("copies"),
@@ -116,6 +122,7 @@ impl Watcher {
             last_seen: None,
             problem: String::new(),
             found: sender,
+            outbox: trial.outbox.clone(),
             is_pending: Arc::default(),
         };
         let is_pending = Arc::clone(&watch.is_pending);
@@ -136,6 +143,11 @@ impl Watcher {
     /// The program has printed a new epoch or step. `time`: counted from 1970.
     pub fn add_move(&self, time: Duration) {
         self.send(Event::Moved(time));
+    }
+
+    /// There is an order to end the program.
+    pub fn hurry(&self) {
+        self.send(Event::Hurried);
     }
 
     /// Must be called before the program gets a signal.
@@ -222,6 +234,7 @@ struct Watch {
     /// The last error that was logged.
     problem: String,
     found: Sender<Found>,
+    outbox: Outbox,
     is_pending: Arc<AtomicBool>,
 }
 
@@ -232,6 +245,7 @@ impl Watch {
             match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
                 Ok(Event::Evaluated(evaluation)) => self.add_evaluation(evaluation),
                 Ok(Event::Moved(time)) => self.progress.add_move(time),
+                Ok(Event::Hurried) => self.progress.hurry(),
                 Ok(Event::Signalled) => self.progress.interrupt(),
                 Ok(Event::Ended(exit)) => return self.finish(exit),
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -260,11 +274,11 @@ impl Watch {
         let may_count =
             exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
         let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
-        if may_count
-            && !lacks_part
-            && let Some(complete) = self.progress.finish()
-        {
+        if let Some(complete) = self.progress.finish(may_count && !lacks_part) {
             self.hand_over(complete, true, None);
+        }
+        if self.progress.is_order_unclear(exit == Exit::Clean) {
+            self.outbox.warn("checkpoint-order", UNCLEAR_ORDER);
         }
         match (self.progress.pending(), &self.last_seen) {
             (Some(path), _) => eprintln!(
@@ -303,8 +317,9 @@ impl Watch {
         }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
-        let may_wait =
-            is_running && self.writers.iter().all(is_alive) && !self.others.misses_member();
+        let has_no_failed_writer =
+            self.writers.iter().all(is_alive) || self.others.has_first_ended_well();
+        let may_wait = is_running && has_no_failed_writer && !self.others.misses_member();
         let (copies, others) = (&self.copies, &self.others);
         if let Some(complete) = self.progress.look(
             &listing,

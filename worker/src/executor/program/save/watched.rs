@@ -6,13 +6,16 @@ use std::time::{Duration, SystemTime};
 
 use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
-use super::watch::{Evaluation, Exit, Found, Place, Watcher};
+use super::watch::{Doubt, Evaluation, Exit, Found, Place, Watcher};
 use crate::executor::program::Run;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
-const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it, but is nearer to the next one. That is wrong if \
+const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it. That is wrong if \
 the program saves before it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
+
+const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
+metrics read only the final value, or call bonfire.save after the validation";
 
 pub struct Watched {
     watcher: Watcher,
@@ -23,6 +26,9 @@ pub struct Watched {
     given: (Option<f64>, Option<u64>),
     /// The step of the last checkpoint. The coordinator keeps only one for each step.
     saved_step: Option<u64>,
+    /// Whether the last value is that of a checkpoint which was written before it.
+    is_value_taken: bool,
+    is_hurried: bool,
     is_interrupted: bool,
 }
 
@@ -35,6 +41,8 @@ impl Watched {
             evaluated_before: None,
             given: (None, None),
             saved_step,
+            is_value_taken: false,
+            is_hurried: false,
             is_interrupted: false,
         }
     }
@@ -71,8 +79,11 @@ impl Run<'_> {
             is_repeat,
             is_at_rung: self.is_at_rung,
             is_after_rung: self.is_after_rung,
-            is_assumed: false,
+            doubt: None,
         });
+        if std::mem::take(&mut watched.is_value_taken) && is_repeat {
+            self.warn("checkpoint-value", REPLACED_VALUE);
+        }
     }
 
     /// Must be called after the program has printed a new epoch or step without any metric.
@@ -101,9 +112,14 @@ impl Run<'_> {
 
     /// Saves the checkpoints that are complete. `exit`: set if the program has ended.
     pub fn save_watched(&mut self, exit: Option<Exit>) {
-        let Some(Watched { watcher, .. }) = &self.started.watched else {
+        let Some(watched) = &mut self.started.watched else {
             return;
         };
+        let watcher = &watched.watcher;
+        if !watched.is_hurried && self.trial.requested_end().is_some() {
+            watched.is_hurried = true;
+            watcher.hurry();
+        }
         for found in exit.map_or_else(|| watcher.take(), |exit| watcher.finish(exit)) {
             let folder = found.copy.parent().map(Path::to_owned);
             let Some((at, value)) = self.place(&found) else {
@@ -113,7 +129,11 @@ impl Run<'_> {
             let value = value.filter(|_| !self.evaluations.is_cut_short(at.step));
             if let (Place::At(own), Some(_)) = (found.place, value) {
                 self.saves.note_delay(found.start.saturating_sub(own.time));
-                if own.is_assumed {
+                if let Some(watched) = &mut self.started.watched {
+                    let is_newest = watched.evaluated.is_some_and(|last| last.step == at.step);
+                    watched.is_value_taken = is_newest && own.time > found.start;
+                }
+                if own.doubt == Some(Doubt::MayBeLater) {
                     self.warn("checkpoint-order", ASSUMED_ORDER);
                 }
             }
@@ -135,7 +155,7 @@ impl Run<'_> {
                 let free = watched.saved_step.map_or(0, |used| used + 1);
                 let mut at = match place {
                     Place::At(at) => at.position,
-                    Place::After(_) => self.current_position(),
+                    Place::After(_) | Place::Start => self.current_position(),
                 };
                 at.step = at.step.max(free);
                 self.started.watched.as_mut()?.saved_step = Some(at.step);
@@ -152,6 +172,22 @@ impl Run<'_> {
             }
             Place::At(at) => Some(at.position.step),
             Place::After(step) => step,
+            // It must not take the step of the first value from the checkpoint that follows.
+            Place::Start
+                if watched.saved_step.is_none()
+                    && !self.position.has_step_zero
+                    && watched.evaluated.is_none_or(|at| at.step > 0) =>
+            {
+                watched.saved_step = Some(0);
+                let at = Position {
+                    step: 0,
+                    epoch: 0,
+                    ..self.current_position()
+                };
+                return Some((at, None));
+            }
+            Place::Start if found.is_last => None,
+            Place::Start => return None,
         };
         if self.is_at_rung {
             return None;

@@ -5,6 +5,7 @@ mod marks;
 mod order;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
 use self::marks::Marks;
@@ -16,7 +17,7 @@ const EVALUATIONS_MAX: usize = 1_000;
 const MOVES_MAX: usize = 100_000;
 /// How late a printed value may arrive.
 const DELAY_MAX: Duration = Duration::from_millis(250);
-/// A running mean is taken as final if no further value has come for this long.
+/// A running mean with as many values as the one before is taken as final if no further one has come for this long.
 const MEAN_PAUSE: Duration = Duration::from_secs(5);
 
 /// A report of the objective.
@@ -31,8 +32,17 @@ pub struct Evaluation {
     pub is_repeat: bool,
     pub is_at_rung: bool,
     pub is_after_rung: bool,
-    /// In a [`Place`]: the checkpoint was written after this value, but nearer to the next one, and nothing shows which is its own.
-    pub is_assumed: bool,
+    /// Only set in a [`Place`].
+    pub doubt: Option<Doubt>,
+}
+
+/// Why a checkpoint may belong to another evaluation.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Doubt {
+    /// It has the value before it, although there are signs that the program saves first.
+    MayBeLater,
+    /// It has the value after it, only because the program has saved before its first value. That may have been before any training.
+    MayBeEarlier,
 }
 
 /// Where a checkpoint is in the training.
@@ -42,6 +52,8 @@ pub enum Place {
     At(Evaluation),
     /// Somewhere after the evaluation of this step, or before the first one.
     After(Option<u64>),
+    /// Before the program has trained.
+    Start,
 }
 
 #[derive(Default)]
@@ -63,6 +75,10 @@ impl Evaluations {
         }
     }
 
+    pub fn set_start(&mut self, time: Duration) {
+        self.order.started = time;
+    }
+
     pub fn add(&mut self, evaluation: Evaluation) {
         if !self.are_expected {
             return self.marks.add(evaluation);
@@ -74,9 +90,9 @@ impl Evaluations {
         self.latest.push_back(evaluation);
     }
 
-    /// Must be called when a save begins, before its place is asked for.
-    pub fn add_save(&mut self, start: Duration) {
-        self.order.add_save(start);
+    /// Must be called when a save begins or goes on, before its place is asked for.
+    pub fn add_save(&mut self, save: Range<Duration>) {
+        self.order.add_save(save);
     }
 
     pub fn add_move(&mut self, time: Duration) {
@@ -95,6 +111,29 @@ impl Evaluations {
     fn has_move(&self, after: Duration, until: Duration) -> bool {
         let first = self.moves.partition_point(|time| *time <= after);
         self.moves.get(first).is_some_and(|time| *time <= until)
+    }
+
+    /// Whether a save before the first value was also before the training. `next`: the time of that value or of the next save, if any.
+    fn is_untrained(&self, save: &Range<Duration>, next: Option<Duration>) -> bool {
+        if self.has_move(Duration::ZERO, save.start) {
+            return false;
+        }
+        let lead = save.start.saturating_sub(self.order.started);
+        let until = next.map_or(Duration::MAX, |next| next.saturating_sub(DELAY_MAX));
+        self.has_move(save.start, until)
+            || next.is_some_and(|next| lead.max(DELAY_MAX) < next.saturating_sub(save.end))
+    }
+
+    /// Whether the program has trained and saved before its first value, as far as the times show.
+    fn has_saved_first(&self) -> bool {
+        let save = self.order.early_save();
+        save.is_some_and(|save| !self.is_untrained(save, self.order.first_value))
+    }
+
+    /// Whether the program has not saved again after its last value, as one would that reports first.
+    pub fn ends_with_value(&self) -> bool {
+        let last = self.latest.back();
+        last.is_some_and(|last| !self.order.has_save_after(last.time))
     }
 
     /// The place of a checkpoint that was written from `start` to `end`, and was the newest one at least up to `until`. `None` if that is
@@ -116,7 +155,15 @@ impl Evaluations {
         let previous = self.latest.iter().rfind(|other| other.time <= end);
         let next = self.latest.iter().find(|other| other.time > end);
         let wait = next.map_or(until, |next| next.time).saturating_sub(end);
-        let previous_time = previous.map_or(Duration::ZERO, |previous| previous.time);
+        let following = next.map(|next| next.time);
+        let following = following.or((is_final && until < Duration::MAX).then_some(until));
+        if previous.is_none()
+            && (is_final || next.is_some())
+            && self.is_untrained(&(start..end), following)
+        {
+            return Some(Place::Start);
+        }
+        let previous_time = previous.map_or(self.order.started, |previous| previous.time);
         let is_apart = start > previous_time + DELAY_MAX;
         let has_trained = is_apart && self.has_move(previous_time, start);
         let trains_on = self.has_move(
@@ -133,18 +180,30 @@ impl Evaluations {
             until.saturating_sub(next.time) >= wait
                 || (has_trained && self.has_move(next.time, until))
         };
-        let mut is_assumed = false;
-        let nearest = match (previous.filter(|_| !has_trained), next) {
-            (Some(previous), _) if start.saturating_sub(previous_time) <= wait => previous,
-            (Some(previous), Some(next)) if !self.order.saves_first(previous, wait) => {
+        let is_initial = |value: &Evaluation| (value.position.step, value.position.epoch) == (0, 0);
+        let is_before_next = has_trained
+            || self.order.is_at_once(previous_time, wait)
+            || previous.is_some_and(is_initial);
+        let has_early_save = self.order.early_save().is_some();
+        let (nearest, doubt) = match (previous.filter(|_| !has_trained), next) {
+            (Some(previous), _) if start.saturating_sub(previous_time) <= wait => {
+                // It may save first, and validate for longer than it trains.
+                let is_unsure = is_apart && has_early_save && self.moves.is_empty();
+                (previous, is_unsure.then_some(Doubt::MayBeLater))
+            }
+            (Some(previous), Some(next)) if !is_before_next && !self.has_saved_first() => {
                 if !self.order.is_first_after(previous) {
                     return Some(Place::After(Some(previous.position.step)));
                 }
                 // A move well before the next value shows that the training has gone on after the save.
-                is_assumed = is_apart && !self.has_move(start, next.time.saturating_sub(DELAY_MAX));
-                previous
+                let is_shown = self.has_move(start, next.time.saturating_sub(DELAY_MAX));
+                let is_unsure = is_apart && (has_early_save || !is_shown);
+                (previous, is_unsure.then_some(Doubt::MayBeLater))
             }
-            _ => next.filter(is_only_one)?,
+            _ => (
+                next.filter(is_only_one)?,
+                (!is_before_next).then_some(Doubt::MayBeEarlier),
+            ),
         };
         // Values that arrive together have the same time. The last one of a step counts.
         let together = self
@@ -160,11 +219,7 @@ impl Evaluations {
                 .take_while(|other| other.is_repeat)
                 .last()
                 .unwrap_or(&nearest);
-            let has_means = self.latest.iter().any(|other| other.is_repeat);
-            let has_ended = self.has_any_after(nearest.time)
-                || self.has_move(nearest.time, Duration::MAX)
-                || until.saturating_sub(nearest.time) >= MEAN_PAUSE;
-            if has_means && !has_ended && !is_final {
+            if !is_final && self.may_be_replaced(&nearest, until) {
                 return None;
             }
             // A mean that ran for most of the last epoch is one of the training. The checkpoint may then be from the end of that epoch.
@@ -202,8 +257,21 @@ impl Evaluations {
         {
             nearest.value = None;
         }
-        nearest.is_assumed = is_assumed;
+        nearest.doubt = doubt;
         Some(Place::At(nearest))
+    }
+
+    /// Whether a value may be the running mean of a validation that is not over at `until`. A pause alone shows nothing: a batch may be slow.
+    fn may_be_replaced(&self, value: &Evaluation, until: Duration) -> bool {
+        let has_means = self.latest.iter().any(|other| other.is_repeat);
+        if !has_means || self.has_any_after(value.time) || self.has_move(value.time, Duration::MAX)
+        {
+            return false;
+        }
+        let mut values = self.latest.iter().rev();
+        let mut repeats = || values.position(|other| !other.is_repeat);
+        let (own, usual) = (repeats(), repeats());
+        usual.is_none() || own < usual || until.saturating_sub(value.time) < MEAN_PAUSE
     }
 
     /// Like [`Evaluations::place`], if nothing more will be known.
@@ -218,6 +286,7 @@ impl Evaluations {
         match place {
             Place::At(own) if !self.are_expected => self.marks.has_gone_on(own, end),
             Place::At(own) => self.has_any_after(own.time.max(end)),
+            Place::Start => true,
             Place::After(_) => self.are_expected && self.has_move(end + DELAY_MAX, Duration::MAX),
         }
     }

@@ -204,6 +204,11 @@ impl Others {
         self.team.as_ref().is_some_and(Handle::misses_member)
     }
 
+    /// Whether the program of the first member has ended with exit code 0, while others may still run.
+    pub fn has_first_ended_well(&self) -> bool {
+        self.team.as_ref().is_some_and(Handle::has_ended_well)
+    }
+
     pub fn has_signal(&self) -> bool {
         self.team.as_ref().is_some_and(Handle::has_signal)
     }

@@ -3,17 +3,23 @@
 //! That its files are closed proves nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
 //! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
+mod save;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::evaluations::{Evaluation, Evaluations, Place};
+use self::save::{CopyState, Save};
+use super::evaluations::{Doubt, Evaluation, Evaluations, Place};
 use super::listing::{Files, Listing};
 use super::ranks::{self, Ranks};
 
 /// A checkpoint that looks finished is complete if nothing has changed for this long.
 const QUIET: Duration = Duration::from_secs(5);
+/// If the program must stop, half of its time between two saves is enough, but no less than this. Otherwise, with short epochs, only the
+/// next value would make a checkpoint count, and SIGTERM would always hit the save that follows it.
+const HURRIED_QUIET_MIN: Duration = Duration::from_millis(250);
 /// If a file of a folder is written again within this time, that may be a part of the same save.
 const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Processes that save together begin within this time, even if the first one reports a value meanwhile.
@@ -41,43 +47,17 @@ pub(super) struct Progress {
     last_look: Duration,
     save: Option<Save>,
     last_sizes: Option<Sizes>,
-    /// When the last complete save began.
-    last_start: Option<Duration>,
+    /// When the last complete save began and ended.
+    last_times: Option<Range<Duration>>,
+    /// Whether a checkpoint has had [`Doubt::MayBeEarlier`].
+    has_assumed_order: bool,
+    is_hurried: bool,
     doubtful: Option<(Complete, Range<Duration>)>,
     evaluations: Evaluations,
     is_signalled: bool,
     /// The number of ranks, and the parts of the last complete save.
     processes: u32,
     last_parts: Vec<PathBuf>,
-}
-
-/// A save that has begun, and is not known to be complete.
-struct Save {
-    path: PathBuf,
-    /// `path`, and the files or folders that other processes write beside it.
-    parts: Vec<PathBuf>,
-    /// The first and the last change of its files.
-    start: Duration,
-    end: Duration,
-    /// When the files were first seen as they are now.
-    seen: Duration,
-    copy: CopyState,
-    /// Whether a signal may have cut it short.
-    is_interrupted: bool,
-}
-
-impl Save {
-    fn has(&self, file: &Path) -> bool {
-        self.parts.iter().any(|part| file.starts_with(part))
-    }
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum CopyState {
-    Missing,
-    Made,
-    /// The files were still the same afterwards.
-    Checked,
 }
 
 impl Progress {
@@ -98,6 +78,23 @@ impl Progress {
         Progress { processes, ..self }
     }
 
+    /// `time`: when the program is started.
+    pub fn with_start(mut self, time: Duration) -> Progress {
+        self.evaluations.set_start(time);
+        self
+    }
+
+    /// Must be called when there is an order to end the program.
+    pub fn hurry(&mut self) {
+        self.is_hurried = true;
+    }
+
+    /// Whether checkpoints have got the value after them, and the end of the program has not shown that this is right.
+    pub fn is_order_unclear(&self, is_clean: bool) -> bool {
+        let is_shown = is_clean && !self.is_signalled && self.evaluations.ends_with_value();
+        self.has_assumed_order && !is_shown
+    }
+
     pub fn last_parts(&self) -> &[PathBuf] {
         &self.last_parts
     }
@@ -108,9 +105,9 @@ impl Progress {
 
     /// The copy has a file from the wrong process.
     pub fn discard_copy(&mut self) {
-        self.save
-            .iter_mut()
-            .for_each(|save| save.copy = CopyState::Missing);
+        if let Some(save) = &mut self.save {
+            (save.copy, save.intact) = (CopyState::Missing, None);
+        }
     }
 
     pub fn add_evaluation(&mut self, evaluation: Evaluation) {
@@ -173,7 +170,13 @@ impl Progress {
         let complete = if listing.files == self.current {
             self.unchanged(now, may_wait)
         } else {
+            if let Some(save) = &mut self.save {
+                save.check_further_files(&self.current, &listing.files);
+            }
             let complete = self.end_save(listing, now, is_prefix);
+            if let Some(save) = &mut self.save {
+                save.check_parts(&self.current, &listing.files);
+            }
             self.current.clone_from(&listing.files);
             self.continue_save(listing, now);
             complete
@@ -192,15 +195,18 @@ impl Progress {
         self.last_sizes.is_some()
     }
 
-    /// Must be called after the last look, unless the program has failed.
-    pub fn finish(&mut self) -> Option<Complete> {
+    /// Must be called after the last look. `may_count`: whether the program has ended in a way that suggests a complete checkpoint.
+    pub fn finish(&mut self, may_count: bool) -> Option<Complete> {
         let save = self
             .save
             .as_ref()
             .filter(|save| save.copy == CopyState::Checked)?;
         // The handler of a signal may end the program at any point, also with exit code 0.
         let is_smaller = self.last_sizes.is_some() && !self.looks_finished(save);
-        if save.is_interrupted || (self.is_signalled && is_smaller) {
+        let may_be_cut = !may_count || save.is_interrupted || (self.is_signalled && is_smaller);
+        // An error of the program may be what has closed the file. An order to end, as at a limit, has come later.
+        let is_whole = save.is_settled || (save.was_whole && self.is_hurried);
+        if may_be_cut && !is_whole {
             return None;
         }
         let place = self
@@ -231,12 +237,17 @@ impl Progress {
         save.copy = CopyState::Checked;
         let save = self.save.as_ref()?;
         let quiet = now.saturating_sub(save.seen);
-        let place = self
-            .evaluations
-            .place(save.start, save.end, save.end + quiet)?;
-        let has_waited = may_wait && !self.is_signalled && quiet >= QUIET;
-        let has_gone_on = self.evaluations.has_gone_on(&place, save.end);
-        if has_gone_on || (has_waited && self.looks_finished(save)) {
+        let needed = match self.last_times.as_ref().filter(|_| self.is_hurried) {
+            Some(last) => (save.start.saturating_sub(last.end) / 2).clamp(HURRIED_QUIET_MIN, QUIET),
+            None => QUIET,
+        };
+        let looks_whole = may_wait && !self.is_signalled && self.looks_finished(save);
+        let save = self.save.as_mut()?;
+        save.is_settled |= looks_whole && quiet >= needed;
+        save.was_whole |= looks_whole && self.last_sizes.is_some();
+        let (start, end, is_settled) = (save.start, save.end, save.is_settled);
+        let place = self.evaluations.place(start, end, end + quiet)?;
+        if is_settled || self.evaluations.has_gone_on(&place, end) {
             return self.complete(place);
         }
         None
@@ -283,17 +294,19 @@ impl Progress {
         if grows || is_part || !(is_rewritten || has_other) {
             return None;
         }
-        let lifetime = self.last_look.saturating_sub(save.seen);
+        let seen = save.intact.as_ref().map_or(save.seen, |copy| copy.since);
+        let lifetime = self.last_look.saturating_sub(seen);
         // Otherwise the rest of this save may have happened unseen.
         let was_watched = lifetime > now.saturating_sub(self.last_look);
         // It has stayed for much of a short epoch. The next value may still be on its way, as those of event files are.
-        let has_lasted = |last: Duration| lifetime * 2 >= save.start.saturating_sub(last);
+        let has_lasted =
+            |last: &Range<Duration>| lifetime * 2 >= save.start.saturating_sub(last.start);
         let is_certain = has_other
-            || self.last_start.is_some_and(has_lasted)
+            || self.last_times.as_ref().is_some_and(has_lasted)
             || lifetime >= REWRITE_PAUSE_MIN
             || self.evaluations.has_any_after(save.start)
             || self.looks_finished(save);
-        if save.copy == CopyState::Checked && was_watched {
+        if (save.copy == CopyState::Checked || save.intact.is_some()) && was_watched {
             let place = self
                 .evaluations
                 .final_place(save.start, save.end, save.end + lifetime);
@@ -346,17 +359,22 @@ impl Progress {
         });
         let start = earlier.as_ref().map(|save| save.start);
         let start = start.or(times.clone().chain(created).min()).unwrap_or(now);
-        if earlier.is_none() {
-            self.evaluations.add_save(start);
-        }
+        let end = times.max().unwrap_or(now);
+        self.evaluations.add_save(start..end);
+        let parts: Vec<PathBuf> = parts.iter().map(|part| part.to_path_buf()).collect();
+        let is_interrupted = earlier.as_ref().is_some_and(|save| save.is_interrupted);
+        let same = earlier.filter(|save| save.parts == parts);
         self.save = Some(Save {
             path: path.to_owned(),
-            parts: parts.iter().map(|part| part.to_path_buf()).collect(),
+            parts,
             start,
-            end: times.max().unwrap_or(now),
+            end,
             seen: now,
             copy: CopyState::Missing,
-            is_interrupted: earlier.is_some_and(|save| save.is_interrupted),
+            intact: same.and_then(|save| save.intact),
+            is_settled: false,
+            was_whole: false,
+            is_interrupted,
         });
     }
 
@@ -388,11 +406,11 @@ impl Progress {
     fn complete(&mut self, place: Place) -> Option<Complete> {
         let save = self.save.take()?;
         self.last_sizes = Some(self.sizes(&save));
-        let Save {
-            path, parts, start, ..
-        } = save;
-        self.last_parts = parts;
-        self.last_start = Some(start);
+        let (path, start) = (save.path, save.start);
+        self.last_parts = save.parts;
+        self.last_times = Some(start..save.end);
+        self.has_assumed_order |=
+            matches!(place, Place::At(own) if own.doubt == Some(Doubt::MayBeEarlier));
         self.before.clone_from(&self.current);
         Some(Complete { path, place, start })
     }

@@ -86,6 +86,23 @@ mod tests {
     use super::*;
     use crate::executor::trial::Position;
 
+    fn line(time: Duration, epoch: u64, has_value: bool) -> Evaluation {
+        Evaluation {
+            time,
+            position: Position {
+                step: epoch,
+                epoch,
+                epoch_ends: true,
+                last: false,
+            },
+            value: has_value.then_some(0.5),
+            is_repeat: false,
+            is_at_rung: false,
+            is_after_rung: false,
+            doubt: None,
+        }
+    }
+
     /// The epochs of the checkpoints of three epochs that go like `story`: `head` and `loss` are lines, and a number is milliseconds.
     fn epochs(story: &str) -> Vec<u64> {
         let (mut marks, mut now, mut saves) = (Marks::default(), Duration::ZERO, Vec::new());
@@ -93,20 +110,7 @@ mod tests {
             match (word, word.parse()) {
                 ("save", _) => saves.push(now),
                 (_, Ok(ms)) => now += Duration::from_millis(ms),
-                _ => marks.add(Evaluation {
-                    time: now,
-                    position: Position {
-                        step: epoch,
-                        epoch,
-                        epoch_ends: true,
-                        last: false,
-                    },
-                    value: (word == "loss").then_some(0.5),
-                    is_repeat: false,
-                    is_at_rung: false,
-                    is_after_rung: false,
-                    is_assumed: false,
-                }),
+                _ => marks.add(line(now, epoch, word == "loss")),
             }
         }
         let epoch = |time| match marks.place((time, time), Duration::MAX, true) {
@@ -114,6 +118,22 @@ mod tests {
             _ => 0,
         };
         saves.into_iter().map(epoch).collect()
+    }
+
+    #[test]
+    fn only_a_value_of_a_later_epoch_shows_that_the_program_has_gone_on() {
+        let end = Duration::from_secs(1);
+        for (ms, epoch, has_value, expected) in [
+            (900, 2, true, true),
+            (900, 1, true, false),
+            (900, 2, false, false),
+            (100, 2, true, false),
+        ] {
+            let (mut marks, own) = (Marks::default(), line(end, 1, true));
+            marks.add(own);
+            marks.add(line(end + Duration::from_millis(ms), epoch, has_value));
+            assert_eq!(marks.has_gone_on(&own, end), expected, "{ms} {epoch}");
+        }
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! Decides whether a checkpoint may have the value that follows it. Being nearer to it is not enough: what a program does between its
-//! report and its save may take longer than the next epoch.
+//! report and its save may take longer than the next epoch, and it may save once before it trains.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use super::{DELAY_MAX, Evaluation};
+use super::{DELAY_MAX, Evaluation, MOVES_MAX};
 
 /// No epoch is trained within this time, or within such a small part of the time since the last value.
 const AT_ONCE: Duration = Duration::from_millis(50);
@@ -12,9 +13,11 @@ const AT_ONCE_FACTOR: u32 = 50;
 /// In which order a program saves and reports. All times are counted from 1970.
 #[derive(Default)]
 pub(super) struct Order {
-    /// The start of its first save, and the time of its first value.
-    first_save: Option<Duration>,
-    first_value: Option<Duration>,
+    /// When the program was started.
+    pub started: Duration,
+    pub first_value: Option<Duration>,
+    /// The saves that have begun before the first value had arrived.
+    early_saves: Vec<Range<Duration>>,
     /// The starts of its newest save, and of the one before it.
     newest_save: Option<Duration>,
     save_before: Option<Duration>,
@@ -25,22 +28,40 @@ impl Order {
         self.first_value.get_or_insert(time);
     }
 
-    pub fn add_save(&mut self, start: Duration) {
-        self.first_save.get_or_insert(start);
-        self.save_before = self.newest_save.replace(start);
+    /// Adds a save, or moves the end of the newest one.
+    pub fn add_save(&mut self, save: Range<Duration>) {
+        if self.newest_save != Some(save.start) {
+            self.save_before = self.newest_save.replace(save.start);
+        }
+        let is_early = self.first_value.is_none_or(|value| save.start < value);
+        if is_early && self.early_saves.len() < MOVES_MAX {
+            self.early_saves.pop_if(|last| last.start == save.start);
+            self.early_saves.push(save);
+        }
     }
 
-    /// Whether the program has shown that it saves first. `wait`: the time from the end of its newest save to the next value.
-    pub fn saves_first(&self, previous: &Evaluation, wait: Duration) -> bool {
-        let start = self.newest_save.unwrap_or_default();
-        let gap = start.saturating_sub(previous.time);
-        let is_at_once = (wait <= AT_ONCE && gap > DELAY_MAX) || wait <= gap / AT_ONCE_FACTOR;
-        let is_untrained = (previous.position.step, previous.position.epoch) == (0, 0);
-        self.first_save < self.first_value || is_at_once || is_untrained
+    /// The last save before the first value.
+    pub fn early_save(&self) -> Option<&Range<Duration>> {
+        let mut saves = self.early_saves.iter();
+        saves.rfind(|save| Some(save.start) < self.first_value)
+    }
+
+    /// Whether a value has followed the newest save too soon for any training. `previous`: the time of the value before it, or of the start.
+    pub fn is_at_once(&self, previous: Duration, wait: Duration) -> bool {
+        let gap = self
+            .newest_save
+            .unwrap_or_default()
+            .saturating_sub(previous);
+        (wait <= AT_ONCE && gap > DELAY_MAX) || wait <= gap / AT_ONCE_FACTOR
     }
 
     /// Whether the newest save is the first one since an evaluation.
     pub fn is_first_after(&self, evaluation: &Evaluation) -> bool {
         self.save_before <= Some(evaluation.time)
+    }
+
+    /// Whether a save has begun well after this time.
+    pub fn has_save_after(&self, time: Duration) -> bool {
+        self.newest_save > Some(time + DELAY_MAX)
     }
 }

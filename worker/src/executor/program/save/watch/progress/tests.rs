@@ -8,20 +8,25 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 ///
 /// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `again` its next running mean,
 /// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
-/// exit code 0.
+/// exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and `late` a value from 150 ms ago.
+/// `best` is a further file.
 #[track_caller]
-fn check(story: &str, expected: &[&str]) {
+fn check(story: &str, expected: &[&str]) -> Progress {
     let mut progress = Progress::new(Files::new(), None, true);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
     let (mut step, mut epoch, mut appended) = (0, 0, false);
     let (mut copy, mut found) = (Vec::new(), Vec::new());
+    let mut held: Option<(String, Range<Duration>)> = None;
     let show = |complete: Complete, copy: &[u64]| {
         let place = match complete.place {
-            Place::At(at) if at.is_assumed => format!("assumed at {}", at.position.step),
+            Place::At(at) if at.doubt == Some(Doubt::MayBeLater) => {
+                format!("assumed at {}", at.position.step)
+            }
             Place::At(at) if at.value.is_some() => format!("at {}", at.position.step),
             Place::At(at) => format!("near {}", at.position.step),
             Place::After(step) => format!("after {}", step.unwrap_or(0)),
+            Place::Start => "untrained".to_owned(),
         };
         format!("{} {copy:?} {place}", complete.path.display())
     };
@@ -43,11 +48,16 @@ fn check(story: &str, expected: &[&str]) {
             (stamp.inode, stamp.age) = (step + 1, Duration::from_millis(ms.parse().unwrap()));
         } else if let Some(name) = word.strip_suffix('!') {
             files.get_mut(Path::new(name)).unwrap().bytes = 0;
-        } else if word == "value" || word == "again" {
+        } else if ["value", "again", "late"].contains(&word) {
+            let time = now.saturating_sub(Duration::from_millis(150) * u32::from(word == "late"));
+            found.extend(
+                held.take_if(|held| held.1.contains(&time))
+                    .map(|held| held.0),
+            );
             step += 1;
-            epoch += u64::from(word == "value");
+            epoch += u64::from(word != "again");
             progress.add_evaluation(Evaluation {
-                time: now,
+                time,
                 position: Position {
                     step,
                     epoch,
@@ -58,7 +68,7 @@ fn check(story: &str, expected: &[&str]) {
                 is_repeat: word == "again",
                 is_at_rung: false,
                 is_after_rung: false,
-                is_assumed: false,
+                doubt: None,
             });
         } else if word == "epoch" {
             progress.add_move(now);
@@ -66,10 +76,19 @@ fn check(story: &str, expected: &[&str]) {
             now += Duration::from_secs(1);
         } else if word == "signal" {
             progress.interrupt();
-        } else if word == "exit" {
-            found.extend(progress.finish().map(|complete| show(complete, &copy)));
+        } else if word == "start" {
+            progress = progress.with_start(now);
+        } else if word == "hurry" {
+            progress.hurry();
+        } else if word == "exit" || word == "crash" {
+            found.extend(
+                progress
+                    .finish(word == "exit")
+                    .map(|complete| show(complete, &copy)),
+            );
         } else {
-            let tops = files.keys().map(|path| path.iter().take(1).collect());
+            let tops = files.keys().filter(|path| !path.ends_with("best"));
+            let tops = tops.map(|path| path.iter().take(1).collect());
             let listing = Listing {
                 checkpoints: tops.collect(),
                 files: files.clone(),
@@ -79,6 +98,9 @@ fn check(story: &str, expected: &[&str]) {
             while now < end {
                 let complete = progress.look(&listing, now, |_| appended, true);
                 found.extend(complete.map(|complete| show(complete, &copy)));
+                if let Some((complete, times)) = progress.take_doubtful() {
+                    held = Some((show(complete, &copy), times));
+                }
                 if let Some(path) = progress.to_copy() {
                     let files = files.iter().filter(|(file, _)| file.starts_with(path));
                     copy = files.map(|(_, stamp)| stamp.bytes).collect();
@@ -89,6 +111,7 @@ fn check(story: &str, expected: &[&str]) {
         }
     }
     assert_eq!(found, expected, "{story}");
+    progress
 }
 
 #[test]
@@ -130,11 +153,94 @@ fn a_checkpoint_before_a_running_mean_has_its_last_value() {
         let story = format!("{}100 exit", epoch.repeat(2));
         check(&story, &["a [5] at 3", "a [5] at 6"]);
     }
-    check("a=5 100 value 100 again 6000", &["a [5] at 2"]);
     // The mean is one of the training.
     let story = "value 900 again 900 again 200 a=5 100 value 900 again 100 exit";
     check(story, &["a [5] at 3"]);
     check(&format!("a=5 100 {story}"), &["a [5] at 3", "a [5] near 5"]);
+}
+
+#[test]
+fn a_pause_only_ends_a_running_mean_that_is_as_long_as_the_one_before() {
+    let first = "a=5 100 value 100 again 900";
+    let expected = ["a [5] at 2", "a [5] at 4"];
+    check(&format!("{first} 6000"), &[]);
+    check(&format!("{first} a=5 100 value 9000"), &expected[..1]);
+    check(&format!("{first} a=5 100 value 9000 again 6000"), &expected);
+    // The weights count however the program ends. By then it is known whether the value does.
+    check(
+        &format!("{first} a=5 100 value 9000 signal 100 crash"),
+        &["a [5] at 2", "a [5] at 3"],
+    );
+}
+
+#[test]
+fn a_checkpoint_from_before_the_training_does_not_shift_the_values() {
+    let epochs = "400 value 7000 a=5 400 value 7000 a=5 100 exit";
+    check(
+        &format!("start 100 a=5 {epochs}"),
+        &[
+            "a [5] untrained",
+            "a [5] assumed at 1",
+            "a [5] assumed at 2",
+        ],
+    );
+    check(
+        "start 9000 a=5 500 epoch 900 value a=5 100 exit",
+        &["a [5] untrained", "a [5] at 1"],
+    );
+    check(
+        "start 100 a=5 2000 a=5 400 value 2000 a=5 400 value 100 exit",
+        &["a [5] untrained", "a [5] at 1", "a [5] at 2"],
+    );
+}
+
+#[test]
+fn only_the_end_shows_that_a_late_first_save_was_after_an_epoch() {
+    let is_unclear = |story: &str, expected: &[&str]| check(story, expected).is_order_unclear(true);
+    let story = "start 3000 a=5 400 value 3000 a=5 400 value 3000";
+    let expected = ["a [5] at 1", "a [5] at 2", "a [5] assumed at 2"];
+    assert!(!is_unclear(&format!("{story} exit"), &expected[..2]));
+    assert!(is_unclear(&format!("{story} a=5 100 exit"), &expected));
+    assert!(is_unclear(&format!("{story} signal exit"), &expected[..1]));
+    for epoch in ["epoch 3000 a=5 400 value ", "3000 a=5 value "] {
+        let story = format!("start {}6000 signal exit", epoch.repeat(2));
+        assert!(!is_unclear(&story, &expected[..2]));
+    }
+}
+
+#[test]
+fn a_further_file_of_the_next_save_does_not_cost_a_checkpoint() {
+    for pause in [1, 30, 200] {
+        let epoch = format!("800 best=5 {pause} a=5 100 value ");
+        let story = format!("{}100 exit", epoch.repeat(2));
+        check(&story, &["a [5] at 1", "a [5] at 2"]);
+    }
+    // The copy has a half of it.
+    check("a=5 100 value 800 best=1 1 best+4 a=5 100", &[]);
+}
+
+#[test]
+fn an_overwritten_folder_counts_when_a_value_from_before_that_arrives() {
+    let story = "value a/x=1 a/y=2 500 a/x=1 100";
+    check(&format!("{story} late"), &["a [1, 2] at 1"]);
+    check(&format!("{story} value"), &[]);
+}
+
+#[test]
+fn a_program_that_must_stop_has_saved_before_its_next_epoch_ends() {
+    let expected = ["a [5] at 1", "a [5] at 2"];
+    check("value a=5 1200 value a=5 1000", &expected[..1]);
+    check("value a=5 1200 value a=5 hurry 1000", &expected);
+    check("value a=5 1200 value a=3 hurry 1000", &expected[..1]);
+}
+
+#[test]
+fn a_limit_does_not_cost_a_checkpoint_that_was_closed_and_like_the_one_before() {
+    let expected = ["a [5] at 1", "a [5] at 2"];
+    check("value a=5 900 value a=5 100 hurry crash", &expected);
+    check("value a=5 900 value a=3 100 hurry crash", &expected[..1]);
+    check("value a=5 900 value a=5 100 crash", &expected[..1]);
+    check("value a=5 100 hurry crash", &[]);
 }
 
 /// `a<3000`: the file was written under another name, for so many milliseconds.
