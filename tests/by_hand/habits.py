@@ -33,6 +33,9 @@ class Habits:
     processes: int
     sharded: bool
     shell: bool  # a shell script starts it
+    saves_untrained: bool = False  # once, before its first epoch
+    works_between: bool = False  # for longer than it trains, between its report and its save
+    slow_best: bool = False  # a moment passes between best.pt and a checkpoint that follows it
 
 
 @dataclass(frozen=True)
@@ -76,7 +79,7 @@ def choose(seed: int) -> Case:
     kinds = [theme] if theme not in ("rung", "stop_at") else []
     kinds += chance.choices(INTERRUPTIONS + FAILURES, k=chance.random() < 0.3)
     trials = chance.choice([2, 3]) if has_rungs else chance.choice([1, 1, 2]) if searches else 1
-    return Case(
+    case = Case(
         seed=seed,
         habits=habits,
         rates=["0.1", "0.2", "0.3"][:trials],
@@ -92,6 +95,18 @@ def choose(seed: int) -> Case:
         slow_link=chance.random() < (0.5 if theme in ("stop_at", "limit") else 0.15),
         leftovers=chance.random() < 0.2,
         events=[choose_event(chance, habits, kind) for kind in kinds],
+    )
+    # These are drawn last, so that all else about a seed stays as it was.
+    is_watched = habits.saves == "files" and searches
+    untrained = is_watched and chance.random() < 0.25
+    return replace(
+        case,
+        habits=replace(
+            habits,
+            saves_untrained=untrained,
+            works_between=is_watched and not habits.saves_first and chance.random() < (0.6 if untrained else 0.1),
+            slow_best=habits.best == "before" and chance.random() < 0.5,
+        ),
     )
 
 

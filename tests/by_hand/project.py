@@ -74,13 +74,14 @@ def script(case: Case) -> str:
         "import toy",
         "",
         'out = os.path.abspath("out")' if habits.resumes == "pointer" else 'out = "out"',
-        f'state = {{"epoch": 0, "weights": "{case.seed} " + sys.argv[1], "best": 9}}',
+        f'state = {{"epoch": 0, "weights": "{case.seed} " + sys.argv[1], "loss": 10, "best": 9}}',
         *handle_sigterm(habits),
         *(["", "def save(state):", *indent(save(habits)), "", *resume(habits)] if habits.saves != "final" else []),
         'toy.note("began", epoch=state["epoch"], weights=state["weights"])',
         *["if toy.RANK == 0:", """    toy.write(f"{out}/config.json", json.dumps({"lr": sys.argv[1]}).encode())"""],
         *['writer = toy.SummaryWriter("runs") if toy.RANK == 0 else None'] * (habits.reports == "tensorboard"),
     ]
+    lines += ['if not state["epoch"]:', "    save(state)"] * habits.saves_untrained
     loop = [f'for epoch in range(state["epoch"] + 1, {habits.epochs + 1}):', *indent(epoch(habits))]
     if habits.sigterm == "saves" and habits.saves != "final":
         rescue = ['if state["epoch"]:', '    toy.note("rescues", epoch=state["epoch"])', "    save(state)", "raise"]
@@ -116,7 +117,7 @@ def save(habits: Habits) -> list[str]:
     name = checkpoint_name(habits, "{epoch}")
     lines = ['epoch = state["epoch"]', f'path = f"{{out}}/{name}"', 'toy.note("saves", epoch=epoch)']
     best = ['if state["loss"] == state["best"]:', '    toy.dump(state, f"{out}/best.pt")']
-    lines += best * (habits.best == "before")
+    lines += (best + ["    toy.compute(0.025)"] * habits.slow_best) * (habits.best == "before")
     if habits.sharded and habits.folder:
         target, written = 'f"{path}/rank{toy.RANK}.pt"', 'f"{out}/tmp-rank{toy.RANK}"'
         lines += ["os.makedirs(path, exist_ok=True)"]
@@ -183,7 +184,7 @@ def epoch(habits: Habits) -> list[str]:
     ]
     reports = ["if toy.RANK == 0:", *indent(reports)]
     saves = ["save(state)"] * (habits.saves != "final")
-    between = ["toy.compute(0.1)", 'toy.at("between", epoch)', "toy.gather(None)"]
+    between = [f"toy.compute({1.6 if habits.works_between else 0.1})", 'toy.at("between", epoch)', "toy.gather(None)"]
     history = """toy.write(f"{out}/history{toy.RANK}.csv", f"{epoch},{state['loss']}\\n".encode(), "ab")"""
     must_end = {"finishes": "bool(signals)", "asks": "bonfire.should_stop()"}.get(habits.sigterm)
     return [

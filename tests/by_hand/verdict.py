@@ -202,7 +202,7 @@ class Comparison:
                 right |= {epoch + 1} if epoch in rescued and self.habits.announces else set()
             if listed["epoch"] not in right:
                 yield f"checkpoint epoch: {name} has the weights of epoch {epoch}, and is listed with {listed['epoch']}"
-            if listed["value"] not in (None, self.losses[epoch]):
+            if listed["value"] not in (None, self.losses.get(epoch)):
                 yield f"checkpoint value: {name} has the weights of epoch {epoch}, and is listed with {listed['value']}"
 
     def check_best_weights(self) -> Problems:
