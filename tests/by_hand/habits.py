@@ -34,7 +34,7 @@ class Habits:
     sharded: bool
     shell: bool  # a shell script starts it
     saves_untrained: bool = False  # once, before its first epoch
-    works_between: bool = False  # for longer than it trains, between its report and its save
+    works_between: bool = False  # for longer than it trains, between its report and its save, in either order
     slow_best: bool = False  # a moment passes between best.pt and a checkpoint that follows it
 
 
@@ -104,7 +104,7 @@ def choose(seed: int) -> Case:
         habits=replace(
             habits,
             saves_untrained=untrained,
-            works_between=is_watched and not habits.saves_first and chance.random() < (0.6 if untrained else 0.1),
+            works_between=is_watched and chance.random() < (0.6 if untrained else 0.15),
             slow_best=habits.best == "before" and chance.random() < 0.5,
         ),
     )

@@ -67,10 +67,21 @@ class Comparison:
         yield from self.check_state()
         yield from self.check_starts()
         yield from self.check_value()
-        yield from self.check_checkpoints()
-        yield from self.check_best_weights()
+        if not self.is_order_unclear():
+            yield from self.check_checkpoints()
+            yield from self.check_best_weights()
         for start in self.starts:
             yield from self.check_files(start)
+
+    def is_order_unclear(self) -> bool:
+        """Whether the times may fit two orders of saves and reports, and the sweep says so.
+
+        A slow start before an untrained checkpoint looks like a first epoch, and a validation like the next one.
+        """
+        habits = self.habits
+        may_mislead = habits.saves_untrained or (habits.works_between and habits.saves_first)
+        topics = [warning["topic"] for warning in self.outcome.sweep.get("warnings", [])]
+        return may_mislead and not habits.announces and "checkpoint-order" in topics
 
     def is_lost(self, start: Start) -> bool:
         return any(event.kind == "loss" for event in events_of(self.outcome, start))

@@ -17,6 +17,9 @@ the program saves before it validates. To make it certain, print the epoch in a 
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
 
+const UNDECIDED_VALUE: &str = "a checkpoint has no value, because two evaluations fit it equally well. So it is not kept as the best one. \
+To make it certain, call bonfire.save";
+
 pub struct Watched {
     watcher: Watcher,
     /// The positions of the last evaluation, and of the one before it.
@@ -136,6 +139,9 @@ impl Run<'_> {
                 if own.doubt == Some(Doubt::MayBeLater) {
                     self.warn("checkpoint-order", ASSUMED_ORDER);
                 }
+            }
+            if matches!(found.place, Place::At(own) if own.doubt == Some(Doubt::Undecided)) {
+                self.warn("checkpoint-value", UNDECIDED_VALUE);
             }
             self.saves.add_checkpoint(at.step);
             self.evaluations.release_up_to(at.step);

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use self::marks::Marks;
-use self::order::Order;
+use self::order::{Order, VALIDATION_FACTOR, may_be_epoch};
 use crate::executor::trial::Position;
 
 /// Maximum number of evaluations that are remembered.
@@ -43,6 +43,8 @@ pub enum Doubt {
     MayBeLater,
     /// It has the value after it, only because the program has saved before its first value. That may have been before any training.
     MayBeEarlier,
+    /// It has no value, since two evaluations fit equally well.
+    Undecided,
 }
 
 /// Where a checkpoint is in the training.
@@ -81,6 +83,10 @@ impl Evaluations {
 
     pub fn add(&mut self, evaluation: Evaluation) {
         if !self.are_expected {
+            // A line of epoch 0 comes before the training.
+            if evaluation.position.epoch > 0 {
+                self.order.add_value(evaluation.time);
+            }
             return self.marks.add(evaluation);
         }
         if self.latest.len() == EVALUATIONS_MAX {
@@ -113,21 +119,27 @@ impl Evaluations {
         self.moves.get(first).is_some_and(|time| *time <= until)
     }
 
-    /// Whether a save before the first value was also before the training. `next`: the time of that value or of the next save, if any.
-    fn is_untrained(&self, save: &Range<Duration>, next: Option<Duration>) -> bool {
-        if self.has_move(Duration::ZERO, save.start) {
-            return false;
-        }
-        let lead = save.start.saturating_sub(self.order.started);
+    /// Whether a save before the first value was also before the training.
+    ///
+    /// - `next`: the time of that value or of the next save, if any.
+    /// - `gap`: see [`Order::is_near_start`].
+    fn is_untrained(
+        &self,
+        save: &Range<Duration>,
+        next: Option<Duration>,
+        gap: Option<Duration>,
+    ) -> bool {
         let until = next.map_or(Duration::MAX, |next| next.saturating_sub(DELAY_MAX));
-        self.has_move(save.start, until)
-            || next.is_some_and(|next| lead.max(DELAY_MAX) < next.saturating_sub(save.end))
+        !self.has_move(Duration::ZERO, save.start)
+            && (self.has_move(save.start, until)
+                || next.is_some_and(|next| self.order.is_near_start(save, next, gap)))
     }
 
     /// Whether the program has trained and saved before its first value, as far as the times show.
     fn has_saved_first(&self) -> bool {
+        let (value, gap) = (self.order.first_value, self.order.first_gap());
         let save = self.order.early_save();
-        save.is_some_and(|save| !self.is_untrained(save, self.order.first_value))
+        save.is_some_and(|save| !self.is_untrained(save, value, gap))
     }
 
     /// Whether the program has not saved again after its last value, as one would that reports first.
@@ -150,18 +162,28 @@ impl Evaluations {
         is_final: bool,
     ) -> Option<Place> {
         if !self.are_expected {
-            return self.marks.place((start, end), until, is_final);
+            let order = (&self.order, self.has_saved_first());
+            return self.marks.place((start, end), until, is_final, order);
         }
         let previous = self.latest.iter().rfind(|other| other.time <= end);
         let next = self.latest.iter().find(|other| other.time > end);
         let wait = next.map_or(until, |next| next.time).saturating_sub(end);
-        let following = next.map(|next| next.time);
-        let following = following.or((is_final && until < Duration::MAX).then_some(until));
-        if previous.is_none()
-            && (is_final || next.is_some())
-            && self.is_untrained(&(start..end), following)
-        {
-            return Some(Place::Start);
+        if previous.is_none() {
+            // Only the time of the next save tells a save before the training from one before a long validation.
+            let replaced = (is_final && until < Duration::MAX).then_some(until);
+            let value = next.map(|next| next.time);
+            let gap = replaced
+                .zip(value)
+                .map(|(at, value)| at.saturating_sub(value));
+            if self.is_untrained(&(start..end), value.or(replaced), gap) {
+                if !is_final {
+                    return None;
+                }
+                // The only save of a program is more likely to have its value.
+                if replaced.is_some() || !self.moves.is_empty() {
+                    return Some(Place::Start);
+                }
+            }
         }
         let previous_time = previous.map_or(self.order.started, |previous| previous.time);
         let is_apart = start > previous_time + DELAY_MAX;
@@ -176,8 +198,14 @@ impl Evaluations {
             ));
         }
         // The next checkpoint may be nearer to the next evaluation, and still belong to a later one.
+        let gap = start.saturating_sub(previous_time);
+        let may_validate = self.moves.is_empty()
+            && may_be_epoch(gap, wait)
+            && previous
+                .is_none_or(|value| self.order.is_first_after(value) && self.has_saved_first());
+        let needed = wait / if may_validate { VALIDATION_FACTOR } else { 1 };
         let is_only_one = |next: &&Evaluation| {
-            until.saturating_sub(next.time) >= wait
+            until.saturating_sub(next.time) >= needed
                 || (has_trained && self.has_move(next.time, until))
         };
         let is_initial = |value: &Evaluation| (value.position.step, value.position.epoch) == (0, 0);
@@ -186,8 +214,9 @@ impl Evaluations {
             || previous.is_some_and(is_initial);
         let has_early_save = self.order.early_save().is_some();
         let (nearest, doubt) = match (previous.filter(|_| !has_trained), next) {
-            (Some(previous), _) if start.saturating_sub(previous_time) <= wait => {
-                // It may save first, and validate for longer than it trains.
+            (Some(previous), _)
+                if gap <= wait && (!may_validate || (is_final && next.is_none())) =>
+            {
                 let is_unsure = is_apart && has_early_save && self.moves.is_empty();
                 (previous, is_unsure.then_some(Doubt::MayBeLater))
             }
@@ -205,6 +234,26 @@ impl Evaluations {
                 (!is_before_next).then_some(Doubt::MayBeEarlier),
             ),
         };
+        let mut own = self.last_value(nearest, (start, end), (!is_final).then_some(until))?;
+        // A move during the save may have been printed before it.
+        if is_apart && trains_on && self.has_move(start, end + DELAY_MAX) {
+            own.value = None;
+        }
+        own.doubt = match own.value {
+            None if nearest.value.is_some() => Some(Doubt::Undecided),
+            _ => doubt,
+        };
+        Some(Place::At(own))
+    }
+
+    /// The last value of the evaluation that is nearest to a checkpoint. It has no number if another one fits, too. `None` if it may still
+    /// come after `until`.
+    fn last_value(
+        &self,
+        nearest: &Evaluation,
+        (start, end): (Duration, Duration),
+        until: Option<Duration>,
+    ) -> Option<Evaluation> {
         // Values that arrive together have the same time. The last one of a step counts.
         let together = self
             .latest
@@ -219,7 +268,7 @@ impl Evaluations {
                 .take_while(|other| other.is_repeat)
                 .last()
                 .unwrap_or(&nearest);
-            if !is_final && self.may_be_replaced(&nearest, until) {
+            if until.is_some_and(|until| self.may_be_replaced(&nearest, until)) {
                 return None;
             }
             // A mean that ran for most of the last epoch is one of the training. The checkpoint may then be from the end of that epoch.
@@ -235,8 +284,16 @@ impl Evaluations {
             }
         }
         let is_other = |other: &Evaluation| other.position.epoch != nearest.position.epoch;
-        let is_within =
-            |other: &Evaluation| other.time > start + DELAY_MAX && other.time + DELAY_MAX < end;
+        // The first process reports when it has saved, while others still write. But a save in the background may last until the next value.
+        let earlier = self.latest.iter().rfind(|other| other.time < start);
+        let began_for_it = earlier.is_none_or(|earlier| {
+            let is_nearer = nearest.time.saturating_sub(start) < start.saturating_sub(earlier.time);
+            (is_nearer && self.has_saved_first())
+                || (start > earlier.time + DELAY_MAX && self.has_move(earlier.time, start))
+        });
+        let is_within = |other: &Evaluation| {
+            !began_for_it && other.time > start + DELAY_MAX && other.time + DELAY_MAX < end
+        };
         let is_during = |other: &Evaluation| (start..=end).contains(&other.time);
         if together.into_iter().any(is_other)
             || self
@@ -246,10 +303,6 @@ impl Evaluations {
         {
             nearest.value = None;
         }
-        // A move during the save may have been printed before it.
-        if is_apart && trains_on && self.has_move(start, end + DELAY_MAX) {
-            nearest.value = None;
-        }
         // A running mean may also have a new step with each value.
         let mut later = self.latest.iter().filter(|other| other.time > nearest.time);
         if nearest.time > end + DELAY_MAX
@@ -257,8 +310,7 @@ impl Evaluations {
         {
             nearest.value = None;
         }
-        nearest.doubt = doubt;
-        Some(Place::At(nearest))
+        Some(nearest)
     }
 
     /// Whether a value may be the running mean of a validation that is not over at `until`. A pause alone shows nothing: a batch may be slow.
@@ -286,8 +338,9 @@ impl Evaluations {
         match place {
             Place::At(own) if !self.are_expected => self.marks.has_gone_on(own, end),
             Place::At(own) => self.has_any_after(own.time.max(end)),
-            Place::Start => true,
-            Place::After(_) => self.are_expected && self.has_move(end + DELAY_MAX, Duration::MAX),
+            Place::After(_) | Place::Start => {
+                self.are_expected && self.has_move(end + DELAY_MAX, Duration::MAX)
+            }
         }
     }
 

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::order::{Order, may_be_epoch};
 use super::{DELAY_MAX, Evaluation, MOVES_MAX, Place};
 
 /// How long a checkpoint waits for a line that may never come.
@@ -33,12 +34,14 @@ impl Marks {
             .any(|line| line.value.is_some() && line.position.epoch > own.position.epoch)
     }
 
-    /// See [`Evaluations::place`](super::Evaluations::place). With `is_final`, nothing more will be known.
+    /// See [`Evaluations::place`](super::Evaluations::place). With `is_final`, nothing more will be known. `saves_first`:
+    /// whether the program has trained and saved before its first line.
     pub fn place(
         &self,
         (start, end): (Duration, Duration),
         until: Duration,
         is_final: bool,
+        (order, saves_first): (&Order, bool),
     ) -> Option<Place> {
         let is_early = |first: &Evaluation| first.time + DELAY_MAX < start;
         let has_headings = || self.lines.front().is_some_and(is_early);
@@ -71,11 +74,18 @@ impl Marks {
         let before = earlier.find(|one| one.position.epoch != epoch);
         let is_due = before.is_some_and(|before| previous.time.saturating_sub(before.time) >= gap);
         let may_wait = !is_final && (is_due || wait < WAIT_MAX);
+        // With one save for each line, the program keeps the order of its first epoch, whichever line is nearer.
+        let is_later = match !is_within && epoch > 0 && order.is_first_after(previous) {
+            true if saves_first => may_be_epoch(gap, wait) || wait < gap,
+            true if next.is_some_and(|next| next.position.epoch == epoch) => wait < gap,
+            true => wait < gap && order.is_at_once(previous.time, wait),
+            false => wait < gap,
+        };
         match next {
-            Some(next) if wait < gap && (!is_within || next.position.epoch == epoch) => {
+            Some(next) if is_later && (!is_within || next.position.epoch == epoch) => {
                 Some(at(next))
             }
-            None if wait < gap && !is_within && may_wait => None,
+            None if is_later && !is_within && may_wait => None,
             _ => Some(at(previous)),
         }
     }
@@ -83,6 +93,7 @@ impl Marks {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Evaluations;
     use super::*;
     use crate::executor::trial::Position;
 
@@ -105,19 +116,25 @@ mod tests {
 
     /// The epochs of the checkpoints of three epochs that go like `story`: `head` and `loss` are lines, and a number is milliseconds.
     fn epochs(story: &str) -> Vec<u64> {
-        let (mut marks, mut now, mut saves) = (Marks::default(), Duration::ZERO, Vec::new());
+        let (mut lines, mut now) = (Evaluations::new(false), Duration::ZERO);
+        let (mut last, mut places) = (None, Vec::new());
         for (epoch, word) in (1..=3).flat_map(|n| story.split(' ').map(move |word| (n, word))) {
             match (word, word.parse()) {
-                ("save", _) => saves.push(now),
+                ("save", _) => {
+                    places.extend(last.replace(now).map(|at| lines.final_place(at, at, now)));
+                    lines.add_save(now..now);
+                }
                 (_, Ok(ms)) => now += Duration::from_millis(ms),
-                _ => marks.add(line(now, epoch, word == "loss")),
+                _ => lines.add(line(now, epoch, word == "loss")),
             }
+            now += Duration::from_millis(1);
         }
-        let epoch = |time| match marks.place((time, time), Duration::MAX, true) {
-            Some(Place::At(at)) => at.position.epoch,
+        places.extend(last.map(|at| lines.final_place(at, at, Duration::MAX)));
+        let epoch = |place| match place {
+            Place::At(at) => at.position.epoch,
             _ => 0,
         };
-        saves.into_iter().map(epoch).collect()
+        places.into_iter().map(epoch).collect()
     }
 
     #[test]
@@ -142,6 +159,8 @@ mod tests {
             "1500 loss save",
             "1500 loss 100 save",
             "1500 save 400 loss",
+            "700 loss 1500 save",
+            "700 save 1500 loss",
             "1500 head save",
             "1500 save 5 head",
             "head 1500 save",

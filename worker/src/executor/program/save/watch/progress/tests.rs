@@ -243,6 +243,20 @@ fn a_limit_does_not_cost_a_checkpoint_that_was_closed_and_like_the_one_before() 
     check("value a=5 100 hurry crash", &[]);
 }
 
+#[test]
+fn a_value_that_comes_while_other_processes_still_save_belongs_to_that_checkpoint() {
+    let story = "2000 a/x=1 400 value 1000 a/y=1 ".repeat(2) + "100 exit";
+    check(&story, &["a [1, 1] at 1", "a [1, 1] at 2"]);
+}
+
+#[test]
+fn a_validation_may_take_longer_than_the_training() {
+    let story = format!("start {}100 exit", "700 a=5 1500 value ".repeat(3));
+    let progress = check(&story, &["a [5] at 1", "a [5] at 2", "a [5] at 3"]);
+    assert!(!progress.is_order_unclear(true));
+    check("start 700 a=5 9000 value 9000 exit", &["a [5] at 1"]);
+}
+
 /// `a<3000`: the file was written under another name, for so many milliseconds.
 #[test]
 fn a_renamed_file_belongs_to_the_evaluation_before_its_writing() {
@@ -338,7 +352,7 @@ fn checkpoints_between_evaluations_get_no_value() {
         &["a [5] after 0", "a [5] after 0"],
     );
     check("value 900 a=5 500 a=5 100", &["a [5] after 1"]);
-    check("a=1 900 value 900 a+1 100 exit", &["a [2] near 1"]);
+    check("value a=1 900 value 900 a+1 100 exit", &["a [2] near 2"]);
 }
 
 #[test]
