@@ -124,6 +124,18 @@ def test_a_prefix_with_any_file_is_refused_also_behind_an_empty_page(fleet):
     assert "it has notes.txt" in refusal(fleet, "data")
 
 
+def test_a_new_coordinator_starts_although_another_one_disturbs_its_probe(fleet):
+    error = f"<Error><Key>{fleet.prefix}/probe</Key><Code>UnknownError</Code><Message>UnknownError</Message></Error>"
+    answers = [f"<DeleteResult>{error}</DeleteResult>".encode()] * 2
+
+    def as_ceph(request):
+        return "?delete" in request.path and answers and request.respond(200, answers.pop())
+
+    fleet.proxy.fault = as_ceph
+    fleet.coordinator()
+    assert not answers and "probe" not in fleet.objects()
+
+
 def test_a_backup_keeps_the_checkpoints_of_a_running_trial_until_gc_frees_them(fleet):
     fleet.coordinator(orphan_seconds=2)
     fleet.worker()

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bonfire_web::bucket::{self, Bucket};
 use bytes::Bytes;
@@ -30,6 +30,9 @@ const RETRIES_MAX: usize = 4;
 const DELETE_MAX: usize = 1_000;
 /// Name of the object with which the rights are tested.
 pub(super) const PROBE: &str = "probe";
+/// How long its deletion is tried again, and the pause between two attempts.
+const PROBE_RETRY_MAX: Duration = Duration::from_secs(5);
+const PROBE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Parts of the errors that waiting does not solve.
 const REFUSALS: [&str; 5] = [
     "400 Bad Request",
@@ -86,7 +89,16 @@ impl Client {
         self.check_conditions(content.clone()).await;
         self.check_signed(content).await;
         self.list(PROBE).await?;
-        self.delete(vec![PROBE.to_owned()]).await
+        // Ceph fails a deletion while another coordinator that starts writes the probe.
+        let deadline = Instant::now() + PROBE_RETRY_MAX;
+        loop {
+            match self.delete(vec![PROBE.to_owned()]).await {
+                Err(fault) if fault.kind == FaultKind::Unavailable && Instant::now() < deadline => {
+                    tokio::time::sleep(PROBE_RETRY_PAUSE).await;
+                }
+                deleted => return deleted,
+            }
+        }
     }
 
     /// The objects whose names start with `start`.
