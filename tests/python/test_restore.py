@@ -266,6 +266,9 @@ def test_drills_notice_a_lost_file_and_a_copy_of_the_bucket_gives_a_fleet(fleet)
         for name in names:
             fleet.s3.copy_object(Bucket=BUCKET, Key=f"{fleet.prefix}-{copy}/{name}", CopySource=key(name))
     assert restore(fleet, "first", "--store", f"{fleet.store}-drill") == (0, [])
+    for name, store in ("beside", f"{fleet.store}-2"), ("nested", f"{fleet.store}/drill"):
+        done = offline(fleet, name, "coordinator", "restore", "fleet.backup", "--store", store)
+        assert done.returncode == 0 and (f"is inside {fleet.store}," in done.stderr) == (name == "nested")
     fleet.s3.delete_object(**key(early))
     done = offline(fleet, fleet.data, "coordinator", "backup", "later.backup")
     assert (done.returncode, json.loads(done.stdout)["lacks"]) == (1, ["file 0/early"])

@@ -6,15 +6,15 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use bonfire_client::{Error, cannot_write, text};
-use bonfire_coordinator::{RESTORING, Restored, inherit_jobs, restore_backup};
+use bonfire_coordinator::{RESTORING, Restored, inherit_jobs, restore_backup, store_of};
 use serde_json::json;
 
 use super::backup::print_with_gaps;
 use crate::args::Global;
 use crate::connect::signals::Signals;
 use crate::output::errors::Outcome;
-use crate::output::note;
 use crate::output::progress::Transfer;
+use crate::output::{note, warn_always};
 
 pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outcome {
     let data = global.data_dir();
@@ -36,6 +36,10 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
             "check that this file is an undamaged one of bonfire coordinator backup, and that the disk has enough space",
         )
     })?;
+    if let Some((old, new)) = store_of(&data).zip(store) {
+        warn_if_nested(&old, new);
+        warn_if_nested(new, &old);
+    }
     let restored = finish(&data, store).await.inspect_err(|_| {
         let _ = fs::remove_dir_all(&data);
     })?;
@@ -65,6 +69,16 @@ pub async fn restore(global: &Global, file: &Path, store: Option<&str>) -> Outco
     );
     let hint = "the rest is restored, and can be started";
     print_with_gaps(document, line, &restored.gaps).map_err(|e| e.context(data).hint(hint))
+}
+
+/// Each fleet leaves the files of the other alone, but tools that delete a prefix do not.
+fn warn_if_nested(outer: &str, inner: &str) {
+    let folder = format!("{}/", outer.trim_end_matches('/'));
+    if inner.trim_end_matches('/').starts_with(&folder) {
+        warn_always(&format!(
+            "{inner} is inside {outer}, so deleting that prefix deletes the files of both fleets; to avoid this, restore to a prefix beside the backup's"
+        ));
+    }
 }
 
 /// Marks the directory as unfinished, and empties it if an earlier restore was interrupted. Returns the locked mark.
