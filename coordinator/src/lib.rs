@@ -39,6 +39,7 @@ pub use config::error::{RunError, StartError};
 pub use config::pools::{PoolConfig, read_pool_file};
 pub use config::store::{StoreFault, parse_store_address};
 pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, parse_join_address};
+pub use peers::is_silent_member;
 pub use replication::group::node_of;
 pub use server::connections::raise_open_files_limit;
 pub use server::running::RunningCoordinator;

@@ -229,10 +229,12 @@ def test_a_backup_is_whole_on_a_follower_that_was_away_and_fails_on_a_stopped_on
         assert metrics and json.loads(one.run("trial", "metrics", "empty/0", "-o", "json")) == metrics
 
 
-def test_an_unfinished_restore_is_named_before_a_missing_join(tmp_path):
+def test_a_stopped_member_warns_of_a_new_token_and_names_an_unfinished_restore(tmp_path):
     with coordinators(tmp_path) as three:
         three.wait()
         data = tmp_path / str(next(iter(three.processes)))
+    done = subprocess.run([BONFIRE, "token", "rotate", "--data", data], capture_output=True, text=True, check=True)
+    assert "the others accept the old token" in done.stderr
     (data / "restoring").touch()
     done = subprocess.run([BONFIRE, "sweep", "list", "--data", data], capture_output=True, text=True)
     assert "has not finished" in done.stderr

@@ -5,7 +5,8 @@ use std::path::Path;
 use bonfire_client::documents::now;
 use bonfire_client::{Error, text};
 use bonfire_coordinator::{
-    NamedToken, Role, TokensError, create_token, list_tokens, revoke_token, rotate_token,
+    NamedToken, Role, TokensError, create_token, is_silent_member, list_tokens, revoke_token,
+    rotate_token,
 };
 use bonfire_domain::WallMs;
 use bonfire_domain::view::time_text;
@@ -16,7 +17,7 @@ use crate::connect::identity::check_own_directory;
 use crate::connect::local::{Owner, is_listening};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left};
-use crate::output::{is_json, note, print_result};
+use crate::output::{is_json, note, print_result, warn_always};
 
 pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
     let data = global.data_dir();
@@ -85,6 +86,11 @@ async fn rotate(data: &Path) -> Outcome {
     if Owner::of(data) != Owner::Fleet && is_listening(data).await {
         let text = format!("a command such as run or serve uses {}", data.display());
         return Err(Error::failed(text).hint("try again when it has ended"));
+    }
+    if is_silent_member(data).await {
+        warn_always(
+            "this coordinator does not answer: the others accept the old token until it runs again",
+        );
     }
     rotate_token(data).map_err(token_failure)?;
     let file = data.join("token").display().to_string();

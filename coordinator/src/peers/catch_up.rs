@@ -39,15 +39,28 @@ pub(crate) async fn catch_up(data: &Path) -> Result<Vec<ReportBatch>, Behind> {
     }
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let (_, token) = discover(data).ok_or(Behind::Stopped)?;
         // Read each time, because the group may change.
-        let text = std::fs::read(data.join(FILE)).unwrap_or_default();
-        let nodes = serde_json::from_slice(&text).map_err(|_| Behind::Stopped)?;
+        let (nodes, token) = read_group(data).ok_or(Behind::Stopped)?;
         match try_once(&nodes, &token, deadline).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
             result => return result,
         }
     }
+}
+
+/// Whether the directory belongs to one of several coordinators, and that one is stopped or hangs.
+pub async fn is_silent_member(data: &Path) -> bool {
+    let own_status = async {
+        let (nodes, token) = read_group(data)?;
+        status_of(nodes.addresses.get(&nodes.own_id)?, &token).await
+    };
+    has_others(data) && own_status.await.is_none()
+}
+
+fn read_group(data: &Path) -> Option<(Coordinators, Token)> {
+    let (_, token) = discover(data)?;
+    let text = std::fs::read(data.join(FILE)).ok()?;
+    Some((serde_json::from_slice(&text).ok()?, token))
 }
 
 async fn try_once(

@@ -50,6 +50,7 @@ use crate::tracking::tracker::merge;
 
 pub(crate) use bootstrap::read_nodes;
 pub(crate) use catch_up::catch_up;
+pub use catch_up::is_silent_member;
 use forwarding::{forward, wait_until_replaced};
 use interface::PeerServer;
 pub(crate) use start::start;
