@@ -45,7 +45,7 @@ pub async fn manifest(
 fn download_failure(error: ClientError, digest: Digest, trial: &str) -> Error {
     let failure = match error {
         ClientError::NotFound(_) => Error::failed(format!(
-            "blob {} is missing on the coordinator, or was damaged and set aside there",
+            "blob {} is missing on the coordinator, or was damaged and set aside there; if the trial runs, a newer checkpoint may just have replaced this one",
             digest.hex()
         )),
         error => Error::from(error),

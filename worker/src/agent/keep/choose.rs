@@ -89,8 +89,12 @@ impl Rules<'_> {
             .map(|patterns| compile(patterns, &mut choice.invalid_patterns));
         files.sort_by_key(|file| std::cmp::Reverse(file.changed));
         let mut wanted = Vec::new();
+        // The program was stopped just after it had opened its checkpoint. Beside other files, an empty one may be a marker.
+        let is_unsaved = |file: &WrittenFile| file.role == Role::Unsaved;
+        let is_empty = !files.iter().any(|file| is_unsaved(file) && file.bytes > 0);
         for file in files {
             match self.refusal(&file, patterns.as_ref()) {
+                None if is_empty && is_unsaved(&file) => choice.leave_out(file.name, "empty"),
                 Some(reason) => choice.leave_out(file.name, reason),
                 None => wanted.push(file),
             }
