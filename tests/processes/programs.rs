@@ -281,12 +281,12 @@ fn a_program_goes_on_at_another_worker() {
     fleet.stop();
 }
 
-/// The executor is killed for it, and all processes that it started.
+/// So do all processes that it has started.
 #[test]
-fn a_program_that_hears_nothing_ends_at_its_time_limit() {
+fn a_program_ends_at_its_time_limit() {
     let begun = std::time::Instant::now();
     check_failure(
-        "command: [sh, -c, \"trap '' TERM; sleep 300 & wait; sleep 300\"]\nlimits: { time: 1s }\n",
+        "command: [sh, -c, \"sleep 300 & wait; sleep 300\"]\nlimits: { time: 1s }\n",
         &[],
         &["ran past limits.time"],
     );

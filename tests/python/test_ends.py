@@ -207,6 +207,27 @@ weights(f"{rank}.bin", rank, 2_000_000); bonfire.save(f"{rank}.bin", epoch=1, sh
     assert next(slow.exported().rglob("1.bin")).read_bytes() == weights(1, 2 * MB)
 
 
+def test_a_program_may_save_at_its_time_limit(slow):
+    slow.worker()
+    script = """
+def save(*_):
+    time.sleep(0.2); weights("last.pt", 1, 100); sys.exit(0)
+signal.signal(signal.SIGTERM, save); time.sleep(600)
+"""
+    slow.submit(script, checkpoint={"files": "last.pt"}, limits={"time": "4s"})
+    slow.ended()
+    assert "ran past limits.time" in slow.trial()["reason"]
+    assert slow.exported().read_bytes() == weights(1, 100)
+
+
+def test_a_checkpoint_that_was_only_opened_is_not_kept_as_a_file(slow):
+    slow.worker()
+    slow.submit('open("last.pt", "w"); sys.exit(1)', checkpoint={"files": "last.pt"}, retry={"attempts": 1})
+    slow.ended()
+    assert slow.trial()["artifacts"] == []
+    assert "(empty): last.pt" in slow.run("trial", "logs", "last/0")
+
+
 def test_a_worker_that_leaves_finishes_its_upload_whatever_the_exit_code(slow):
     worker = slow.worker(rate=2 * MB)
     script = """

@@ -60,7 +60,7 @@ impl SlotState {
         }
     }
 
-    /// Kills the program, or stops the training after its step. Only the first reason counts.
+    /// Ends the program, or stops the training after its step. Only the first reason counts.
     pub(super) fn end_by_force(&mut self, reason: KillReason) {
         let (Some(current), Some(process)) = (&mut self.current, &self.process) else {
             return self.kill(reason);
@@ -75,10 +75,12 @@ impl SlotState {
         }
         current.last_progress = Instant::now();
         current.ending.lines = process.lines.last();
-        let program = current.program.iter();
+        // A program whose time is over is healthy, so it may save as at a pause. Its executor kills it if it does not end.
+        let save = reason == KillReason::TimeLimit && current.has_program();
+        let program = current.program.iter().filter(|_| !save);
         let pids: Vec<u32> = program.flat_map(|p| p.processes(process.pid)).collect();
         self.kill_reason = Some(reason);
-        self.send_order(ExecutorOrder::End { save: false });
+        self.send_order(ExecutorOrder::End { save });
         pids.into_iter().for_each(|pid| send(pid, Signal::SIGKILL));
     }
 
@@ -122,7 +124,7 @@ impl SlotState {
                 if let Some(program) = &current.program {
                     remove_preloader(&program.spool, process.pid);
                 }
-                // A model may have finished its training while it was storing. A program was killed, whatever its executor has seen.
+                // A model may have finished its training while it was storing. A program was ended, whatever its executor has seen.
                 if *end != AttemptEnd::Reached || current.program.is_some() {
                     let lines = std::mem::take(&mut ending.lines);
                     *end = self.decide_end(None, false, &lines);

@@ -43,7 +43,7 @@ impl Run<'_> {
         let stop = self.follow(&mut writing);
         let (status, kernel_oom) = self.started.child.status();
         let was_ended = || self.is_at_rung || sigterm::wait(signal_delay(&status));
-        // At a limit, the agent sends an order and kills the program at the same time.
+        // At a limit of memory or progress, the agent sends an order and kills the program at the same time.
         let is_killed = status
             .as_ref()
             .is_ok_and(|status| status.signal() == Some(libc::SIGKILL));
@@ -237,7 +237,7 @@ impl Run<'_> {
             Some(code) if code == 128 + libc::SIGTERM => Exit::Clean,
             _ => Exit::AfterSignal,
         };
-        // For example, the agent has killed it at `limits.time`.
+        // For example, the agent has killed it at `limits.no_progress`.
         if code != Some(0) && !self.is_past_rung() {
             self.evaluations.interrupt();
         }
