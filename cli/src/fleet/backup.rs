@@ -63,8 +63,7 @@ pub async fn backup(global: &Global, file: &Path) -> Outcome {
     });
     let document = json!({ "file": file, "bytes": bytes, "store": store });
     let line = format!("{file} is written: {}{rest}", text::bytes(bytes));
-    let hint =
-        "keep the last whole backup; with several coordinators, make this one on another that runs";
+    let hint = "keep the last whole backup; if only this one of several coordinators lacks something, make the backup on another";
     print_with_gaps(document, line, &gaps).map_err(|e| e.context(file).hint(hint))
 }
 
