@@ -281,9 +281,12 @@ impl Leader {
             next.map(|attempt| (worker.id(), attempt))
                 .collect::<Vec<_>>()
         };
+        // Those that are already moving will take idle slots, also if they belong to other sweeps.
+        let all = cluster.workers().flat_map(queued);
+        let moving = all.filter(|(_, id)| self.is_taken_back(time, *id)).count();
         let mut orders = Vec::new();
         for (worker, id) in cluster.workers().flat_map(queued) {
-            if orders.len() == idle {
+            if moving + orders.len() >= idle {
                 break;
             }
             let trial = sweep.live_trial(id.trial.number);

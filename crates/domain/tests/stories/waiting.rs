@@ -5,9 +5,9 @@ use bonfire_domain::leader::Input;
 use bonfire_domain::order::{Unreachable, WorkerEvent, WorkerStatus};
 use bonfire_domain::{AttemptId, SweepId, WorkerId, view};
 
-use super::noop;
 use super::programs::{join, program};
 use super::story::Story;
+use super::{SOBOL, noop};
 
 const FULL: &str = "the disk of worker w1 is full or read-only (/data: no space): free some space there or repair it, then it continues by itself";
 
@@ -237,4 +237,19 @@ fn a_worker_that_is_started_again_is_not_listed_as_lost() {
     assert_eq!(story.cluster.workers().count(), 2);
     story.pass(10_000);
     assert_eq!(lost(&story), ["w1", "w2"]);
+}
+
+/// The others would only be queued again, each as a new attempt.
+#[test]
+fn only_one_queued_trial_moves_for_an_idle_slot() {
+    let mut story = Story::new();
+    story.join(1, 2);
+    let search = SOBOL.replace("SCHEDULER", "none");
+    story.submit(&noop(&search));
+    let second = noop(&search.replace("trials: 3", "trials: 1"));
+    story.submit(&second.replace("name: story", "name: second"));
+    story.join(2, 1);
+    story.pass(600);
+    story.pass(100);
+    assert_eq!(story.text.matches("TakeBack").count(), 1, "{}", story.text);
 }
