@@ -41,6 +41,11 @@ def test_memory_is_what_validate_says_also_for_a_resume_and_a_new_member(tmp_pat
 def test_a_model_that_cannot_fit_is_refused_before_it_starts(tmp_path):
     write_spec(tmp_path, 40, 16, {"hidden": [40_000], "layers": 64})
     done = alone(tmp_path, "validate", "s.yaml")
+    assert done.returncode == 0 and "TiB of memory" in done.stderr, done.stderr
+    (tmp_path / "texts.csv").write_text("t,y\n" + "".join(f"text {row},{row}.5\n" for row in range(40)))
+    data = {"dataset": "./texts.csv", "text": {"column": "t", "context": 8}}
+    write_spec(tmp_path, 40, 16, {"kind": "transformer", "width": 16_384, "layers": 128}, data=data)
+    done = alone(tmp_path, "validate", "s.yaml")
     assert done.returncode == 2 and "FSDP" in done.stderr, done.stderr
     write_spec(tmp_path, 40, 16, {"hidden": [4_000], "layers": 3}, resources={"memory": "256MiB"})
     for verb in ["validate", "run"]:
