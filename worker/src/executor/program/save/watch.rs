@@ -6,6 +6,7 @@ mod listing;
 mod others;
 mod progress;
 mod ranks;
+mod rival;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,6 +24,7 @@ use self::copies::Copies;
 use self::listing::Listing;
 use self::others::{Member, Others};
 use self::progress::{Complete, Progress};
+use self::rival::Rival;
 use super::shards::delete;
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
@@ -40,8 +42,11 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 const PAUSE_FACTOR: u32 = 10;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+/// The folder in the working directory that gets the [`Rival`], which is then kept like any other file.
+const RIVAL: &str = "possibly-best";
 const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
-trains, and then after each validation. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
+trains, and then after each validation; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
+the epoch in a line of its own when it begins, or call bonfire.save";
 
 /// The copy of a complete checkpoint.
 pub struct Found {
@@ -119,6 +124,7 @@ impl Watcher {
             writers: BTreeSet::new(),
             count: 0,
             held: None,
+            rival: Rival::new(),
             last_seen: None,
             problem: String::new(),
             found: sender,
@@ -229,6 +235,7 @@ struct Watch {
     count: u64,
     /// See [`Progress::take_doubtful`].
     held: Option<(Found, Range<Duration>)>,
+    rival: Rival<PathBuf>,
     /// The last checkpoint that the program has begun.
     last_seen: Option<PathBuf>,
     /// The last error that was logged.
@@ -280,6 +287,18 @@ impl Watch {
         if self.progress.is_order_unclear(exit == Exit::Clean) {
             self.outbox.warn("checkpoint-order", UNCLEAR_ORDER);
         }
+        if !self.progress.is_order_shown(exit == Exit::Clean)
+            && let Err(error) = self.keep_rival()
+        {
+            self.log(&error);
+        }
+        for path in self
+            .progress
+            .further_changes()
+            .filter(|_| exit != Exit::Clean)
+        {
+            eprintln!("the last version of {} may be incomplete", path.display());
+        }
         match (self.progress.pending(), &self.last_seen) {
             (Some(path), _) => eprintln!(
                 "the last version of {} may be incomplete, so it counts as a file and not as a checkpoint",
@@ -291,6 +310,15 @@ impl Watch {
             ),
             (None, _) => {}
         }
+    }
+
+    fn keep_rival(&mut self) -> io::Result<()> {
+        let Some(copy) = self.rival.found.take() else {
+            return Ok(());
+        };
+        let folder = self.work.join(RIVAL);
+        std::fs::create_dir_all(&folder)?;
+        std::fs::rename(&copy, folder.join(copy.file_name().unwrap_or_default()))
     }
 
     /// Returns the pause before the next look.
@@ -364,6 +392,7 @@ impl Watch {
         }
         self.writers.clear();
         self.count += 1;
+        let mut is_best = false;
         if let Place::At(Evaluation {
             value: Some(value), ..
         }) = place
@@ -373,6 +402,7 @@ impl Watch {
                 .is_none_or(|(_, best)| self.goal.order(value, *best).is_lt())
         {
             self.best = Some((path.clone(), value));
+            is_best = true;
         }
         let parts = self.progress.last_parts().to_vec();
         let has_all = |folder: &&Path| parts.iter().all(|part| part.starts_with(folder));
@@ -383,6 +413,11 @@ impl Watch {
             best: self.best.clone(),
         };
         let folder = self.saves.join(format!("watched-{}", self.count));
+        let spare = self.saves.join(format!("rival-{}", self.count));
+        let keep = || self.copies.arrange(&origin, &parts, &spare).ok();
+        for unused in self.rival.add(&place, is_best, keep) {
+            unused.parent().into_iter().for_each(delete);
+        }
         match self.copies.arrange(&origin, &parts, &folder) {
             Ok(copy) => {
                 let found = Found {

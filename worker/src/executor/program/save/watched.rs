@@ -12,7 +12,8 @@ use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
 const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it. That is wrong if \
-the program saves before it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
+the program saves before it validates; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
+the epoch in a line of its own when it begins, or call bonfire.save";
 
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";

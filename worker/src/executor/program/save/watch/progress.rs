@@ -91,8 +91,24 @@ impl Progress {
 
     /// Whether checkpoints have got the value after them, and the end of the program has not shown that this is right.
     pub fn is_order_unclear(&self, is_clean: bool) -> bool {
-        let is_shown = is_clean && !self.is_signalled && self.evaluations.ends_with_value();
-        self.has_assumed_order && !is_shown
+        self.has_assumed_order && !self.is_order_shown(is_clean)
+    }
+
+    /// Whether the end of the program has shown that it is right to give checkpoints the value after them.
+    pub fn is_order_shown(&self, is_clean: bool) -> bool {
+        self.has_assumed_order
+            && is_clean
+            && !self.is_signalled
+            && self.evaluations.ends_with_value()
+    }
+
+    /// The files, such as `best.pt`, that have changed since the last checkpoint and are no part of the pending one.
+    pub fn further_changes(&self) -> impl Iterator<Item = &PathBuf> {
+        let is_further = |path: &&PathBuf| {
+            self.before.get(*path) != self.current.get(*path)
+                && self.save.as_ref().is_none_or(|save| !save.has(path))
+        };
+        self.current.keys().filter(is_further)
     }
 
     pub fn last_parts(&self) -> &[PathBuf] {
@@ -306,7 +322,10 @@ impl Progress {
             || lifetime >= REWRITE_PAUSE_MIN
             || self.evaluations.has_any_after(save.start)
             || self.looks_finished(save);
-        if (save.copy == CopyState::Checked || save.intact.is_some()) && was_watched {
+        // One process may train on and save alone after the others have been ended.
+        let lacks_part = self.is_signalled && save.parts.len() < self.last_parts.len();
+        let is_copied = save.copy == CopyState::Checked || save.intact.is_some();
+        if is_copied && was_watched && !lacks_part {
             let place = self
                 .evaluations
                 .final_place(save.start, save.end, save.end + lifetime);

@@ -12,7 +12,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// `best` is a further file.
 #[track_caller]
 fn check(story: &str, expected: &[&str]) -> Progress {
-    let mut progress = Progress::new(Files::new(), None, true);
+    let mut progress = Progress::new(Files::new(), None, true).with_processes(2);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
     let (mut step, mut epoch, mut appended) = (0, 0, false);
@@ -257,6 +257,14 @@ fn a_validation_may_take_longer_than_the_training() {
     check("start 700 a=5 9000 value 9000 exit", &["a [5] at 1"]);
 }
 
+#[test]
+fn a_process_that_goes_on_alone_after_a_signal_makes_no_checkpoint() {
+    check(
+        "value rank0=1 rank1=1 6000 signal rank1=1 2000 rank1=1 2000 rank1=1 100 exit",
+        &["rank0 [1] at 1"],
+    );
+}
+
 /// `a<3000`: the file was written under another name, for so many milliseconds.
 #[test]
 fn a_renamed_file_belongs_to_the_evaluation_before_its_writing() {
@@ -352,7 +360,7 @@ fn checkpoints_between_evaluations_get_no_value() {
         &["a [5] after 0", "a [5] after 0"],
     );
     check("value 900 a=5 500 a=5 100", &["a [5] after 1"]);
-    check("value a=1 900 value 900 a+1 100 exit", &["a [2] near 2"]);
+    check("value a=0 900 value 900 a+2 100 exit", &["a [2] near 2"]);
 }
 
 #[test]
