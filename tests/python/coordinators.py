@@ -30,6 +30,8 @@ class Coordinators:
         self.token = "ab" * 32
         self.processes: dict[int, subprocess.Popen] = {}
         self.others: list[subprocess.Popen] = []
+        # How much longer a start may take, because it reads, copies and stores a large state.
+        self.state_seconds = 0
 
     def start(self, port: int, *more: str) -> None:
         arguments = ["--data", self.folder / str(port), "--port", str(port), "--join", self.addresses, *more]
@@ -77,7 +79,7 @@ class Coordinators:
                 assert len(self.ports) == 1 or time.monotonic() - began > 9, done.stderr
             return None
 
-        return wait_until(roles_with_a_leader, 120, details=self.logs)
+        return wait_until(roles_with_a_leader, 120 + self.state_seconds, details=self.logs)
 
     def listens(self, port: int) -> bool:
         with socket.socket() as probe:
@@ -90,7 +92,7 @@ class Coordinators:
         """Until all are there."""
         wait_until(
             lambda: len(roles := self.roles()) >= len(self.ports) and "away" not in roles.values(),
-            120,
+            120 + self.state_seconds,
             details=self.roles,
         )
 
@@ -149,11 +151,13 @@ def coordinators(
     three = Coordinators(folder, count, disks)
     if first:
         three.token = (first / "token").read_text().strip()
+        three.state_seconds = sum(file.stat().st_size for file in first.glob("log/*.snap")) // 10**6
         first.rename(folder / str(three.ports[0]))
     for port in three.ports:
         three.start(port, *more)
     try:
-        wait_until(lambda: all(three.listens(port) for port in three.ports), 60, details=three.logs)
+        seconds = 60 + three.state_seconds
+        wait_until(lambda: all(three.listens(port) for port in three.ports), seconds, details=three.logs)
         three.leader()  # they listen before one of them leads
         yield three
     finally:

@@ -279,7 +279,7 @@ def test_a_large_fleet_replaces_coordinators_and_is_restored(fleet, monkeypatch,
             return others, min(snapshot(three.folder / str(other))[0] for other in others)
 
         def check_no_election(before):
-            assert term() == before
+            assert term() == before, three.logs()
 
         behind = min(set(three.ports) - {three.leader()})
         others, index = leave_behind(behind)
