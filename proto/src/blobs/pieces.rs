@@ -4,6 +4,7 @@
 //! The store verifies the checksum of each piece. So an upload with all its pieces has the right content.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,6 +12,7 @@ use std::time::Instant;
 use bonfire_domain::Digest;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
+use memmap2::MmapMut;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
 
@@ -65,10 +67,7 @@ impl Reader {
         let piece = match &self.source {
             Source::Bytes(all) => all.slice(range.start as usize..range.end as usize),
             Source::File(file, path) => {
-                let mut piece = vec![0; (range.end - range.start) as usize];
-                let read = file.read_exact_at(&mut piece, range.start);
-                read.map_err(|e| ClientError::local(path, &e))?;
-                piece.into()
+                read_range(file, &range).map_err(|e| ClientError::local(path, &e))?
             }
         };
         self.hash.update(&piece);
@@ -82,6 +81,14 @@ impl Reader {
         }
         Ok(piece)
     }
+}
+
+/// Reads a piece into memory that returns to the system when it is dropped. glibc's allocator would keep freed pieces for each thread that
+/// has read one, which adds up to several times [`MEMORY_BYTES_MAX`].
+fn read_range(file: &File, range: &Range<u64>) -> std::io::Result<Bytes> {
+    let mut piece = MmapMut::map_anon((range.end - range.start) as usize)?;
+    file.read_exact_at(&mut piece, range.start)?;
+    Ok(Bytes::from_owner(piece))
 }
 
 impl HttpClient {
