@@ -40,6 +40,8 @@ impl MainLoop {
         for output in outputs {
             match output {
                 Output::Persist(batch) => self.log.persist(batch),
+                // A follower with a full disk does not respond to heartbeats, so that a leader that cannot commit steps down.
+                Output::Send { .. } if self.is_full && self.leader.is_none() => {}
                 Output::Send { to, message } => {
                     if let Some(group) = &self.group {
                         group.peers.send(to, message);

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod slow_disk;
+
 use std::collections::VecDeque;
 
 use raft::eraftpb::{ConfState, Message};

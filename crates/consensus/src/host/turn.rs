@@ -46,8 +46,14 @@ impl<S: StateMachine> Host<S> {
         let hard_state = ready.hs().cloned();
         let snapshot = Some(ready.snapshot().clone()).filter(|snapshot| !snapshot.is_empty());
         let entries = ready.take_entries();
-        let messages = ready.take_messages();
-        let delayed_messages = ready.take_persisted_messages();
+        let mut messages = ready.take_messages();
+        // The raft crate delays all messages of a follower. But the response to a heartbeat promises nothing about the disk, and without it
+        // the leader would step down whenever its followers are slow to write, as when they all store a large snapshot.
+        let (heartbeat_responses, delayed_messages): (Vec<_>, Vec<_>) = ready
+            .take_persisted_messages()
+            .into_iter()
+            .partition(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
+        messages.extend(heartbeat_responses);
         let committed = ready.take_committed_entries();
         let read_states = ready.take_read_states();
         // From here on, the raft crate reads these entries from the log in memory, whether they are stored or not.
