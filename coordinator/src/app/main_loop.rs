@@ -252,12 +252,12 @@ impl MainLoop {
     fn handle(&mut self, time: Time, input: Input) -> Result<bool, RunError> {
         match input {
             Input::RaftTick => {
-                self.queued.push(HostInput::Tick);
+                self.queue_tick();
                 self.follow_system_clock();
             }
             Input::Tick => {
                 self.is_serving = true;
-                self.queued.push(HostInput::Tick);
+                self.queue_tick();
                 self.follow_system_clock();
                 self.step_leader(time, leader::Input::Tick);
                 if let Some(leader) = &self.leader {
@@ -332,6 +332,15 @@ impl MainLoop {
             Input::Stop => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Ticks that have piled up while the loop was busy count as one. No heartbeat is sent between them, so a leader would step down
+    /// without having asked its followers.
+    fn queue_tick(&mut self) {
+        let is_tick = |input: &HostInput| matches!(input, HostInput::Tick);
+        if !self.queued.iter().any(is_tick) {
+            self.queued.push(HostInput::Tick);
+        }
     }
 
     /// Runs a read with the current state.
