@@ -165,7 +165,9 @@ impl Run<'_> {
             self.saves.doubt_values_after(value.step);
         }
         // The first process may have reached `stop_at`, and need the others for its checkpoint.
-        if !self.trial.is_reporter() && self.trial.spec.objective.stop_at.is_some() {
+        // With `checkpoint.files` it sees their parts, and they follow it. Waiting longer would only let them save later epochs alone.
+        let follows = self.started.team.is_some() && !self.program.checkpoint_files.is_empty();
+        if !self.trial.is_reporter() && !follows && self.trial.spec.objective.stop_at.is_some() {
             awaited = Some(Value {
                 step: 0,
                 epoch: self.current_position().epoch,
