@@ -220,6 +220,23 @@ signal.signal(signal.SIGTERM, save); time.sleep(600)
     assert slow.exported().read_bytes() == weights(1, 100)
 
 
+def test_a_half_written_further_file_is_named_and_its_stored_version_can_be_fetched(slow):
+    slow.worker()
+    script = f"""
+weights("last.pt", 1, 100); weights("best.pt", 2, 100); print("Epoch 1 loss 0.5", flush=True)
+while not os.path.exists({str(slow.folder / "go")!r}): time.sleep(0.02)
+weights("best.pt", 3, 50); sys.exit(1)
+"""
+    files = {"files": ["last.pt", "best.pt"]}
+    slow.submit(script, metrics=PRINTED, checkpoint=files, search=search(), retry={"attempts": 1})
+    wait_until(lambda: slow.sweep()["trials"] and slow.trial()["checkpoints"])
+    (slow.folder / "go").touch()
+    slow.ended()
+    slow.wait_for_log("the kept file best.pt may be incomplete")
+    found = {file.name: file.read_bytes() for file in slow.exported("--all").iterdir()}
+    assert found == {"last.pt": weights(1, 100), "best.pt": weights(2, 100)}
+
+
 def test_a_checkpoint_that_was_only_opened_is_not_kept_as_a_file(slow):
     slow.worker()
     slow.submit('open("last.pt", "w"); sys.exit(1)', checkpoint={"files": "last.pt"}, retry={"attempts": 1})

@@ -64,6 +64,9 @@ pub struct ExportWeights {
     /// Format of the file
     #[arg(long, value_enum, default_value_t)]
     pub format: WeightsFormat,
+    /// For a checkpoint of your own program: write a folder that also has the files of the further patterns of checkpoint.files
+    #[arg(long)]
+    pub all: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

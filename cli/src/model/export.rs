@@ -77,6 +77,10 @@ async fn export_registered(
     let version = trained.version.clone().unwrap_or_default();
     let name = format!("{}@{version}", trained.name);
     if trained.is_program() {
+        if args.all {
+            let note = "--all has no effect on a registered model, which has no further files";
+            notices(&[note.to_owned()]);
+        }
         checkpoint_data::unpack(&trained.weights, &args.file)?;
         return Ok((name, None));
     }
@@ -105,7 +109,11 @@ async fn export_checkpoint(
         notices(value_note(&document, &trial).as_slice());
     }
     if let Some(part) = checkpoint_data::files_part(&manifest) {
-        checkpoint_data::export(link, &document.trial, part, &args.file).await?;
+        let (trial, file) = (&document.trial, &args.file);
+        match args.all {
+            true => checkpoint_data::export_all(link, trial, &manifest, file).await?,
+            false => checkpoint_data::export(link, trial, part, file).await?,
+        }
         return Ok((document.checkpoint, None));
     }
     let description = weights::describe(link, &document, &manifest, &trial).await?;

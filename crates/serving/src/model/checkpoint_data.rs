@@ -17,6 +17,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// Name of the part with the files that a program has saved, as an archive.
 const FILES: &str = "files";
+/// The file among the further ones in which a worker notes where the program has written a checkpoint.
+const ORIGIN: &str = ".bonfire-checkpoint.json";
 
 /// The manifest of a checkpoint.
 ///
@@ -141,12 +143,44 @@ pub async fn export(
     part: &CheckpointPart,
     to: &Path,
 ) -> Result<(), Error> {
-    let failed = cannot_write(to);
     let folder = folder_beside(to)?;
     let unpacked = folder.path().join("files");
-    // The archive is unpacked while it arrives.
+    unpack_part(client, trial, part, &unpacked, to).await?;
+    let moved = only_entry(&unpacked).and_then(|entry| fs::rename(entry, to));
+    moved.map_err(cannot_write(to))
+}
+
+/// Like [`export`], but writes a folder that also has the files of the further patterns of `checkpoint.files`.
+///
+/// # Errors
+/// As there.
+pub async fn export_all(
+    client: &Client,
+    trial: &str,
+    manifest: &CheckpointManifest,
+    to: &Path,
+) -> Result<(), Error> {
+    let folder = folder_beside(to)?;
+    let unpacked = folder.path().join("files");
+    for part in &manifest.parts {
+        unpack_part(client, trial, part, &unpacked, to).await?;
+    }
+    // Only checkpoints of `checkpoint.files` have it.
+    let _ = fs::remove_file(unpacked.join(ORIGIN));
+    fs::rename(unpacked, to).map_err(cannot_write(to))
+}
+
+/// Unpacks an archive while it arrives. `to` is only used for errors.
+async fn unpack_part(
+    client: &Client,
+    trial: &str,
+    part: &CheckpointPart,
+    unpacked: &Path,
+    to: &Path,
+) -> Result<(), Error> {
+    let failed = cannot_write(to);
     let (mut reader, mut writer) = io::pipe().map_err(&failed)?;
-    let target = unpacked.clone();
+    let target = unpacked.to_owned();
     let unpacking = tokio::task::spawn_blocking(move || {
         tar::Archive::new(&mut reader).unpack(target)?;
         io::copy(&mut reader, &mut io::sink())
@@ -164,8 +198,7 @@ pub async fn export(
     if !is_closed {
         read?;
     }
-    let moved = written.and_then(|_| fs::rename(only_entry(&unpacked)?, to));
-    moved.map_err(&failed)
+    written.map(drop).map_err(&failed)
 }
 
 /// Like [`export`], for an archive in memory.
