@@ -231,7 +231,7 @@ impl Evaluations {
             }
             _ => (
                 next.filter(is_only_one)?,
-                (!is_before_next).then_some(Doubt::MayBeEarlier),
+                (!is_before_next && wait > DELAY_MAX).then_some(Doubt::MayBeEarlier),
             ),
         };
         let mut own = self.last_value(nearest, (start, end), (!is_final).then_some(until))?;

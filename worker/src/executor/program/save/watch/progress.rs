@@ -378,7 +378,10 @@ impl Progress {
         });
         let start = earlier.as_ref().map(|save| save.start);
         let start = start.or(times.clone().chain(created).min()).unwrap_or(now);
-        let end = times.max().unwrap_or(now);
+        let own = times.max().unwrap_or(now);
+        let any = self.current.values().map(|stamp| stamp.changed).max();
+        let next_end = |save: &Save| save.next_end(own, any.unwrap_or(own));
+        let (end, has_paused) = earlier.as_ref().map_or((own, false), next_end);
         self.evaluations.add_save(start..end);
         let parts: Vec<PathBuf> = parts.iter().map(|part| part.to_path_buf()).collect();
         let is_interrupted = earlier.as_ref().is_some_and(|save| save.is_interrupted);
@@ -388,6 +391,7 @@ impl Progress {
             parts,
             start,
             end,
+            has_paused,
             seen: now,
             copy: CopyState::Missing,
             intact: same.and_then(|save| save.intact),

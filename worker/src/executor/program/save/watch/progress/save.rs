@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use super::super::listing::Files;
 
+/// A further file that is begun within this time after the checkpoint belongs to the same save.
+const FURTHER_DELAY_MAX: Duration = Duration::from_millis(250);
+
 /// A save that has begun, and is not known to be complete.
 pub(super) struct Save {
     pub path: PathBuf,
@@ -13,6 +16,8 @@ pub(super) struct Save {
     /// The first and the last change of its files.
     pub start: Duration,
     pub end: Duration,
+    /// Whether the program has done something else since `end`, so that changes of further files no longer move it.
+    pub has_paused: bool,
     /// When the files were first seen as they are now.
     pub seen: Duration,
     pub copy: CopyState,
@@ -29,6 +34,19 @@ pub(super) struct Save {
 impl Save {
     pub fn has(&self, file: &Path) -> bool {
         self.parts.iter().any(|part| file.starts_with(part))
+    }
+
+    /// The new `end` and `has_paused` after a change. `own` and `any`: the last change of its parts, and of all files.
+    pub fn next_end(&self, own: Duration, any: Duration) -> (Duration, bool) {
+        // Without a copy, some file has been open all the time.
+        let goes_on = self.copy == CopyState::Missing || any <= self.end + FURTHER_DELAY_MAX;
+        if own > self.end {
+            (own, false)
+        } else if goes_on && !self.has_paused {
+            (any.max(self.end), false)
+        } else {
+            (self.end, true)
+        }
     }
 
     /// Notes whether the copy is still whole, when the files change from `old` to `new`.

@@ -265,6 +265,13 @@ fn a_process_that_goes_on_alone_after_a_signal_makes_no_checkpoint() {
     );
 }
 
+#[test]
+fn writing_a_further_file_is_a_part_of_the_save() {
+    let epoch = format!("300 a=5 50 best=1 {}value ", "100 best+1 ".repeat(20));
+    let story = format!("start {}100 exit", epoch.repeat(2));
+    check(&story, &["a [5] at 1", "a [5] at 2"]);
+}
+
 /// `a<3000`: the file was written under another name, for so many milliseconds.
 #[test]
 fn a_renamed_file_belongs_to_the_evaluation_before_its_writing() {
