@@ -142,6 +142,12 @@ impl Evaluations {
         save.is_some_and(|save| !self.is_untrained(save, value, gap))
     }
 
+    /// Whether the value of a save that began at this time is still to come.
+    pub fn awaits_value(&self, start: Duration) -> bool {
+        let saves_first = self.latest.is_empty() || self.has_saved_first();
+        self.are_expected && saves_first && !self.has_any_after(start)
+    }
+
     /// Whether the program has not saved again after its last value, as one would that reports first.
     pub fn ends_with_value(&self) -> bool {
         let last = self.latest.back();

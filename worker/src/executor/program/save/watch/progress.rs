@@ -221,7 +221,9 @@ impl Progress {
         let is_smaller = self.last_sizes.is_some() && !self.looks_finished(save);
         let may_be_cut = !may_count || save.is_interrupted || (self.is_signalled && is_smaller);
         // An error of the program may be what has closed the file. An order to end, as at a limit, has come later.
-        let is_whole = save.is_settled || (save.was_whole && self.is_hurried);
+        // But a trial that continued from it would never report a value that is still to come.
+        let may_use = self.is_hurried && !self.evaluations.awaits_value(save.start);
+        let is_whole = save.is_settled || (save.was_whole && may_use);
         if may_be_cut && !is_whole {
             return None;
         }

@@ -241,6 +241,7 @@ fn a_limit_does_not_cost_a_checkpoint_that_was_closed_and_like_the_one_before() 
     check("value a=5 900 value a=3 100 hurry crash", &expected[..1]);
     check("value a=5 900 value a=5 100 crash", &expected[..1]);
     check("value a=5 100 hurry crash", &[]);
+    check("a=5 100 value 900 a=5 100 hurry crash", &expected[..1]);
 }
 
 #[test]
