@@ -232,14 +232,16 @@ weights("best.pt", 3, 50); sys.exit(1)
     wait_until(lambda: slow.sweep()["trials"] and slow.trial()["checkpoints"])
     (slow.folder / "go").touch()
     slow.ended()
-    slow.wait_for_log("the kept file best.pt may be incomplete")
+    lines = slow.run("trial", "logs", "last/0").splitlines()
+    assert any("best.pt" in line and "may be incomplete" in line for line in lines), lines
     found = {file.name: file.read_bytes() for file in slow.exported("--all").iterdir()}
     assert found == {"last.pt": weights(1, 100), "best.pt": weights(2, 100)}
 
 
 def test_a_checkpoint_that_was_only_opened_is_not_kept_as_a_file(slow):
     slow.worker()
-    slow.submit('open("last.pt", "w"); sys.exit(1)', checkpoint={"files": "last.pt"}, retry={"attempts": 1})
+    script = 'weights("last.pt", 1, 100); bonfire.save("last.pt", epoch=1); open("last.pt", "w"); sys.exit(1)'
+    slow.submit(script, retry={"attempts": 1})
     slow.ended()
     assert slow.trial()["artifacts"] == []
     assert "(empty): last.pt" in slow.run("trial", "logs", "last/0")

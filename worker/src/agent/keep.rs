@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bonfire_domain::dataset::BlobRef;
 
 pub use self::choose::LargeFiles;
-use self::choose::{Choice, Role, Rules, WrittenFile, note_incomplete};
+use self::choose::{Choice, Role, Rules, WrittenFile};
 use super::blobs::fetcher::BlobFetcher;
 use crate::machine::disk::blob_of;
 use crate::protocol::secrets::has_secret;
@@ -26,8 +26,6 @@ pub struct FilesToKeep {
     pub spool: PathBuf,
     /// `keep` in the spec.
     pub patterns: Option<Vec<String>>,
-    /// The patterns of `checkpoint.files` after the first one. Emptied if the program ends by itself.
-    pub further: Vec<String>,
     pub large: LargeFiles,
     /// The start of the names of its artifacts.
     pub prefix: String,
@@ -53,14 +51,12 @@ impl FilesToKeep {
     /// Chooses the files and uploads them. The program must have ended.
     pub async fn upload(self, fetcher: &BlobFetcher) -> KeptFiles {
         let (work, prefix) = (work_folder(&self.spool), self.prefix.clone());
-        let further = self.further.clone();
         let read = tokio::task::spawn_blocking(move || self.read()).await;
         let Ok(Some((blobs, mut choice))) = read else {
             return KeptFiles::default();
         };
         let bytes = blobs.iter().map(|(_, blob)| blob.bytes).sum();
         fetcher.left_bytes.store(bytes, Ordering::Relaxed);
-        let doubt = note_incomplete(&further, blobs.iter().map(|(name, _)| name.as_str()));
         let mut files = Vec::new();
         for (name, blob) in blobs {
             match fetcher.upload(blob.digest, &work.join(&name)).await {
@@ -76,7 +72,7 @@ impl FilesToKeep {
                 .map(|name| format!("{prefix}{name}"))
                 .collect(),
             lost: choice.losses(),
-            messages: choice.messages().into_iter().chain(doubt).collect(),
+            messages: choice.messages(),
         }
     }
 

@@ -155,7 +155,6 @@ impl SlotSupervisors {
         attempt.keep = spec.program.as_ref().map(|program| FilesToKeep {
             spool: self.loader.spool_of(&order),
             patterns: program.keep.clone(),
-            further: program.checkpoint_files.iter().skip(1).cloned().collect(),
             large: LargeFiles::new(spec.objective.goal, order.large_files_from),
             prefix: match id.attempt.member() {
                 0 => String::new(),

@@ -164,30 +164,6 @@ fn take_fitting(
     }
 }
 
-/// Names the kept files that match these patterns of `checkpoint.files`. The program may have been writing them when it was ended.
-pub(super) fn note_incomplete<'a>(
-    patterns: &[String],
-    kept: impl Iterator<Item = &'a str>,
-) -> Option<String> {
-    let patterns = compile(patterns, &mut Vec::new());
-    let matches = |name: &&str| {
-        patterns
-            .matched_path_or_any_parents(name, false)
-            .is_ignore()
-    };
-    let names: Vec<&str> = kept.filter(matches).collect();
-    let (first, more) = (names.first()?, names.len() - 1);
-    let more = if more > 0 {
-        format!(" and {more} more")
-    } else {
-        String::new()
-    };
-    Some(format!(
-        "the kept file {}{more} may be incomplete; bonfire checkpoint export --all gets the version in a checkpoint",
-        first.escape_debug()
-    ))
-}
-
 fn compile(patterns: &[String], problems: &mut Vec<String>) -> Gitignore {
     let mut builder = GitignoreBuilder::new(".");
     for pattern in patterns {

@@ -26,9 +26,6 @@ impl SlotSupervisors {
         };
         files.stored_steps = attempt.published.iter().map(|c| c.step).collect();
         files.has_failed |= matches!(attempt.end, Some(AttemptEnd::Failed { .. }));
-        if attempt.end == Some(AttemptEnd::Reached) {
-            files.further.clear();
-        }
         let fetcher = attempt.progress.next_upload(&self.loader.fetcher, 0);
         let (id, results) = (attempt.id, self.results.clone());
         let task = tokio::spawn(async move {
