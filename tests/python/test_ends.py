@@ -407,7 +407,7 @@ def replace_worker(slow, worker, number):
 
 
 def start_pair(slow, script, rate, **more):
-    """Returns the workers with their numbers, by rank. A program that has continued or started again only prints that."""
+    """Returns the workers with their numbers, by rank. A program that starts again only prints that."""
     workers = [(slow.worker(rate=rate), number) for number in (1, 2)]
     head = f"""
 place = {str(slow.folder)!r} + f"/rank-{{rank}}"
