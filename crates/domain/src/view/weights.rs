@@ -49,7 +49,7 @@ pub(super) fn why_missing(cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         why += &format!("; its last checkpoint is of epoch {}", last.epoch);
     }
     if has_file {
-        why += "; its kept files may have the weights";
+        why += "; its kept files may have the weights, or those of another epoch";
     }
     Some(why)
 }

@@ -91,7 +91,8 @@ impl Run<'_> {
             epoch: at.epoch,
             save_by: Instant::now() + wait,
         });
-        self.saves.reported_at = Some(Instant::now());
+        let before = self.saves.reported_at.replace(Instant::now());
+        self.saves.interval = before.map_or(Duration::ZERO, |time| time.elapsed());
         if is_saved {
             self.saves.add_checkpoint(at.step);
         }
@@ -130,6 +131,9 @@ impl Run<'_> {
             if let Some(save) = requested.or(self.is_past_rung().then_some(true)) {
                 let stop = stop.get_or_insert_with(|| self.begin_stop(save));
                 stop.save &= save;
+                if !self.is_known_to_save() {
+                    stop.await_middle_of_epoch(&self.saves);
+                }
                 match stop.decide(&self.facts(stop, writing)) {
                     Action::Wait => {}
                     // For programs that do not check whether the file exists.

@@ -28,6 +28,8 @@ pub struct Value {
 pub struct Saves {
     pub last_value: Option<Value>,
     pub reported_at: Option<Instant>,
+    /// The time between the last two values.
+    pub interval: Duration,
     /// The longest time from a value to its checkpoint.
     pub delay: Duration,
     count: u64,
@@ -108,6 +110,8 @@ pub struct Stop {
     /// The value whose checkpoint should follow, and the number of checkpoints at the time of the order.
     awaited: Option<Value>,
     saves_before: u64,
+    /// The time between two values, once the wait has moved on to a later value.
+    interval: Option<Duration>,
     /// Its epoch when its time to end was over, if it was writing then.
     overtime_epoch: Option<u64>,
 }
@@ -122,12 +126,28 @@ impl Stop {
             grace_from: now,
             awaited: None,
             saves_before: 0,
+            interval: None,
             overtime_epoch: None,
         }
     }
 
     pub fn await_checkpoint(&mut self, value: Option<Value>, saves: &Saves) {
         (self.awaited, self.saves_before) = (value, saves.count);
+    }
+
+    /// For a program without checkpoints, whose weights are only kept files. It writes them just before or just after a value, so SIGTERM
+    /// at the next value could cut them. The wait moves on, once, to the middle of the following epoch.
+    pub fn await_middle_of_epoch(&mut self, saves: &Saves) {
+        let (Some(awaited), Some(last), Some(at)) =
+            (self.awaited, saves.last_value, saves.reported_at)
+        else {
+            return;
+        };
+        if last.epoch > awaited.epoch && self.interval.is_none() && !self.is_signalled {
+            let save_by = at + saves.interval / 2;
+            self.awaited = Some(Value { save_by, ..last });
+            self.interval = Some(saves.interval);
+        }
     }
 
     /// Whether the program has saved since the order. A checkpoint of an earlier evaluation than the awaited one is not enough.
@@ -190,7 +210,10 @@ impl Stop {
     }
 
     fn is_writing(&self, facts: &Facts) -> bool {
-        let is_recent = |time: Instant| facts.now - time < WRITE_PAUSE_MAX;
+        // Short epochs have no longer pauses between their saves.
+        let interval = self.interval.filter(|_| !self.is_signalled);
+        let pause = interval.map_or(WRITE_PAUSE_MAX, |i| WRITE_PAUSE_MAX.min(i / 4));
+        let is_recent = |time: Instant| facts.now - time < pause;
         facts.last_write.is_some_and(is_recent) && facts.now - self.since < WRITING_MAX
     }
 }
@@ -265,6 +288,43 @@ mod tests {
             (facts.last_write, facts.epoch) = (Some(facts.now), second / 20);
         };
         assert_eq!(signals(true, false, trains), [0, 60]);
+    }
+
+    #[test]
+    fn a_program_without_checkpoints_is_signalled_between_two_values() {
+        // It reports every 20 s, and then writes for some seconds.
+        let signal = |writes: u64| {
+            let start = Instant::now();
+            let at = |second| start + Duration::from_secs(second);
+            let saves = |epoch: u64| Saves {
+                last_value: Some(Value {
+                    step: epoch,
+                    epoch,
+                    save_by: at(epoch * 20 + 30),
+                }),
+                reported_at: Some(at(epoch * 20)),
+                interval: Duration::from_secs(20),
+                ..Saves::default()
+            };
+            let mut stop = Stop::new(true, start);
+            stop.await_checkpoint(saves(0).last_value, &saves(0));
+            (0..100).find(|second| {
+                let epoch = second / 20;
+                stop.await_middle_of_epoch(&saves(epoch));
+                let facts = Facts {
+                    now: at(*second),
+                    epoch,
+                    has_saved: false,
+                    is_pending: false,
+                    save_delay: Duration::ZERO,
+                    follows_first: false,
+                    last_write: Some(at((*second).min(epoch * 20 + writes))),
+                    has_outside_signal: false,
+                };
+                stop.decide(&facts) == Action::Terminate
+            })
+        };
+        assert_eq!([signal(1), signal(12)], [Some(30), Some(37)]);
     }
 
     #[test]
