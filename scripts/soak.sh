@@ -20,6 +20,8 @@
 #   by-hand  generated scripts, each by hand and as a trial with pauses, kills, rungs, limits and slow links: values, weights and files
 #          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
 #          BONFIRE_BIN may name a binary that is already built
+#   sharding  counts what the workers of a trial download, with BONFIRE_SHARDING_WORKERS (64) of them, and trains on sorted rows.
+#          BONFIRE_RELEASED may name a released binary, whose sweeps must keep their weights; BONFIRE_BIN one that is already built
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;
 #          `trial stacks` on a rank that hangs, and the examples of
@@ -97,6 +99,13 @@ if [ "$name" = by-hand ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_BY_HAND_SEEDS="${BONFIRE_BY_HAND_SEEDS:-0..300}"
   exec scripts/python.sh -m pytest --quiet tests/by_hand "$@"
+fi
+
+if [ "$name" = sharding ]; then
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
+  BONFIRE_TORCH="$(scripts/pytorch.sh)"
+  export BONFIRE_TORCH BONFIRE_BIN="${built:-$BONFIRE_BIN}"
+  exec scripts/python.sh -m pytest -s -o pythonpath=tests/python tests/sharding "$@"
 fi
 
 if [ "$name" = judges ]; then

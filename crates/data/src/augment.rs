@@ -123,7 +123,7 @@ mod tests {
             crop: 0.3,
         };
         let augmenter = Augmenter::new(settings, &InputShape::Image([3, 64, 48]), 7).unwrap();
-        let (order, size) = (Order::new(100, 1, 3), 3 * 64 * 48);
+        let (order, size) = (Order::of_blocks(100, 1, 3), 3 * 64 * 48);
         let request = BatchRequest {
             epoch: 2,
             shard: 0,

@@ -5,7 +5,7 @@
 
 use bonfire_spec::dataset::BLOCK_ROWS;
 
-const CHECKSUM_BYTES: usize = 16;
+pub(crate) const CHECKSUM_BYTES: usize = 16;
 /// Maximum size of a chunk, unless it is a single row.
 const CHUNK_BYTES_MAX: u64 = 256 << 10;
 /// Files up to this size get no checksums, and are always read whole.

@@ -7,6 +7,8 @@ use bonfire_spec::dataset::{Encoding, InputShape};
 pub(crate) enum InputFormat {
     /// f32 values.
     Floats,
+    /// The same for a table, but each one-hot column of several categories is a u32: its index + 1, or 0 for none.
+    Indexed(Box<[Span]>),
     /// One byte for each value, channel by channel. Has the value of each byte in each channel.
     Pixels(Box<[[f32; 256]; 3]>),
     /// u16 tokens.
@@ -15,7 +17,41 @@ pub(crate) enum InputFormat {
     Tokens,
 }
 
+/// The inputs of a column in [`InputFormat::Indexed`], with their number.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Span {
+    Floats(usize),
+    OneHot(usize),
+}
+
+impl Span {
+    pub fn of(encoding: &Encoding) -> Span {
+        match encoding {
+            Encoding::OneHot { values, .. } if values.len() > 1 => Span::OneHot(values.len()),
+            _ => Span::Floats(encoding.width().unwrap_or(0)),
+        }
+    }
+
+    /// Its stored size.
+    pub fn bytes(self) -> usize {
+        match self {
+            Span::Floats(count) => 4 * count,
+            Span::OneHot(_) => 4,
+        }
+    }
+}
+
 impl InputFormat {
+    /// The format of a table whose categories are stored by their index, and the bytes of an input. `None` if it has no such column, or
+    /// is no table.
+    pub fn indexed(input: &InputShape, encodings: &[Encoding]) -> Option<(InputFormat, u64)> {
+        let spans: Box<[Span]> = encodings.iter().map(Span::of).collect();
+        let width: usize = encodings.iter().filter_map(Encoding::width).sum();
+        let bytes: usize = spans.iter().map(|span| span.bytes()).sum();
+        let is_table = matches!(input, InputShape::Features(count) if *count as usize == width);
+        (is_table && bytes < 4 * width).then_some((InputFormat::Indexed(spans), bytes as u64))
+    }
+
     pub fn of(input: &InputShape, encodings: &[Encoding]) -> InputFormat {
         match (input, encodings) {
             (InputShape::Image(_), [Encoding::EncodedImage { preprocessing, .. }]) => {
@@ -36,14 +72,16 @@ impl InputFormat {
         match self {
             InputFormat::Pixels(_) => 1,
             InputFormat::Bytes => 2,
-            InputFormat::Floats | InputFormat::Tokens => 4,
+            InputFormat::Floats | InputFormat::Indexed(_) | InputFormat::Tokens => 4,
         }
     }
 
     /// The input of a batch without rows.
     pub fn empty(&self) -> Input {
         match self {
-            InputFormat::Floats | InputFormat::Pixels(_) => Input::Values(Vec::new()),
+            InputFormat::Floats | InputFormat::Indexed(_) | InputFormat::Pixels(_) => {
+                Input::Values(Vec::new())
+            }
             InputFormat::Bytes | InputFormat::Tokens => Input::Tokens(Vec::new()),
         }
     }
@@ -65,6 +103,9 @@ impl InputFormat {
                     values.extend(channel.iter().map(|byte| table[usize::from(*byte)]));
                 }
             }
+            (InputFormat::Indexed(spans), Input::Values(values)) => {
+                append_indexed(spans, bytes, values);
+            }
             (_, Input::Values(values)) => values.extend(floats(bytes)),
             (InputFormat::Bytes, Input::Tokens(tokens)) => {
                 let words = bytes.as_chunks().0.iter();
@@ -73,6 +114,24 @@ impl InputFormat {
             (_, Input::Tokens(tokens)) => {
                 let words = bytes.as_chunks().0.iter();
                 tokens.extend(words.map(|word| i32::from_le_bytes(*word)));
+            }
+        }
+    }
+}
+
+fn append_indexed(spans: &[Span], mut bytes: &[u8], values: &mut Vec<f32>) {
+    for span in spans {
+        let stored;
+        (stored, bytes) = bytes.split_at(span.bytes());
+        match *span {
+            Span::Floats(_) => values.extend(floats(stored)),
+            Span::OneHot(count) => {
+                let start = values.len();
+                values.resize(start + count, 0.0);
+                let number = stored.first_chunk().map_or(0, |b| u32::from_le_bytes(*b));
+                if let Some(index) = (number as usize).checked_sub(1).filter(|i| *i < count) {
+                    values[start + index] = 1.0;
+                }
             }
         }
     }

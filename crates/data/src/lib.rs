@@ -54,14 +54,14 @@ pub use ipc::{arrow_to_parquet, is_arrow};
 pub use loader::{BatchRequest, Loader};
 pub use notice::Notice;
 pub use options::ImportOptions;
-pub use order::{Order, shard_positions, window_blocks};
+pub use order::{Order, shard_positions};
 pub use picture::is_encoded_image;
 pub use prepare::{
     ColumnNetwork, EncodedRows, FeatureJob, Fingerprints, ModelColumns, RequestEncoder,
     feature_piece_keys, fingerprints, prepare, prepare_features, prepare_from_features,
 };
 pub use prepared::Prepared;
-pub use remote::{BlobReader, PieceLimits, RemotePart};
+pub use remote::{BlobReader, CHUNKS_EXTENSION, PieceLimits, RemotePart};
 pub use sample::{RowSample, SampleLabels};
 pub use source::{COMPRESSED, EXTENSIONS, ImageSets, image_sets};
 pub use table::{Cell, Table, TableFormat, TableWriter, read_table, write_table};

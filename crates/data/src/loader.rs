@@ -101,7 +101,7 @@ impl Loader {
         let (row_bytes, is_dropped) = (part.batch_row_bytes(), Arc::<AtomicBool>::default());
         let mut rows = RowStream::start(part, order, requests.clone(), Arc::clone(&is_dropped))?;
         Loader::spawn(requests, row_bytes, is_dropped, move |request| {
-            let mut batch = rows.next_batch(request.positions.end - request.positions.start)?;
+            let mut batch = rows.next_batch(request)?;
             if let Some((augmenter, order)) = augmenter.zip(order) {
                 augmenter.apply(&order, request, &mut batch);
             }
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn batches_come_in_the_requested_order() {
-        let (prepared, order) = (prepared(), Order::new(10, 1, 3));
+        let (prepared, order) = (prepared(), Order::of_blocks(10, 1, 3));
         let mut loader = Loader::start(prepared.clone(), order, None, requests(600)).unwrap();
         for request in requests(600) {
             let (answered, batch) = loader.next().unwrap();
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn an_epoch_has_each_row_once_and_a_short_last_batch() {
-        let (prepared, order) = (prepared(), Order::new(10, 1, 3));
+        let (prepared, order) = (prepared(), Order::of_blocks(10, 1, 3));
         let (mut seen, mut last) = (Vec::<i32>::new(), 0);
         for start in [0, 4, 8] {
             let batch = prepared.train_batch(&order, 1, start..start + 4);
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn dropping_the_loader_stops_its_thread() {
-        let order = Order::new(10, 1, 3);
+        let order = Order::of_blocks(10, 1, 3);
         let mut loader = Loader::start(prepared(), order, None, requests(u64::MAX)).unwrap();
         assert_eq!(loader.next().unwrap().0.positions, 0..2);
         drop(loader); // returns, or the test never ends

@@ -1,31 +1,19 @@
 //! The order in which a trial reads its rows: a pure function of seed, epoch and position that needs constant memory.
 //!
-//! Blocks of 4,096 rows are permuted and grouped into windows of `window_blocks` blocks; then the rows inside each window are permuted.
-//! Reading a window touches only its blocks, and any step can be computed without the steps before it.
+//! It depends neither on the workers nor on the number of virtual shards, and any step can be computed without the steps before it.
+
+mod blocks;
+mod lanes;
 
 use std::ops::Range;
 
-use bonfire_spec::dataset::BLOCK_ROWS;
-use bonfire_spec::spec::Shuffle;
+use bonfire_spec::dataset::{BLOCK_ROWS, PreparedManifest};
+use bonfire_spec::spec::{Shuffle, Spec};
+use bonfire_spec::validate::batches_per_epoch;
 
-use crate::permute::{Permutation, key};
-
-/// If the prepared training rows have fewer bytes than this, `auto` shuffles all of them at once.
-const AUTO_BYTES: u64 = 1 << 30;
-/// Number of blocks in a window of `auto` for larger data.
-const AUTO_BLOCKS: u64 = 64;
-
-/// Number of blocks in a shuffle window, from 1 to `blocks`.
-///
-/// `train_bytes` and `blocks` are those of the prepared training rows, so the result is the same on every machine.
-pub fn window_blocks(shuffle: Shuffle, train_bytes: u64, blocks: u64) -> u64 {
-    let window = match shuffle {
-        Shuffle::Auto if train_bytes < AUTO_BYTES => blocks,
-        Shuffle::Auto => AUTO_BLOCKS,
-        Shuffle::Blocks(n) => n.into(),
-    };
-    window.min(blocks).max(1)
-}
+use crate::checksums::chunk_rows;
+use blocks::{BlockEpoch, BlockOrder, window_blocks};
+use lanes::{Batches, LaneEpoch, LaneOrder};
 
 /// The positions that virtual shard `shard` of `v` gets from a batch of `b` samples that begins at position `batch_start`.
 pub fn shard_positions(batch_start: u64, b: u64, shard: u32, v: u32) -> Range<u64> {
@@ -37,173 +25,104 @@ pub fn shard_positions(batch_start: u64, b: u64, shard: u32, v: u32) -> Range<u6
 
 /// The order of all epochs.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Order {
-    rows: u64,
-    blocks: u64,
-    window: u64,
-    seed: u64,
+pub struct Order(Kind);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Blocks(BlockOrder),
+    Lanes(LaneOrder),
 }
 
 impl Order {
-    /// - `rows`: the number of training rows.
-    /// - `window_blocks`: see [`window_blocks`].
-    pub fn new(rows: u64, window_blocks: u64, seed: u64) -> Order {
-        let blocks = rows.div_ceil(BLOCK_ROWS);
-        Order {
+    /// The order of the training rows of a trial.
+    pub fn of(spec: &Spec, manifest: &PreparedManifest) -> Order {
+        let (rows, row_bytes) = (manifest.train.rows, u64::from(manifest.row_bytes));
+        let data = spec.data.as_ref();
+        let shuffle = data.map_or(Shuffle::Auto, |data| data.shuffle);
+        let batches = Batches {
             rows,
-            blocks,
-            window: window_blocks.clamp(1, blocks.max(1)),
-            seed,
+            size: data.map_or(1, |data| data.batch.max(1).into()),
+            count: batches_per_epoch(spec, rows),
+            per_step: spec
+                .train
+                .strategy
+                .map_or(1, |s| s.inner_steps.max(1).into()),
+        };
+        let lanes = LaneOrder::new(batches, chunk_rows(row_bytes), shuffle, spec.train.seed);
+        match lanes.filter(|_| spec.has_sharded_rows() && !spec.model.is_trees()) {
+            Some(lanes) => Order(Kind::Lanes(lanes)),
+            None => {
+                let bytes = rows.saturating_mul(row_bytes);
+                let window = window_blocks(shuffle, bytes, rows.div_ceil(BLOCK_ROWS));
+                Order::of_blocks(rows, window, spec.train.seed)
+            }
         }
     }
 
+    pub(crate) fn of_blocks(rows: u64, window_blocks: u64, seed: u64) -> Order {
+        Order(Kind::Blocks(BlockOrder::new(rows, window_blocks, seed)))
+    }
+
     pub fn rows(&self) -> u64 {
-        self.rows
+        match &self.0 {
+            Kind::Blocks(order) => order.rows(),
+            Kind::Lanes(order) => order.rows(),
+        }
+    }
+
+    /// Whether each virtual shard reads its own part of the stored rows in an epoch.
+    pub fn has_lanes(&self) -> bool {
+        matches!(self.0, Kind::Lanes(_))
+    }
+
+    /// No window has more rows.
+    pub fn window_rows(&self) -> u64 {
+        match &self.0 {
+            Kind::Blocks(order) => order.window_rows(),
+            Kind::Lanes(order) => order.window_rows(),
+        }
     }
 
     /// The order of one epoch.
     pub(crate) fn epoch(&self, epoch: u32) -> EpochOrder {
-        let key = key(&[self.seed, epoch.into()]);
-        let blocks = Permutation::new(self.blocks, key);
-        let last = self.blocks.saturating_sub(1);
-        EpochOrder {
-            order: *self,
-            key,
-            blocks,
-            short_block: blocks.invert(last),
-            missing_rows: self.blocks * BLOCK_ROWS - self.rows,
-        }
+        EpochOrder(match &self.0 {
+            Kind::Blocks(order) => EpochKind::Blocks(order.epoch(epoch)),
+            Kind::Lanes(order) => EpochKind::Lanes(order.epoch(epoch)),
+        })
     }
 }
 
 /// The order of one epoch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EpochOrder {
-    order: Order,
-    key: u64,
-    blocks: Permutation,
-    /// The position of the last block, which may have fewer rows, among the permuted blocks.
-    short_block: u64,
-    /// Number of rows that the last block lacks to be full.
-    missing_rows: u64,
+pub(crate) struct EpochOrder(EpochKind);
+
+#[derive(Clone, Copy, Debug)]
+enum EpochKind {
+    Blocks(BlockEpoch),
+    Lanes(LaneEpoch),
 }
 
 impl EpochOrder {
     /// The row at a position: a bijection of `0..rows`. Positions past the end wrap around.
     pub fn row(&self, position: u64) -> u64 {
-        let order = &self.order;
-        if order.rows == 0 {
-            return 0;
+        match &self.0 {
+            EpochKind::Blocks(order) => order.row(position),
+            EpochKind::Lanes(order) => order.row(position),
         }
-        let position = position % order.rows;
-        let window = self.window(position);
-        let first = window * order.window;
-        let last = (first + order.window).min(order.blocks);
-        let start = self.rows_in(first);
-        let rows = self.rows_in(last) - start;
-        let row_in_window =
-            Permutation::new(rows, key(&[self.key, window])).apply(position - start);
-        // Rows after the short block are moved back by its missing rows, as if all blocks were full.
-        let is_after_short_block = self.short_block >= first
-            && self.short_block < last
-            && row_in_window >= (self.short_block - first + 1) * BLOCK_ROWS - self.missing_rows;
-        let padded_row = if is_after_short_block {
-            row_in_window + self.missing_rows
-        } else {
-            row_in_window
-        };
-        self.blocks.apply(first + padded_row / BLOCK_ROWS) * BLOCK_ROWS + padded_row % BLOCK_ROWS
     }
 
-    /// The number of the window to which a position belongs.
+    /// The number of the window to which a position belongs. Only the rows of a window are shuffled together.
     pub fn window(&self, position: u64) -> u64 {
-        // The rows after the short block come earlier by less than a block, so by at most one window.
-        let window = position / (self.order.window * BLOCK_ROWS);
-        window + u64::from(position >= self.rows_in((window + 1) * self.order.window))
-    }
-
-    /// Rows in the first `count` permuted blocks.
-    fn rows_in(&self, count: u64) -> u64 {
-        let count = count.min(self.order.blocks);
-        count * BLOCK_ROWS
-            - if self.short_block < count {
-                self.missing_rows
-            } else {
-                0
-            }
+        match &self.0 {
+            EpochKind::Blocks(order) => order.window(position),
+            EpochKind::Lanes(order) => order.window(position),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
-    use proptest::prelude::*;
-
-    #[track_caller]
-    fn check_bijection(rows: u64, window: u64, seed: u64, epoch: u32) {
-        let order = Order::new(rows, window, seed).epoch(epoch);
-        let mut seen = vec![false; usize::try_from(rows).unwrap()];
-        for position in 0..rows {
-            let row = usize::try_from(order.row(position)).unwrap();
-            assert!(
-                !std::mem::replace(&mut seen[row], true),
-                "rows={rows} window={window} row {row} twice"
-            );
-        }
-    }
-
-    // I8: the order gives each sample index once an epoch.
-    #[test]
-    fn each_row_once_an_epoch_for_many_sizes() {
-        let edges = [
-            1, 2, 3, 100, 4_095, 4_096, 4_097, 8_191, 8_192, 8_193, 12_289, 20_479, 40_960, 50_001,
-        ];
-        for rows in edges {
-            for window in [1, 2, 3, 5, 1_000] {
-                check_bijection(rows, window, rows, 2);
-            }
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(40))]
-        #[test]
-        fn each_row_once_an_epoch(rows in 1_u64..30_000, window in 1_u64..9, seed: u64, epoch: u32) {
-            check_bijection(rows, window, seed, epoch);
-        }
-    }
-
-    #[test]
-    fn a_window_reads_only_its_blocks() {
-        let (rows, window) = (10 * BLOCK_ROWS + 17, 3);
-        let order = Order::new(rows, window, 5).epoch(0);
-        let blocks: std::collections::BTreeSet<u64> = (0..2 * BLOCK_ROWS)
-            .map(|p| order.row(p) / BLOCK_ROWS)
-            .collect();
-        assert!(blocks.len() <= 4, "{blocks:?}");
-    }
-
-    #[test]
-    fn order_depends_on_seed_and_epoch_alone() {
-        let first_rows = |seed, epoch| {
-            (0..50)
-                .map(|p| Order::new(1_437, 1, seed).epoch(epoch).row(p))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(first_rows(1, 0), first_rows(1, 0));
-        assert_ne!(first_rows(1, 0), first_rows(1, 1));
-        assert_ne!(first_rows(1, 0), first_rows(2, 0));
-    }
-
-    #[test]
-    fn order_is_the_same_in_all_versions() {
-        // These numbers are part of every trial's result: a change here breaks exact resume.
-        let order = Order::new(1_437, 1, 7).epoch(3);
-        let rows: Vec<u64> = (0..6).map(|p| order.row(p)).collect();
-        assert_eq!(rows, EXPECTED_ROWS);
-    }
-    const EXPECTED_ROWS: [u64; 6] = [1124, 217, 1391, 897, 1032, 254];
 
     #[test]
     fn shards_cover_a_batch() {
@@ -217,23 +136,5 @@ mod tests {
             assert_eq!(next, 1_000 + b);
         }
         assert_eq!(shard_positions(0, 10, 1, 4), 2..5);
-    }
-
-    #[test]
-    fn windows_follow_the_spec() {
-        for (shuffle, bytes, blocks, expected) in [
-            (Shuffle::Auto, 1 << 20, 100, 100),
-            (Shuffle::Auto, 1 << 30, 100, 64),
-            (Shuffle::Auto, 1 << 30, 10, 10),
-            (Shuffle::Blocks(8), 5, 100, 8),
-            (Shuffle::Blocks(0), 5, 100, 1),
-            (Shuffle::Auto, 0, 0, 1),
-        ] {
-            assert_eq!(
-                window_blocks(shuffle, bytes, blocks),
-                expected,
-                "{shuffle:?} {bytes} {blocks}"
-            );
-        }
     }
 }

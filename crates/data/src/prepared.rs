@@ -29,6 +29,8 @@ pub(crate) struct Layout {
     target: Target,
     has_weights: bool,
     pub row_bytes: usize,
+    /// The same if categories are not stored by their index.
+    expanded_bytes: u64,
 }
 
 /// Bytes of a target, unless it is text.
@@ -122,14 +124,21 @@ impl Layout {
     /// # Errors
     /// The manifest contradicts itself.
     pub fn of(manifest: &PreparedManifest) -> Result<Layout, DataError> {
-        let input = InputFormat::of(&manifest.input, &manifest.encodings);
+        let mut input = InputFormat::of(&manifest.input, &manifest.encodings);
         let (target, bytes) =
             layout(&manifest.input, &input, &manifest.output).ok_or_else(|| {
                 DataError::request(
                     "the input and the output of the prepared data do not fit together",
                 )
             })?;
-        let bytes = bytes.saturating_add(u64::from(manifest.has_weights) * WEIGHT_BYTES as u64);
+        let weight_bytes = u64::from(manifest.has_weights) * WEIGHT_BYTES as u64;
+        let expanded_bytes = bytes.saturating_add(weight_bytes);
+        let mut bytes = expanded_bytes;
+        if expanded_bytes > u64::from(manifest.row_bytes)
+            && let Some(indexed) = InputFormat::indexed(&manifest.input, &manifest.encodings)
+        {
+            (input, bytes) = (indexed.0, indexed.1 + TARGET_BYTES as u64 + weight_bytes);
+        }
         if bytes != u64::from(manifest.row_bytes) {
             return Err(DataError::request(format!(
                 "prepared rows have {} bytes, but their shape needs {bytes}",
@@ -142,12 +151,13 @@ impl Layout {
             target,
             has_weights: manifest.has_weights,
             row_bytes,
+            expanded_bytes,
         })
     }
 
     /// About how many bytes a row takes in a batch.
     pub fn batch_row_bytes(&self) -> u64 {
-        (self.row_bytes * size_of::<f32>() / self.input.value_bytes()) as u64
+        self.expanded_bytes * (size_of::<f32>() / self.input.value_bytes()) as u64
     }
 
     pub fn empty_batch(&self) -> Batch {

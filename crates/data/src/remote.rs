@@ -2,22 +2,25 @@
 //! stored. So any order works with limited memory and disk space.
 //!
 //! Pieces end where shuffle windows end. If a window fits into a piece, each row is downloaded once in an epoch; otherwise the window is
-//! downloaded once for each of its pieces.
+//! downloaded once for each of its pieces. Chunks that are already on this machine, in an earlier piece or in the cache, are not downloaded.
 
 mod download;
+mod file;
+mod row_set;
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bonfire_spec::batch::Batch;
 use bonfire_spec::dataset::{BlobRef, PreparedManifest, PreparedPart};
+use bonfire_spec::id::Digest;
 use memmap2::Mmap;
 
 use crate::checksums::chunk_rows;
@@ -25,11 +28,15 @@ use crate::error::DataError;
 use crate::loader::BatchRequest;
 use crate::order::Order;
 use crate::prepared::Layout;
+pub use file::CHUNKS_EXTENSION;
+use file::RemoteFile;
+use row_set::{RowSet, RowSetBuilder};
 
-/// A piece has further windows until it has this size, if its limits allow that.
+/// A piece has further windows until it has this size or this many rows, if its limits allow that.
 const PIECE_BYTES_MIN: u64 = 16 << 20;
-/// Memory for a row of a piece in addition to its bytes: its number in two lists.
-const INDEX_BYTES: u64 = 16;
+const PIECE_ROWS_MIN: u64 = 1 << 18;
+/// If the checksums of all files have more bytes, they are not kept in memory.
+const KEPT_CHECKSUM_BYTES_MAX: u64 = 32 << 20;
 /// Time between two checks whether the batches are still wanted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -63,12 +70,8 @@ pub struct RemotePart {
     layout: Layout,
     blobs: Arc<dyn BlobReader>,
     limits: PieceLimits,
-}
-
-struct RemoteFile {
-    rows: Range<u64>,
-    blob: BlobRef,
-    checksums: Option<BlobRef>,
+    /// The pieces that streams have made, oldest first.
+    pieces: Mutex<Vec<Weak<Piece>>>,
 }
 
 impl RemotePart {
@@ -83,13 +86,18 @@ impl RemotePart {
         limits: PieceLimits,
     ) -> Result<RemotePart, DataError> {
         let (mut files, mut rows, mut is_consistent) = (Vec::new(), 0, true);
+        let checksum_bytes: u64 = manifest.checksums.values().map(|blob| blob.bytes).sum();
         for file in &part.files {
             is_consistent &=
                 file.rows.checked_mul(manifest.row_bytes.into()) == Some(file.blob.bytes);
+            // A chunk must not span two files.
+            is_consistent &= rows % chunk_rows(manifest.row_bytes.into()) == 0;
             files.push(RemoteFile {
                 rows: rows..rows + file.rows,
                 blob: file.blob,
                 checksums: manifest.checksums.get(&file.blob.digest).copied(),
+                kept_checksums: (checksum_bytes <= KEPT_CHECKSUM_BYTES_MAX).then(Mutex::default),
+                cached: None,
             });
             rows += file.rows;
         }
@@ -103,7 +111,19 @@ impl RemotePart {
             layout: Layout::of(manifest)?,
             blobs,
             limits,
+            pieces: Mutex::default(),
         })
+    }
+
+    /// Keeps the chunks that it downloads, for later epochs and other trials.
+    ///
+    /// - `path`: where a file would be in the cache, if there is room for it. See [`CHUNKS_EXTENSION`].
+    #[must_use]
+    pub fn with_cache(mut self, path: impl Fn(&Digest) -> Option<PathBuf>) -> RemotePart {
+        for file in &mut self.files {
+            file.cached = path(&file.blob.digest);
+        }
+        self
     }
 
     pub(crate) fn row_bytes(&self) -> u64 {
@@ -115,137 +135,165 @@ impl RemotePart {
         self.layout.batch_row_bytes()
     }
 
-    /// Maximum number of rows of a piece in memory.
-    fn memory_rows(&self) -> usize {
-        (self.limits.memory_bytes / (self.row_bytes() + INDEX_BYTES)).max(1) as usize
+    /// Number of pieces that this many rows of a window need. The chunks of the window are read for each of them.
+    pub fn pieces_for(&self, rows: u64) -> u64 {
+        let bytes_max = self.limits.memory_bytes.max(self.limits.disk_bytes);
+        rows.div_ceil((bytes_max / self.row_bytes()).max(1))
     }
 
-    /// Maximum number of rows of any piece.
-    fn rows_max(&self) -> usize {
-        let on_disk = self.limits.disk_bytes / self.row_bytes();
-        let on_disk = on_disk.min(self.limits.memory_bytes / INDEX_BYTES);
-        self.memory_rows().max(on_disk as usize)
-    }
-
-    /// Downloads piece after piece, until nobody takes them any more.
+    /// Downloads piece after piece, until nobody takes them any more. Sends each with the number of the next rows that it is for.
     ///
     /// - `rows`: in the order of their use, each after the number of its window.
+    /// - `window_rows`: no window has more.
+    /// - `earlier`: pieces that may have some of the first rows.
     fn send_pieces(
         &self,
-        rows: impl Iterator<Item = (u64, u64)>,
-        pieces: &SyncSender<Result<Piece, DataError>>,
+        rows: impl Iterator<Item = (u64, u64)> + Clone,
+        window_rows: u64,
+        mut earlier: Vec<Arc<Piece>>,
+        pieces: &SyncSender<SentPiece>,
         is_dropped: &AtomicBool,
     ) -> Result<(), DataError> {
-        let mut rows = rows.peekable();
-        let rows_min = (PIECE_BYTES_MIN / (self.row_bytes() + INDEX_BYTES)) as usize;
-        let send = |piece| pieces.send(Ok(piece)).map_err(|_| DataError::Cancelled);
-        while let Some((mut window, first)) = rows.next() {
-            let (mut used, rows_max) = (vec![first], self.rows_max());
-            while used.len() < rows_max
-                && let Some(next) = rows.next_if(|next| next.0 == window || used.len() < rows_min)
+        let (mut rows, size) = (rows.peekable(), self.row_bytes());
+        let rows_min = (PIECE_BYTES_MIN / size).min(PIECE_ROWS_MIN);
+        let in_memory = (self.limits.memory_bytes / size).max(1);
+        // The window in which the disk has failed, for example because it was full. Smaller pieces do not need it.
+        let mut without_disk = None;
+        while let Some((first_window, _)) = rows.peek().copied() {
+            let rows_max = match without_disk == Some(first_window) {
+                true => in_memory,
+                false => in_memory.max(self.limits.disk_bytes / size),
+            };
+            let (start, mut selected) = (rows.clone(), RowSetBuilder::new(chunk_rows(size)));
+            let (mut window, mut uses) = (first_window, 0);
+            // A further window must fit whole, or its chunks would be downloaded twice.
+            let takes_window = |uses: u64| uses < rows_min && uses + window_rows <= rows_max;
+            while uses < rows_max
+                && let Some(next) = rows.next_if(|next| next.0 == window || takes_window(uses))
             {
-                window = next.0;
-                used.push(next.1);
+                selected.insert(next.1);
+                (window, uses) = (next.0, uses + 1);
             }
-            if used.len() > self.memory_rows() {
-                match self.download_to_disk(&used, is_dropped) {
-                    Ok((stored, bytes)) => {
-                        send(Piece::new(used, stored, bytes))?;
-                        continue;
-                    }
-                    // The disk may be full. Smaller pieces do not need it.
-                    Err(DataError::Write { .. }) => {}
-                    Err(error) => return Err(error),
-                }
+            let selected = selected.finish();
+            let downloaded = match selected.count() as u64 > in_memory {
+                true => self.download_to_disk(&selected, &earlier, is_dropped),
+                false => self.download_to_memory(&selected, &earlier, is_dropped),
+            };
+            if let Err(DataError::Write { .. }) = downloaded {
+                (rows, without_disk) = (start, Some(first_window));
+                continue;
             }
-            for used in used.chunks(self.memory_rows()) {
-                let (stored, bytes) = self.download_to_memory(used, is_dropped)?;
-                send(Piece::new(used.to_vec(), stored, bytes))?;
-            }
+            let piece = Arc::new(Piece {
+                rows: selected,
+                bytes: downloaded?,
+            });
+            earlier.drain(..earlier.len().div_ceil(2)); // the older ones were for this window
+            let mut made = lock(&self.pieces);
+            made.retain(|piece| piece.strong_count() > 0);
+            made.push(Arc::downgrade(&piece));
+            drop(made);
+            pieces
+                .send(Ok((piece, uses)))
+                .map_err(|_| DataError::Cancelled)?;
         }
         Ok(())
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 struct Piece {
-    /// The rows that have not been used yet, in the order of their use.
-    unused: std::vec::IntoIter<u64>,
-    /// The rows in `bytes`, ascending.
-    stored: Vec<u64>,
+    rows: RowSet,
+    /// Those of the rows, in ascending order.
     bytes: Mmap,
 }
 
-impl Piece {
-    fn new(used: Vec<u64>, stored: Vec<u64>, bytes: Mmap) -> Piece {
-        Piece {
-            unused: used.into_iter(),
-            stored,
-            bytes,
-        }
-    }
+type SentPiece = Result<(Arc<Piece>, u64), DataError>;
+
+/// The rows of a request, each after the number of its window. Without an order, each chunk is a window.
+fn rows_of(
+    order: Option<Order>,
+    chunk_rows: u64,
+    request: &BatchRequest,
+) -> impl Iterator<Item = (u64, u64)> + Clone + use<> {
+    let order = order.map(|order| order.epoch(request.epoch));
+    let epoch = u64::from(request.epoch) << 32;
+    request.positions.clone().map(move |position| match &order {
+        Some(order) => (epoch | order.window(position), order.row(position)),
+        None => (position / chunk_rows, position),
+    })
 }
 
 /// The rows of a sequence of batches. A thread downloads the next piece while the current one is used.
 pub(crate) struct RowStream {
     layout: Layout,
-    current: Option<Piece>,
-    pieces: Receiver<Result<Piece, DataError>>,
+    order: Option<Order>,
+    /// With the number of rows that are still to be taken from it.
+    current: Option<(Arc<Piece>, u64)>,
+    pieces: Receiver<SentPiece>,
     is_dropped: Arc<AtomicBool>,
 }
 
 impl RowStream {
+    /// Rows that another stream of this part holds now are not downloaded again.
+    ///
     /// - `is_dropped`: ends all waiting. Nobody waits for the thread, because its current download may take any time.
     pub fn start(
         part: Arc<RemotePart>,
         order: Option<Order>,
-        requests: impl Iterator<Item = BatchRequest> + Send + 'static,
+        requests: impl Iterator<Item = BatchRequest> + Clone + Send + 'static,
         is_dropped: Arc<AtomicBool>,
     ) -> io::Result<RowStream> {
         let chunk_rows = chunk_rows(part.row_bytes());
-        let rows = requests.flat_map(move |request| {
-            let order = order.map(|order| order.epoch(request.epoch));
-            let epoch = u64::from(request.epoch) << 32;
-            request.positions.map(move |position| match &order {
-                Some(order) => (epoch | order.window(position), order.row(position)),
-                None => (position / chunk_rows, position),
-            })
-        });
+        let window_rows = order.map_or(chunk_rows, |order| order.window_rows());
+        let earlier: Vec<Arc<Piece>> = lock(&part.pieces)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
         let (sender, pieces) = sync_channel(0);
         let stream = RowStream {
             layout: part.layout.clone(),
+            order,
             current: None,
             pieces,
             is_dropped: Arc::clone(&is_dropped),
         };
-        std::thread::Builder::new()
-            .name("download".to_owned())
-            .spawn(move || {
-                if let Err(error) = part.send_pieces(rows, &sender, &is_dropped) {
-                    let _ = sender.send(Err(error)); // fails if the stream was dropped
-                }
-            })?;
+        let download = move || {
+            let rows = requests.flat_map(move |request| rows_of(order, chunk_rows, &request));
+            if let Err(error) = part.send_pieces(rows, window_rows, earlier, &sender, &is_dropped) {
+                let _ = sender.send(Err(error)); // fails if the stream was dropped
+            }
+        };
+        let thread = std::thread::Builder::new().name("download".to_owned());
+        thread.spawn(download)?;
         Ok(stream)
     }
 
-    /// The next `rows` rows.
-    pub fn next_batch(&mut self, rows: u64) -> Result<Batch, DataError> {
+    /// The batch of the next of the requests with which it was started.
+    pub fn next_batch(&mut self, request: &BatchRequest) -> Result<Batch, DataError> {
         let (mut batch, size) = (self.layout.empty_batch(), self.layout.row_bytes);
-        while (batch.rows as u64) < rows {
-            if let Some(piece) = &mut self.current
-                && let Some(row) = piece.unused.next()
-            {
-                let (Ok(index) | Err(index)) = piece.stored.binary_search(&row);
-                self.layout
-                    .add_row(&mut batch, row, &piece.bytes[index * size..][..size]);
-                continue;
-            }
-            self.current = None; // frees it before the download of a third one begins
-            self.current = Some(self.next_piece()?);
+        let order = self.order.map(|order| order.epoch(request.epoch));
+        for position in request.positions.clone() {
+            let row = order.as_ref().map_or(position, |order| order.row(position));
+            // A used piece is freed before the download of a third one begins.
+            let current = self.current.take().filter(|(_, uses)| *uses > 0);
+            let (piece, uses) = match current {
+                Some(current) => current,
+                None => self.next_piece()?,
+            };
+            let Some(index) = piece.rows.index(row) else {
+                return Err(DataError::request(format!("row {row} was not requested")));
+            };
+            let bytes = &piece.bytes[index * size..][..size];
+            self.layout.add_row(&mut batch, row, bytes);
+            self.current = Some((piece, uses - 1));
         }
         Ok(batch)
     }
 
-    fn next_piece(&self) -> Result<Piece, DataError> {
+    fn next_piece(&self) -> SentPiece {
         while !self.is_dropped.load(Ordering::Relaxed) {
             match self.pieces.recv_timeout(CHECK_INTERVAL) {
                 Ok(piece) => return piece,

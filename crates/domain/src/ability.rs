@@ -22,6 +22,11 @@ const KNOWN: &[Ability] = &[
         is_needed: Spec::has_new_inputs,
         lack: "train with data.embed, data.weight, data.dates or train.trees_version 2: upgrade them, or set the last two to [] and 1",
     },
+    Ability {
+        name: "sharded-rows",
+        is_needed: Spec::has_sharded_rows,
+        lack: "download only their share of the rows (train.rows_version 2): upgrade them, or set it to 1",
+    },
     Ability::optional(DIRECT_UPLOADS),
     Ability {
         name: "tensorboard",

@@ -9,7 +9,11 @@ use crate::spec::Spec;
 /// A name, which never changes because coordinators send it, and whether a spec uses the setting.
 type Setting = (&'static str, fn(&Spec) -> bool);
 
-const KNOWN: [Setting; 3] = [
+/// The only one that a submission sets by itself.
+pub const ROWS_VERSION: &str = "train.rows_version";
+
+const KNOWN: &[Setting] = &[
+    (ROWS_VERSION, Spec::has_sharded_rows),
     ("checkpoint.keep.trials", |spec| {
         spec.checkpoint.keep_trials.is_some()
     }),
@@ -28,7 +32,10 @@ pub fn known() -> Vec<String> {
 
 /// The names of those that a spec uses.
 pub fn used_by(spec: &Spec) -> impl Iterator<Item = &'static str> {
-    let used = KNOWN.into_iter().filter(move |(_, is_used)| is_used(spec));
+    let used = KNOWN
+        .iter()
+        .copied()
+        .filter(move |(_, is_used)| is_used(spec));
     used.map(|(name, _)| name)
 }
 

@@ -195,6 +195,9 @@ pub struct Preparation {
     /// The columns that become [`Encoding::Embedded`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub embed: BTreeMap<String, Embedding>,
+    /// Whether the rows have the index of each category of an [`Encoding::OneHot`], instead of its inputs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub indexes_categories: bool,
 }
 
 impl Preparation {
@@ -231,6 +234,11 @@ impl Preparation {
             embed: (data.embed.iter())
                 .map(|(column, embedding)| (column.clone(), embedding.without_origin()))
                 .collect(),
+            // Other rows are the same in both versions, and keep their key.
+            indexes_categories: spec.has_sharded_rows()
+                && !spec.model.is_trees()
+                && data.image.is_none()
+                && data.text.is_none(),
         })
     }
 
@@ -291,6 +299,7 @@ impl Preparation {
             for_trees: false,
             dates: Vec::new(),
             embed: BTreeMap::new(),
+            indexes_categories: false,
             ..self.clone()
         })
     }
@@ -339,7 +348,8 @@ pub fn parse_version(text: &str) -> Option<Digest> {
 ///
 /// A row has `row_bytes` bytes. Features and images: little-endian f32 values, then the target (u32 class or f32 value). Language models:
 /// the `context + 1` bytes of a window. Classified texts: `context` u16 tokens, then the u32 class. Encoded images have one byte for each
-/// value instead of an f32, and the tokens of a pretrained model are i32.
+/// value instead of an f32, and the tokens of a pretrained model are i32. With [`Preparation::indexes_categories`], a one-hot column of
+/// several categories is a single u32: its index + 1, or 0 for none. `row_bytes` is then smaller, which tells the two forms apart.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PreparedManifest {
     pub key: Digest,

@@ -15,6 +15,7 @@ mod notices;
 mod positive;
 mod prepared;
 mod preview;
+mod rows_version;
 mod search;
 mod several_labels;
 mod split;

@@ -6,6 +6,7 @@ mod hold;
 mod model_data;
 mod models;
 pub mod noop;
+mod predictions;
 pub mod prepare;
 pub mod train;
 mod training_group;

@@ -140,13 +140,15 @@ pub struct LocalData {
     pub pretrained: Option<PathBuf>,
 }
 
-/// How to read rows that do not fit on this machine. See [`bonfire_data::PieceLimits`].
+/// How to read rows that are not on this machine. See [`bonfire_data::PieceLimits`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RemoteData {
     pub socket: BlobSocket,
     pub memory_bytes: u64,
     pub disk_bytes: u64,
     pub folder: PathBuf,
+    /// The files whose chunks are kept in the cache. See [`bonfire_data::CHUNKS_EXTENSION`].
+    pub cached: Vec<LocalBlob>,
 }
 
 /// An abstract Unix socket through which the agent downloads and uploads blobs for an executor.

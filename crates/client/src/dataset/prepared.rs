@@ -4,7 +4,7 @@ use bonfire_data::Prepared;
 use bonfire_domain::Digest;
 use bonfire_domain::batch::Batch;
 use bonfire_domain::dataset::{
-    BLOCK_ROWS, OutputShape, Preparation, PreparedManifest, PreparedPart,
+    BLOCK_ROWS, InputShape, OutputShape, Preparation, PreparedManifest, PreparedPart,
 };
 use bonfire_domain::spec::Spec;
 
@@ -63,7 +63,13 @@ impl PreparedRows {
                 files: Vec::new(),
             };
         }
-        if manifest.files().map(|file| file.blob.bytes).sum::<u64>() > bytes_max {
+        // Categories may be stored by their index, but the callers go through all inputs.
+        let row_bytes = match manifest.input {
+            InputShape::Features(count) => u64::from(manifest.row_bytes).max(4 * u64::from(count)),
+            _ => manifest.row_bytes.into(),
+        };
+        let rows = manifest.train.rows + manifest.valid.rows;
+        if rows.saturating_mul(row_bytes) > bytes_max {
             return Ok(None);
         }
         let (folder, _lock) = client.scratch()?;

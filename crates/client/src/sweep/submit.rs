@@ -113,7 +113,8 @@ pub async fn prepare(
         data.dataset = format!("{name}@{}", manifest.version.short());
     }
     let data = Data::of(&manifest, valid_manifest.as_ref());
-    let admitted = admit_file(file, &spec, Some(data), &workers(client, own_class).await?)?;
+    let mut admitted = admit_file(file, &spec, Some(data), &workers(client, own_class).await?)?;
+    fit_rows_version(&client.fleet, &mut admitted).await?;
     // If the rows are damaged, the trials say so, with the remedy.
     let found = findings::of_dataset(client, &spec, &manifest, valid_manifest.as_ref()).await;
     let mut findings = found.unwrap_or_else(|failure| {
@@ -159,6 +160,21 @@ async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
     }
     let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;
     settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
+}
+
+/// Takes back the version of the rows that admission has chosen, if the coordinator is too old for it.
+async fn fit_rows_version(fleet: &Fleet, admitted: &mut Admitted) -> Result<(), Error> {
+    if !admitted.spec.has_sharded_rows() {
+        return Ok(());
+    }
+    let fleet: FleetDocument = documents::get(fleet, documents::FLEET).await?;
+    if !fleet.settings.iter().any(|s| s == settings::ROWS_VERSION) {
+        admitted.spec.train.rows_version = None;
+        let note = "the coordinator is an older version of bonfire, so each worker downloads all rows, and a large table that is \
+                    sorted by class trains badly: upgrade it";
+        admitted.notices.notes.push(note.to_owned());
+    }
+    Ok(())
 }
 
 /// The workers of the fleet.

@@ -9,6 +9,7 @@ use rayon::prelude::*;
 use crate::block::Values;
 use crate::block_reader::BlobPath;
 use crate::error::DataError;
+use crate::input_format::Span;
 use crate::nulls::{Missing, NullValues};
 use crate::picture;
 use crate::tokenizer::Tokenizer;
@@ -39,6 +40,8 @@ struct ColumnEncoder {
     /// The first byte in a row.
     offset: usize,
     encoding: Encoding,
+    /// Whether it writes the index of a category instead of its one-hot inputs.
+    is_indexed: bool,
     /// The index of each category. Most values are found here, which is faster than `categories`.
     by_name: HashMap<String, usize>,
     categories: Categories,
@@ -122,6 +125,7 @@ impl Encoder {
             ColumnEncoder {
                 offset,
                 encoding: encoding.clone(),
+                is_indexed: false,
                 by_name: names.iter().cloned().zip(0..).collect(),
                 categories: Categories::new(names),
                 accepted: Accepted::new(encoding.column(), empty, None),
@@ -137,6 +141,21 @@ impl Encoder {
             converts_dates: false,
             bytes,
             width: u32::try_from(width).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Makes the rows of a table those of [`crate::input_format::InputFormat::Indexed`].
+    pub fn index_categories(&mut self) {
+        let has_index =
+            |column: &ColumnEncoder| matches!(Span::of(&column.encoding), Span::OneHot(_));
+        if !self.columns.iter().any(has_index) {
+            return;
+        }
+        self.bytes = 0;
+        for column in &mut self.columns {
+            column.offset = self.bytes;
+            column.is_indexed = has_index(column);
+            self.bytes += Span::of(&column.encoding).bytes();
         }
     }
 
@@ -278,6 +297,9 @@ impl Encoder {
                 if let Encoding::Category { .. } = column.encoding {
                     let input = category.map_or(UNKNOWN_CATEGORY, |category| category as f32);
                     row[..4].copy_from_slice(&input.to_le_bytes());
+                } else if column.is_indexed {
+                    let number = category.map_or(0, |category| category as u32 + 1);
+                    row[..4].copy_from_slice(&number.to_le_bytes());
                 } else if let Some(category) = category {
                     row[4 * category..4 * category + 4].copy_from_slice(&1_f32.to_le_bytes());
                 }

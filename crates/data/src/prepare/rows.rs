@@ -112,6 +112,9 @@ pub(super) fn prepare(
         Some(features) => Encoder::of_features(features),
         None => Encoder::open(&encodings, input.as_ref().unwrap_or(&no_shape), job.blob)?,
     };
+    if preparation.indexes_categories {
+        encoder.index_categories();
+    }
     let accepted = |column: &usize| Accepted::of(&dataset.columns[*column], dataset.rows);
     encoder.accept(&features.iter().map(accepted).collect::<Vec<_>>());
     if encoder.width == 0 {

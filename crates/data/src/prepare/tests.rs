@@ -67,6 +67,7 @@ impl TestDataset {
             fold: None,
             keeps_missing: false,
             for_trees: false,
+            indexes_categories: false,
             dates: Vec::new(),
             weight: None,
             network: None,

@@ -6,7 +6,6 @@ use std::fs;
 use std::sync::atomic::AtomicU64;
 
 use bonfire_spec::dataset::{BLOCK_ROWS, DatasetFile, InputShape, OutputShape};
-use bonfire_spec::id::Digest;
 use tempfile::TempDir;
 
 use super::*;
@@ -145,7 +144,7 @@ fn check(
     rows: u64,
 ) {
     let local = Prepared::open(&data.1, &|digest| data.0.path(digest)).unwrap();
-    let order = window.map(|window| Order::new(ROWS, window, 3));
+    let order = window.map(|window| Order::of_blocks(ROWS, window, 3));
     let mut loader = Loader::start_remote(part, order, None, requests(rows)).unwrap();
     for request in requests(rows) {
         while !loader.wait(Duration::from_secs(1)).unwrap() {}
@@ -181,26 +180,76 @@ fn pieces_stay_within_their_limits_and_end_with_windows() {
     let data = stored(Fault::None);
     let sizes = |limits, rows: u64, window: u64| {
         let (sender, pieces) = sync_channel(100);
-        let rows = (0..rows).map(|position| (position / window, position % 100));
-        let sent = part(&data, limits, "").send_pieces(rows, &sender, &AtomicBool::new(false));
+        let rows = (0..rows).map(|position| (position / window, position % 1_000));
+        let (part, is_dropped) = (part(&data, limits, ""), AtomicBool::new(false));
+        let sent = part.send_pieces(rows, window, Vec::new(), &sender, &is_dropped);
         sent.unwrap();
-        let sizes = pieces.try_iter().map(|piece| piece.unwrap().unused.len());
+        let sizes = pieces.try_iter().map(|piece| piece.unwrap().1);
         sizes.collect::<Vec<_>>()
     };
-    assert_eq!(sizes((8_400, 0), 250, 1_000), [100, 100, 50]);
-    assert_eq!(sizes((8_400, 13_600), 250, 1_000), [200, 50]);
-    assert_eq!(sizes((1 << 30, 0), 300_000, 110_000), [220_000, 80_000]);
+    assert_eq!(sizes((6_800, 0), 250, 1_000), [100, 100, 50]);
+    assert_eq!(sizes((6_800, 13_600), 250, 1_000), [200, 50]);
+    assert_eq!(sizes((6_800, 0), 250, 40), [80, 80, 80, 10]);
+    assert_eq!(sizes((1 << 30, 0), 300_000, 130_000), [260_000, 40_000]);
+}
+
+/// Downloads a piece with these ascending rows. Also returns the number of chunks that were downloaded for it.
+fn download(
+    store: &Store,
+    part: &RemotePart,
+    rows: &[u64],
+    earlier: &[Arc<Piece>],
+) -> (Arc<Piece>, u64) {
+    let mut selected = RowSetBuilder::new(chunk_rows(ROW_BYTES));
+    rows.iter().for_each(|row| selected.insert(*row));
+    let selected = selected.finish();
+    let bytes = part.download_to_memory(&selected, earlier, &AtomicBool::new(false));
+    let (bytes, bytes_read) = (bytes.unwrap(), store.bytes_read.swap(0, Ordering::Relaxed));
+    let expected = rows
+        .iter()
+        .flat_map(|row| (*row as f32).to_le_bytes().repeat(17));
+    assert!(bytes.iter().copied().eq(expected));
+    let piece = Piece {
+        rows: selected,
+        bytes,
+    };
+    (
+        Arc::new(piece),
+        bytes_read / (chunk_rows(ROW_BYTES) * ROW_BYTES),
+    )
 }
 
 #[test]
-fn only_the_chunks_of_the_rows_are_downloaded() {
+fn only_the_chunks_of_the_rows_are_downloaded_unless_an_earlier_piece_has_them() {
     let data = stored(Fault::None);
     let part = part(&data, (1 << 20, 0), "");
-    let rows = [9_000, 5, 7, 9_000];
-    let downloaded = part.download_to_memory(&rows, &AtomicBool::new(false));
-    assert_eq!(downloaded.unwrap().0, [5, 7, 9_000]);
-    let bytes_read = data.0.bytes_read.load(Ordering::Relaxed);
-    assert_eq!(bytes_read, 2 * chunk_rows(ROW_BYTES) * ROW_BYTES);
+    let (first, chunks) = download(&data.0, &part, &[5, 7, 300, 9_000], &[]);
+    assert_eq!(chunks, 2);
+    let earlier = [first];
+    assert_eq!(download(&data.0, &part, &[7, 300, 9_000], &earlier).1, 0);
+    assert_eq!(download(&data.0, &part, &[7, 9_000, 9_001], &earlier).1, 1);
+}
+
+#[test]
+fn the_cache_keeps_chunks_for_other_trials_and_damaged_ones_are_replaced() {
+    let (data, cache) = (stored(Fault::None), tempfile::tempdir().unwrap());
+    let path = |digest: &Digest| cache.path().join(digest.hex());
+    let blob = data.1.train.files[0].blob;
+    let sparse = fs::File::create(path(&blob.digest).with_extension(CHUNKS_EXTENSION)).unwrap();
+    sparse.set_len(blob.bytes).unwrap();
+    let chunks = |rows: &[u64]| {
+        let part = Arc::into_inner(part(&data, (1 << 20, 0), "")).unwrap();
+        let mut part = part.with_cache(|digest| Some(path(digest)));
+        part.files[1].kept_checksums = None; // as for terabytes
+        download(&data.0, &part, rows, &[]).1
+    };
+    assert_eq!(chunks(&[2_048]), 1);
+    assert_eq!(chunks(&[1, 2_049, 4_096]), 2);
+    assert_eq!(chunks(&[2, 2_050, 4_097]), 0);
+    std::os::unix::fs::FileExt::write_all_at(&sparse, b"damaged", 3).unwrap();
+    assert_eq!([chunks(&[0, 2_048]), chunks(&[0, 2_048])], [1, 0]);
+    // The cache has no room for the second file.
+    assert_eq!([chunks(&[11_000]), chunks(&[11_000])], [1, 1]);
 }
 
 #[test]

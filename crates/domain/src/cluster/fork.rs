@@ -33,6 +33,10 @@ pub fn check(
         ),
         ("optimizer.kind", old.optimizer.kind == new.optimizer.kind),
         ("train.seed", old.train.seed == new.train.seed),
+        (
+            "train.rows_version",
+            old.has_sharded_rows() == new.has_sharded_rows(),
+        ),
         ("train.strategy", old.train.strategy == new.train.strategy),
         (
             "train.virtual_shards",

@@ -28,6 +28,12 @@ impl Spec {
         }
     }
 
+    /// Whether the rows are in version 2: large data is shuffled so that each virtual shard has a part of it to itself, and categories are
+    /// stored by their index.
+    pub fn has_sharded_rows(&self) -> bool {
+        self.train.rows_version == Some(2)
+    }
+
     /// Number of rows in a training pass: the largest virtual shard of a full batch.
     pub fn rows_per_pass(&self) -> u64 {
         let batch = self.data.as_ref().map_or(1, |data| data.batch.max(1));
@@ -84,6 +90,9 @@ impl Spec {
     pub(super) fn keep_old_defaults(&mut self, stored: &Spec, is_set: impl Fn(&str) -> bool) {
         if stored.train.virtual_shards == 0 && !is_set(PATH) {
             self.train.virtual_shards = 0;
+        }
+        if !is_set("train.rows_version") {
+            self.train.rows_version = stored.train.rows_version;
         }
         self.train.avoids_small_shards = stored.train.avoids_small_shards;
         if let (Some(old), Some(new)) = (stored.train.strategy, &mut self.train.strategy) {

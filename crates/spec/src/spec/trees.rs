@@ -78,7 +78,7 @@ impl Spec {
             && self.kinds_of_search().iter().all(is_trees)
     }
 
-    fn kinds_of_search(&self) -> &[Value] {
+    pub(crate) fn kinds_of_search(&self) -> &[Value] {
         let search = self.search.as_ref();
         searched_kinds(search.map_or(&[][..], |search| search.space.parameters()))
     }

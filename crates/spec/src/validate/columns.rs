@@ -7,6 +7,7 @@ use super::input::complete_input;
 use super::layers::{expected_shape, layer_problem};
 use super::notices::{drop_unusable, literal};
 use super::prepared::batch_problem;
+use super::rows_version::name_rows_version;
 use super::search::{is_always_searched, search_problems};
 use crate::dataset::Column;
 use crate::glob::{self, Patterns};
@@ -87,7 +88,8 @@ pub(super) fn fit_one(spec: &Spec, columns: &[Column], rows: Rows) -> Vec<Proble
 }
 
 /// Fills in settings that depend on the data: the column with the images or the texts of a model if there is only one, the
-/// columns of a table that cannot be features, and its dates. Also sets the version of trees. Must be called before a dataset is prepared.
+/// columns of a table that cannot be features, and its dates. Also sets the versions of trees and rows. Must be called before
+/// a dataset is prepared.
 pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
     let mut spec = spec.clone();
     let is_program = spec.program.is_some();
@@ -112,6 +114,7 @@ pub fn complete(spec: &Spec, columns: &[Column], rows: u64) -> Spec {
         }
         _ => {}
     }
+    name_rows_version(&mut spec, columns, rows);
     spec
 }
 

@@ -1,6 +1,7 @@
 //! The cache of blobs on this machine, by digest. Blobs are verified on arrival and pinned while in use; the least recently used are
 //! deleted.
 
+mod chunks;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,6 +137,7 @@ impl Cache {
 
     /// Must be called after a verified blob was stored at its path. Deletes old blobs if necessary.
     pub fn register(&self, blob: BlobRef) {
+        self.delete_chunks(blob.digest);
         let mut state = self.lock();
         state.verified.insert(blob.digest);
         state.added = state.added.saturating_add(blob.bytes);
@@ -209,6 +211,7 @@ impl Cache {
                 // If this fails, the next cleanup tries again.
                 let _ = fs::remove_file(self.path(*digest));
                 let _ = fs::remove_file(self.path(*digest).with_extension("part"));
+                self.delete_chunks(*digest);
             }
         }
     }

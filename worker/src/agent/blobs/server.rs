@@ -25,7 +25,7 @@ use super::on_cache;
 use crate::machine;
 use crate::protocol::frames::{BlobRequest, BlobResponse, BlobSocket, PART_BYTES_MAX, encode};
 
-/// Maximum number of connections that are served at a time. An executor has four for each fold.
+/// Maximum number of connections that are served at a time. An executor has up to 16 for each fold.
 const CONNECTIONS_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 256;
 /// Maximum time until a connection has sent its request.

@@ -2,13 +2,13 @@
 
 use std::sync::PoisonError;
 
-use bonfire_data::window_blocks;
+use bonfire_data::Order;
 use bonfire_domain::dataset::{
-    BLOCK_ROWS, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
+    BlobRef, DatasetFile, Embedded, Encoding, Preparation, PreparedManifest,
 };
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::StartOrder;
-use bonfire_domain::spec::{Shuffle, Spec};
+use bonfire_domain::spec::Spec;
 use bonfire_domain::{Digest, Slot};
 
 use super::pretrained::StoredPieces;
@@ -76,11 +76,21 @@ impl Loader {
             Some(network) => Some(self.fetch_network_file(network.weights, pins).await?.path),
             None => None,
         };
-        let download = self.decide_download(&manifests, pins).await?;
+        let has_lanes = |manifest: &PreparedManifest| Order::of(&spec, manifest).has_lanes();
+        let is_shared = order.members.len() > 1 && manifests.iter().any(has_lanes);
+        let download = match is_shared && !self.has_all_files(&manifests).await? {
+            true => Download::None,
+            false => self.decide_download(&manifests, pins).await?,
+        };
         let (mut server, mut remote) = (None, None);
         if download != Download::All {
             let (memory_bytes, disk_bytes) = self.piece_limits(&spec, &manifests, pins).await?;
+            let cached = match is_shared {
+                true => self.claim_chunks(&manifests, pins).await?,
+                false => Vec::new(),
+            };
             remote = Some(RemoteData {
+                cached,
                 socket: server.insert(self.start_blob_server()?).socket.clone(),
                 memory_bytes,
                 disk_bytes,
@@ -99,6 +109,36 @@ impl Loader {
             });
         }
         Ok((data, server))
+    }
+
+    /// Whether nothing is left to download, as on the worker that has prepared the rows.
+    async fn has_all_files(&self, manifests: &[PreparedManifest]) -> Result<bool, AttemptEnd> {
+        let files = Download::All.files(manifests);
+        let has_all = move |cache: &Cache| files.iter().all(|f| cache.path(f.blob.digest).exists());
+        on_cache(&self.fetcher.cache, has_all).await
+    }
+
+    /// Makes room for the chunks that a member downloads, so that later epochs and trials need only those that are new to it. Returns the
+    /// files for which there is room.
+    async fn claim_chunks(
+        &self,
+        manifests: &[PreparedManifest],
+        pins: &mut Vec<Pin>,
+    ) -> Result<Vec<LocalBlob>, AttemptEnd> {
+        // The evaluated rows are worth most, because a member has the same ones in each epoch.
+        for download in [Download::All, Download::Evaluated] {
+            let files = download.files(manifests);
+            if self.claim(&files, pins).await? {
+                let blobs: Vec<BlobRef> = files.iter().map(|file| file.blob).collect();
+                let local = blobs.iter().map(|blob| self.local_blob(*blob)).collect();
+                on_cache(&self.fetcher.cache, move |cache| {
+                    cache.expect_chunks(&blobs)
+                })
+                .await?;
+                return Ok(local);
+            }
+        }
+        Ok(Vec::new())
     }
 
     async fn decide_download(
@@ -138,18 +178,11 @@ impl Loader {
         let folds = manifests.len().max(1) as u64;
         let allowed = spec.resources.memory.map_or(u64::MAX, |bytes| bytes / 8);
         let memory = PIECE_MEMORY_MAX.min(allowed) / folds;
-        let shuffle = spec
-            .data
-            .as_ref()
-            .map_or(Shuffle::Auto, |data| data.shuffle);
-        let windows = manifests.iter().map(|manifest| {
-            let (rows, row_bytes) = (manifest.train.rows, u64::from(manifest.row_bytes));
-            let blocks = window_blocks(shuffle, rows * row_bytes, rows.div_ceil(BLOCK_ROWS));
-            blocks * BLOCK_ROWS * row_bytes
-        });
-        let window = windows.max().unwrap_or(0);
-        // A piece in memory also has the numbers of its rows.
-        if window <= memory / 2 || spec.model.is_trees() {
+        let window_bytes = |manifest: &PreparedManifest| {
+            Order::of(spec, manifest).window_rows() * u64::from(manifest.row_bytes)
+        };
+        let window = manifests.iter().map(window_bytes).max().unwrap_or(0);
+        if window <= memory || spec.model.is_trees() {
             return Ok((memory, 0));
         }
         let reserve = move |cache: &Cache| cache.reserve(2 * folds * window);

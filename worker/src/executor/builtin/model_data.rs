@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bonfire_data::{
     Augmenter, BatchRequest, DataError, Loader, Order, PieceLimits, Prepared, RemotePart,
-    shard_positions, window_blocks,
+    shard_positions,
 };
 use bonfire_domain::Digest;
 use bonfire_domain::batch::Batch;
@@ -38,11 +38,11 @@ pub(super) struct ModelData {
     prepared: Arc<Prepared>,
     /// The other splits, in the order of [`EvalSplit`].
     remote: [Option<Arc<RemotePart>>; 3],
-    order: Order,
+    pub(super) order: Order,
     augmenter: Option<Augmenter>,
     batch_size: u64,
     /// Number of validation or test rows in a batch.
-    evaluated_rows: u64,
+    pub(super) evaluated_rows: u64,
     batches_per_epoch: u64,
     /// Whether a step uses all rows, as a round of trees does.
     has_rounds: bool,
@@ -84,7 +84,13 @@ impl ModelData {
                     folder: from.folder.clone(),
                 };
                 let blobs = Arc::new(from.socket.clone());
-                *remote = Some(Arc::new(RemotePart::new(&manifest, part, blobs, limits)?));
+                let (rows, cached) = (
+                    RemotePart::new(&manifest, part, blobs, limits)?,
+                    by_digest(&from.cached),
+                );
+                *remote = Some(Arc::new(
+                    rows.with_cache(|digest| cached.get(digest).cloned()),
+                ));
                 *part = PreparedPart {
                     rows: 0,
                     files: Vec::new(),
@@ -93,14 +99,12 @@ impl ModelData {
         }
         let prepared = Prepared::open(&local, &|digest| path_of(&files, digest))?;
         let rows = manifest.train.rows;
-        let bytes = rows.saturating_mul(manifest.row_bytes.into());
-        let window = window_blocks(data_spec.shuffle, bytes, rows.div_ceil(BLOCK_ROWS));
         let outputs = outputs_of(&manifest.output);
         let evaluated_rows = spec.rows_per_prediction(&manifest.input, outputs);
         Ok(ModelData {
             evaluated_rows: evaluated_rows.min(data_spec.batch.max(1).into()),
             digest: manifest.digest(),
-            order: Order::new(rows, window, spec.train.seed),
+            order: Order::of(spec, &manifest),
             augmenter: Augmenter::new(data_spec.augment, &manifest.input, spec.train.seed),
             prepared: Arc::new(prepared),
             remote,
@@ -148,6 +152,14 @@ impl ModelData {
             (self.order.rows(), self.batch_size, self.virtual_shards);
         let (steps, batches) = (self.steps_per_epoch(), self.batches_per_epoch());
         let batches_per_step = self.batches_per_step;
+        if let Some(part) = &self.remote[EvalSplit::Train as usize] {
+            let own_rows = self.order.window_rows().min(rows) * shards.len() as u64;
+            if let pieces @ 2.. = part.pieces_for(own_rows / u64::from(all_shards)) {
+                eprintln!(
+                    "a shuffle window needs {pieces} pieces, so its rows are read {pieces} times: give this worker a larger cache, or lower data.shuffle"
+                );
+            }
+        }
         let plan = (from..until).flat_map(move |step| {
             let of_step = batches_of(step, steps, batches, batches_per_step);
             shards.clone().into_iter().flat_map(move |shard| {

@@ -20,6 +20,7 @@ use bonfire_engine::{
 
 use super::batches;
 use super::model_data::{EvalSplit, ModelData, from_data_error};
+use super::predictions::Predictions;
 use super::train::from_train_error;
 use super::training_group::TrainingGroup;
 use crate::executor::trial::Trial;
@@ -108,6 +109,11 @@ impl Models {
         &self.models[0].data.manifest
     }
 
+    /// Whether each virtual shard reads its own part of the rows.
+    pub(super) fn has_lanes(&self) -> bool {
+        self.models.iter().any(|model| model.data.order.has_lanes())
+    }
+
     /// Number of rows in an epoch, and the sum of their marks ([`mark`]) if each row is used once.
     pub(super) fn rows_per_epoch(&self) -> (u64, u64) {
         let rows = self
@@ -158,7 +164,7 @@ impl Models {
                 continue;
             }
             let (from, until) = (model.own_step(from, steps), model.own_step(until, steps));
-            model.loader = None; // frees its memory before the next one is started
+            // The new loader takes the rows that the old one has downloaded.
             model.loader = Some(model.data.load(from, until, shards.clone())?);
         }
         Ok(())
@@ -312,35 +318,30 @@ impl Models {
         let mut sums: Vec<(MetricName, f64, f64)> = Vec::new();
         for Model { data, trainer, .. } in &mut self.models {
             let workers = training_group.as_ref().map_or(1, |group| group.size());
-            let (shares, per_row) = (data.divide(split, workers), trainer.predictions_per_row());
+            let shares = data.divide(split, workers);
+            let others = Predictions::new(trial, data, trainer.predictions_per_row());
             // This worker evaluates the first share. The other workers send their predictions for the rest.
-            let (mut row, mut received) = (0, Vec::new().into_iter());
-            let mut batches = data.read(trial, split, 0..data.rows(split))?;
+            let rest = Some(shares[0].end..data.rows(split)).filter(|rest| !rest.is_empty());
+            let rest = rest.into_iter().flat_map(|rest| {
+                let received = training_group
+                    .as_mut()
+                    .map(|group| group.receive_predictions(step, others.values_per_row(), &shares));
+                others.batches(split, rest, received.unwrap_or_default())
+            });
+            let mut batches = data.read(trial, split, shares[0].clone())?.chain(rest);
             let mut continued = Ok(());
-            let mut next_batch = |batch: &mut Batch| {
-                match trial
-                    .continue_evaluation()
-                    .and_then(|()| batches.next().transpose())
-                {
-                    Ok(Some(next)) => *batch = next,
-                    end => {
-                        continued = end.map(drop);
-                        return false;
-                    }
+            let mut next_batch = |batch: &mut Batch| match trial
+                .continue_evaluation()
+                .and_then(|()| batches.next().transpose())
+            {
+                Ok(Some(next)) => {
+                    *batch = next;
+                    true
                 }
-                let start = row;
-                row += batch.rows as u64;
-                if start == shares[0].end
-                    && let Some(training_group) = &mut training_group
-                {
-                    let predictions = training_group.receive_predictions(step, per_row, &shares);
-                    received = predictions.into_iter();
+                end => {
+                    continued = end.map(drop);
+                    false
                 }
-                if start >= shares[0].end {
-                    let predictions = received.by_ref().take(batch.rows * per_row);
-                    batch.predictions = Some(predictions.collect());
-                }
-                true
             };
             let metrics = trainer.evaluate(&mut next_batch);
             continued?;
@@ -371,13 +372,15 @@ impl Models {
         }
         for Model { data, trainer, .. } in &mut self.models {
             let share = training_group.own_share(&data.divide(split, training_group.size()));
-            let mut predictions = Vec::new();
+            let own = Predictions::new(trial, data, trainer.predictions_per_row());
+            let mut values = Vec::new();
             for batch in data.read(trial, split, share)? {
                 trial.continue_evaluation()?;
-                let answers = trainer.predict(&mut batch?);
-                predictions.append(&mut answers.map_err(from_train_error)?);
+                let mut batch = batch?;
+                own.append_labels(&batch, &mut values);
+                values.append(&mut trainer.predict(&mut batch).map_err(from_train_error)?);
             }
-            training_group.send_predictions(step, &predictions);
+            training_group.send_predictions(step, &values);
         }
         Ok(())
     }

@@ -144,14 +144,14 @@ impl<'a> Training<'a> {
         if let Some(note) = numerics::precision_note(&self.trial.spec, &[&self.numerics]) {
             eprintln!("{note}");
         }
-        if self
-            .trial
-            .begin
-            .data
-            .iter()
-            .any(|data| data.remote.is_some())
-        {
-            eprintln!("the rows do not fit into this worker's cache, and are read in pieces");
+        let (begin, is_sharded) = (&self.trial.begin, self.models.has_lanes());
+        if begin.data.iter().any(|data| data.remote.is_some()) {
+            match begin.member.is_some() && is_sharded {
+                true => eprintln!("this worker's share of the rows is read in pieces"),
+                false => eprintln!(
+                    "the rows do not fit into this worker's cache, and are read in pieces"
+                ),
+            }
         }
     }
 

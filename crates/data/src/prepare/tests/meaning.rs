@@ -45,6 +45,33 @@ fn read_rows(rows: Value, model: ModelColumns) -> (Vec<f32>, Vec<String>) {
 }
 
 #[test]
+fn categories_that_are_stored_by_index_give_the_same_batches() {
+    let row = |i: u32| {
+        // With empty cells, and with towns that only the validation rows have.
+        let town = if i % 7 == 0 {
+            String::new()
+        } else {
+            format!("t{}", i * i % 61)
+        };
+        format!("{town},{i},only,s{},{},{}\n", i % 3, 1 + i % 4, i % 2)
+    };
+    let csv = format!(
+        "town,n,same,shop,w,label\n{}",
+        String::from_iter((0..60).map(row))
+    );
+    let data = TestDataset::csv(&csv, &[("town", ColumnKind::Categorical)]);
+    let mut preparation = data.preparation(Task::Classification, "label");
+    preparation.missing = Missing::Fill;
+    preparation.weight = Some("w".to_owned());
+    let (expanded, expected) = data.prepare(&preparation).unwrap();
+    preparation.indexes_categories = true;
+    let (indexed, found) = data.prepare(&preparation).unwrap();
+    assert_eq!(all(&found), all(&expected));
+    assert_eq!(indexed.encodings, expanded.encodings);
+    assert!(indexed.row_bytes <= 4 * 7 && expanded.row_bytes > 4 * 20);
+}
+
+#[test]
 fn training_has_one_category_for_all_spellings() {
     let (model, _) = trained();
     let categories = model

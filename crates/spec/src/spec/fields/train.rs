@@ -189,6 +189,12 @@ pub(in super::super) const TRAIN: &[Field] = &[
         "how trees read columns and grow. New sweeps get 2; those of bonfire 0.1.0 continue with 1",
         accessors!(train.trees_version),
     ),
+    Field::new(
+        "train.rows_version",
+        FieldType::int(1, 2),
+        "how a network's rows are stored and shuffled. With 2, each worker downloads only its share; new sweeps get it from 32 MiB of rows on",
+        accessors!(train.rows_version),
+    ),
     Field::custom(
         "train.device",
         FieldType::Device,

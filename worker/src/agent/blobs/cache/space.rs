@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
@@ -24,7 +25,9 @@ impl Cache {
     /// The free space of the disk if the cache were empty.
     pub fn available(&self) -> u64 {
         let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
-        let sizes = entries.filter_map(|entry| Some(entry.ok()?.metadata().ok()?.len()));
+        // Files with chunks have holes.
+        let size = |file: fs::Metadata| file.len().min(512 * file.blocks());
+        let sizes = entries.filter_map(|entry| Some(size(entry.ok()?.metadata().ok()?)));
         free_bytes(&self.inner.dir).saturating_add(sizes.sum())
     }
 

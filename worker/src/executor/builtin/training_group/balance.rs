@@ -93,6 +93,10 @@ impl TrainingGroup {
             eprintln!("by their speed, the workers now compute {counts} virtual shards");
         }
         self.division = division;
+        // A member that gets shards first waits for their rows. If that counted, it would look slow and lose them again.
+        if trial.spec.has_sharded_rows() {
+            self.measurement = Measurement::default();
+        }
         true
     }
 }

@@ -1,0 +1,107 @@
+"""A fleet whose workers have separate caches, and reach the coordinator through relays that count bytes."""
+
+import json
+import socket
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from coordinators import BONFIRE, Coordinators, coordinators
+from hold import Hold
+from stores import Relay
+from waiting import wait_until
+
+
+class CountedWorker(Relay):
+    """`downloaded` and `uploaded` are its bytes from and to the coordinator."""
+
+    process: subprocess.Popen[bytes]
+
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        self.downloaded, self.uploaded, self.lock = 0, 0, threading.Lock()
+
+    def copy(self, source: socket.socket, target: socket.socket) -> None:
+        try:
+            is_download = source.getpeername()[1] == self.port
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 18):
+                with self.lock:
+                    self.downloaded += len(data) * is_download
+                    self.uploaded += len(data) * (not is_download)
+                target.sendall(data)
+            target.shutdown(socket.SHUT_RDWR)
+        except OSError:
+            pass  # workers are killed at any time
+
+    def stop(self) -> None:
+        self.process.terminate()
+        self.process.wait(120)
+
+
+class CountedFleet:
+    def __init__(self, running: Coordinators) -> None:
+        self.running, self.folder, self.run = running, running.folder, running.run
+        self.hold = Hold(self.folder)
+        self.workers: list[CountedWorker] = []
+
+    def counted_worker(self, name: str, cache: int = 20 << 30, binary: str = BONFIRE) -> CountedWorker:
+        """Starts a worker with one slot. It has the cache of an earlier one with this name."""
+        worker = CountedWorker(self.running.ports[0])
+        threading.Thread(target=worker.serve_forever, args=(0.2,), daemon=True).start()
+        config = self.folder / f"{name}.toml"
+        config.write_text(f"cache_bytes_max = {cache}\n")
+        place = ["--data", str(self.folder / name), "--config", str(config), "--name", name]
+        fleet = ["--coordinator", f"127.0.0.1:{worker.server_address[1]}", "--token", self.running.token]
+        command = ["env", f"BONFIRE_HOLD={self.folder}", binary, "worker", "--slots=1", "--gpus=none", *place, *fleet]
+        with (self.folder / f"{name}.log").open("a") as log:
+            worker.process = subprocess.Popen(command, stdout=log, stderr=log)
+        self.running.others.append(worker.process)
+        self.workers.append(worker)
+        return worker
+
+    def show(self, *arguments: str) -> Any:
+        return json.loads(self.run(*arguments, "-o", "json"))
+
+    def submit(self, spec: dict[str, Any]) -> str:
+        file = self.folder / "spec.yaml"
+        file.write_text(json.dumps({"kind": "sweep", "version": 1, "name": "counted", **spec}))
+        return str(self.show("sweep", "submit", str(file))["sweep"])
+
+    def finish(self, sweep: str, trial: int = 0) -> tuple[bytes, dict[tuple[str, int], float]]:
+        """Waits for a trial of a built-in model, which must use each row once in an epoch. Returns its weights and validation metrics."""
+        wait_until(lambda: self.show("sweep", "show", sweep)["state"] != "running", 900, details=self.running.logs)
+        name, file = f"{sweep}/{trial}", self.folder / f"{sweep}-{trial}.safetensors"
+        assert self.show("trial", "show", name)["state"] == "completed", self.run("trial", "logs", name)
+        self.run("checkpoint", "export", name, str(file))
+        points = self.show("trial", "metrics", name)
+        assert {point["value"] for point in points if point["key"] == "rows.complete"} == {1}
+        return file.read_bytes(), {(p["key"], p["step"]): p["value"] for p in points if p["key"].startswith("valid.")}
+
+
+@contextmanager
+def counted_fleet(folder: Path) -> Iterator[CountedFleet]:
+    with coordinators(folder, count=1) as running:
+        fleet = CountedFleet(running)
+        yield fleet
+    for worker in fleet.workers:
+        worker.shutdown()
+        worker.server_close()
+
+
+def write_images(file: Path, rows: int, side: int, classes: int = 4) -> int:
+    """Square images that are sorted by class. Their bytes become floats, which makes large rows quickly. Returns their prepared size."""
+    random = np.random.default_rng(1)
+    labels = np.arange(rows) * classes // rows
+    patterns = random.integers(0, 8, (classes, side * side), dtype="u1")
+    pixels = patterns[labels] + random.integers(0, 248, (rows, side * side), dtype="u1")
+    images = pa.FixedSizeListArray.from_arrays(pa.array(pixels.ravel()), side * side)
+    pq.write_table(pa.table({"image": images, "y": [f"c{label}" for label in labels]}), file)
+    return rows * (side * side + 1) * 4

@@ -1,0 +1,99 @@
+//! What the members of a group send to the first one for their share of an evaluation.
+//!
+//! For each batch, these are its predictions. If the rows are sharded, its targets and its sample weights come before them, so that the
+//! first member need not download the rows of the others. Ids are exact as f32, because there are fewer than 2^24.
+
+use std::ops::Range;
+
+use bonfire_domain::batch::{Batch, Target};
+use bonfire_domain::dataset::{InputShape, OutputShape};
+use bonfire_domain::fault::AttemptEnd;
+
+use super::model_data::{EvalSplit, ModelData};
+use crate::executor::trial::Trial;
+
+type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, AttemptEnd>> + 'a>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Predictions<'a> {
+    trial: &'a Trial<'a>,
+    data: &'a ModelData,
+    /// The numbers of targets, weights and predictions that are sent for a row.
+    targets: usize,
+    weights: usize,
+    predictions: usize,
+}
+
+impl<'a> Predictions<'a> {
+    pub fn new(trial: &'a Trial<'a>, data: &'a ModelData, per_row: usize) -> Predictions<'a> {
+        // Other specs may run on earlier workers, which send no labels.
+        let (has_labels, manifest) = (trial.spec.has_sharded_rows(), &data.manifest);
+        let targets = match (&manifest.output, &manifest.input) {
+            (OutputShape::NextByte, InputShape::Bytes { context }) => *context as usize,
+            _ => 1,
+        };
+        Predictions {
+            trial,
+            data,
+            targets: if has_labels { targets } else { 0 },
+            weights: usize::from(has_labels && manifest.has_weights),
+            predictions: per_row,
+        }
+    }
+
+    pub fn values_per_row(self) -> usize {
+        self.targets + self.weights + self.predictions
+    }
+
+    /// Appends what is sent before the predictions of a batch.
+    pub fn append_labels(self, batch: &Batch, values: &mut Vec<f32>) {
+        if self.targets == 0 {
+            return;
+        }
+        match &batch.target {
+            Target::Values(targets) => values.extend_from_slice(targets),
+            Target::Classes(ids) | Target::Tokens(ids) => {
+                values.extend(ids.iter().map(|id| *id as f32));
+            }
+        }
+        values.extend_from_slice(&batch.weights);
+    }
+
+    /// The batches with the rows of all other members.
+    ///
+    /// - `received`: empty if a member was lost. The batches then have their inputs, and no predictions.
+    pub fn batches(self, split: EvalSplit, rows: Range<u64>, received: Vec<f32>) -> Batches<'a> {
+        let has_labels = self.targets > 0 && !received.is_empty();
+        let mut received = received.into_iter();
+        let mut take = move |count: usize| Vec::from_iter(received.by_ref().take(count));
+        if !has_labels {
+            return match self.data.read(self.trial, split, rows) {
+                Err(end) => Box::new(std::iter::once(Err(end))),
+                Ok(batches) => Box::new(batches.map(move |batch| {
+                    let mut batch = batch?;
+                    batch.predictions = Some(take(batch.rows * self.predictions));
+                    Ok(batch)
+                })),
+            };
+        }
+        let (size, end) = (self.data.evaluated_rows, rows.end);
+        Box::new(rows.step_by(size as usize).map(move |start| {
+            let rows = size.min(end - start) as usize;
+            let targets = take(rows * self.targets);
+            let ids = |targets: Vec<f32>| Vec::from_iter(targets.into_iter().map(|id| id as i32));
+            let target = match self.data.manifest.output {
+                OutputShape::Classes { .. } => Target::Classes(ids(targets)),
+                OutputShape::NextByte => Target::Tokens(ids(targets)),
+                OutputShape::Value { .. } => Target::Values(targets),
+            };
+            let weights = take(rows * self.weights);
+            Ok(Batch {
+                rows,
+                target,
+                weights,
+                predictions: Some(take(rows * self.predictions)),
+                ..Batch::default()
+            })
+        }))
+    }
+}
