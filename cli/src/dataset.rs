@@ -4,13 +4,17 @@ mod diff;
 mod export;
 pub mod feature;
 mod remove;
+mod tree;
+
 use std::path::Path;
 
 use bonfire_client::dataset::feature::{is_view, update_readers};
 use bonfire_client::dataset::import::Import;
 use bonfire_client::dataset::lineage::{self, Job};
 use bonfire_client::dataset::name::{NAME_MAX, dataset_name};
-use bonfire_client::dataset::{files, manifest_of, newest_version, not_from_files, stored_source};
+use bonfire_client::dataset::{
+    any_manifest_of, files, newest_of_any_kind, newest_version, not_from_files, stored_source,
+};
 use bonfire_client::{Error, documents, text};
 use bonfire_data::{ImportOptions, changes};
 use bonfire_domain::dataset::{Column, DatasetManifest};
@@ -35,6 +39,7 @@ const VERSIONS_MAX: usize = 5;
 
 pub async fn run(global: &Global, command: &DatasetCommand) -> Outcome {
     match command {
+        DatasetCommand::Add(args) if args.as_files => tree::add(global, args).await,
         DatasetCommand::Add(args) => add(global, args).await,
         DatasetCommand::Update(args) => update(global, args).await,
         DatasetCommand::Diff(args) => diff::diff(global, args).await,
@@ -135,7 +140,14 @@ async fn update(global: &Global, args: &UpdateDataset) -> Outcome {
     if let Some(view) = stored.as_ref().filter(|stored| is_view(stored)) {
         return feature::update(&link, name, view).await;
     }
-    if stored.is_none() && newest_version(&link, name).await?.is_none() {
+    let newest = newest_of_any_kind(&link, name).await?;
+    if newest.as_ref().is_some_and(|newest| newest.tree.is_some()) {
+        let source = text::quoted(&documents::dataset(&link.fleet, name).await?.source);
+        let hint = format!("bonfire dataset add --as-files {source} --name {name}");
+        let text = format!("{name} has unchanged files, which are updated by adding them again");
+        return Err(Error::invalid(text).hint_command(hint));
+    }
+    if stored.is_none() && newest.is_none() {
         let text = format!("no dataset is named {name}");
         return Err(Error::not_found(text).hint_command("see bonfire dataset list"));
     }
@@ -291,17 +303,23 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
         document.versions.len(),
         newest.join(" ")
     );
-    let facts = [
+    let (count, bytes) = document
+        .tree
+        .map_or((document.files, document.bytes), |tree| {
+            (tree.files, tree.bytes)
+        });
+    let mut facts = vec![
         ("dataset", document.name.clone()),
         ("version", document.version.clone()),
         ("versions", versions),
         ("rows", document.rows.to_string()),
-        (
-            "files",
-            format!("{} ({})", document.files, text::bytes(document.bytes)),
-        ),
+        ("files", format!("{count} ({})", text::bytes(bytes))),
         ("source", document.source.clone()),
     ];
+    if document.tree.is_some() {
+        facts[3] = ("kind", "unchanged files".to_owned());
+        return table::facts(&facts);
+    }
     let top = |c: &Column| {
         let top: Vec<&str> = c.top.iter().take(3).map(|(v, _)| v.as_str()).collect();
         text::cut(&top.join(" "), 16)
@@ -335,7 +353,7 @@ fn describe(document: &DatasetDocument, checks: &[CheckResult]) -> String {
 /// Downloads all files, which checks their digests.
 async fn verify(global: &Global, name: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let manifest = manifest_of(&link, name).await?;
+    let manifest = any_manifest_of(&link, name).await?;
     let scratch = tempfile::tempdir();
     let scratch = scratch.map_err(|e| Error::failed(format!("no temporary folder: {e}")))?;
     files::each_file(&link, &manifest, "reading", async |digest| {
@@ -346,13 +364,15 @@ async fn verify(global: &Global, name: &str) -> Outcome {
         fetched
     })
     .await?;
-    let files = manifest.files.len();
-    let bytes = files::total_bytes(&manifest);
+    let (files, bytes) = match &manifest.tree {
+        Some(tree) => (tree.files, tree.bytes),
+        None => (manifest.files.len() as u64, files::total_bytes(&manifest)),
+    };
     let version = manifest.version.hex();
     print_result(
         &json!({ "name": name, "version": version, "files": files, "bytes": bytes, "whole": true }),
         || {
-            let files = text::count(files as u64, "file");
+            let files = text::count(files, "file");
             format!(
                 "{name} is complete and undamaged: {files}, {}",
                 text::bytes(bytes)

@@ -10,23 +10,23 @@ use clap::{Args, Subcommand};
 pub enum DatasetCommand {
     /// Import files, or rows from a database, cloud or stream, as a new version of a dataset
     #[command(
-        after_help = "Examples:\n  bonfire dataset add orders.csv --name orders\n  bonfire dataset add 's3://bucket/sales/*.parquet'\n  bonfire dataset add postgres://reader@db/shop --table orders"
+        after_help = "Examples:\n  bonfire dataset add orders.csv --name orders\n  bonfire dataset add 's3://bucket/sales/*.parquet'\n  bonfire dataset add postgres://reader@db/shop --table orders\n  bonfire dataset add --as-files s3://bucket/photos"
     )]
     Add(Box<AddFiles>),
     /// Import a dataset again from its source
     #[command(after_help = "Example:\n  bonfire dataset update orders")]
     Update(UpdateDataset),
-    /// Compare two datasets or versions, column by column
+    /// Compare two datasets or versions, column by column or file by file
     #[command(
         after_help = "Examples:\n  bonfire dataset diff orders@1f3a orders\n  bonfire dataset diff january february --html drift.html"
     )]
     Diff(DiffDatasets),
-    /// Write the rows of a dataset to a file
+    /// Write the rows of a dataset to a file, or its unchanged files to a folder
     #[command(after_help = "Example:\n  bonfire dataset export orders.quarantine rows.csv")]
     Export {
         /// Dataset: its name, a unique prefix, or `last`; add @VERSION for an older version
         dataset: String,
-        /// Output file: .csv, .jsonl or .parquet
+        /// Output file: .csv, .jsonl or .parquet; for unchanged files, a new or empty folder
         file: PathBuf,
     },
     /// List all datasets
@@ -53,6 +53,9 @@ pub struct AddFiles {
     /// A CSV, TSV, Parquet, JSON, Excel or text file, a folder, a quoted pattern such as 'data/**/*.csv', or an address that begins with
     /// https, s3, gs, az, postgres, mysql, sqlite, nats or kafka
     pub source: PathBuf,
+    /// Store the files of a folder or bucket unchanged, for your own programs, instead of reading rows from them
+    #[arg(long, conflicts_with_all = ["table", "query", "incremental", "unreadable_max", "types", "ReadingArgs"])]
+    pub as_files: bool,
     /// Table to read from a database
     #[arg(long, conflicts_with = "query")]
     pub table: Option<String>,

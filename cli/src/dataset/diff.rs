@@ -1,6 +1,6 @@
 //! `dataset diff`: how the values of columns have changed.
 
-use bonfire_client::dataset::manifest_of;
+use bonfire_client::dataset::any_manifest_of;
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::drift::BaselineColumn;
 use bonfire_domain::spec::ColumnKind;
@@ -14,8 +14,11 @@ use crate::output::{print_result, save_report};
 
 pub async fn diff(global: &Global, args: &DiffDatasets) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let before = manifest_of(&link, &args.before).await?;
-    let after = manifest_of(&link, &args.after).await?;
+    let before = any_manifest_of(&link, &args.before).await?;
+    let after = any_manifest_of(&link, &args.after).await?;
+    if before.tree.is_some() || after.tree.is_some() {
+        return super::tree::diff(&link, args, [&before, &after]).await;
+    }
     show(
         (&args.before, &before),
         (&args.after, &after),

@@ -1,8 +1,8 @@
-//! `dataset export`: writes rows to a file for other tools.
+//! `dataset export`: writes rows to a file, or unchanged files to a folder, for other tools.
 
 use std::path::Path;
 
-use bonfire_client::dataset::{files, manifest_of};
+use bonfire_client::dataset::{any_manifest_of, files};
 use bonfire_client::text;
 use bonfire_data::TableWriter;
 use bonfire_domain::spec::ColumnKind;
@@ -14,12 +14,15 @@ use crate::output::errors::Outcome;
 use crate::output::{note, print_result};
 
 pub async fn export(global: &Global, name: &str, file: &Path) -> Outcome {
-    // Checks the output file before anything is read.
-    let writer = TableWriter::create(file)?;
     let link = Link::open(global, IfMissing::Fail).await?;
+    let dataset = any_manifest_of(&link, name).await?;
+    if let Some(tree) = &dataset.tree {
+        return super::tree::export(&link, tree, file).await;
+    }
+    // Checks the output file before any row is read.
+    let writer = TableWriter::create(file)?;
     let (scratch, _lock) = link.scratch()?;
     let folder = scratch.path();
-    let dataset = manifest_of(&link, name).await?;
     files::fetch(&link, &dataset, folder).await?;
     // Writing takes a while, in which other commands can use the data directory.
     drop(link);

@@ -242,9 +242,19 @@ pub fn datasets(rows: &[DatasetDocument]) -> String {
             ("dataset", Left, &|d| d.name.clone()),
             ("version", Left, &|d| d.version.chars().take(12).collect()),
             ("versions", Right, &|d| d.versions.len().to_string()),
-            ("rows", Right, &|d| d.rows.to_string()),
-            ("columns", Right, &|d| d.columns.len().to_string()),
-            ("size", Right, &|d| text::bytes(d.bytes)),
+            ("rows", Right, &|d| {
+                d.tree.map_or_else(
+                    || d.rows.to_string(),
+                    |tree| text::count(tree.files, "file"),
+                )
+            }),
+            ("columns", Right, &|d| {
+                d.tree
+                    .map_or_else(|| d.columns.len().to_string(), |_| "-".to_owned())
+            }),
+            ("size", Right, &|d| {
+                text::bytes(d.tree.map_or(d.bytes, |tree| tree.bytes))
+            }),
         ],
     )
 }

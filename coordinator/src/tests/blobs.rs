@@ -294,6 +294,7 @@ async fn datasets_need_their_files() {
         source_digest: Digest::of(b"source"),
         day_first: false,
         decimal: None,
+        tree: None,
     };
     let add = AddDataset {
         name: "rows".into(),

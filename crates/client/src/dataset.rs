@@ -8,6 +8,7 @@ pub mod lineage;
 pub mod name;
 pub mod prepared;
 pub mod sql;
+pub mod tree;
 pub mod unseen;
 mod upload;
 
@@ -50,25 +51,51 @@ pub async fn store_source(
     stored.map(drop)
 }
 
+/// The dataset with exactly this name, if there is one.
+pub(crate) async fn find(client: &Client, name: &str) -> Result<Option<DatasetDocument>, Error> {
+    let all = documents::get::<Vec<DatasetDocument>>(&client.fleet, documents::DATASETS).await?;
+    Ok(all.into_iter().find(|dataset| dataset.name == name))
+}
+
 /// The newest version of the dataset with exactly this name, if there is one.
 ///
 /// # Errors
-/// The fleet does not answer.
+/// It has unchanged files and no rows, or the fleet does not answer.
 pub async fn newest_version(client: &Client, name: &str) -> Result<Option<DatasetManifest>, Error> {
-    let rows = documents::get::<Vec<DatasetDocument>>(&client.fleet, documents::DATASETS).await?;
-    match rows.iter().any(|row| row.name == name) {
-        true => documents::version_manifest(&client.fleet, name, None)
+    let newest = newest_of_any_kind(client, name).await?;
+    newest
+        .map(|newest| documents::with_rows(name, newest))
+        .transpose()
+}
+
+/// Like [`newest_version`], but it may have unchanged files.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn newest_of_any_kind(
+    client: &Client,
+    name: &str,
+) -> Result<Option<DatasetManifest>, Error> {
+    match find(client, name).await? {
+        Some(_) => documents::any_manifest(&client.fleet, name, None)
             .await
             .map(Some),
-        false => Ok(None),
+        None => Ok(None),
     }
 }
 
-/// Describes what has this name if files must not add a version to it: a feature view, or a dataset with its own source.
+/// Describes what has this name if the rows of files must not add a version to it: a feature view, a dataset with its own source, or one
+/// of unchanged files.
 ///
 /// # Errors
 /// The fleet does not answer.
 pub async fn not_from_files(client: &Client, name: &str) -> Result<Option<String>, Error> {
+    if find(client, name)
+        .await?
+        .is_some_and(|found| found.tree.is_some())
+    {
+        return Ok(Some(format!("{name} is a dataset of unchanged files")));
+    }
     let stored = stored_source(client, name).await?;
     Ok(stored.map(|stored| match feature::is_view(&stored) {
         true => format!("{name} is a feature view"),
@@ -79,10 +106,18 @@ pub async fn not_from_files(client: &Client, name: &str) -> Result<Option<String
 /// The manifest of NAME or NAME@VERSION.
 ///
 /// # Errors
-/// It does not exist.
+/// It does not exist, or has unchanged files and no rows.
 pub async fn manifest_of(client: &Client, name: &str) -> Result<DatasetManifest, Error> {
+    documents::with_rows(name, any_manifest_of(client, name).await?)
+}
+
+/// Like [`manifest_of`], but it may have unchanged files.
+///
+/// # Errors
+/// It does not exist.
+pub async fn any_manifest_of(client: &Client, name: &str) -> Result<DatasetManifest, Error> {
     let (name, version) = name
         .split_once('@')
         .map_or((name, None), |(name, version)| (name, Some(version)));
-    documents::version_manifest(&client.fleet, name, version).await
+    documents::any_manifest(&client.fleet, name, version).await
 }

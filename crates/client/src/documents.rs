@@ -377,8 +377,34 @@ pub fn random_id() -> Result<u64, Error> {
 /// The manifest of a dataset in the fleet: of its newest version, or of the one whose digest starts with `version`.
 ///
 /// # Errors
-/// Not found if the dataset or version does not exist.
+/// Not found if the dataset or version does not exist; invalid if it has unchanged files, and so no rows.
 pub async fn version_manifest(
+    fleet: &Fleet,
+    name: &str,
+    version: Option<&str>,
+) -> Result<DatasetManifest, Error> {
+    with_rows(name, any_manifest(fleet, name, version).await?)
+}
+
+/// Refuses a version with unchanged files.
+pub(crate) fn with_rows(name: &str, manifest: DatasetManifest) -> Result<DatasetManifest, Error> {
+    match manifest.tree {
+        Some(_) => Err(has_no_rows(name)),
+        None => Ok(manifest),
+    }
+}
+
+pub(crate) fn has_no_rows(name: &str) -> Error {
+    Error::invalid(format!("{name} is a dataset of unchanged files, and has no rows")).hint(
+        "a program gets them with data.files; for rows, import them without --as-files under another name",
+    )
+}
+
+/// Like [`version_manifest`], but it may have unchanged files.
+///
+/// # Errors
+/// Not found if the dataset or version does not exist.
+pub async fn any_manifest(
     fleet: &Fleet,
     name: &str,
     version: Option<&str>,

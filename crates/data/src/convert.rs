@@ -4,6 +4,7 @@
 //! Numeric columns become f64 (missing values and NaN become null), categorical and text columns UTF-8, and images fixed-size bytes: one
 //! byte per pixel if the source has bytes, otherwise an f32. Encoded images are stored as they are.
 
+mod altered;
 mod encoded;
 mod image;
 mod infer;
@@ -13,6 +14,7 @@ mod values;
 
 use std::sync::Arc;
 
+pub use self::altered::conversion_note;
 use crate::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use crate::arrow::compute::{concat_batches, filter_record_batch};
 use crate::arrow::datatypes::{DataType, Field, Schema as ArrowSchema, SchemaRef};

@@ -301,6 +301,7 @@ impl VersionWriter {
             source_digest,
             day_first: false,
             decimal: None,
+            tree: None,
         })
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use bonfire_spec::Digest;
 
 use crate::error::DataError;
-use crate::source::{Format, ImportLog, find_files, images_digest};
+use crate::source::{Format, ImageFiles, ImportLog, find_files};
 
 /// The digest of a source's bytes, as stored in `source_digest` of the manifest.
 ///
@@ -14,7 +14,7 @@ use crate::source::{Format, ImportLog, find_files, images_digest};
 pub fn source_digest(source: &Path) -> Result<Digest, DataError> {
     let files = find_files(source, false)?;
     if files.format == Format::Images {
-        return Ok(images_digest(source, &files.paths));
+        return Ok(ImageFiles::new(source, files.paths).digest());
     }
     let log = ImportLog::default();
     for file in &files.paths {

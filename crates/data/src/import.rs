@@ -68,6 +68,26 @@ fn import_into(
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<Imported, DataError> {
     drop(out()?); // reports an unwritable folder before anything is read
+    if let Some(imported) = import_at_once(source, options, out, progress)? {
+        return Ok(imported);
+    }
+    let mut rows = SourceReader::open(source, options)?;
+    let schema = infer_from_all(&mut rows, progress)?.finish(&rows, options)?;
+    let notices = rows.log().notices();
+    drop(rows); // it may have the names of millions of files
+    let mut rows = SourceReader::open(source, options)?;
+    let block = rows.read_block(schema.block_rows())?;
+    let (manifest, _, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
+    Ok((manifest, notices, skipped))
+}
+
+/// Imports with the column kinds of the first block. `None` if these must be inferred from all rows.
+fn import_at_once(
+    source: &Path,
+    options: &ImportOptions,
+    out: &dyn Fn() -> Result<OutputDir, DataError>,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<Option<Imported>, DataError> {
     let mut rows = SourceReader::open(source, options)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let inference = infer_from_block(&rows, &mut block)?;
@@ -82,17 +102,11 @@ fn import_into(
             // Unless all rows have been seen, a value that does not fit may mean that the column has another kind.
             match write(rows, &schema, block, is_all, options, out()?, progress) {
                 Err(DataError::Cell(_)) if !is_all => {}
-                result => return result,
+                result => return result.map(Some),
             }
         }
     }
-    let mut rows = SourceReader::open(source, options)?;
-    let schema = infer_from_all(&mut rows, progress)?.finish(&rows, options)?;
-    let notices = rows.log().notices();
-    let mut rows = SourceReader::open(source, options)?;
-    let block = rows.read_block(schema.block_rows())?;
-    let (manifest, _, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
-    Ok((manifest, notices, skipped))
+    Ok(None)
 }
 
 /// Returns an error if more rows were skipped than allowed.
@@ -146,6 +160,7 @@ fn write(
         source_digest: rows.digest(),
         day_first: schema.is_day_first(),
         decimal: schema.decimal.map(|decimal| decimal.setting().to_owned()),
+        tree: None,
     };
     let log = rows.log();
     let mut skipped = log.take_skipped();

@@ -46,6 +46,8 @@ pub struct ImportOptions {
     pub unreadable_max: Option<f64>,
     /// Whether a `.txt` file is read as lines of text even if it looks like a table, as for a language model.
     pub keeps_lines: bool,
+    /// Whether a user's program gets the rows, which may expect the values of the source.
+    pub is_for_program: bool,
 }
 
 impl ImportOptions {
@@ -79,6 +81,7 @@ impl ImportOptions {
             named: named.cloned().collect(),
             unreadable_max: None,
             keeps_lines: data.label.is_none(),
+            is_for_program: false,
         }
     }
 
@@ -88,6 +91,7 @@ impl ImportOptions {
             return ImportOptions::default();
         };
         let mut options = ImportOptions::of(data);
+        options.is_for_program = spec.program.is_some();
         let may_read_images =
             matches!(spec.model, ModelSpec::Cnn { .. } | ModelSpec::Pretrained(_));
         options.needs_images |= may_read_images && data.image.is_none() && data.text.is_none();

@@ -194,6 +194,16 @@ fn judge(spec: &Spec, data: Option<Data<'_>>, workers: &Workers) -> (Vec<Problem
     let Some(data) = data else {
         return (problems, warnings);
     };
+    let training = match data.training {
+        Table::Version(manifest) => Some(manifest),
+        Table::Files(..) => None,
+    };
+    for (key, manifest) in [("data.dataset", training), ("data.valid", data.valid)] {
+        if manifest.is_some_and(|manifest| manifest.tree.is_some()) {
+            let message = "this dataset has unchanged files, and no rows; a program gets them with data.files";
+            return (vec![Problem::at_path(key, message)], warnings);
+        }
+    }
     let (columns, rows) = data.statistics();
     let completed = complete(spec, columns, rows.count());
     if !data.awaits_join {

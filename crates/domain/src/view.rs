@@ -31,7 +31,7 @@ pub use crate::spec::{parameters_json, value_from_json, value_json};
 pub use artifacts::ArtifactDocument;
 pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
-pub use datasets::{DatasetDocument, dataset, datasets};
+pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, lost_workers, workers};
 pub use outline::SpecOutline;
 pub use pools::{JobDocument, PoolDocument};

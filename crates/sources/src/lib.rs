@@ -12,6 +12,7 @@ mod ingestion;
 mod merge;
 pub mod pretrained;
 pub mod remote;
+pub mod tree;
 
 pub use checks::Check;
 pub use ingest::{DatasetSource, Ingested, State, ingest};

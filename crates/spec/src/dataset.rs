@@ -24,7 +24,7 @@ pub const IMAGE_BLOCK_ROWS: u64 = 32;
 pub const ENCODED: u32 = 0;
 
 /// A blob, identified by its content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlobRef {
     pub digest: Digest,
     pub bytes: u64,
@@ -35,7 +35,7 @@ pub struct BlobRef {
 pub struct DatasetManifest {
     pub version: Digest,
     pub rows: u64,
-    /// Parquet files with a block of rows in each row group, except for the last one.
+    /// Parquet files with a block of rows in each row group, except for the last one. With `tree`, all its blobs, sorted.
     pub files: Vec<DatasetFile>,
     pub columns: Vec<Column>,
     /// The source, as the user gave it.
@@ -48,6 +48,20 @@ pub struct DatasetManifest {
     /// The decimal separator of the numbers in the source, `.` or `,`. `None` if no text shows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decimal: Option<String>,
+    /// Set if the version has unchanged files, and neither rows nor columns. Its digest then depends on their paths and bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tree: Option<FileTree>,
+}
+
+/// The unchanged files of a version. `bonfire_data::files` describes their blobs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileTree {
+    pub files: u64,
+    pub bytes: u64,
+    /// The parts of the index, in order.
+    pub index: Vec<BlobRef>,
+    /// For each part, what only imports and comparisons need.
+    pub details: Vec<BlobRef>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,13 +6,17 @@ import { card, code, empty, heading, link, sweepLink, tiles } from "./parts.js";
 import { call, escaped } from "./requests.js";
 import { table } from "./table.js";
 
+// A dataset with `tree` has unchanged files instead of rows.
+const size = (dataset) => (dataset.tree ?? dataset).bytes;
+
 export function datasetsPage() {
   let found;
   const columns = [
     { name: "Name", class: "name", get: (one) => one.name, show: (one) => link(`/datasets/${escaped(one.name)}`, one.name) },
-    { name: "Rows", get: (one) => one.rows, descends: true },
-    { name: "Columns", get: (one) => one.columns.length, descends: true },
-    { name: "Size", class: "number", get: (one) => one.bytes, show: (one) => bytes(one.bytes), descends: true },
+    { name: "Rows", get: (one) => (one.tree ? null : one.rows), descends: true },
+    { name: "Columns", get: (one) => (one.tree ? null : one.columns.length), descends: true },
+    { name: "Files", get: (one) => one.tree?.files, descends: true },
+    { name: "Size", class: "number", get: size, show: (one) => bytes(size(one)), descends: true },
     { name: "Versions", get: (one) => one.versions.length, descends: true },
     { name: "Source", get: (one) => one.source },
   ];
@@ -114,11 +118,11 @@ export function datasetPage(name) {
   const view = () => [
     heading(found.name, { above: [link("/datasets", "Datasets")], beside: h("span", { class: "quiet" }, `from ${found.source}`) }),
     tiles([
-      ["Rows", found.rows.toLocaleString("en")],
-      ["Columns", found.columns.length],
-      ["Size", bytes(found.bytes)],
+      found.tree ? ["Kind", "unchanged files"] : ["Rows", found.rows.toLocaleString("en")],
+      found.tree ? ["Files", found.tree.files.toLocaleString("en")] : ["Columns", found.columns.length],
+      ["Size", bytes(size(found))],
     ]),
-    card("Columns", table("Columns", columns, found.columns)),
+    found.tree ? null : card("Columns", table("Columns", columns, found.columns)),
     checks(origin?.states, found.version),
     h(
       "div",

@@ -308,7 +308,11 @@ pub async fn register(
 }
 
 /// Makes a version whose files are uploaded the newest one of its dataset.
-async fn add_version(client: &Client, name: &str, manifest: &DatasetManifest) -> Result<(), Error> {
+pub(super) async fn add_version(
+    client: &Client,
+    name: &str,
+    manifest: &DatasetManifest,
+) -> Result<(), Error> {
     let json = serde_json::to_string(manifest).map_err(|e| Error::failed(e.to_string()))?;
     let add = AddDataset {
         name: name.to_owned(),
@@ -358,7 +362,10 @@ pub fn without_rows(dataset: &DatasetManifest) -> DatasetManifest {
 }
 
 /// Regularly asks for the uploaded files, so that the coordinator does not delete them as unused during a long upload. Never returns.
-async fn keep_files(blobs: &HttpClient, digests: impl Fn() -> Vec<Digest>) -> Infallible {
+pub(super) async fn keep_files(
+    blobs: &HttpClient,
+    digests: impl Fn() -> Vec<Digest>,
+) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_PAUSE).await;
         for digest in digests() {

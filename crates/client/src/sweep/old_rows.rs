@@ -8,7 +8,7 @@ use bonfire_domain::view::DatasetDocument;
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 
 use crate::dataset::import::Import;
-use crate::dataset::{feature, not_from_files};
+use crate::dataset::{feature, find, not_from_files};
 use crate::sweep::spec_file::{SpecFile, SpecRows};
 use crate::sweep::submit::valid_name;
 use crate::{Client, Error, documents, text};
@@ -153,11 +153,6 @@ pub(super) async fn must_stay_behind(
         ));
     }
     Ok(false)
-}
-
-async fn find(client: &Client, name: &str) -> Result<Option<DatasetDocument>, Error> {
-    let all = documents::get::<Vec<DatasetDocument>>(&client.fleet, documents::DATASETS).await?;
-    Ok(all.into_iter().find(|dataset| dataset.name == name))
 }
 
 /// Only names are compared: a source is stored as it was typed, perhaps in another folder or checkout.

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bonfire_spec::spec::ColumnKind;
 
+use super::altered::{SourceTypes, conversion_note};
 use super::planner::ColumnPlanner;
 use super::profile::ColumnProfile;
 use super::{NumberFormat, Schema, join_names, objects_to_columns};
 use crate::error::DataError;
+use crate::notice::Notice;
 use crate::number::Decimal;
 use crate::options::ImportOptions;
 use crate::source::{Format, RawChunk, RawColumn, RawRows, SourceReader, check_column_count};
@@ -17,6 +19,7 @@ use crate::source::{Format, RawChunk, RawColumn, RawRows, SourceReader, check_co
 pub(crate) struct SchemaInference {
     names: Vec<String>,
     columns: Vec<ColumnProfile>,
+    types: Vec<SourceTypes>,
     indices: HashMap<String, usize>,
 }
 
@@ -25,6 +28,7 @@ impl SchemaInference {
         let mut inference = SchemaInference {
             names: Vec::new(),
             columns: Vec::new(),
+            types: Vec::new(),
             indices: HashMap::new(),
         };
         for heading in source.headings().into_iter().flatten() {
@@ -39,6 +43,7 @@ impl SchemaInference {
             self.indices.insert(name.to_owned(), self.names.len());
             self.names.push(name.to_owned());
             self.columns.push(ColumnProfile::default());
+            self.types.push(SourceTypes::default());
         }
     }
 
@@ -51,6 +56,9 @@ impl SchemaInference {
         for chunk in block {
             objects_to_columns(chunk, &self.names)?;
             if let RawRows::Columns(columns) = &chunk.content {
+                for (types, column) in self.types.iter_mut().zip(columns) {
+                    types.add(column);
+                }
                 let reading = source.reading();
                 let profiles = self.columns.iter_mut().zip(&self.names);
                 for ((profile, name), column) in profiles.zip(columns) {
@@ -137,6 +145,15 @@ impl SchemaInference {
                 decimals.push(decimal);
             }
             plans.push(plan);
+        }
+        if options.is_for_program {
+            let all = plans.iter().zip(&self.types);
+            let altered =
+                all.filter(|(plan, types)| !plan.is_encoded() && types.are_altered_as(plan.kind));
+            let altered = Vec::from_iter(altered.map(|(plan, _)| (plan.name.as_str(), plan.kind)));
+            if let Some(text) = conversion_note(&altered) {
+                source.log().note_first(Notice::source(text));
+            }
         }
         source.note_other_images(plans.iter().any(super::ColumnPlan::is_encoded));
         let decimal = match decimals.contains(&Decimal::Point) {

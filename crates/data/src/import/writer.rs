@@ -44,6 +44,9 @@ impl Write for SharedBlob {
 /// 60 to 100 KB of memory for them, even with few rows.
 const NARROW_MAX: usize = 1_024;
 
+/// Maximum number of row groups in a file. Tiny images would otherwise exceed the 32,767 that Parquet allows.
+const GROUPS_MAX: usize = 8_192;
+
 pub(crate) struct DatasetWriter {
     schema: SchemaRef,
     properties: WriterProperties,
@@ -96,7 +99,8 @@ impl DatasetWriter {
             .and_then(|()| writer.flush())
             .map_err(|e| failed(&blob, e))?;
         let rows = rows + block.num_rows() as u64;
-        if writer.bytes_written() as u64 >= BLOB_BYTES_AIM {
+        let has_many_groups = writer.flushed_row_groups().len() >= GROUPS_MAX;
+        if writer.bytes_written() as u64 >= BLOB_BYTES_AIM || has_many_groups {
             self.close(out, writer, &blob, rows)
         } else {
             self.open = Some((writer, blob, rows));

@@ -14,8 +14,8 @@ use crate::options::Reading;
 
 /// Maximum depth of nested folders.
 const DEPTH_MAX: u32 = 16;
-/// Maximum number of files of a source.
-const FILES_MAX: usize = 100_000;
+/// Maximum number of files of a source. Their paths are kept in memory.
+pub const FILES_MAX: usize = 4_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -133,7 +133,8 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
             "not the extension of a table or an image",
             |f| Format::of(f).is_some(),
         );
-        let (images, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(is_image);
+        let mut images = found;
+        let mut found = Vec::from_iter(images.extract_if(.., |file| !is_image(file)));
         let is_text = |f: &PathBuf| matches!(extension(f).as_deref(), Some("txt" | "json"));
         let prefers_images = needs_images && images.len() >= found.len();
         if !images.is_empty()
@@ -175,7 +176,7 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
         let error = std::io::Error::new(std::io::ErrorKind::NotFound, "no such file or directory");
         return Err(DataError::read(source, error));
     };
-    files.sort();
+    files.sort_unstable();
     remove_notes(&mut files, &mut unread);
     let Some(first) = files.first() else {
         let reasons: String = unread
@@ -266,6 +267,7 @@ fn is_hidden(path: &Path) -> bool {
 pub(super) fn all_files(folder: &Path) -> Result<(Vec<PathBuf>, Unread), DataError> {
     let (mut found, mut unread) = (Vec::new(), Unread::default());
     list_folder(folder, DEPTH_MAX, &mut found, &mut unread)?;
+    check_count(folder, &found)?;
     Ok((found, unread))
 }
 
@@ -276,11 +278,16 @@ fn list_folder(
     unread: &mut Unread,
 ) -> Result<(), DataError> {
     for entry in fs::read_dir(folder).map_err(|e| DataError::read(folder, e))? {
-        let path = entry.map_err(|e| DataError::read(folder, e))?.path();
+        if found.len() > FILES_MAX {
+            break;
+        }
+        let entry = entry.map_err(|e| DataError::read(folder, e))?;
+        // The copy has no spare capacity.
+        let path = entry.path().as_path().to_owned();
         if is_hidden(&path) {
             unread.add(path, HIDDEN);
-        } else if !path.is_dir() {
-            push(folder, path, found)?;
+        } else if entry.file_type().is_ok_and(|kind| kind.is_file()) || !path.is_dir() {
+            found.push(path);
         } else if depth > 0 {
             list_folder(&path, depth - 1, found, unread)?;
         } else {
@@ -290,15 +297,14 @@ fn list_folder(
     Ok(())
 }
 
-fn push(at: &Path, path: PathBuf, found: &mut Vec<PathBuf>) -> Result<(), DataError> {
-    if found.len() >= FILES_MAX {
-        return Err(DataError::source(
-            at,
-            format!("more than {FILES_MAX} files"),
-        ));
+fn check_count(source: &Path, found: &[PathBuf]) -> Result<(), DataError> {
+    if found.len() <= FILES_MAX {
+        return Ok(());
     }
-    found.push(path);
-    Ok(())
+    let problem = format!(
+        "more than {FILES_MAX} files: use fewer, or put their rows into Parquet files; for your own program, use data.files"
+    );
+    Err(DataError::source(source, problem))
 }
 
 /// The files that match a pattern: `*` and `?` within a name, `**` for folders at any depth. Hidden files and folders match only if the
@@ -324,10 +330,11 @@ fn expand_pattern(
             DataError::read(&at, e.into())
         })?;
         match (path.is_file(), path.components().any(is_left_out)) {
-            (true, false) => push(pattern, path, &mut found)?,
+            (true, false) => found.push(path),
             (true, true) => unread.add(path, HIDDEN),
             (false, _) => {}
         }
+        check_count(pattern, &found)?;
     }
     Ok(found)
 }

@@ -34,11 +34,19 @@ pub(crate) fn is_image_name(text: &str) -> bool {
         .any(|known| known.eq_ignore_ascii_case(extension))
 }
 
-pub(super) struct ImageRows {
-    /// The folder to which the names are relative.
+/// The images of a source. There may be millions, so clones share their names.
+#[derive(Clone)]
+pub(crate) struct ImageFiles {
+    /// The folder that the user has named.
     root: Arc<Path>,
-    names: Vec<PathBuf>,
-    classes: Vec<Option<String>>,
+    /// The paths below it.
+    names: Arc<Vec<PathBuf>>,
+}
+
+pub(super) struct ImageRows {
+    root: Arc<Path>,
+    names: Arc<Vec<PathBuf>>,
+    classes: Vec<Option<Arc<str>>>,
     rows_read: usize,
     /// The image, the class if any file has one, and the name.
     headings: Vec<Heading>,
@@ -46,9 +54,8 @@ pub(super) struct ImageRows {
 }
 
 impl ImageRows {
-    /// - `source`: the path or pattern in which the files were found.
-    pub fn new(source: &Path, files: &[PathBuf], reading: &Reading, log: ImportLog) -> ImageRows {
-        let (root, names) = relative_names(source, files);
+    pub fn new(files: ImageFiles, reading: &Reading, log: ImportLog) -> ImageRows {
+        let ImageFiles { root, names } = files;
         let image = reading.image.as_deref().unwrap_or("image");
         let label = reading.label.as_deref().unwrap_or("label");
         let mut free = ["file", "file_name"].into_iter();
@@ -65,7 +72,7 @@ impl ImageRows {
             }
         }
         ImageRows {
-            root: root.into(),
+            root,
             names,
             classes: layout.classes,
             rows_read: 0,
@@ -110,42 +117,49 @@ impl RowReader for ImageRows {
     }
 }
 
-/// The digest of the names and the content of image files. Those that cannot be read count as empty.
-pub(crate) fn digest(source: &Path, files: &[PathBuf]) -> Digest {
-    let (root, names) = relative_names(source, files);
-    let mut all = blake3::Hasher::new();
-    for name in names {
-        let (path, mut content) = (root.join(&name), blake3::Hasher::new());
-        if path.is_file() {
-            let _ = File::open(path).and_then(|file| content.update_reader(file).map(drop));
+impl ImageFiles {
+    /// - `source`: the path or pattern in which the files were found.
+    pub fn new(source: &Path, mut files: Vec<PathBuf>) -> ImageFiles {
+        // The matches of a pattern lack a `./` at its beginning.
+        fn parts(path: &Path) -> impl Iterator<Item = Component<'_>> {
+            path.components().filter(|part| *part != Component::CurDir)
         }
-        all.update(content.finalize().as_bytes());
-        all.update(name.as_os_str().as_encoded_bytes()).update(&[0]);
+        let mut root: Vec<Component<'_>> = parts(source).collect();
+        if source.is_file() {
+            root.pop();
+        } else if !source.is_dir() {
+            let pattern = root
+                .iter()
+                .position(|part| is_pattern(&part.as_os_str().to_string_lossy()));
+            root.truncate(pattern.unwrap_or(root.len()));
+        }
+        for file in &mut files {
+            let mut name: PathBuf = parts(file).skip(root.len()).collect();
+            name.shrink_to_fit();
+            *file = name;
+        }
+        let root: PathBuf = match root.is_empty() {
+            true => ".".into(),
+            false => root.into_iter().collect(),
+        };
+        ImageFiles {
+            root: root.into(),
+            names: Arc::new(files),
+        }
     }
-    Digest(*all.finalize().as_bytes())
-}
 
-/// The folder that the user has named, and the paths of the files below it.
-fn relative_names(source: &Path, files: &[PathBuf]) -> (PathBuf, Vec<PathBuf>) {
-    // The matches of a pattern lack a `./` at its beginning.
-    let parts = |path: &Path| -> Vec<PathBuf> {
-        let parts = path.components().filter(|part| *part != Component::CurDir);
-        parts.map(|part| part.as_os_str().into()).collect()
-    };
-    let mut root = parts(source);
-    if source.is_file() {
-        root.pop();
-    } else if !source.is_dir() {
-        let pattern = root
-            .iter()
-            .position(|part| is_pattern(&part.to_string_lossy()));
-        root.truncate(pattern.unwrap_or(root.len()));
-    }
-    let below = |file: &PathBuf| parts(file).into_iter().skip(root.len()).collect();
-    let names = files.iter().map(below).collect();
-    match root.is_empty() {
-        true => (".".into(), names),
-        false => (root.into_iter().collect(), names),
+    /// The digest of the names and the content. Files that cannot be read count as empty.
+    pub fn digest(&self) -> Digest {
+        let mut all = blake3::Hasher::new();
+        for name in self.names.iter() {
+            let (path, mut content) = (self.root.join(name), blake3::Hasher::new());
+            if path.is_file() {
+                let _ = File::open(path).and_then(|file| content.update_reader(file).map(drop));
+            }
+            all.update(content.finalize().as_bytes());
+            all.update(name.as_os_str().as_encoded_bytes()).update(&[0]);
+        }
+        Digest(*all.finalize().as_bytes())
     }
 }
 

@@ -144,6 +144,11 @@ impl ImportLog {
         }
     }
 
+    /// Adds a notice that must be among those that are shown.
+    pub fn note_first(&self, notice: Notice) {
+        self.0.borrow_mut().notices.insert(0, notice);
+    }
+
     pub fn notices(&self) -> Vec<Notice> {
         self.0.borrow().notices.clone()
     }

@@ -28,14 +28,15 @@ use bonfire_spec::spec::ColumnKind;
 use serde_json::Value;
 
 pub(crate) use self::chunk::{RawChunk, RawColumn, RawRows};
-pub use self::files::{COMPRESSED, EXTENSIONS};
+pub use self::files::{COMPRESSED, EXTENSIONS, FILES_MAX};
 pub(crate) use self::files::{Files, Format, find_files};
 use self::headings::{NewColumns, match_headings};
+pub(crate) use self::images::{ImageFiles, is_image_name};
 pub use self::images::{ImageSets, image_sets};
-pub(crate) use self::images::{digest as images_digest, is_image_name};
 pub(crate) use self::import_log::ImportLog;
 pub(crate) use self::parquet::run_decoder;
 use self::unread::OtherImages;
+pub(crate) use self::unread::counted;
 use crate::error::DataError;
 use crate::number::Decimal;
 use crate::options::{ImportOptions, Reading};
@@ -104,7 +105,7 @@ pub(crate) struct SourceReader {
     log: ImportLog,
     pub bytes_total: u64,
     /// The files, if they are images.
-    images: Vec<PathBuf>,
+    images: Option<ImageFiles>,
     other_images: OtherImages,
 }
 
@@ -143,7 +144,8 @@ impl SourceReader {
         }
         // All images together are like one file.
         let images = (format == Format::Images)
-            .then(|| std::mem::replace(&mut files, vec![source.to_owned()]));
+            .then(|| std::mem::replace(&mut files, vec![source.to_owned()]))
+            .map(|images| ImageFiles::new(source, images));
         let mut source = SourceReader {
             format,
             path: source.to_owned(),
@@ -162,7 +164,7 @@ impl SourceReader {
             decimal: Decimal::Point,
             log,
             bytes_total,
-            images: images.unwrap_or_default(),
+            images,
             other_images: OtherImages::new(other_images),
         };
         source.open_next_file()?;
@@ -207,9 +209,9 @@ impl SourceReader {
 
     /// The digest of the files, once all rows have been read.
     pub fn digest(&self) -> Digest {
-        match self.format {
-            Format::Images => images_digest(&self.path, &self.images),
-            _ => self.log.digest(),
+        match &self.images {
+            Some(images) => images.digest(),
+            None => self.log.digest(),
         }
     }
 
@@ -354,7 +356,10 @@ impl SourceReader {
                 Box::new(json::JsonRows::open(path, log, encoding, may_be_document)?)
             }
             Format::Text => Box::new(lines::TextRows::open(path, log, encoding)?),
-            Format::Images => Box::new(images::ImageRows::new(path, &self.images, reading, log)),
+            Format::Images => match &self.images {
+                Some(files) => Box::new(images::ImageRows::new(files.clone(), reading, log)),
+                None => return Ok(None),
+            },
         }))
     }
 }

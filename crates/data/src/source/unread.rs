@@ -60,7 +60,7 @@ fn notice<'a>(paths: impl ExactSizeIterator<Item = &'a PathBuf> + Clone, reason:
     ))
 }
 
-pub(super) fn counted(count: usize, noun: &str) -> String {
+pub(crate) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -38,6 +38,7 @@ fn manifest(classes: Value) -> DatasetManifest {
         source_digest: Digest([2; 32]),
         day_first: false,
         decimal: None,
+        tree: None,
     }
 }
 

@@ -21,6 +21,15 @@ pub struct DatasetDocument {
     /// The label column in the newest sweep that uses this version, and its number of classes.
     pub label: Option<String>,
     pub classes: Option<u64>,
+    /// Set if the version has unchanged files instead of rows. `files` and `bytes` above are those of its blobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tree: Option<TreeDocument>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TreeDocument {
+    pub files: u64,
+    pub bytes: u64,
 }
 
 /// A dataset in its newest or the given version.
@@ -56,6 +65,10 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
             column.distinct.filter(|_| is_classified)
         }),
         label,
+        tree: manifest.tree.map(|tree| TreeDocument {
+            files: tree.files,
+            bytes: tree.bytes,
+        }),
     })
 }
 
@@ -90,6 +103,7 @@ mod tests {
                 source_digest: Digest::of(b"bytes"),
                 day_first: false,
                 decimal: None,
+                tree: None,
             };
             let add = Command::AddDataset {
                 name: (*name).to_owned(),

@@ -5,15 +5,13 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use bonfire_client::{Error, Reporter};
+use bonfire_data::FILES_MAX;
 use bonfire_web::bucket::{self, Bucket, BucketError};
 use object_store::ObjectStoreExt;
 use object_store::path::Path as Key;
 use tokio_stream::StreamExt;
 
 use super::{Remote, cannot_write_rows};
-
-/// Maximum number of files for a pattern.
-const FILES_MAX: usize = 100_000;
 
 pub async fn fetch(remote: &Remote, folder: &Path, reporter: Reporter) -> Result<PathBuf, Error> {
     let source = remote.display_name();

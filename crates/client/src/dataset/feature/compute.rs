@@ -39,7 +39,7 @@ pub async fn bring_up_to_date(client: &Client, view: &View) -> Result<DatasetMan
         documents::get::<Vec<DatasetDocument>>(&client.fleet, documents::DATASETS).await?;
     let mut sql = Sql::open(folder)?;
     for dataset in &datasets {
-        if dataset.name != view.name && view.sql.contains(&dataset.name) {
+        if dataset.name != view.name && dataset.tree.is_none() && view.sql.contains(&dataset.name) {
             sql.declare(&dataset.name, &documents::columns(dataset), &view.sql)?;
         }
     }
@@ -151,6 +151,9 @@ fn all_columns(view: &View, name: &str, datasets: &[DatasetDocument]) -> Result<
         let text = format!("{}: no dataset is named {name}", view.name);
         return Err(Error::not_found(text).hint(list_datasets(datasets)));
     };
+    if dataset.tree.is_some() {
+        return Err(documents::has_no_rows(name).context(&view.name));
+    }
     let columns = documents::columns(dataset).into_iter();
     let columns: Vec<String> = columns.map(|column| column.name).collect();
     let problem = match missing_column(view, &columns) {
@@ -188,6 +191,14 @@ fn list_datasets(datasets: &[DatasetDocument]) -> String {
 
 fn invalid_query(view: &View, datasets: &[DatasetDocument], error: &rusqlite::Error) -> Error {
     let error = sql::problem(error);
+    let is_missing = |d: &&DatasetDocument| error.ends_with(&format!("no such table: {}", d.name));
+    if let Some(files) = datasets
+        .iter()
+        .filter(is_missing)
+        .find(|d| d.tree.is_some())
+    {
+        return documents::has_no_rows(&files.name).context(&view.name);
+    }
     let failure = Error::invalid(format!("{}: sql: {error}", view.name));
     match error.contains("no such table") {
         true => failure.hint(list_datasets(datasets)),

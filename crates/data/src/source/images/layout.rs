@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// What a set is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +49,7 @@ const FILLERS: [&str; 12] = [
 #[derive(Debug, Default)]
 pub(super) struct Layout {
     /// For each image its class, if it has one.
-    pub classes: Vec<Option<String>>,
+    pub classes: Vec<Option<Arc<str>>>,
     /// The outermost folders that are sets.
     pub sets: BTreeMap<PathBuf, Purpose>,
     /// Classes that are named like sets, such as `train` beside `bus`.
@@ -107,14 +108,14 @@ impl Layout {
                 }
                 self.inner
                     .extend(folder.folders.keys().map(|inner| path.join(inner)));
-                self.set_class(folder, name);
+                self.set_class(folder, &Arc::from(name.as_str()));
             }
         }
     }
 
-    fn set_class(&mut self, folder: &Folder, class: &str) {
+    fn set_class(&mut self, folder: &Folder, class: &Arc<str>) {
         for index in &folder.images {
-            self.classes[*index] = Some(class.to_owned());
+            self.classes[*index] = Some(Arc::clone(class));
         }
         for inner in folder.folders.values() {
             self.set_class(inner, class);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use super::ImageFiles;
 use super::layout::{Layout, Purpose};
-use super::relative_names;
 use crate::notice::Notice;
 use crate::source::files::{Format, all_files};
 
@@ -20,15 +20,15 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     let (files, mut unread) = all_files(folder).ok()?;
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
     let (images, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_image);
-    let (_, names) = relative_names(folder, &images);
+    let names = ImageFiles::new(folder, images.clone()).names;
     let layout = Layout::of(&names);
     let labelled = || {
         names
             .iter()
             .zip(&layout.classes)
-            .filter_map(|(name, class)| Some((name, class.as_ref()?)))
+            .filter_map(|(name, class)| Some((name, class.as_deref()?)))
     };
-    let classes = |set: &Path| -> BTreeSet<&String> {
+    let classes = |set: &Path| -> BTreeSet<&str> {
         let inside = labelled().filter(|(name, _)| name.starts_with(set));
         inside.map(|(_, class)| class).collect()
     };
@@ -43,7 +43,7 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
     });
     let is_table =
         |file: &PathBuf| !matches!(Format::of(file), None | Some(Format::Text | Format::Json));
-    let is_elsewhere = |(name, class): (&PathBuf, &String)| {
+    let is_elsewhere = |(name, class): (&PathBuf, &str)| {
         !name.starts_with(training)
             && (known.contains(class) || !layout.sets.keys().any(|set| name.starts_with(set)))
     };
@@ -54,7 +54,12 @@ pub fn image_sets(folder: &Path) -> Option<ImageSets> {
         folder.join(training),
         validation.map(|(set, _)| folder.join(set)),
     );
-    for (image, class) in images.into_iter().zip(&layout.classes) {
+    let is_in_set = |image: &Path| {
+        let mut sets = std::iter::once(&training).chain(&validation);
+        sets.any(|set| image.starts_with(set))
+    };
+    let outside = images.into_iter().zip(&layout.classes);
+    for (image, class) in outside.filter(|(image, _)| !is_in_set(image)) {
         unread.add(image, match class {
             Some(_) => "outside the folders for training and validation; bonfire evaluate can use such a folder",
             None => "not in the folder of a class; bonfire predict can use such images",

@@ -1,0 +1,80 @@
+//! Tells the user of a program which columns do not reach it as the source has them.
+
+use bonfire_spec::excerpt;
+use bonfire_spec::spec::ColumnKind;
+
+use crate::arrow::array::Array;
+use crate::arrow::datatypes::DataType;
+use crate::source::RawColumn;
+
+/// Maximum number of columns that are named for each conversion.
+const NAMED_MAX: usize = 100;
+
+/// The types that the values of a column have in the source.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SourceTypes {
+    has_other_than_floats: bool,
+    has_other_than_texts: bool,
+}
+
+impl SourceTypes {
+    pub fn add(&mut self, column: &RawColumn) {
+        let (are_floats, are_texts) = match column {
+            RawColumn::Cells(cells) => (cells.null_count() == cells.len(), true),
+            RawColumn::Json(values) => (
+                values.iter().all(|v| v.is_f64() || v.is_null()),
+                values.iter().all(|v| v.is_string() || v.is_null()),
+            ),
+            RawColumn::Array(array) => match array.data_type() {
+                DataType::Dictionary(_, values) => (false, is_text(values)),
+                other => (*other == DataType::Float64, is_text(other)),
+            },
+        };
+        self.has_other_than_floats |= !are_floats;
+        self.has_other_than_texts |= !are_texts;
+    }
+
+    /// Whether storing the values as this kind changes them.
+    pub fn are_altered_as(self, kind: ColumnKind) -> bool {
+        match kind {
+            ColumnKind::Numeric => self.has_other_than_floats,
+            ColumnKind::Categorical | ColumnKind::Text => self.has_other_than_texts,
+            ColumnKind::Image => true,
+        }
+    }
+}
+
+fn is_text(kind: &DataType) -> bool {
+    matches!(
+        kind,
+        DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View
+    )
+}
+
+/// The note for a program that gets these columns converted. `None` if there are none.
+pub fn conversion_note(columns: &[(&str, ColumnKind)]) -> Option<String> {
+    let conversions: [(&[ColumnKind], &str); 3] = [
+        (&[ColumnKind::Numeric], "64-bit floats"),
+        (&[ColumnKind::Categorical, ColumnKind::Text], "text"),
+        (&[ColumnKind::Image], "raw bytes (of uint8 or float32)"),
+    ];
+    let describe = |(kinds, result): (&[ColumnKind], &str)| {
+        let own = columns.iter().filter(|(_, kind)| kinds.contains(kind));
+        let named = own.clone().take(NAMED_MAX);
+        let named: Vec<String> = named
+            .map(|(name, _)| format!("{:?}", excerpt(name)))
+            .collect();
+        let more = match own.count() - named.len() {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        (!named.is_empty()).then(|| format!("{}{more} as {result}", named.join(", ")))
+    };
+    let parts: Vec<String> = conversions.into_iter().filter_map(describe).collect();
+    (!parts.is_empty()).then(|| {
+        format!(
+            "the program gets converted columns: {}. For unchanged files, use data.files instead of data.dataset",
+            parts.join("; ")
+        )
+    })
+}

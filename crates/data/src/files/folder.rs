@@ -1,0 +1,190 @@
+//! A folder or a single file on this machine, as the source of an import.
+
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use super::{Listed, Source, stamp};
+use crate::error::DataError;
+use crate::source::counted;
+
+/// The default data directory, which changes during an import.
+pub const OWN_FOLDER: &str = ".bonfire";
+/// The steps of the times of files: usually, and on file systems that store only seconds.
+const TICK: Duration = Duration::from_millis(20);
+const COARSE_TICK: Duration = Duration::from_secs(2);
+
+pub struct Folder {
+    root: PathBuf,
+    /// The name of the file, if the source is a single one.
+    only: Option<String>,
+}
+
+struct Walk<'a> {
+    add: &'a mut dyn FnMut(Listed) -> Result<(), DataError>,
+    /// The devices and inodes of the folders above the current one.
+    ancestors: Vec<(u64, u64)>,
+    /// The number of sockets, pipes and devices, and the first one.
+    special: (usize, PathBuf),
+}
+
+impl Folder {
+    /// # Errors
+    /// There is no such file or folder.
+    pub fn new(path: &Path) -> Result<Folder, DataError> {
+        let failed = |e| DataError::read(path, e);
+        let metadata = fs::metadata(path).map_err(failed)?;
+        if metadata.is_dir() {
+            let root = path.canonicalize().map_err(failed)?;
+            return Ok(Folder { root, only: None });
+        }
+        if !metadata.is_file() {
+            return Err(DataError::source(path, "neither a file nor a folder"));
+        }
+        // A link keeps its own name.
+        let only = Some(name_of(path)?.to_owned());
+        let mut root = std::path::absolute(path).map_err(failed)?;
+        root.pop();
+        Ok(Folder { root, only })
+    }
+}
+
+impl Source for Folder {
+    fn name(&self) -> String {
+        match &self.only {
+            Some(name) => self.root.join(name).display().to_string(),
+            None => self.root.display().to_string(),
+        }
+    }
+
+    /// Network file systems are slow for each file, but answer several requests at once.
+    fn threads(&self) -> usize {
+        8
+    }
+
+    fn list(
+        &self,
+        add: &mut dyn FnMut(Listed) -> Result<(), DataError>,
+    ) -> Result<Vec<String>, DataError> {
+        if let Some(name) = &self.only {
+            self.find(name)?.map(add).transpose()?;
+            return Ok(Vec::new());
+        }
+        let mut walk = Walk {
+            add,
+            ancestors: Vec::new(),
+            special: (0, PathBuf::new()),
+        };
+        let metadata = fs::metadata(&self.root).map_err(|e| DataError::read(&self.root, e))?;
+        walk.folder(&self.root, &metadata, "")?;
+        let (count, first) = walk.special;
+        let note = format!(
+            "left out: {}, such as {first:?}; sockets, pipes and devices have no content",
+            counted(count, "special file")
+        );
+        Ok(Vec::from_iter((count > 0).then_some(note)))
+    }
+
+    fn find(&self, path: &str) -> Result<Option<Listed>, DataError> {
+        let full = self.root.join(path);
+        match fs::metadata(&full) {
+            Ok(metadata) => Ok(metadata
+                .is_file()
+                .then(|| listed(path.to_owned(), &metadata))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(DataError::read(&full, error)),
+        }
+    }
+
+    fn read(&self, file: &Listed, offset: u64, buffer: &mut [u8]) -> Result<bool, DataError> {
+        let path = self.root.join(&file.path);
+        let mut read = || -> io::Result<bool> {
+            let opened = fs::File::open(&path)?;
+            wait_for_next_tick(&opened.metadata()?);
+            opened.read_exact_at(buffer, offset)?;
+            Ok(stamp_of(&opened.metadata()?) == file.stamp)
+        };
+        read().or_else(|error| match error.kind() {
+            ErrorKind::NotFound | ErrorKind::UnexpectedEof => Ok(false),
+            _ => Err(DataError::read(&path, error)),
+        })
+    }
+}
+
+impl Walk<'_> {
+    /// - `prefix`: the path of the folder within the source, with its last slash.
+    fn folder(&mut self, folder: &Path, own: &Metadata, prefix: &str) -> Result<(), DataError> {
+        let identity = (own.dev(), own.ino());
+        if self.ancestors.contains(&identity) {
+            let problem = "a link to a folder that contains it: remove the link";
+            return Err(DataError::source(folder, problem));
+        }
+        self.ancestors.push(identity);
+        for entry in fs::read_dir(folder).map_err(|e| DataError::read(folder, e))? {
+            let path = entry.map_err(|e| DataError::read(folder, e))?.path();
+            let metadata = match fs::metadata(&path) {
+                Ok(metadata) => metadata,
+                Err(error) if path.is_symlink() => {
+                    let problem = format!("a broken link ({error}): correct or remove it");
+                    return Err(DataError::source(&path, problem));
+                }
+                // It has just been deleted.
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                Err(error) => return Err(DataError::read(&path, error)),
+            };
+            let name = name_of(&path)?;
+            if metadata.is_file() {
+                (self.add)(listed([prefix, name].concat(), &metadata))?;
+            } else if !metadata.is_dir() {
+                self.special.0 += 1;
+                if self.special.0 == 1 {
+                    self.special.1 = path;
+                }
+            } else if name != OWN_FOLDER {
+                self.folder(&path, &metadata, &format!("{prefix}{name}/"))?;
+            }
+        }
+        self.ancestors.pop();
+        Ok(())
+    }
+}
+
+fn name_of(path: &Path) -> Result<&str, DataError> {
+    let name = path.file_name().and_then(|name| name.to_str());
+    name.ok_or_else(|| DataError::source(path, "the name is not UTF-8: rename it"))
+}
+
+fn listed(path: String, metadata: &Metadata) -> Listed {
+    Listed {
+        path,
+        bytes: metadata.len(),
+        stamp: stamp_of(metadata),
+    }
+}
+
+/// Programs such as `rsync` set the time of modification, so this also has the time of the last change, which they cannot set. The inode
+/// shows if a link points elsewhere.
+fn stamp_of(metadata: &Metadata) -> u64 {
+    let facts = [
+        metadata.len().to_le_bytes(),
+        metadata.ino().to_le_bytes(),
+        metadata.mtime().to_le_bytes(),
+        metadata.mtime_nsec().to_le_bytes(),
+        metadata.ctime().to_le_bytes(),
+        metadata.ctime_nsec().to_le_bytes(),
+    ];
+    stamp(facts.as_flattened())
+}
+
+/// Waits if a file has just been changed. Otherwise it could change again after it is read, and keep its stamp.
+fn wait_for_next_tick(metadata: &Metadata) {
+    let (seconds, nanos) = (metadata.ctime(), metadata.ctime_nsec());
+    let tick = if nanos == 0 { COARSE_TICK } else { TICK };
+    let changed = Duration::new(seconds.unsigned_abs(), nanos as u32);
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    if let Some(age) = now.checked_sub(changed).filter(|age| *age < tick) {
+        std::thread::sleep(tick.saturating_sub(age));
+    }
+}

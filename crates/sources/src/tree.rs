@@ -1,0 +1,83 @@
+//! Imports a folder, a file or a prefix of a bucket as a dataset of unchanged files.
+
+#[cfg(feature = "clouds")]
+mod bucket;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bonfire_client::dataset::name::{dataset_name, derived_name};
+use bonfire_client::dataset::tree;
+use bonfire_client::{Client, Error};
+use bonfire_data::files::{Folder, Source};
+use bonfire_domain::dataset::DatasetManifest;
+
+use crate::remote::is_url;
+
+/// Whether a text is an address, or an existing folder or file. Otherwise it may be the name of a dataset.
+///
+/// - `base`: where a relative path begins.
+pub fn is_source(text: &str, base: &Path) -> bool {
+    is_url(text) || base.join(text).exists()
+}
+
+/// Imports a source for a submission. Returns the name of the dataset, and its new version.
+///
+/// - `name`: if `None`, that of the source, with `-files` if a dataset of rows has it.
+///
+/// # Errors
+/// Those of [`open`] and [`tree::import`].
+pub async fn import(
+    client: &Client,
+    text: &str,
+    base: &Path,
+    name: Option<&str>,
+) -> Result<(String, DatasetManifest), Error> {
+    let source = open(client, text, base).await?;
+    let name = match name {
+        Some(name) => name.to_owned(),
+        None => {
+            let name = name_of(text, base).unwrap_or_else(|| "files".to_owned());
+            match tree::has_rows(client, &name).await? {
+                true => derived_name(&name, "-files"),
+                false => name,
+            }
+        }
+    };
+    let imported = tree::import(client, &name, source).await?;
+    Ok((name, imported.manifest))
+}
+
+/// The name for a dataset: the last part of the path, without the extension of a file.
+pub fn name_of(text: &str, base: &Path) -> Option<String> {
+    match text.split_once("://") {
+        // A prefix has no extension, so it gets one to lose.
+        Some((_, path)) => dataset_name(Path::new(&format!("{}.x", path.trim_end_matches('/')))),
+        None => {
+            let path = base.join(text);
+            // `.` and `..` have no name of their own.
+            let named = Path::new(text).file_name().map(|_| path.clone());
+            dataset_name(&named.or_else(|| path.canonicalize().ok())?)
+        }
+    }
+}
+
+/// # Errors
+/// The source does not exist, is no bucket, or refuses access.
+pub async fn open(client: &Client, text: &str, base: &Path) -> Result<Arc<dyn Source>, Error> {
+    if !is_url(text) {
+        return Ok(Arc::new(Folder::new(&base.join(text))?));
+    }
+    #[cfg(feature = "clouds")]
+    {
+        Ok(Arc::new(
+            bucket::Prefix::open(text, client.stop.clone()).await?,
+        ))
+    }
+    #[cfg(not(feature = "clouds"))]
+    {
+        let _ = client;
+        let error = Error::invalid("this bonfire was built without access to buckets");
+        Err(error.hint("build it with the feature clouds"))
+    }
+}
