@@ -21,6 +21,7 @@
 #          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
 #          BONFIRE_BIN may name a binary that is already built
 #   sharding  counts what the workers of a trial download, with BONFIRE_SHARDING_WORKERS (64) of them, and trains on sorted rows.
+#          It imports BONFIRE_SHARDING_FILES small files (1,300,000), and measures the memory.
 #          BONFIRE_RELEASED may name a released binary, whose sweeps must keep their weights; BONFIRE_BIN one that is already built
 #   ddp    PyTorch's DistributedDataParallel, Lightning and accelerate on two workers in network namespaces (needs root)
 #   programs  Lightning and transformers with and without callbacks, with kills, stops and forks; FSDP through the loss of a worker;

@@ -182,6 +182,15 @@ def test_a_dataset_shows_how_its_numbers_are_distributed(server, page):
     assert sum(shares) == pytest.approx(100, abs=2)
 
 
+def test_a_dataset_of_files_shows_their_number(server, page, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    server.run("dataset", "add", "--as-files", "configs/data/diabetes.parquet", "--name", "raw")
+    page.goto("/datasets")
+    page.get_by_role("link", name="raw", exact=True).click()
+    page.get_by_text("unchanged files").wait_for()
+    assert page.get_by_role("heading", name="Columns").count() == 0
+
+
 def test_a_dataset_shows_its_checks(server, page, tmp_path):
     (tmp_path / "people.csv").write_text("id,age\n1,30\n2,130\n")
     file = tmp_path / "people.yaml"

@@ -6,9 +6,9 @@
 use std::path::Path;
 
 use bonfire_domain::admit::{Admitted, Data, Notices, Stage, Workers, admit, own_warnings};
-use bonfire_domain::dataset::{DatasetManifest, parse_version};
+use bonfire_domain::dataset::{Column, DatasetManifest, parse_version};
 use bonfire_domain::origin::Origin;
-use bonfire_domain::spec::{Problem, Spec};
+use bonfire_domain::spec::{ColumnKind, Problem, Spec};
 use bonfire_domain::validate::Rows;
 use bonfire_domain::view::FleetDocument;
 use bonfire_domain::{Digest, settings};
@@ -96,6 +96,9 @@ pub async fn prepare(
             let manifest =
                 dataset_manifest(&client.fleet, file, DATASET, name, version.as_deref()).await?;
             file.check_columns(&manifest.columns, Rows::All(manifest.rows))?;
+            if spec.program.is_some() {
+                note_conversions(client, &manifest);
+            }
             (name.clone(), manifest)
         }
     };
@@ -132,6 +135,24 @@ pub async fn prepare(
         notices: admitted.notices,
         findings,
     })
+}
+
+/// Names the columns of a stored dataset that a program may get in another type than their source had. That type is not stored.
+fn note_conversions(client: &Client, dataset: &DatasetManifest) {
+    let is_converted = |column: &&Column| match column.kind {
+        ColumnKind::Numeric => true,
+        ColumnKind::Image => !column.has_encoded_images(),
+        // Truth values, lists and objects.
+        ColumnKind::Categorical | ColumnKind::Text => {
+            column.top.first().is_some_and(|(text, _)| {
+                text.starts_with(['[', '{']) || matches!(text.as_str(), "true" | "false")
+            })
+        }
+    };
+    let columns = dataset.columns.iter().filter(is_converted);
+    let columns = Vec::from_iter(columns.map(|column| (column.name.as_str(), column.kind)));
+    let note = bonfire_data::conversion_note(&columns);
+    client.reporter.notices(note.as_slice());
 }
 
 /// Admits the spec of a file. The warnings that need no data are left out, because [`SpecFile::warnings`] has them with their positions.
@@ -297,7 +318,10 @@ pub async fn dataset_manifest(
             let text = format!("no dataset is named {name} (did you mean {found}?)");
             return Err(Error::not_found(text));
         }
-        documents::version_manifest(fleet, name, version).await
+        match key {
+            DATASET | VALID => documents::version_manifest(fleet, name, version).await,
+            _ => documents::any_manifest(fleet, name, version).await,
+        }
     };
     manifest.await.map_err(|failure| {
         if failure.kind != ErrorKind::NotFound {
