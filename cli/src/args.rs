@@ -196,7 +196,7 @@ pub enum Command {
     /// Import experiments from MLflow
     #[command(after_help = "Example:\n  bonfire import mlflow mlruns", subcommand)]
     Import(ImportCommand),
-    /// Permanently remove runs, logged models and experiments that were deleted, with their files
+    /// Permanently remove runs, logged models and experiments that were deleted, and the prepared rows, logs and metrics of deleted sweeps
     #[command(after_help = "Examples:\n  bonfire gc --dry-run\n  bonfire gc --older-than 30d")]
     Gc(Gc),
     /// Predict the rows of a file

@@ -157,6 +157,12 @@ pub struct Removed {
     pub garbage: Garbage,
     /// `None` without a store, or if it cannot be reached.
     pub backups: Option<BackupSpace>,
+    /// Size of the prepared rows that no sweep or registered model needs.
+    #[serde(default)]
+    pub prepared_bytes: u64,
+    /// Size of the log lines and metrics of deleted sweeps.
+    #[serde(default)]
+    pub report_bytes: u64,
 }
 
 /// The request of `POST /v1/rollouts/MODEL`.

@@ -1,4 +1,4 @@
-//! `gc`: permanently removes deleted runs, logged models and experiments.
+//! `gc`: permanently removes deleted runs, logged models and experiments, and what deleted sweeps have left.
 
 use bonfire_client::{Error, text};
 use bonfire_proto::bodies::Removed;
@@ -43,9 +43,15 @@ fn summary(found: &Removed, dry_run: bool) -> String {
         let kept = garbage.kept.len();
         summary += &format!("\nkept {kept} that a registered model or a sweep still needs");
     }
+    let verb = if dry_run { "would free" } else { "freed" };
+    if found.prepared_bytes + found.report_bytes > 0 {
+        let [rows, reports] = [found.prepared_bytes, found.report_bytes].map(text::bytes);
+        summary += &format!(
+            "\n{verb} {rows} of prepared rows and {reports} of logs and metrics of deleted sweeps"
+        );
+    }
     let space = found.backups.unwrap_or_default();
     if space.freed_bytes > 0 {
-        let verb = if dry_run { "would free" } else { "freed" };
         summary += &format!(
             "\n{verb} {} that only backups needed",
             text::bytes(space.freed_bytes)

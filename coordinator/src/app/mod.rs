@@ -19,6 +19,7 @@ use std::sync::{Arc, RwLock};
 
 use bonfire_domain::cluster::{Cluster, act_of};
 use bonfire_domain::command::{self, Command};
+use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::effect::Effect;
 use bonfire_domain::{Digest, SweepId, select};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -40,6 +41,11 @@ pub(crate) enum LoopMessage {
     /// Nothing refers to these blobs any more. Delete them, and send `leader::Input::BlobsDeleted` afterwards.
     DeleteBlobs(Vec<Digest>),
     SweepDeleted(SweepId),
+    /// Comes before the deletion of the journal's earlier segment.
+    SegmentReplaced {
+        journal: u64,
+        blob: BlobRef,
+    },
 }
 
 /// A handle to the main loop. Cheap to clone.

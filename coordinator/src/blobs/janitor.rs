@@ -64,6 +64,9 @@ impl Janitor {
                     // Fails only while the coordinator stops.
                     let _ = tracker.send(Job::SweepDeleted(sweep)).await;
                 }
+                Some(LoopMessage::SegmentReplaced { journal, blob }) => {
+                    let _ = tracker.send(Job::SegmentReplaced { journal, blob }).await;
+                }
                 Some(LoopMessage::DeleteBlobs(chunks)) => {
                     tokio::select! {
                         () = stop.cancelled() => return,

@@ -242,6 +242,17 @@ pub enum Command {
         end: AttemptEnd,
         at: WallMs,
     },
+    /// Deletes prepared data that no sweep up to `newest` needs. That of a dataset which a later sweep uses stays.
+    DeletePrepared {
+        keys: Vec<Digest>,
+        newest: Option<SweepId>,
+    },
+    /// Replaces the segment of a journal by one without the reports of deleted sweeps, unless it is no longer `before`.
+    ReplaceSegment {
+        journal: u64,
+        before: Digest,
+        blob: BlobRef,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

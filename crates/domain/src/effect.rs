@@ -2,6 +2,7 @@
 
 use bonfire_search::Event;
 
+use crate::dataset::BlobRef;
 use crate::id::{Attempt, AttemptId, Digest, SlotId, SweepId, TrialId, WorkerId};
 use crate::order::Order;
 
@@ -15,6 +16,11 @@ pub enum Effect {
     },
     SweepDeleted {
         sweep: SweepId,
+    },
+    /// The reports of this journal are in another blob from now on.
+    SegmentReplaced {
+        journal: u64,
+        blob: BlobRef,
     },
     SweepEnded {
         sweep: SweepId,

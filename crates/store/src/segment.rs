@@ -88,9 +88,16 @@ pub fn watermarks(reports: &TrialReports) -> Vec<Watermark> {
 pub struct Entry {
     pub trial: TrialId,
     offset: u64,
-    bytes: u32,
+    /// The size of its section.
+    pub bytes: u32,
     crc: u32,
     pub attempts: Vec<Watermark>,
+}
+
+/// The size of a trial's section.
+pub fn encoded_bytes(reports: &TrialReports) -> u64 {
+    let size = postcard::ser_flavors::Size::default();
+    postcard::serialize_with_flavor(reports, size).map_or(0, |bytes: usize| bytes as u64)
 }
 
 /// Encodes a segment. Equal reports give equal bytes.

@@ -32,7 +32,7 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum DeleteError {
+pub(super) enum DeleteError {
     #[error(transparent)]
     App(#[from] AppError),
     #[error(transparent)]
@@ -177,7 +177,7 @@ async fn rows_for_comparison(
 }
 
 /// The descriptions of the wanted versions of registered models, each with `NAME@VERSION`.
-async fn descriptions(
+pub(super) async fn descriptions(
     context: &Context,
     is_wanted: impl Fn(&String) -> bool,
 ) -> Result<Vec<(String, Value)>, DeleteError> {

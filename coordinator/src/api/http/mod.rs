@@ -4,6 +4,7 @@ mod asks;
 pub(crate) mod blobs;
 mod coordinators;
 mod datasets;
+mod deleted_sweeps;
 mod features;
 mod mlflow;
 mod monitoring;

@@ -13,7 +13,7 @@ use bonfire_records::{
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::{HttpError, document_error, error_response};
+use super::{HttpError, deleted_sweeps, document_error, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
@@ -178,6 +178,9 @@ async fn remove_garbage(
         let age = context.limits.orphan_age();
         context.runs.delete_unused_files(age).await;
     }
+    let prepared_bytes = deleted_sweeps::free_prepared(&context, query.dry_run).await?;
+    let report_bytes = deleted_sweeps::free_reports(&context, query.dry_run).await;
+    let report_bytes = report_bytes.map_err(document_error)?;
     let mut backups = None;
     if let Some(store) = &context.blobs.store {
         let give_up = query.backups.then(|| {
@@ -199,5 +202,10 @@ async fn remove_garbage(
             context.janitor.collect().await;
         }
     }
-    Ok(Json(Removed { garbage, backups }))
+    Ok(Json(Removed {
+        garbage,
+        backups,
+        prepared_bytes,
+        report_bytes,
+    }))
 }

@@ -92,6 +92,11 @@ impl MainLoop {
                 self.suggesters.learn(*sweep, index, event.clone());
             }
             Effect::Start { id, .. } => self.attempts.set_started(id.trial, id.attempt),
+            &Effect::SegmentReplaced { journal, blob } => {
+                let _ = self
+                    .messages
+                    .send(LoopMessage::SegmentReplaced { journal, blob });
+            }
             Effect::SweepDeleted { sweep } => {
                 self.suggesters.remove(*sweep);
                 self.attempts.remove_sweep(*sweep);

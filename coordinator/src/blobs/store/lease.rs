@@ -139,7 +139,12 @@ impl Lease {
         let Some(marker) = Marker::read(client).await? else {
             let has_blobs = app.read(|view| {
                 let library = view.cluster.library();
-                library.blobs().referenced().count() > library.segments().len()
+                // Empty segments share a blob.
+                let references = library
+                    .blobs()
+                    .referenced()
+                    .map(|(_, count)| count as usize);
+                references.sum::<usize>() > library.segments().len()
             });
             let has_blobs = has_blobs.await.map_err(StoreFault::unavailable)?;
             return match has_blobs || self.client.initialized() {

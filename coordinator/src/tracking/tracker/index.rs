@@ -9,7 +9,7 @@ use bonfire_domain::cluster::Cluster;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::metric::ReportBatch;
 use bonfire_domain::{SweepId, TrialId};
-use bonfire_store::segment::{Watermark, add, group_by_trial, watermarks};
+use bonfire_store::segment::{Watermark, add, encoded_bytes, group_by_trial, watermarks};
 use bonfire_store::{
     Journal, LocalBlobs, SegmentReader, StoreError, TrialReports, journal, remove,
 };
@@ -30,6 +30,8 @@ pub(crate) struct Index {
     marks: HashMap<TrialId, Vec<Watermark>>,
     /// Sizes of the complete journals that have no segment yet.
     complete: BTreeMap<u64, u64>,
+    /// The bytes that deleted sweeps have in each journal without a segment.
+    deleted: BTreeMap<u64, u64>,
     /// The journal for new reports.
     current: Option<Journal>,
     /// The number of the next journal.
@@ -73,9 +75,7 @@ impl Index {
             index.rotate();
             index.current = Some(journal);
         }
-        index
-            .marks
-            .retain(|trial, _| cluster.sweep(trial.sweep).is_some());
+        index.remove_sweeps(|sweep| cluster.sweep(sweep).is_none());
         journal_sizes::remove(dir)?;
         Ok(index)
     }
@@ -89,7 +89,7 @@ impl Index {
         }
     }
 
-    fn add_segment(
+    pub(super) fn add_segment(
         &mut self,
         number: u64,
         blobs: &LocalBlobs,
@@ -198,17 +198,33 @@ impl Index {
         self.add_segment(number, blobs, blob)?;
         self.unsealed.remove(&number);
         self.complete.remove(&number);
+        self.deleted.remove(&number);
         remove_journal(dir, number)
     }
 
-    pub(super) fn remove_sweep(&mut self, sweep: SweepId) {
-        self.marks.retain(|trial, _| trial.sweep != sweep);
-        for reports in self
-            .unsealed
-            .values_mut()
-            .filter(|r| r.keys().any(|t| t.sweep == sweep))
-        {
-            Arc::make_mut(reports).retain(|trial, _| trial.sweep != sweep);
+    /// Forgets the reports of sweeps. Segments that are created from now on leave them out.
+    pub(super) fn remove_sweeps(&mut self, is_deleted: impl Fn(SweepId) -> bool) {
+        self.marks.retain(|trial, _| !is_deleted(trial.sweep));
+        for (number, reports) in &mut self.unsealed {
+            let deleted = reports.iter().filter(|(trial, _)| is_deleted(trial.sweep));
+            let bytes: u64 = deleted.map(|(_, reports)| encoded_bytes(reports)).sum();
+            if bytes > 0 {
+                *self.deleted.entry(*number).or_default() += bytes;
+                Arc::make_mut(reports).retain(|trial, _| !is_deleted(trial.sweep));
+            }
+        }
+    }
+
+    /// About how many bytes deleted sweeps have in the journals.
+    pub(super) fn deleted_bytes(&self) -> u64 {
+        self.deleted.values().sum()
+    }
+
+    /// Completes the current journal if it has reports of deleted sweeps.
+    pub(super) fn rotate_if_any_deleted(&mut self) {
+        let current = self.current.as_ref().map(Journal::number);
+        if current.is_some_and(|number| self.deleted.contains_key(&number)) {
+            self.rotate();
         }
     }
 

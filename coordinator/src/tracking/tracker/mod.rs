@@ -58,6 +58,16 @@ pub(crate) enum Job {
         result: Result<BlobRef, String>,
     },
     SweepDeleted(SweepId),
+    /// The log has a new segment for this journal.
+    SegmentReplaced {
+        journal: u64,
+        blob: BlobRef,
+    },
+    /// Finds the bytes that deleted sweeps have in journals. `frees`: these journals become segments, which leave them out.
+    FindDeleted {
+        frees: bool,
+        bytes: oneshot::Sender<u64>,
+    },
     Tick,
     Stop,
 }
@@ -123,6 +133,13 @@ impl Tracker {
     pub(crate) async fn find(&self, trials: Vec<TrialId>) -> Result<Vec<Series>, TrackerGone> {
         let (found, answer) = oneshot::channel();
         self.send(Job::Find { trials, found }).await?;
+        answer.await.map_err(|_| TrackerGone)
+    }
+
+    /// See [`Job::FindDeleted`].
+    pub(crate) async fn find_deleted(&self, frees: bool) -> Result<u64, TrackerGone> {
+        let (bytes, answer) = oneshot::channel();
+        self.send(Job::FindDeleted { frees, bytes }).await?;
         answer.await.map_err(|_| TrackerGone)
     }
 

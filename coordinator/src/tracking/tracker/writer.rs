@@ -118,7 +118,20 @@ impl Writer {
                     }
                 }
             }
-            Job::SweepDeleted(sweep) => self.index.remove_sweep(sweep),
+            Job::SweepDeleted(sweep) => self.index.remove_sweeps(|other| other == sweep),
+            Job::SegmentReplaced { journal, blob } => {
+                // It is missing if the log has replaced it again. The job for that follows.
+                if let Err(error) = self.index.add_segment(journal, &self.blobs, blob) {
+                    tracing::warn!(%error, "cannot open a new segment");
+                }
+            }
+            Job::FindDeleted { frees, bytes } => {
+                // The caller may have stopped waiting.
+                let _ = bytes.send(self.index.deleted_bytes());
+                if frees {
+                    self.index.rotate_if_any_deleted();
+                }
+            }
             Job::Tick => {
                 self.idle_ticks = self.idle_ticks.saturating_add(1);
                 self.seal_pause = self.seal_pause.saturating_sub(1);

@@ -189,4 +189,23 @@ impl Library {
         }
         Ok(vec![])
     }
+
+    pub(super) fn replace_segment(
+        &mut self,
+        journal: u64,
+        before: Digest,
+        blob: BlobRef,
+    ) -> Outcome {
+        if self
+            .segments
+            .get(&journal)
+            .is_none_or(|current| current.digest != before)
+        {
+            return Ok(vec![]);
+        }
+        self.blobs.try_add_references(&[blob.digest])?;
+        self.blobs.release(&[before]);
+        self.segments.insert(journal, blob);
+        Ok(vec![Effect::SegmentReplaced { journal, blob }])
+    }
 }

@@ -28,6 +28,7 @@ mod outranked;
 mod population;
 mod postponed;
 mod preempt;
+mod prepared_use;
 mod program;
 mod reference_counts;
 mod reopen;
@@ -63,6 +64,7 @@ pub use outranked::DROPPED;
 pub use population::Move;
 pub use postponed::POSTPONED_MAX;
 pub(crate) use postponed::Turn;
+pub use prepared_use::UnusedPrepared;
 pub use snapshot::SnapshotError;
 pub use source::{EarlierSweep, SOURCE_TRIALS_MAX};
 pub use sweep::{Sweep, SweepState};
@@ -224,6 +226,15 @@ impl Cluster {
                 Ok(vec![])
             }
             Command::SealSegment { journal, blob } => self.library.add_segment(journal, blob),
+            Command::ReplaceSegment {
+                journal,
+                before,
+                blob,
+            } => self.library.replace_segment(journal, before, blob),
+            Command::DeletePrepared { keys, newest } => {
+                self.delete_prepared(&keys, newest);
+                Ok(vec![])
+            }
             Command::Give { request, id, at } => self.give(request, id, at),
             Command::Tell { id, report, at } => self.tell(id, report, Metrics::new(), at),
             Command::TellMeasured {

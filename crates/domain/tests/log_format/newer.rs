@@ -58,6 +58,21 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         ("report-kept-large", report(kept)),
         ("continue-sweep", continued),
         ("report-withdrawn", report(withdrawn)),
+        (
+            "delete-prepared",
+            Command::DeletePrepared {
+                keys: vec![digest],
+                newest: Some(sweep),
+            },
+        ),
+        (
+            "replace-segment",
+            Command::ReplaceSegment {
+                journal: 4,
+                before: digest,
+                blob: BlobRef { digest, bytes: 4 },
+            },
+        ),
         ("fail-member", Command::FailMember { id, end, at }),
     ]
 }

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 /// Something that needs a dataset, with its name.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", content = "name", rename_all = "snake_case")]
-pub(super) enum User {
+pub(in crate::api::http) enum User {
     Sweep(String),
     FeatureView(String),
     /// A dataset whose next update continues from these rows.
