@@ -111,7 +111,7 @@ impl HttpClient {
         }
     }
 
-    /// A client that calls `on_progress` with the position that an upload has reached in its blob. A repeated upload goes back.
+    /// A client that calls `on_progress` with the position that a transfer has reached in its blob. A repeated one goes back.
     #[must_use]
     pub fn with_progress(&self, on_progress: Arc<dyn Fn(u64) + Send + Sync>) -> HttpClient {
         HttpClient {

@@ -4,6 +4,7 @@ import json
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,6 +24,8 @@ class CountedWorker(Relay):
     """`downloaded` and `uploaded` are its bytes from and to the coordinator."""
 
     process: subprocess.Popen[bytes]
+    # The most bytes that each connection downloads in a second.
+    rate: float | None = None
 
     def __init__(self, port: int) -> None:
         super().__init__(port)
@@ -36,6 +39,8 @@ class CountedWorker(Relay):
                 with self.lock:
                     self.downloaded += len(data) * is_download
                     self.uploaded += len(data) * (not is_download)
+                if is_download and (rate := self.rate):
+                    time.sleep(len(data) / rate)
                 target.sendall(data)
             target.shutdown(socket.SHUT_RDWR)
         except OSError:

@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use bonfire_client::{Conflict, Error};
 use bonfire_domain::password;
 use bonfire_domain::spec::Problem;
-use bonfire_domain::view::BestDocument;
+use bonfire_domain::view::{BestDocument, LoadingDocument};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -44,6 +44,8 @@ pub enum Kind<'a> {
         sweep: &'a str,
         state: &'a str,
         reason: Option<&'a str>,
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        loading: &'a [LoadingDocument],
         counts: &'a BTreeMap<String, u32>,
         limit: Option<u32>,
         metric: &'a str,

@@ -150,6 +150,7 @@ fn message(progress: &SweepProgress) -> Kind<'_> {
         sweep: &progress.sweep,
         state: &progress.state,
         reason: progress.reason.as_deref(),
+        loading: &progress.loading,
         counts: &progress.counts,
         limit: progress.limit,
         metric: &progress.metric,

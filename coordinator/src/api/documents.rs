@@ -248,7 +248,7 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
                 Request::Sweeps | Request::Sweep(_) | Request::SweepSummary(_) => {
                     waiting_reasons(context, request.sweep().map(str::to_owned)).await?
                 }
-                _ => WaitingReasons::new(),
+                _ => WaitingReasons::default(),
             };
             let cluster = match request.sweep() {
                 Some(name) => context.app.snapshot_of(name).await?,
@@ -285,12 +285,9 @@ fn create_from_state(
     wall: WallMs,
     waiting_reasons: &WaitingReasons,
 ) -> Result<Bytes, DocumentError> {
-    let add_reason = |id: SweepId, reason: &mut Option<String>| {
-        *reason = waiting_reasons.get(&id).cloned().or(reason.take());
-    };
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);
-        add_reason(sweep.id, &mut row.reason);
+        waiting_reasons.add(sweep.id, &mut row.reason, &mut row.loading);
         row
     };
     let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
@@ -299,7 +296,7 @@ fn create_from_state(
         Request::Sweep(name) => {
             let id = select::sweep(cluster, &name)?;
             let mut document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
-            add_reason(id, &mut document.reason);
+            waiting_reasons.add(id, &mut document.reason, &mut document.loading);
             encode(&document)
         }
         Request::SweepSummary(name) => {

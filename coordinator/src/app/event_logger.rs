@@ -85,7 +85,10 @@ impl EventLogger {
         let reasons = leader.why_sweeps(cluster, running.iter().copied());
         for sweep in running {
             match (reasons.get(&sweep.id), self.reasons.get(&sweep.id)) {
-                (Some(reason), logged) if logged != Some(reason) => {
+                (Some(reason), logged)
+                    if logged.map(|text| without_progress(text))
+                        != Some(without_progress(reason)) =>
+                {
                     changed.push((sweep.name.clone(), reason.clone()));
                 }
                 (None, Some(_)) => changed.push((sweep.name.clone(), "no longer waits".to_owned())),
@@ -95,6 +98,12 @@ impl EventLogger {
         self.reasons = reasons;
         changed
     }
+}
+
+/// A reason without its numbers, if it says how far a download is. They change with each heartbeat.
+fn without_progress(reason: &str) -> &str {
+    let text = reason.split_once(": ").filter(|_| reason.contains(" %)"));
+    text.map_or(reason, |(text, _)| text)
 }
 
 #[cfg(test)]

@@ -58,8 +58,9 @@ pub use options::ImportOptions;
 pub use order::{Order, shard_positions};
 pub use picture::is_encoded_image;
 pub use prepare::{
-    ColumnNetwork, EncodedRows, FeatureJob, Fingerprints, ModelColumns, RequestEncoder,
-    feature_piece_keys, fingerprints, prepare, prepare_features, prepare_from_features,
+    ColumnNetwork, Division, EncodedRows, FeatureJob, Fingerprints, ModelColumns, Part,
+    RequestEncoder, Step, feature_piece_keys, fingerprints, prepare, prepare_feature_piece,
+    prepare_features, prepare_from_features,
 };
 pub use prepared::Prepared;
 pub use remote::{BlobReader, CHUNKS_EXTENSION, PieceLimits, RemotePart};

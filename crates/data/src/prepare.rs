@@ -5,6 +5,7 @@
 
 mod columns;
 mod dates;
+mod division;
 mod embedded;
 mod encode;
 mod features;
@@ -12,10 +13,12 @@ mod file;
 mod fingerprints;
 mod fit;
 mod groups;
+mod images;
 mod kept;
 mod label;
 mod offset;
 mod part;
+mod ranges;
 mod request;
 mod rows;
 mod selection;
@@ -28,8 +31,9 @@ mod value_map;
 mod windows;
 mod write;
 
+pub use division::{Division, Part, Step};
 pub use embedded::ColumnNetwork;
-pub use features::{FeatureJob, feature_piece_keys, prepare_features};
+pub use features::{FeatureJob, feature_piece_keys, prepare_feature_piece, prepare_features};
 pub use file::EncodedRows;
 pub use fingerprints::{Fingerprints, fingerprints};
 pub use request::RequestEncoder;
@@ -111,6 +115,7 @@ pub fn prepare_from_features(
         preparation,
         blob,
         features: &features,
+        first_image: None,
     };
     let manifest = if preparation.task == Task::LanguageModel {
         windows::prepare(&job, valid, &mut out, progress)?
@@ -129,6 +134,8 @@ struct Job<'a> {
     blob: BlobPath<'a>,
     /// The features of the dataset's rows, followed by as many of the validation dataset. Empty if the rows need none.
     features: &'a [Prepared],
+    /// Set if the images are decoded already. Each row then gets the number of its image, and this is that of the dataset's first row.
+    first_image: Option<u64>,
 }
 
 /// Reports the progress of a job that reads the rows several times.

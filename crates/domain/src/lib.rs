@@ -17,6 +17,7 @@ pub mod importance;
 pub mod invariant;
 pub mod job;
 pub mod leader;
+pub mod lease;
 pub mod metric;
 pub mod order;
 pub mod origin;

@@ -1,7 +1,8 @@
 //! Messages between the leader and workers on the control stream.
 
+mod loading;
+
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::RangeInclusive;
 
 use bonfire_search::Assignment;
@@ -13,6 +14,8 @@ use crate::dataset::BlobRef;
 use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, Slot, SlotId, WorkerId};
 use crate::job::JobTime;
+
+pub use loading::{Activity, Loading};
 
 /// How a worker describes itself when it joins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -306,8 +309,8 @@ pub struct WorkerStatus {
     pub first_unacknowledged: u64,
     /// An earlier worker with the same data directory, which has ended. It is named so that the leader need not wait for its timeout.
     pub replaces: Option<WorkerId>,
-    /// Attempts whose data is being prepared.
-    pub preparing: Vec<Preparing>,
+    /// Attempts that download or prepare something before they begin.
+    pub loading: Vec<Loading>,
     /// The data directory cannot be written, because its disk is full or read-only.
     pub disk_full: bool,
     /// Why the data directory cannot be written: its path and the system's error. Empty if it can, and for older workers.
@@ -362,22 +365,4 @@ pub struct Listening {
     pub address: String,
     /// Numbers of the members in the last `Meet` that it received.
     pub known_members: Vec<u16>,
-}
-
-/// Progress of preparing the data of an attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Preparing {
-    pub id: AttemptId,
-    /// Rows that were read. Rows that are read several times are counted each time.
-    pub rows: u64,
-    /// Rows to read.
-    pub total: u64,
-}
-
-impl fmt::Display for Preparing {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Preparing { rows, total, .. } = self;
-        let percent = rows.saturating_mul(100) / (*total).max(1);
-        write!(f, "prepares its data: {rows} of {total} rows ({percent} %)")
-    }
 }

@@ -68,7 +68,7 @@ impl RestoreMark {
         // Without `..`, so that a new field does not compile until it is decided here whether it has ids.
         let WorkerStatus {
             attempts,
-            preparing,
+            loading,
             waiting_for_disk,
             unreachable,
             listening,
@@ -82,7 +82,7 @@ impl RestoreMark {
             job_time: _,
         } = status;
         let ids = attempts.iter_mut().chain(waiting_for_disk);
-        let ids = ids.chain(preparing.iter_mut().map(|entry| &mut entry.id));
+        let ids = ids.chain(loading.iter_mut().map(|entry| &mut entry.id));
         let ids = ids.chain(unreachable.iter_mut().map(|entry| &mut entry.id));
         let ids = ids.chain(uploading.iter_mut().map(|entry| &mut entry.id));
         for id in ids.chain(listening.iter_mut().map(|entry| &mut entry.id)) {

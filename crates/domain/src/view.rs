@@ -5,6 +5,8 @@ mod attempts;
 mod confirmation;
 mod datasets;
 mod fleet;
+mod loading;
+mod objective;
 mod outline;
 mod pools;
 mod reported;
@@ -20,7 +22,7 @@ use std::collections::BTreeMap;
 use bonfire_search::{Goal, RungPlan};
 use serde::{Deserialize, Serialize};
 
-use crate::classes::{uses_positive, with_class};
+use crate::classes::uses_positive;
 use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, TrialState};
 use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs};
 use crate::leader::Leader;
@@ -33,6 +35,8 @@ pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, lost_workers, workers};
+pub use loading::LoadingDocument;
+pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
 pub use pools::{JobDocument, PoolDocument};
 pub use reported::reported_values;
@@ -47,30 +51,6 @@ pub use warnings::WarningDocument;
 
 /// Maximum number of running trials that are listed with a sweep.
 pub const RUNNING_MAX: usize = 12;
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ObjectiveDocument {
-    pub metric: String,
-    pub goal: String,
-    /// The positive class, if the metric is about it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub class: Option<String>,
-    /// `search.objective.value`, unless it is `best`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub value: Option<TrialValue>,
-}
-
-impl ObjectiveDocument {
-    /// The metric with its class, such as `valid.f1 of "fraud"` or `mean loss`.
-    pub fn title(&self) -> String {
-        let metric = with_class(&self.metric, self.class.as_deref());
-        match self.value.unwrap_or_default() {
-            TrialValue::Best => metric,
-            TrialValue::Last => format!("last {metric}"),
-            TrialValue::Mean => format!("mean {metric}"),
-        }
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BestDocument {
@@ -91,6 +71,8 @@ pub struct SweepDocument {
     pub sweep: String,
     pub state: String,
     pub reason: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loading: Vec<LoadingDocument>,
     pub objective: ObjectiveDocument,
     /// All objectives, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -168,6 +150,8 @@ pub struct SweepRow {
     pub sweep: String,
     pub state: String,
     pub reason: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loading: Vec<LoadingDocument>,
     pub objective: ObjectiveDocument,
     pub best: Option<BestDocument>,
     /// Number of trials in each state, and of all trials.
@@ -353,6 +337,7 @@ pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocume
         sweep: sweep.name.clone(),
         state: sweep.state.name().to_owned(),
         reason: sweep.reason.clone(),
+        loading: Vec::new(), // only the leader knows
         objective: objective(sweep, &sweep.spec.objective),
         objectives: match sweep.spec.other_objectives() {
             [] => Vec::new(),
@@ -405,6 +390,7 @@ pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
         sweep: sweep.name.clone(),
         state: sweep.state.name().to_owned(),
         reason: sweep.reason.clone(),
+        loading: Vec::new(), // only the leader knows
         objective: objective(sweep, &sweep.spec.objective),
         best: best(sweep),
         counts: sweep

@@ -287,6 +287,7 @@ impl HttpClient {
             let index = |at: u64| at.saturating_sub(position).min(length) as usize;
             let new = &chunk[index(download.missing.start)..index(download.missing.end)];
             download.append(new).await?;
+            (self.on_progress)(download.missing.start);
             position += length;
             if position > download.missing.end {
                 return Ok(());

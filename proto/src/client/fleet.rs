@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::Digest;
+use bonfire_domain::lease::{LeaseReply, LeaseRequest};
 use bonfire_domain::order::{WorkerInfo, WorkerStatus};
 use tonic::{Code, Request, Response, Status};
 
@@ -285,6 +286,16 @@ impl Fleet {
         } else {
             utf8(&document.json).map(Some)
         }
+    }
+
+    /// Takes, renews or ends a lease on preparing data.
+    ///
+    /// # Errors
+    /// [`ClientError::InvalidRequest`] from coordinators before version 0.3.0.
+    pub async fn lease(&self, request: LeaseRequest) -> Result<LeaseReply, ClientError> {
+        let request = pb::LeaseRequest::from(request);
+        let send = || async { self.worker().lease(with_timeout(request.clone())).await };
+        Ok(self.call_with_retries(send).await?.into())
     }
 
     /// The manifest of a dataset version as JSON.

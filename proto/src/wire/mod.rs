@@ -7,6 +7,7 @@ mod checkpoint;
 mod control;
 mod event;
 mod limits;
+mod loading;
 mod order;
 mod report;
 mod session;

@@ -2,8 +2,8 @@
 
 use bonfire_domain::job::JobTime;
 use bonfire_domain::order::{
-    FirstEpoch, GpuLoad, Listening, Member, Order, Peer, Preparing, SlotInfo, StartOrder,
-    Unreachable, Uploading, WorkerInfo, WorkerStatus,
+    FirstEpoch, GpuLoad, Listening, Member, Order, Peer, SlotInfo, StartOrder, Unreachable,
+    Uploading, WorkerInfo, WorkerStatus,
 };
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
@@ -228,12 +228,14 @@ impl TryFrom<pb::WorkerInfo> for WorkerInfo {
 
 impl From<WorkerStatus> for pb::WorkerStatus {
     fn from(status: WorkerStatus) -> pb::WorkerStatus {
+        let (preparing, loading) = super::loading::separate(status.loading);
         pb::WorkerStatus {
             attempts: status.attempts.into_iter().map(Into::into).collect(),
             leaving: status.leaving,
             first_unacknowledged: status.first_unacknowledged,
             replaces: status.replaces.map(|worker| worker.0),
-            preparing: status.preparing.into_iter().map(Into::into).collect(),
+            preparing,
+            loading,
             uploading: status.uploading.into_iter().map(Into::into).collect(),
             disk_full: status.disk_full,
             disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
@@ -257,6 +259,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
     fn try_from(m: pb::WorkerStatus) -> Result<WorkerStatus, WireError> {
         check_max("status.attempts", m.attempts.len(), RUNNING_MAX)?;
         check_max("status.preparing", m.preparing.len(), RUNNING_MAX)?;
+        check_max("status.loading", m.loading.len(), RUNNING_MAX)?;
         check_max("status.listening", m.listening.len(), RUNNING_MAX)?;
         check_max("status.gpus", m.gpus.len(), SLOTS_MAX)?;
         check_max("status.uploading", m.uploading.len(), RUNNING_MAX)?;
@@ -276,11 +279,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
             leaving: m.leaving,
             first_unacknowledged: m.first_unacknowledged,
             replaces: m.replaces.map(WorkerId),
-            preparing: m
-                .preparing
-                .into_iter()
-                .map(TryInto::try_into)
-                .collect::<Result<_, _>>()?,
+            loading: super::loading::join(m.preparing, m.loading)?,
             job_time: m
                 .job_time
                 .map(|pb::JobTime { left_ms, total_ms }| JobTime { left_ms, total_ms }),
@@ -393,28 +392,6 @@ impl TryFrom<pb::Listening> for Listening {
             id,
             address: text("listening.address", m.address, NAME_BYTES_MAX)?,
             known_members: known_members.collect::<Result<_, _>>()?,
-        })
-    }
-}
-
-impl From<Preparing> for pb::Preparing {
-    fn from(preparing: Preparing) -> pb::Preparing {
-        pb::Preparing {
-            attempt: Some(preparing.id.into()),
-            rows: preparing.rows,
-            total: preparing.total,
-        }
-    }
-}
-
-impl TryFrom<pb::Preparing> for Preparing {
-    type Error = WireError;
-    fn try_from(m: pb::Preparing) -> Result<Preparing, WireError> {
-        let id = attempt_id("preparing.attempt", m.attempt)?;
-        Ok(Preparing {
-            id,
-            rows: m.rows,
-            total: m.total,
         })
     }
 }

@@ -166,7 +166,7 @@ impl TryFrom<pb::ToWorker> for ToWorker {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use bonfire_domain::order::{GpuLoad, Listening, Preparing, SlotInfo, Unreachable};
+    use bonfire_domain::order::{Activity, GpuLoad, Listening, Loading, SlotInfo, Unreachable};
     use bonfire_domain::stacks::ProcessStack;
     use bonfire_domain::{Attempt, AttemptId, SweepId, TrialId, WorkerId};
 
@@ -193,11 +193,14 @@ mod tests {
             leaving: true,
             first_unacknowledged: 7,
             replaces: Some(WorkerId(3)),
-            preparing: vec![Preparing {
-                id: ID,
-                rows: 5,
-                total: 9,
-            }],
+            loading: Vec::from([Activity::PreparingRows, Activity::DownloadingData].map(
+                |activity| Loading {
+                    id: ID,
+                    activity,
+                    done: 5,
+                    total: 9,
+                },
+            )),
             disk_full: true,
             disk_error: "/data: Read-only file system".into(),
             waiting_for_disk: vec![ID],

@@ -1,24 +1,25 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
 
 mod folder;
+mod lease;
+mod prepare;
 mod pretrained;
 mod program;
+mod progress;
 mod resources;
 mod rows;
+mod together;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use bonfire_domain::checkpoint::{Checkpoint, CheckpointManifest, MANIFEST_BYTES_MAX};
-use bonfire_domain::dataset::{
-    BlobRef, DatasetFile, DatasetManifest, Preparation, PreparedManifest,
-};
+use bonfire_domain::dataset::{BlobRef, DatasetFile, DatasetManifest, PreparedManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{SlotInfo, StartOrder};
+use bonfire_domain::order::{Activity, SlotInfo, StartOrder};
 use bonfire_domain::spec::Spec;
-use bonfire_domain::{Digest, Slot, SweepId, WorkerId};
+use bonfire_domain::{Digest, Slot, WorkerId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::blobs::cache::Pin;
@@ -32,16 +33,10 @@ use crate::machine::ports::PortRange;
 use crate::protocol::ends::damaged_dataset;
 use crate::protocol::frames::{Begin, LocalBlob, LocalCheckpoint, PrepareOrder};
 use folder::FolderLocks;
-use pretrained::StoredPieces;
+use prepare::PreparedData;
 
 pub use folder::TrialFolder;
-
-/// Time between two checks whether the coordinator has accepted prepared data.
-const ACCEPTED_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Data that is not accepted within this time is prepared again.
-const ACCEPTED_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeout is longer by a second for this many bytes, because the coordinator may have to check them.
-const CHECKED_BYTES_PER_SECOND: u64 = 50 << 20;
+pub use progress::{LoadProgress, Stage};
 
 /// Requests of the loader to the agent.
 pub enum LoaderRequest {
@@ -49,7 +44,9 @@ pub enum LoaderRequest {
     Prepare {
         slot: Slot,
         job: Box<PrepareOrder>,
-        /// Gets the prepared manifest as JSON.
+        /// Gets the progress of the executor.
+        stage: Stage,
+        /// Gets the prepared manifest as JSON, or the result of the part.
         result: oneshot::Sender<Result<String, AttemptEnd>>,
     },
     /// Data was prepared here and uploaded.
@@ -83,6 +80,8 @@ pub struct Host {
 #[derive(Clone)]
 pub struct Loader {
     pub fetcher: BlobFetcher,
+    /// That of the attempt for which this clone loads.
+    pub progress: LoadProgress,
     host: Host,
     agent: mpsc::Sender<LoaderRequest>,
     /// By the key of the preparation.
@@ -90,15 +89,6 @@ pub struct Loader {
     /// Blobs that an executor needed, but of which the fleet had no intact copy.
     gone: Arc<Mutex<BTreeSet<Digest>>>,
     folders: FolderLocks,
-}
-
-/// Prepared data that an attempt has requested.
-#[derive(Default)]
-struct PreparedData {
-    /// `None` until the data is prepared. Locked meanwhile, so that only one attempt prepares it.
-    ///
-    /// It holds only for the sweep that has asked last. Before another one, the fleet may have deleted the data with its dataset.
-    manifest: tokio::sync::Mutex<Option<(SweepId, Arc<String>)>>,
 }
 
 /// An attempt that is ready to begin.
@@ -116,6 +106,7 @@ impl Loader {
     pub fn new(fetcher: BlobFetcher, host: Host, agent: mpsc::Sender<LoaderRequest>) -> Loader {
         Loader {
             fetcher,
+            progress: LoadProgress::default(),
             host,
             agent,
             prepared: Arc::default(),
@@ -231,10 +222,19 @@ impl Loader {
                 .cache
                 .pin(chunks.iter().map(|blob| blob.digest)),
         );
-        let fetch = |fetcher: BlobFetcher, blob| async move {
-            match !is_first && fetcher.has_intact(blob, false).await {
-                true => Ok(()),
-                false => fetcher.fetch(blob, true).await,
+        let bytes = chunks.iter().map(|blob| blob.bytes).sum();
+        let stage = Arc::new(self.progress.begin(Activity::DownloadingCheckpoint, bytes));
+        let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
+            let count = stage.counter();
+            async move {
+                if is_first || !fetcher.has_intact(blob, false).await {
+                    fetcher
+                        .with_progress(count.clone())
+                        .fetch(blob, true)
+                        .await?;
+                }
+                count(blob.bytes);
+                Ok::<(), FetchError>(())
             }
         };
         let fetched = self
@@ -243,119 +243,6 @@ impl Loader {
         fetched.await.map_err(from_error)?;
         let files = chunks.into_iter().map(|b| self.local_blob(b)).collect();
         Ok(LocalCheckpoint { manifest, files })
-    }
-
-    /// The prepared manifest as JSON. Prepares the data if no worker has done so yet.
-    async fn prepared_manifest(
-        &self,
-        preparation: &Preparation,
-        slot: Slot,
-        sweep: Option<SweepId>,
-    ) -> Result<Arc<String>, AttemptEnd> {
-        let key = preparation.key();
-        let data = {
-            let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(prepared.entry(key).or_default())
-        };
-        let mut manifest = data.manifest.lock().await;
-        if let Some((_, json)) = manifest.as_ref().filter(|(of, _)| Some(*of) == sweep) {
-            return Ok(Arc::clone(json));
-        }
-        let mut pieces = StoredPieces::Use;
-        let json = loop {
-            if let Some(json) = self.fetch_accepted(key).await? {
-                break Arc::new(json);
-            }
-            let bytes = self.prepare(preparation, slot, pieces).await?;
-            pieces = StoredPieces::Ignore;
-            // If several workers prepare the same data, the coordinator accepts the first manifest. It accepts none whose files are being
-            // deleted; the data is then prepared again.
-            if let Some(json) = self.wait_accepted(key, bytes).await? {
-                break Arc::new(json);
-            }
-        };
-        *manifest = sweep.map(|sweep| (sweep, Arc::clone(&json)));
-        Ok(json)
-    }
-
-    /// The accepted manifest, if there is one within [`ACCEPTED_TIMEOUT`].
-    async fn wait_accepted(&self, key: Digest, bytes: u64) -> Result<Option<String>, AttemptEnd> {
-        let mut waited = Duration::ZERO;
-        while waited < ACCEPTED_TIMEOUT + Duration::from_secs(bytes / CHECKED_BYTES_PER_SECOND) {
-            tokio::time::sleep(ACCEPTED_CHECK_INTERVAL).await;
-            waited += ACCEPTED_CHECK_INTERVAL;
-            if let Some(json) = self.fetch_accepted(key).await? {
-                return Ok(Some(json));
-            }
-        }
-        Ok(None)
-    }
-
-    async fn fetch_accepted(&self, key: Digest) -> Result<Option<String>, AttemptEnd> {
-        let manifest = self
-            .fetcher
-            .call(|coordinator| async move { coordinator.fleet.fetch_prepared(key).await });
-        manifest.await.map_err(|e| failed(Failure::Io, e))
-    }
-
-    /// Prepares data in the slot's executor, uploads it, and reports it. Returns its size in bytes.
-    async fn prepare(
-        &self,
-        preparation: &Preparation,
-        slot: Slot,
-        pieces: StoredPieces,
-    ) -> Result<u64, AttemptEnd> {
-        let key = preparation.key();
-        let (dataset, mut files) = self.dataset(preparation.version).await?;
-        let valid = match preparation.valid {
-            Some(version) => {
-                let (valid, valid_files) = self.dataset(version).await?;
-                files.extend(valid_files);
-                Some(valid)
-            }
-            None => None,
-        };
-        let rows = files.iter().map(|file| file.rows).sum();
-        let mut pins = Vec::new();
-        let files = match self.claim(&files, &mut pins).await? {
-            true => self.fetch_files(files, &mut pins).await,
-            false => Ok(Vec::new()),
-        };
-        let mut files = files.map_err(from_data_error)?;
-        let mut features = self
-            .load_network(preparation, slot, &mut files, &mut pins)
-            .await?;
-        let computes_features = preparation.computes_features();
-        if computes_features && pieces == StoredPieces::Use {
-            features = self.stored_pieces(preparation, rows).await?;
-        }
-        let server = self.start_blob_server()?;
-        let preparation = serde_json::to_string(preparation).map_err(|e| failed(Failure::Io, e))?;
-        let job = Box::new(PrepareOrder {
-            key: Digest::of(server.socket.name.as_bytes()),
-            preparation,
-            dataset,
-            valid,
-            features,
-            gpu: self.gpu_at(slot).filter(|_| computes_features),
-            files,
-            threads: self.host.cores,
-            socket: server.socket.clone(),
-        });
-        let (result, prepared) = oneshot::channel();
-        self.send(LoaderRequest::Prepare { slot, job, result })
-            .await?;
-        let json = prepared
-            .await
-            .map_err(|_| failed(Failure::Io, "preparing the data was interrupted"))??;
-        let bytes = read_manifest(&json)?.blobs().map(|blob| blob.bytes).sum();
-        self.send(LoaderRequest::Prepared {
-            slot,
-            key,
-            manifest: json,
-        })
-        .await?;
-        Ok(bytes)
     }
 
     /// The manifest of a dataset version as JSON, and its files.
@@ -390,12 +277,22 @@ impl Loader {
                 .cache
                 .pin(files.iter().map(|file| file.blob.digest)),
         );
-        let mut local = Vec::new();
-        for DatasetFile { blob, .. } in files {
-            self.fetcher.fetch(blob, false).await?;
-            local.push(self.local_blob(blob));
+        let blobs: Vec<BlobRef> = files.iter().map(|file| file.blob).collect();
+        self.download(Activity::DownloadingData, &blobs).await?;
+        Ok(blobs.into_iter().map(|b| self.local_blob(b)).collect())
+    }
+
+    /// Downloads blobs into the cache, and reports how far that is.
+    async fn download(&self, activity: Activity, blobs: &[BlobRef]) -> Result<(), FetchError> {
+        let bytes = blobs.iter().map(|blob| blob.bytes).sum();
+        let stage = Arc::new(self.progress.begin(activity, bytes));
+        for blob in blobs {
+            let count = stage.counter();
+            let fetcher = self.fetcher.with_progress(count.clone());
+            fetcher.fetch(*blob, false).await?;
+            count(blob.bytes);
         }
-        Ok(local)
+        Ok(())
     }
 
     /// Makes room for files and pins them, if they fit into the cache. Returns whether they do.
@@ -407,7 +304,9 @@ impl Loader {
 
     fn start_blob_server(&self) -> Result<BlobServer, AttemptEnd> {
         let (spool, gone) = (self.host.spool.clone(), Arc::clone(&self.gone));
-        BlobServer::start(self.fetcher.clone(), spool, gone).map_err(|e| {
+        let progress = self.progress.clone();
+        let fetcher = self.fetcher.with_progress(move |_| progress.touch());
+        BlobServer::start(fetcher, spool, gone).map_err(|e| {
             failed(
                 Failure::Io,
                 format!("cannot open a socket for the executor: {e}"),

@@ -25,7 +25,7 @@ use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
 use super::keep::{FilesToKeep, KeptFiles, LargeFiles};
 use super::link::SharedReports;
-use super::load::{Loaded, Loader, LoaderRequest};
+use super::load::{LoadProgress, Loaded, Loader, LoaderRequest, Stage};
 use super::slot::{Limits, SlotOrder};
 use crate::gpus::GpuMonitor;
 use crate::protocol::frames::{Begin, ExecutorOrder};
@@ -74,8 +74,14 @@ pub(super) struct SlotSupervisors {
 struct SlotSupervisor {
     orders: mpsc::Sender<SlotOrder>,
     attempt: Option<ActiveAttempt>,
-    /// The key of the data that the executor prepares, and who waits for it.
-    preparing: Option<(Digest, oneshot::Sender<Result<String, AttemptEnd>>)>,
+    preparing: Option<Preparing>,
+}
+
+/// Data that an executor prepares, and who waits for it.
+struct Preparing {
+    key: Digest,
+    stage: Stage,
+    result: oneshot::Sender<Result<String, AttemptEnd>>,
 }
 
 impl SlotSupervisors {
@@ -119,7 +125,7 @@ impl SlotSupervisors {
             limits: Limits::default(),
             spool: None,
             loading: None,
-            preparing: None,
+            load_progress: LoadProgress::default(),
             pins: Vec::new(),
             blob_server: None,
             folder: None,
@@ -174,7 +180,8 @@ impl SlotSupervisors {
             return self.send_begin(slot, begin, Vec::new());
         }
         attempt.spool = Some(self.loader.spool_of(&order));
-        let (loader, results) = (self.loader.clone(), self.results.clone());
+        let (mut loader, results) = (self.loader.clone(), self.results.clone());
+        loader.progress = attempt.load_progress.clone();
         let task = tokio::spawn(async move {
             let result = loader.load(order, &spec).await;
             // Fails only if the agent has ended.
@@ -241,7 +248,7 @@ impl SlotSupervisors {
     pub(super) fn describe(&self, status: &mut WorkerStatus) {
         status.gpus = self.gpus.loads();
         for attempt in self.attempts() {
-            status.preparing.extend(attempt.preparing());
+            status.loading.extend(attempt.loading());
             status.uploading.extend(attempt.last_uploads());
             status.listening.extend(attempt.listening());
             status.unreachable.extend(attempt.unreachable.clone());
@@ -253,13 +260,18 @@ impl SlotSupervisors {
 
     pub(super) fn handle_request(&mut self, request: LoaderRequest) -> Vec<SessionInput> {
         match request {
-            LoaderRequest::Prepare { slot, job, result } => {
+            LoaderRequest::Prepare {
+                slot,
+                job,
+                stage,
+                result,
+            } => {
                 if let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) {
                     let key = job.key;
                     // If `result` is dropped, the loader knows that it failed.
                     let order = SlotOrder::Executor(ExecutorOrder::Prepare(job));
                     if supervisor.orders.try_send(order).is_ok() {
-                        supervisor.preparing = Some((key, result));
+                        supervisor.preparing = Some(Preparing { key, stage, result });
                     }
                 }
                 vec![]

@@ -202,6 +202,8 @@ pub struct PrepareOrder {
     pub valid: Option<String>,
     /// The manifests of the features that the rows need, as JSON. If features are computed, those of the pieces that are stored.
     pub features: Vec<String>,
+    /// Set if workers prepare the data together: the results of the earlier steps, and the number of the part to do.
+    pub part: Option<(Vec<Vec<String>>, usize)>,
     /// Computes the features. The preparation then gets a process of its own.
     pub gpu: Option<LocalGpu>,
     /// Files of the features, of the network, and of both versions unless these do not fit on this machine.
@@ -299,7 +301,7 @@ pub enum ExecutorMessage {
         rows: u64,
         total: u64,
     },
-    /// The prepared files are uploaded. `Err`: how the attempt that needs them ends.
+    /// The prepared files are uploaded. A part has its result in place of a manifest. `Err`: how the attempt that needs them ends.
     Prepared {
         key: Digest,
         manifest: Result<String, AttemptEnd>,

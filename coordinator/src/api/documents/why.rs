@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bonfire_domain::cluster::{Sweep, SweepState};
-use bonfire_domain::view::PoolDocument;
+use bonfire_domain::view::{LoadingDocument, PoolDocument};
 use bonfire_domain::{SweepId, pace, select, view};
 use bonfire_proto::wire::Document;
 use serde_json::json;
@@ -14,7 +14,25 @@ use super::{DocumentError, encode, system};
 use crate::api::context::Context;
 use crate::app::View;
 
-pub(super) type WaitingReasons = BTreeMap<SweepId, String>;
+/// What only the leader knows about sweeps.
+#[derive(Default)]
+pub(super) struct WaitingReasons {
+    reasons: BTreeMap<SweepId, String>,
+    loading: BTreeMap<SweepId, Vec<LoadingDocument>>,
+}
+
+impl WaitingReasons {
+    /// Sets these fields of a sweep's document.
+    pub(super) fn add(
+        &self,
+        id: SweepId,
+        reason: &mut Option<String>,
+        loading: &mut Vec<LoadingDocument>,
+    ) {
+        *reason = self.reasons.get(&id).cloned().or(reason.take());
+        *loading = self.loading.get(&id).cloned().unwrap_or_default();
+    }
+}
 
 /// What the main loop does not know about the coordinator.
 pub(super) struct Conditions {
@@ -66,8 +84,11 @@ pub(super) async fn waiting_reasons(
             None => cluster.sweeps().collect(),
         };
         sweeps.retain(|sweep| sweep.state == SweepState::Running);
+        let loading = view.leader.map(|leader| leader.loading_of_sweeps(cluster));
+        let loading = loading.unwrap_or_default();
         if let Some(problem) = &conditions.problem {
-            return sweeps.iter().map(|s| (s.id, problem.clone())).collect();
+            let reasons = sweeps.iter().map(|s| (s.id, problem.clone())).collect();
+            return WaitingReasons { reasons, loading };
         }
         let reasons = view.leader.map(|leader| leader.why_sweeps(cluster, sweeps));
         let mut reasons = reasons.unwrap_or_default();
@@ -87,7 +108,7 @@ pub(super) async fn waiting_reasons(
         for (id, upload) in uploads.unwrap_or_default() {
             reasons.entry(id).or_insert(upload);
         }
-        reasons
+        WaitingReasons { reasons, loading }
     });
     Ok(read.await?)
 }
@@ -117,9 +138,11 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         }
         let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
         let group = is_group.then_some(id);
-        Ok::<_, DocumentError>((document, reasons, group, view.cluster.applied().0))
+        let loading = view.leader.map(|l| l.loading_of_trial(view.cluster, id));
+        let revision = view.cluster.applied().0;
+        Ok::<_, DocumentError>((document, reasons, loading, group, revision))
     });
-    let (document, mut reasons, group, revision) = read.await??;
+    let (document, mut reasons, loading, group, revision) = read.await??;
     // The other reasons are useful even if the metrics cannot be read.
     let slow_member = match group {
         Some(id) => system::usage(context, vec![id]).await.ok(),
@@ -133,6 +156,9 @@ pub(super) async fn trial(context: &Context, text: String) -> Result<Document, D
         "reasons": reasons,
         "attempts": document.attempt_history,
     });
+    if let Some(loading) = loading.filter(|loading| !loading.is_empty()) {
+        document["loading"] = json!(loading);
+    }
     if let Some(text) = slow_member {
         document["slow_member"] = text.into();
     }

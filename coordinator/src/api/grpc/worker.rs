@@ -6,10 +6,12 @@ mod events;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bonfire_domain::job::JOB_LABEL;
+use bonfire_domain::lease::{Demand, LeaseRequest, Leases};
 use bonfire_domain::metric::{REPORT_POINTS_MAX, ReportBatch};
 use bonfire_domain::restore::RestoreMark;
 use bonfire_domain::{Digest, WallMs, WorkerId, leader};
@@ -37,6 +39,7 @@ pub(super) struct WorkerService {
     context: Context,
     /// The number for the next control stream.
     next_stream: AtomicU64,
+    leases: Mutex<Leases>,
 }
 
 impl WorkerService {
@@ -44,6 +47,7 @@ impl WorkerService {
         WorkerService {
             context,
             next_stream: AtomicU64::new(0),
+            leases: Mutex::default(),
         }
     }
 }
@@ -146,6 +150,20 @@ impl Worker for WorkerService {
             document(view, manifest.unwrap_or_default())
         });
         Ok(read.await?)
+    }
+
+    async fn lease(
+        &self,
+        request: Request<pb::LeaseRequest>,
+    ) -> Result<Response<pb::LeaseReply>, Status> {
+        let request = LeaseRequest::try_from(request.into_inner())?;
+        let (key, dataset) = (request.key, request.dataset);
+        let read = move |view: &View<'_>| Demand::of(view.cluster, key, dataset);
+        let demand = self.context.app.read_local(read).await?;
+        let mut leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        let reply = leases.handle(self.context.clock.now().now, demand, request);
+        let reply = reply.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(reply.into()))
     }
 
     async fn fetch_dataset(

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::view::{
-    BestDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow, WarningDocument,
+    BestDocument, LoadingDocument, RUNNING_MAX, RungDocument, SweepDocument, SweepRow, TrialRow,
+    WarningDocument,
 };
 
 use crate::text;
@@ -18,6 +19,8 @@ pub struct SweepProgress {
     pub state: String,
     /// What the sweep waits for, such as a free slot or an upload.
     pub reason: Option<String>,
+    /// Some of the trials that download or prepare something.
+    pub loading: Vec<LoadingDocument>,
     pub metric: String,
     pub counts: BTreeMap<String, u32>,
     /// `limit.trials`, if it is known.
@@ -47,6 +50,7 @@ impl SweepProgress {
             sweep: document.sweep.clone(),
             state: document.state.clone(),
             reason: document.reason.clone(),
+            loading: document.loading.clone(),
             metric: document.objective.title(),
             counts,
             limit: document.limit.or(limit),
@@ -67,6 +71,7 @@ impl SweepProgress {
             sweep: row.sweep.clone(),
             state: row.state.clone(),
             reason: row.reason.clone(),
+            loading: row.loading.clone(),
             metric: row.objective.title(),
             counts: row.counts.clone(),
             limit: row.limit,
@@ -210,6 +215,7 @@ mod tests {
             sweep: "a-1".into(),
             state: "running".into(),
             reason: None,
+            loading: Vec::new(),
             metric: "valid.loss".into(),
             counts: counts.iter().map(|(s, n)| ((*s).to_owned(), *n)).collect(),
             limit,

@@ -5,6 +5,8 @@
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
+
 use bonfire_spec::BatchInput;
 use bonfire_spec::dataset::{
     BLOCK_ROWS, DatasetManifest, InputShape, OutputShape, Preparation, PreparedManifest,
@@ -49,7 +51,7 @@ pub fn feature_piece_keys(preparation: &Preparation, rows: u64) -> Vec<Digest> {
         .collect()
 }
 
-fn piece_rows(rows: u64) -> u64 {
+pub(super) fn piece_rows(rows: u64) -> u64 {
     rows.div_ceil(PIECES_MAX * BLOCK_ROWS).max(1) * BLOCK_ROWS
 }
 
@@ -63,6 +65,33 @@ fn piece_rows(rows: u64) -> u64 {
 pub fn prepare_features(
     job: FeatureJob<'_>,
     out: impl Into<Output>,
+    compute: &mut dyn FnMut(BatchInput, usize) -> Result<Vec<f32>, DataError>,
+    store: &mut dyn FnMut(&PreparedManifest),
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<PreparedManifest, DataError> {
+    prepare_pieces(job, None, out.into(), compute, store, progress)
+}
+
+/// Like [`prepare_features`], for one piece. Returns a manifest with only its rows.
+///
+/// # Errors
+/// As there.
+pub fn prepare_feature_piece(
+    job: FeatureJob<'_>,
+    piece: usize,
+    out: impl Into<Output>,
+    compute: &mut dyn FnMut(BatchInput, usize) -> Result<Vec<f32>, DataError>,
+    store: &mut dyn FnMut(&PreparedManifest),
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<PreparedManifest, DataError> {
+    let job = FeatureJob { stored: &[], ..job };
+    prepare_pieces(job, Some(piece), out.into(), compute, store, progress)
+}
+
+fn prepare_pieces(
+    job: FeatureJob<'_>,
+    only: Option<usize>,
+    out: Output,
     compute: &mut dyn FnMut(BatchInput, usize) -> Result<Vec<f32>, DataError>,
     store: &mut dyn FnMut(&PreparedManifest),
     progress: &mut dyn FnMut(Progress) -> bool,
@@ -104,7 +133,8 @@ pub fn prepare_features(
         checksums: Checksums::new(),
     };
     let mut whole = empty.clone();
-    let mut keys = feature_piece_keys(preparation, dataset.rows).into_iter();
+    let keys = feature_piece_keys(preparation, dataset.rows).into_iter();
+    let mut keys = keys.skip(only.unwrap_or(0));
     for piece in job.stored {
         if keys.next() != Some(piece.key) {
             return Err(DataError::request("the features belong to other rows"));
@@ -112,14 +142,16 @@ pub fn prepare_features(
         append(&mut whole, piece);
     }
 
-    let out = out.into();
-    let mut slices = Slices::new(job, column, whole.train.rows);
+    let size = piece_rows(dataset.rows);
+    let skipped = size * only.unwrap_or(0) as u64;
+    let last = only.map_or(dataset.rows, |_| dataset.rows.min(skipped + size));
+    let mut slices = Slices::new(job, column, skipped + whole.train.rows..last);
     let first = slices.next()?;
     let mut current = first.map(|slice| decoder.decode(&slice)).transpose()?;
     while current.is_some() {
         let mut out = OutputDir::open(out.clone())?;
         let mut writer = PartWriter::new(empty.row_bytes);
-        let end = whole.train.rows + slices.piece_rows;
+        let end = skipped + whole.train.rows + size;
         while let Some(Decoded { first, rows, input }) = current.take_if(|next| next.first < end) {
             let (slice, mut next) = (slices.next()?, None);
             let computed = rayon::in_place_scope(|scope| {
@@ -152,7 +184,7 @@ fn no_rows() -> PreparedPart {
     }
 }
 
-fn append(whole: &mut PreparedManifest, piece: &PreparedManifest) {
+pub(super) fn append(whole: &mut PreparedManifest, piece: &PreparedManifest) {
     whole.train.rows += piece.train.rows;
     whole.train.files.extend(&piece.train.files);
     whole.checksums.extend(&piece.checksums);
@@ -167,23 +199,25 @@ struct Slices<'a> {
     blocks: BlockReader<'a>,
     /// What is left of the current block.
     rest: Option<Slice>,
-    /// The first row that is needed.
-    start: u64,
+    /// The rows that are not returned yet.
+    wanted: Range<u64>,
     piece_rows: u64,
 }
 
 impl<'a> Slices<'a> {
-    fn new(job: FeatureJob<'a>, column: usize, start: u64) -> Slices<'a> {
+    fn new(job: FeatureJob<'a>, column: usize, wanted: Range<u64>) -> Slices<'a> {
         Slices {
-            blocks: BlockReader::new(job.dataset, job.blob, &[column]).skip_files_before(start),
+            blocks: BlockReader::new(job.dataset, job.blob, &[column])
+                .skip_files_before(wanted.start),
             rest: None,
-            start,
+            wanted,
             piece_rows: piece_rows(job.dataset.rows),
         }
     }
 
     fn next(&mut self) -> Result<Option<Slice>, DataError> {
-        loop {
+        // The next file may not be on this machine.
+        while !self.wanted.is_empty() {
             if self.rest.is_none() {
                 self.rest = self.blocks.next()?;
             }
@@ -194,10 +228,12 @@ impl<'a> Slices<'a> {
             let rows = ROWS_MAX.min(block.num_rows()).min(left_in_piece);
             let others = block.num_rows() - rows;
             self.rest = (others > 0).then(|| (first + rows as u64, block.slice(rows, others)));
-            if first >= self.start {
+            if first >= self.wanted.start {
+                self.wanted.start = first + rows as u64;
                 return Ok(Some((first, block.slice(0, rows))));
             }
         }
+        Ok(None)
     }
 }
 

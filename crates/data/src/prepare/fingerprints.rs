@@ -36,6 +36,7 @@ pub fn fingerprints(
         preparation,
         blob,
         features: &[],
+        first_image: None,
     };
     if let (Task::LanguageModel, Some(text)) = (preparation.task, &preparation.text) {
         let lines = |dataset| {

@@ -13,6 +13,11 @@ use crate::error::DataError;
 /// Blobs with checksums, by the digest of their file.
 pub(super) type Checksums = BTreeMap<Digest, BlobRef>;
 
+/// The rows in each file of a part, except for the last one.
+pub(super) fn rows_per_file(row_bytes: u64) -> u64 {
+    (BLOB_BYTES_AIM / (row_bytes * BLOCK_ROWS).max(1)).max(1) * BLOCK_ROWS
+}
+
 pub(super) struct PartWriter {
     row_bytes: u64,
     rows_per_file: u64,
@@ -26,10 +31,9 @@ pub(super) struct PartWriter {
 impl PartWriter {
     pub fn new(row_bytes: u32) -> PartWriter {
         let row_bytes = u64::from(row_bytes);
-        let blocks = (BLOB_BYTES_AIM / (row_bytes * BLOCK_ROWS).max(1)).max(1);
         PartWriter {
             row_bytes,
-            rows_per_file: blocks * BLOCK_ROWS,
+            rows_per_file: rows_per_file(row_bytes),
             open: None,
             open_checksums: ChecksumWriter::new(row_bytes),
             files: Vec::new(),

@@ -13,7 +13,7 @@ use super::selection::{Selection, scan};
 use super::split::{RowPart, Splitter};
 use super::value_map::ValueMap;
 use super::write::Writer;
-use super::{Job, groups};
+use super::{Job, groups, images};
 use crate::blob::OutputDir;
 use crate::block::Values;
 use crate::error::DataError;
@@ -55,6 +55,7 @@ pub(super) fn prepare(
             let valid_job = Job {
                 dataset: valid,
                 features: &job.features[job.features.len() / 2..],
+                first_image: job.first_image.map(|_| dataset.rows),
                 ..*job
             };
             let label_column = columns::same_columns(dataset, valid, &[label_column])?[0];
@@ -107,6 +108,7 @@ pub(super) fn prepare(
         .as_ref()
         .filter(|_| preparation.has_features);
     let computed = network.map(|network| network.architecture.features());
+    let computed = computed.or(job.first_image.map(|_| images::NUMBER_WIDTH));
     let no_shape = InputShape::Features(0);
     let mut encoder = match computed {
         Some(features) => Encoder::of_features(features),

@@ -101,6 +101,11 @@ impl<'a> Writer<'a> {
                             .copy_from_slice(&(weight.clamp(1e-30, 1e30) as f32).to_le_bytes());
                     }
                 }
+                if let Some(first_image) = job.first_image.filter(|_| part != RowPart::Unused) {
+                    let (position, index) = (selection.features[0], first + row as u64);
+                    super::images::write_number(&values[position], row, first_image + index, bytes)
+                        .map_err(|e| selection.error(job, position, index, e))?;
+                }
                 parts.push(part);
             }
             for (index, position) in selection.features.iter().enumerate() {

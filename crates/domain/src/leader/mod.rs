@@ -16,6 +16,7 @@ mod groups;
 mod input;
 mod job_time;
 mod liveness;
+mod loading;
 mod lost;
 mod member_ends;
 mod orders;

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Leader, Time};
 use crate::cluster::{Cluster, QUEUE_PER_SLOT, StopRequest, Sweep, SweepState, TrialState};
 use crate::id::{SlotId, SweepId, TrialId, WorkerId};
-use crate::order::{Preparing, Unreachable};
+use crate::order::Unreachable;
 use crate::placement::{Load, Needs, Skip};
 
 const WHEN_BUSY: &str = "wait, add a worker, or pause another sweep";
 
 impl Leader {
-    /// Why a running sweep does not train: its workers have a problem, its data is being prepared, or it gets no slot.
+    /// Why a running sweep does not train: its workers have a problem, it downloads or prepares its data, or it gets no slot.
     pub fn why_sweep(&self, cluster: &Cluster, sweep: &Sweep) -> Option<String> {
         self.why_sweeps(cluster, [sweep]).remove(&sweep.id)
     }
@@ -23,12 +23,10 @@ impl Leader {
         sweeps: impl IntoIterator<Item = &'a Sweep>,
     ) -> BTreeMap<SweepId, String> {
         let mut of_attempts = BTreeMap::new();
-        let preparing = self.preparing().map(|p| (p.id.trial, p.to_string()));
+        let loading = self.loading(cluster).into_iter();
+        let loading = loading.map(|(one, _)| (one.id.trial, one.to_string()));
         let problems = self.worker_problems(cluster).into_iter();
-        for (trial, reason) in problems
-            .chain(preparing)
-            .chain(behind_other_sweeps(cluster))
-        {
+        for (trial, reason) in problems.chain(loading).chain(behind_other_sweeps(cluster)) {
             of_attempts.entry(trial.sweep).or_insert(reason);
         }
         let starts = self.pending.values().flat_map(|pending| &pending.starts);
@@ -153,12 +151,6 @@ impl Leader {
         ))
     }
 
-    /// The data that workers are preparing, from their last heartbeats.
-    fn preparing(&self) -> impl Iterator<Item = &Preparing> {
-        let contacts = self.contacts.values().filter(|c| c.connected);
-        contacts.flat_map(|contact| &contact.status.preparing)
-    }
-
     /// What a trial does or waits for, or why it has ended, one reason a line.
     pub fn why_trial(&self, time: Time, cluster: &Cluster, id: TrialId) -> Vec<String> {
         let Some(sweep) = cluster.sweep(id.sweep) else {
@@ -184,8 +176,7 @@ impl Leader {
                     }
                     None => format!("attempt {attempt} runs on {worker}"),
                 });
-                let is_for_trial = |p: &&Preparing| p.id == sweep.attempt_of(&trial);
-                reasons.extend(self.preparing().find(is_for_trial).map(ToString::to_string));
+                reasons.extend(self.describe_loading(cluster, id));
                 reasons.extend(self.describe_upload(cluster, id));
                 let problems = self.worker_problems(cluster).into_iter();
                 reasons.extend(problems.filter_map(|(of, text)| (of == id).then_some(text)));

@@ -25,7 +25,7 @@ use bonfire_domain::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::fault::{AttemptEnd, Failure, LostCause};
 use bonfire_domain::leader::{Action, Input};
-use bonfire_domain::order::{Preparing, WorkerEvent, WorkerStatus};
+use bonfire_domain::order::{Activity, Loading, WorkerEvent, WorkerStatus};
 use bonfire_domain::view::{self, SweepDocument};
 use bonfire_domain::{
     Digest, LogIndex, Suggester, SweepId, TrialId, WallMs, WorkerId, select, spec,
@@ -318,13 +318,12 @@ fn progress_of_preparing_data_is_shown() {
     let mut story = Story::new();
     story.join(1, 1);
     story.submit(&noop(""));
-    let id = story.current(0);
-    let worker = WorkerId(1);
-    let heartbeat = |preparing: Vec<Preparing>| {
+    let (id, worker) = (story.current(0), WorkerId(1));
+    let heartbeat = |loading: Vec<Loading>| {
         let status = WorkerStatus {
             attempts: vec![id],
             first_unacknowledged: 1,
-            preparing,
+            loading,
             ..WorkerStatus::default()
         };
         Input::Heartbeat { worker, status }
@@ -341,9 +340,10 @@ fn progress_of_preparing_data_is_shown() {
         assert_eq!(why, of_trial);
     };
     check(&story, None);
-    story.lead(heartbeat(vec![Preparing {
+    story.lead(heartbeat(vec![Loading {
         id,
-        rows: 300,
+        activity: Activity::PreparingRows,
+        done: 300,
         total: 2_000,
     }]));
     check(&story, Some("prepares its data: 300 of 2000 rows (15 %)"));

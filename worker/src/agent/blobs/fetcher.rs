@@ -51,6 +51,7 @@ pub struct BlobFetcher {
     pub sent_bytes: Arc<AtomicU64>,
     /// The bytes that the task with this clone still has to upload, if it has set them.
     pub left_bytes: Arc<AtomicU64>,
+    on_progress: Option<Arc<dyn Fn(u64) + Send + Sync>>,
 }
 
 impl BlobFetcher {
@@ -65,6 +66,15 @@ impl BlobFetcher {
             seed,
             sent_bytes: Arc::default(),
             left_bytes: Arc::default(),
+            on_progress: None,
+        }
+    }
+
+    /// A clone that calls `on_progress` with the position that each of its transfers has reached in its blob.
+    pub fn with_progress(&self, on_progress: impl Fn(u64) + Send + Sync + 'static) -> BlobFetcher {
+        BlobFetcher {
+            on_progress: Some(Arc::new(on_progress)),
+            ..self.clone()
         }
     }
 
@@ -80,9 +90,12 @@ impl BlobFetcher {
         let mut backoff = Backoff::for_network(self.seed);
         let (started, mut is_logged) = (Instant::now(), false);
         loop {
-            let coordinator = current_coordinator(&mut upstream)
+            let mut coordinator = current_coordinator(&mut upstream)
                 .await
                 .ok_or(FetchError::ShuttingDown)?;
+            if let Some(on_progress) = &self.on_progress {
+                coordinator.blobs = coordinator.blobs.with_progress(Arc::clone(on_progress));
+            }
             let result = tokio::select! {
                 biased;
                 result = request(coordinator) => result,
@@ -226,11 +239,14 @@ impl BlobFetcher {
     /// [`FetchError::Call`]: the file does not match its digest, or cannot be read.
     pub async fn upload(&self, digest: Digest, path: &Path) -> Result<(), FetchError> {
         let (sent, left) = (Arc::clone(&self.sent_bytes), Arc::clone(&self.left_bytes));
-        let reached = AtomicU64::new(0);
+        let (reached, on_progress) = (AtomicU64::new(0), self.on_progress.clone());
         // What is sent again is no progress.
         let count: Arc<dyn Fn(u64) + Send + Sync> = Arc::new(move |position| {
             let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
             sent.fetch_add(new, Ordering::Relaxed);
+            if let Some(on_progress) = &on_progress {
+                on_progress(position);
+            }
             left.fetch_sub(new.min(left.load(Ordering::Relaxed)), Ordering::Relaxed);
         });
         let put = self.call(|coordinator| {

@@ -4,6 +4,7 @@ use bonfire_data::feature_piece_keys;
 use bonfire_domain::Slot;
 use bonfire_domain::dataset::{BlobRef, Preparation};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::Activity;
 
 use super::rows::Download;
 use super::{Loader, read_manifest};
@@ -68,8 +69,8 @@ impl Loader {
         pins: &mut Vec<Pin>,
     ) -> Result<LocalBlob, AttemptEnd> {
         pins.push(self.fetcher.cache.pin([blob.digest]));
-        match self.fetcher.fetch(blob, false).await {
-            Ok(_) => Ok(self.local_blob(blob)),
+        match self.download(Activity::DownloadingFiles, &[blob]).await {
+            Ok(()) => Ok(self.local_blob(blob)),
             Err(error @ FetchError::Gone { .. }) => {
                 let text = format!(
                     "{error}; it is a file of the pretrained network: submit the spec again to upload it, and resume"

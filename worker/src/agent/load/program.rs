@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::StartOrder;
+use bonfire_domain::order::{Activity, StartOrder};
 use bonfire_domain::retraining::is_job;
 use bonfire_domain::spec::{Program, Spec};
 
@@ -100,7 +100,7 @@ impl Loader {
             return Ok(None);
         };
         pins.push(self.fetcher.cache.pin([blob.digest]));
-        let fetched = self.fetcher.fetch(blob, false).await;
+        let fetched = self.download(Activity::DownloadingFiles, &[blob]).await;
         fetched.map_err(|e| failed(Failure::Io, e))?;
         Ok(Some(self.local_blob(blob)))
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::checkpoint_queue::QueueRetention;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
-use bonfire_domain::order::{Listening, Preparing, Unreachable, WorkerEvent};
+use bonfire_domain::order::{Listening, Loading, Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::spec::{Millis, Spec};
 use bonfire_domain::{AttemptId, Slot};
@@ -18,7 +18,7 @@ use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
 use crate::agent::keep::FilesToKeep;
-use crate::agent::load::TrialFolder;
+use crate::agent::load::{LoadProgress, TrialFolder};
 use crate::agent::slot::Limits;
 use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::WrittenCheckpoint;
@@ -34,8 +34,7 @@ pub(super) struct ActiveAttempt {
     pub(super) spool: Option<PathBuf>,
     /// The task that downloads its files. Set until the executor gets the order to begin.
     pub(super) loading: Option<AbortOnDropHandle<()>>,
-    /// While its data is being prepared: the number of rows that were read, and of rows to read.
-    pub(super) preparing: Option<(u64, u64)>,
+    pub(super) load_progress: LoadProgress,
     /// Keep its files in the cache.
     pub(super) pins: Vec<Pin>,
     /// Downloads its rows, if they are read in pieces.
@@ -72,10 +71,9 @@ pub(super) struct ActiveAttempt {
 }
 
 impl ActiveAttempt {
-    pub(super) fn preparing(&self) -> Option<Preparing> {
-        let id = self.id;
-        let preparing = |(rows, total)| Preparing { id, rows, total };
-        self.preparing.map(preparing)
+    pub(super) fn loading(&self) -> Option<Loading> {
+        self.loading.as_ref()?;
+        self.load_progress.report(self.id)
     }
 
     /// Whether it cannot go on while the disk cannot be written.

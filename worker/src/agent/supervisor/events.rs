@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use bonfire_domain::order::{Unreachable, WorkerEvent};
+use bonfire_domain::order::{Activity, Unreachable, WorkerEvent};
 use bonfire_domain::session::{ExecutorEvent, SessionInput};
 use bonfire_domain::{AttemptId, Slot};
 
@@ -81,23 +81,18 @@ impl SlotSupervisors {
             }
             (ExecutorMessage::WaitEnded, Some(id)) => return self.set_unreachable(slot, id, None),
             (ExecutorMessage::Preparing { rows, total }, _) => {
-                let supervisor = self.supervisors.get_mut(usize::from(slot.0));
-                let attempt = supervisor.and_then(|supervisor| supervisor.attempt.as_mut());
-                if let Some(attempt) = attempt {
-                    attempt.preparing = Some((rows, total));
+                let supervisor = self.supervisors.get(usize::from(slot.0));
+                if let Some(preparing) = supervisor.and_then(|one| one.preparing.as_ref()) {
+                    preparing.stage.set((Activity::PreparingRows, rows, total));
                 }
             }
             (ExecutorMessage::Prepared { key, manifest }, _) => {
                 let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
                     return vec![];
                 };
-                let preparing = &mut supervisor.preparing;
-                if let Some((_, result)) = preparing.take_if(|(wanted, _)| *wanted == key) {
+                if let Some(preparing) = supervisor.preparing.take_if(|one| one.key == key) {
                     // The attempt may have ended in the meantime.
-                    let _ = result.send(manifest);
-                }
-                if let Some(attempt) = &mut supervisor.attempt {
-                    attempt.preparing = None;
+                    let _ = preparing.result.send(manifest);
                 }
             }
             (ExecutorMessage::PreparedPiece { key, manifest }, _) => {

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bonfire_data::{DataError, FeatureJob, Progress, prepare_from_features};
+use bonfire_data::{DataError, Division, FeatureJob, Part, Progress, prepare_from_features};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::{DatasetManifest, Preparation, PreparedManifest};
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -23,12 +23,11 @@ use crate::protocol::frames::{ExecutorMessage, PrepareOrder};
 /// Time between two reports of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Returns the prepared manifest as JSON.
+/// Returns the prepared manifest as JSON, or the result of the part.
 ///
 /// # Errors
 /// How the attempt that needs the data ends.
 pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> {
-    let json_error = |e: serde_json::Error| failed(Failure::Io, e);
     let features = order.features.iter().map(|text| serde_json::from_str(text));
     let task = Task {
         preparation: serde_json::from_str(&order.preparation).map_err(json_error)?,
@@ -54,7 +53,7 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
         }
         true
     };
-    let prepared = match task.preparation.fixed_encoding() {
+    match task.preparation.fixed_encoding() {
         None => task.run(order, outbox, &mut progress),
         Some(_) => {
             let pool = rayon::ThreadPoolBuilder::new()
@@ -64,8 +63,11 @@ pub fn run(order: &PrepareOrder, outbox: &Outbox) -> Result<String, AttemptEnd> 
                 pool.map_err(|e| failed(Failure::Io, format!("cannot start a thread: {e}")))?;
             pool.install(|| task.run(order, outbox, &mut progress))
         }
-    };
-    serde_json::to_string(&prepared?).map_err(json_error)
+    }
+}
+
+fn json_error(error: serde_json::Error) -> AttemptEnd {
+    failed(Failure::Io, error)
 }
 
 /// The JSON documents of a [`PrepareOrder`].
@@ -83,13 +85,26 @@ impl Task {
         order: &PrepareOrder,
         outbox: &Outbox,
         progress: &mut dyn FnMut(Progress) -> bool,
-    ) -> Result<PreparedManifest, AttemptEnd> {
+    ) -> Result<String, AttemptEnd> {
         let (dataset, valid) = (&self.dataset, self.valid.as_ref());
+        let (preparation, features) = (&self.preparation, &self.features[..]);
+        let part = (order.part.as_ref()).map(|(results, number)| Part {
+            results,
+            number: *number,
+        });
+        let divided = Division::of(dataset, valid, preparation).zip(part);
+        let inputs = match &divided {
+            Some((division, part)) => division.inputs(*part).map_err(from_data_error)?,
+            None => (valid
+                .into_iter()
+                .chain([dataset])
+                .flat_map(|d| d.files.clone()))
+            .collect(),
+        };
         let local = by_digest(&order.files);
         let downloaded: RefCell<io::Result<Option<(Digest, File)>>> = RefCell::new(Ok(None));
         let path = |digest: &Digest| {
-            let mut files = valid.into_iter().chain([dataset]).flat_map(|d| &d.files);
-            let file = files.find(|file| file.blob.digest == *digest);
+            let file = inputs.iter().find(|file| file.blob.digest == *digest);
             let Some(file) = file.filter(|_| !local.contains_key(digest)) else {
                 return path_of(&local, digest);
             };
@@ -107,7 +122,9 @@ impl Task {
                 _ => PathBuf::new(), // cannot be opened, which ends the preparation
             }
         };
-        let (preparation, features) = (&self.preparation, &self.features[..]);
+        let to_json =
+            |manifest: PreparedManifest| serde_json::to_string(&manifest).map_err(json_error);
+        let out = order.socket.output();
         let prepared = if preparation.computes_features() {
             let wanted = FeatureJob {
                 dataset,
@@ -115,11 +132,17 @@ impl Task {
                 blob: &path,
                 stored: features,
             };
-            features::compute(order, wanted, outbox, progress)
+            features::compute(order, wanted, outbox, progress).and_then(to_json)
+        } else if let Some((division, part)) = &divided {
+            let result = division.run(*part, (&path, &order.socket), out, progress);
+            result.map_err(|error| match error {
+                DataError::Download(e) if e.kind() == io::ErrorKind::NotFound => damaged_dataset(e),
+                error => from_data_error(error),
+            })
         } else {
-            let out = order.socket.output();
             prepare_from_features(dataset, valid, preparation, features, &path, out, progress)
                 .map_err(from_data_error)
+                .and_then(to_json)
         };
         match downloaded.into_inner() {
             Ok(_) => prepared,

@@ -89,3 +89,37 @@ fn large_datasets_have_larger_pieces() {
     let found = [0, 1, 1 << 20, (1 << 20) + 1, 1 << 30].map(piece_rows);
     assert_eq!(found, [4_096, 4_096, 4_096, 8_192, 1 << 22]);
 }
+
+#[test]
+fn pieces_of_several_machines_equal_the_features_of_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dataset, preparation) = texts(folder.path());
+    let blob = |digest: &Digest| folder.path().join(digest.hex());
+    let job = FeatureJob {
+        dataset: &dataset,
+        preparation: &preparation,
+        blob: &blob,
+        stored: &[],
+    };
+    let mut compute = |input, rows: usize| {
+        let BatchInput::Tokens(tokens) = input else {
+            panic!("texts become tokens");
+        };
+        let firsts = tokens.chunks(tokens.len() / rows);
+        Ok(firsts
+            .flat_map(|row| [row[0] as f32, rows as f32])
+            .collect())
+    };
+    let (out, mut keys) = (folder.path(), Vec::new());
+    let division = crate::Division::of(&dataset, None, &preparation).unwrap();
+    let piece = |number| {
+        let mut store = |piece: &PreparedManifest| keys.push(piece.key);
+        let piece =
+            prepare_feature_piece(job, number, out, &mut compute, &mut store, &mut |_| true);
+        serde_json::to_string(&piece.unwrap()).unwrap()
+    };
+    let pieces: Vec<String> = (0..division.parts(&[]).unwrap()).map(piece).collect();
+    assert_eq!(keys, feature_piece_keys(&preparation, dataset.rows));
+    let whole = prepare_features(job, out, &mut compute, &mut |_| {}, &mut |_| true);
+    assert_eq!(division.join(&[pieces]).unwrap(), whole.unwrap());
+}

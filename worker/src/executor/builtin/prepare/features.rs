@@ -1,6 +1,6 @@
 //! Computes features with a pretrained network, on the CPU or on the GPU of the trial.
 
-use bonfire_data::{DataError, FeatureJob, Progress, prepare_features};
+use bonfire_data::{DataError, FeatureJob, Progress, prepare_feature_piece, prepare_features};
 use bonfire_domain::dataset::PreparedManifest;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::spec::DeviceSpec;
@@ -17,7 +17,7 @@ use crate::protocol::frames::{ExecutorMessage, LocalGpu, PrepareOrder};
 /// Maximum relative difference between the features of a GPU and of the CPU. It is far above the rounding of TF32.
 const DIFFERENCE_MAX: f64 = 0.1;
 
-/// Reports each piece as soon as it is uploaded, and returns the manifest of all rows.
+/// Reports each piece as soon as it is uploaded, and returns the manifest of all rows, or of the order's part.
 ///
 /// # Errors
 /// How the attempt that needs the features ends.
@@ -31,7 +31,11 @@ pub(super) fn compute(
     let stored: u64 = features.stored.iter().map(|piece| piece.train.rows).sum();
     let on = order.gpu.as_ref().map_or("the CPU", |gpu| &gpu.numerics);
     let rows = features.dataset.rows;
-    eprintln!("computes features on {on}; {stored} of {rows} rows are stored already");
+    let part = order.part.as_ref().map(|(_, number)| *number);
+    match part {
+        Some(number) => eprintln!("computes piece {number} of the features on {on}"),
+        None => eprintln!("computes features on {on}; {stored} of {rows} rows are stored already"),
+    }
     let mut end = None;
     let mut compute = |input, rows| {
         network.features(&input, rows).map_err(|error| {
@@ -49,7 +53,12 @@ pub(super) fn compute(
         wait_while_held(pieces, || false);
     };
     let out = order.socket.output();
-    let whole = prepare_features(features, out, &mut compute, &mut store, progress);
+    let whole = match part {
+        Some(number) => {
+            prepare_feature_piece(features, number, out, &mut compute, &mut store, progress)
+        }
+        None => prepare_features(features, out, &mut compute, &mut store, progress),
+    };
     whole.map_err(|error| end.unwrap_or_else(|| from_data_error(error)))
 }
 

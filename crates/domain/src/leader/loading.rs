@@ -1,0 +1,57 @@
+//! Shows how far trials are with their downloads, and with preparing their data.
+
+use std::collections::BTreeMap;
+
+use super::Leader;
+use crate::cluster::Cluster;
+use crate::id::{SweepId, TrialId};
+use crate::order::{Activity, Loading};
+use crate::view::{LoadingDocument, RUNNING_MAX};
+
+impl Leader {
+    /// The attempts and members that load, each with the name of its worker, from the last heartbeats. Those that only wait come last.
+    pub(super) fn loading<'a>(&self, cluster: &'a Cluster) -> Vec<(Loading, &'a str)> {
+        let mut found = Vec::new();
+        for worker in cluster.workers() {
+            let contact = self.contact(worker.id()).filter(|c| c.connected);
+            let all = contact.into_iter().flat_map(|c| &c.status.loading);
+            let current = all.filter(|loading| cluster.current(loading.id).is_some());
+            found.extend(current.map(|loading| (*loading, worker.info.name.as_str())));
+        }
+        found.sort_by_key(|(loading, _)| loading.activity == Activity::WaitingForRows);
+        found
+    }
+
+    /// A line for each of the first members of a trial that load.
+    pub(super) fn describe_loading(&self, cluster: &Cluster, id: TrialId) -> Vec<String> {
+        let sweep = cluster.sweep(id.sweep);
+        let is_group = sweep.is_some_and(|sweep| sweep.spec.resources.workers > 1);
+        let describe = |(loading, worker): (Loading, &str)| match is_group {
+            true => format!("worker {worker} {loading}"),
+            false => loading.to_string(),
+        };
+        let all = self.loading(cluster).into_iter();
+        let members = all.filter(|(loading, _)| loading.id.trial == id);
+        members.take(RUNNING_MAX).map(describe).collect()
+    }
+
+    /// All members of a trial that load.
+    pub fn loading_of_trial(&self, cluster: &Cluster, id: TrialId) -> Vec<LoadingDocument> {
+        let all = self.loading(cluster).into_iter();
+        all.filter(|(loading, _)| loading.id.trial == id)
+            .filter_map(|(loading, worker)| LoadingDocument::of(cluster, loading, worker))
+            .collect()
+    }
+
+    /// For each sweep, the first attempts and members that load.
+    pub fn loading_of_sweeps(&self, cluster: &Cluster) -> BTreeMap<SweepId, Vec<LoadingDocument>> {
+        let mut sweeps = BTreeMap::<SweepId, Vec<LoadingDocument>>::new();
+        for (loading, worker) in self.loading(cluster) {
+            let documents = sweeps.entry(loading.id.trial.sweep).or_default();
+            if documents.len() < RUNNING_MAX {
+                documents.extend(LoadingDocument::of(cluster, loading, worker));
+            }
+        }
+        sweeps
+    }
+}

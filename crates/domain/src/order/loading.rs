@@ -1,0 +1,95 @@
+//! How far an attempt is with what it needs before it begins.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::AttemptId;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loading {
+    pub id: AttemptId,
+    pub activity: Activity,
+    /// In the unit of the activity.
+    pub done: u64,
+    /// 0 if it is not known.
+    pub total: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Activity {
+    /// Rows that are read several times are counted each time.
+    PreparingRows,
+    /// Another worker prepares them.
+    WaitingForRows,
+    DownloadingData,
+    DownloadingCheckpoint,
+    /// A program, its container image, or a pretrained network.
+    DownloadingFiles,
+    UnpackingFiles,
+    /// Several workers do this and the next two together.
+    DecodingImages,
+    WritingImages,
+    ComputingFeatures,
+}
+
+/// Each activity with its name, its unit and its text.
+#[rustfmt::skip]
+const ACTIVITIES: [(Activity, &str, &str, &str); 9] = [
+    (Activity::PreparingRows,         "preparing_rows",         "rows",  "prepares its data"),
+    (Activity::WaitingForRows,        "waiting_for_rows",       "rows",  "waits while another worker prepares its data"),
+    (Activity::DownloadingData,       "downloading_data",       "bytes", "downloads its data"),
+    (Activity::DownloadingCheckpoint, "downloading_checkpoint", "bytes", "downloads its checkpoint"),
+    (Activity::DownloadingFiles,      "downloading_files",      "bytes", "downloads its files"),
+    (Activity::UnpackingFiles,        "unpacking_files",        "files", "unpacks its data"),
+    (Activity::DecodingImages,        "decoding_images",        "parts", "decodes its images with other workers"),
+    (Activity::WritingImages,         "writing_images",         "parts", "writes its prepared images with other workers"),
+    (Activity::ComputingFeatures,     "computing_features",     "parts", "computes features with other workers"),
+];
+
+impl Activity {
+    /// As in messages and JSON.
+    pub fn name(self) -> &'static str {
+        ACTIVITIES[self as usize].1
+    }
+
+    pub fn named(name: &str) -> Option<Activity> {
+        let found = ACTIVITIES.iter().find(|row| row.1 == name);
+        found.map(|row| row.0)
+    }
+
+    pub fn unit(self) -> &'static str {
+        ACTIVITIES[self as usize].2
+    }
+}
+
+impl fmt::Display for Loading {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (_, _, unit, text) = ACTIVITIES[self.activity as usize];
+        let (done, total) = (self.done, self.total);
+        let Some(percent) = done.saturating_mul(100).checked_div(total) else {
+            return f.write_str(text);
+        };
+        if unit != "bytes" {
+            return write!(f, "{text}: {done} of {total} {unit} ({percent} %)");
+        }
+        let (size, unit) = match total < 1 << 30 {
+            true => (f64::from(1 << 20), "MiB"),
+            false => (f64::from(1 << 30), "GiB"),
+        };
+        let (done, total) = (done as f64 / size, total as f64 / size);
+        write!(f, "{text}: {done:.1} of {total:.1} {unit} ({percent} %)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_activity_is_found_by_its_name() {
+        for (activity, ..) in ACTIVITIES {
+            assert_eq!(Activity::named(activity.name()), Some(activity));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The worker's side of the leases on preparing data: see [`bonfire_domain::lease`].
+
+use std::time::Duration;
+
+use bonfire_domain::dataset::Preparation;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::lease::{LeaseAction, LeaseAnswer, LeaseReply, LeaseRequest};
+use bonfire_domain::order::Activity;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Loader;
+use super::progress::LoadProgress;
+use crate::agent::blobs::fetcher::{BlobFetcher, FetchError};
+use crate::machine;
+
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// A lease is not renewed while the work has made no progress for this time, for example because its executor is frozen.
+const STALL_MAX: Duration = Duration::from_secs(120);
+/// A lease that cannot be given back within this time has expired anyway.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first and the longest pause of a worker that waits for others.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The right to do a part. It is renewed until it is dropped, and then given back.
+pub(super) struct Lease {
+    pub part: u32,
+    fetcher: BlobFetcher,
+    request: LeaseRequest,
+    _renewals: AbortOnDropHandle<()>,
+}
+
+impl Loader {
+    /// Asks for a free part of a step. `None` if the coordinator gives no leases, for example because it is too old.
+    pub(super) async fn take_lease(
+        &self,
+        preparation: &Preparation,
+        step: u32,
+        parts: u32,
+    ) -> Result<Option<(LeaseReply, Option<Lease>)>, AttemptEnd> {
+        let request = LeaseRequest {
+            key: preparation.key(),
+            dataset: preparation.version,
+            holder: machine::random().map_err(|e| failed(Failure::Io, e))?,
+            step,
+            parts,
+            action: LeaseAction::Take,
+        };
+        let reply = match send(&self.fetcher, &request, LeaseAction::Take).await {
+            Ok(reply) => reply,
+            Err(FetchError::Call(_)) => return Ok(None),
+            Err(error) => return Err(failed(Failure::Io, error)),
+        };
+        let LeaseAnswer::Granted { part } = reply.answer else {
+            return Ok(Some((reply, None)));
+        };
+        let (fetcher, progress) = (self.fetcher.clone(), self.progress.clone());
+        progress.touch();
+        let renewals = tokio::spawn(renew(fetcher.clone(), request.clone(), part, progress));
+        let lease = Lease {
+            part,
+            fetcher,
+            request,
+            _renewals: AbortOnDropHandle::new(renewals),
+        };
+        Ok(Some((reply, Some(lease))))
+    }
+}
+
+impl Lease {
+    /// Returns whether the coordinator has taken the result.
+    pub async fn finish(self, result: String) -> bool {
+        let part = self.part;
+        let action = LeaseAction::Finish { part, result };
+        send(&self.fetcher, &self.request, action).await.is_ok()
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let (fetcher, request, part) = (self.fetcher.clone(), self.request.clone(), self.part);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                let release = send(&fetcher, &request, LeaseAction::Release { part });
+                let _ = tokio::time::timeout(RELEASE_TIMEOUT, release).await;
+            });
+        }
+    }
+}
+
+/// The pauses of a worker that waits for others. They grow, since small datasets are prepared within moments.
+#[derive(Default)]
+pub(super) struct Waiting(Duration);
+
+impl Waiting {
+    pub async fn pause(&mut self) {
+        self.0 = (self.0 + PAUSE_MIN).min(PAUSE_MAX);
+        tokio::time::sleep(self.0).await;
+    }
+}
+
+async fn renew(fetcher: BlobFetcher, request: LeaseRequest, part: u32, progress: LoadProgress) {
+    loop {
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+        let rows = match progress.status() {
+            Some((Activity::PreparingRows, done, total)) => (done, total),
+            _ => (0, 0),
+        };
+        if progress.stalled_for() < STALL_MAX {
+            // Without its lease, the work goes on. It is then done twice.
+            let _ = send(&fetcher, &request, LeaseAction::Renew { part, rows }).await;
+        }
+    }
+}
+
+async fn send(
+    fetcher: &BlobFetcher,
+    request: &LeaseRequest,
+    action: LeaseAction,
+) -> Result<LeaseReply, FetchError> {
+    let request = &LeaseRequest {
+        action,
+        ..request.clone()
+    };
+    let reply =
+        fetcher.call(|coordinator| async move { coordinator.fleet.lease(request.clone()).await });
+    reply.await
+}

@@ -1,0 +1,121 @@
+//! How far an attempt is with its downloads and with preparing its data, for heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::AttemptId;
+use bonfire_domain::order::{Activity, Loading};
+
+/// An attempt that loads for less time reports nothing.
+const SHOWN_AFTER: Duration = Duration::from_millis(500);
+
+/// An activity, how much of it is done, and its total or 0.
+pub type Status = (Activity, u64, u64);
+
+/// The progress of one attempt. Cheap to clone.
+#[derive(Clone)]
+pub struct LoadProgress(Arc<Mutex<State>>);
+
+struct State {
+    /// Those that are under way, in the order in which they began. The first one is shown, because the others are parts of it.
+    stages: BTreeMap<u64, Status>,
+    next_stage: u64,
+    began: Instant,
+    last_change: Instant,
+}
+
+/// An activity that is reported until this is dropped.
+pub struct Stage {
+    progress: LoadProgress,
+    number: u64,
+}
+
+impl Default for LoadProgress {
+    fn default() -> LoadProgress {
+        LoadProgress(Arc::new(Mutex::new(State {
+            stages: BTreeMap::new(),
+            next_stage: 0,
+            began: Instant::now(),
+            last_change: Instant::now(),
+        })))
+    }
+}
+
+impl LoadProgress {
+    /// - `total`: in the unit of the activity; 0 if it is not known.
+    pub fn begin(&self, activity: Activity, total: u64) -> Stage {
+        let mut state = self.lock();
+        let number = state.next_stage;
+        state.next_stage += 1;
+        state.stages.insert(number, (activity, 0, total));
+        state.last_change = Instant::now();
+        let progress = self.clone();
+        Stage { progress, number }
+    }
+
+    pub fn status(&self) -> Option<Status> {
+        self.lock().stages.values().next().copied()
+    }
+
+    pub fn report(&self, id: AttemptId) -> Option<Loading> {
+        let is_shown = self.lock().began.elapsed() >= SHOWN_AFTER;
+        let (activity, done, total) = self.status().filter(|_| is_shown)?;
+        Some(Loading {
+            id,
+            activity,
+            done,
+            total,
+        })
+    }
+
+    /// Notes progress that no stage counts.
+    pub fn touch(&self) {
+        self.lock().last_change = Instant::now();
+    }
+
+    /// For how long nothing has advanced.
+    pub fn stalled_for(&self) -> Duration {
+        self.lock().last_change.elapsed()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Stage {
+    pub fn add(&self, done: u64) {
+        self.change(|status| status.1 += done);
+    }
+
+    pub fn set(&self, status: Status) {
+        self.change(|old| *old = status);
+    }
+
+    /// A function that gets the positions which the download of a blob reaches, and adds what is new.
+    pub fn counter(self: &Arc<Self>) -> impl Fn(u64) + Clone + Send + Sync + use<> {
+        let (stage, reached) = (Arc::downgrade(self), Arc::new(AtomicU64::new(0)));
+        move |position| {
+            let new = position.saturating_sub(reached.fetch_max(position, Ordering::Relaxed));
+            if let Some(stage) = stage.upgrade() {
+                stage.add(new);
+            }
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Status)) {
+        let mut state = self.progress.lock();
+        state.last_change = Instant::now();
+        if let Some(status) = state.stages.get_mut(&self.number) {
+            change(status);
+        }
+    }
+}
+
+impl Drop for Stage {
+    fn drop(&mut self) {
+        self.progress.lock().stages.remove(&self.number);
+    }
+}
