@@ -67,6 +67,8 @@ pub(super) struct Evaluations {
     /// Takes the place of the others if no evaluations are expected.
     marks: Marks,
     order: Order,
+    /// When the first file of the newest save was finished.
+    first_file: Duration,
 }
 
 impl Evaluations {
@@ -99,6 +101,10 @@ impl Evaluations {
     /// Must be called when a save begins or goes on, before its place is asked for.
     pub fn add_save(&mut self, save: Range<Duration>) {
         self.order.add_save(save);
+    }
+
+    pub fn set_first_file(&mut self, time: Duration) {
+        self.first_file = time;
     }
 
     pub fn add_move(&mut self, time: Duration) {
@@ -297,8 +303,10 @@ impl Evaluations {
             (is_nearer && self.has_saved_first())
                 || (start > earlier.time + DELAY_MAX && self.has_move(earlier.time, start))
         });
+        // If all files are newer than the value, two saves may have been taken for one.
+        let is_own = began_for_it && self.first_file <= nearest.time + DELAY_MAX;
         let is_within = |other: &Evaluation| {
-            !began_for_it && other.time > start + DELAY_MAX && other.time + DELAY_MAX < end
+            !is_own && other.time > start + DELAY_MAX && other.time + DELAY_MAX < end
         };
         let is_during = |other: &Evaluation| (start..=end).contains(&other.time);
         if together.into_iter().any(is_other)

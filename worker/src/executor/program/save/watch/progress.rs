@@ -315,7 +315,7 @@ impl Progress {
         let seen = save.intact.as_ref().map_or(save.seen, |copy| copy.since);
         let lifetime = self.last_look.saturating_sub(seen);
         // Otherwise the rest of this save may have happened unseen.
-        let was_watched = lifetime > now.saturating_sub(self.last_look);
+        let was_watched = !is_rewritten || lifetime > now.saturating_sub(self.last_look);
         // It has stayed for much of a short epoch. The next value may still be on its way, as those of event files are.
         let has_lasted =
             |last: &Range<Duration>| lifetime * 2 >= save.start.saturating_sub(last.start);
@@ -380,6 +380,8 @@ impl Progress {
         });
         let start = earlier.as_ref().map(|save| save.start);
         let start = start.or(times.clone().chain(created).min()).unwrap_or(now);
+        let first_file = times.clone().min().unwrap_or(now);
+        self.evaluations.set_first_file(first_file);
         let own = times.max().unwrap_or(now);
         let any = self.current.values().map(|stamp| stamp.changed).max();
         let next_end = |save: &Save| save.next_end(own, any.unwrap_or(own));

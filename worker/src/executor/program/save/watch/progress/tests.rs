@@ -248,6 +248,7 @@ fn a_limit_does_not_cost_a_checkpoint_that_was_closed_and_like_the_one_before() 
 fn a_value_that_comes_while_other_processes_still_save_belongs_to_that_checkpoint() {
     let story = "2000 a/x=1 400 value 1000 a/y=1 ".repeat(2) + "100 exit";
     check(&story, &["a [1, 1] at 1", "a [1, 1] at 2"]);
+    check("a=1 900 value 900 a+1 100 exit", &["a [2] near 1"]);
 }
 
 #[test]
@@ -271,6 +272,11 @@ fn writing_a_further_file_is_a_part_of_the_save() {
     let epoch = format!("300 a=5 50 best=1 {}value ", "100 best+1 ".repeat(20));
     let story = format!("start {}100 exit", epoch.repeat(2));
     check(&story, &["a [5] at 1", "a [5] at 2"]);
+}
+
+#[test]
+fn a_stall_does_not_cost_a_copied_checkpoint_whose_files_are_still_there() {
+    check("value a=5 100 blind b=5 100", &["a [5] at 1"]);
 }
 
 /// `a<3000`: the file was written under another name, for so many milliseconds.
