@@ -145,7 +145,7 @@ resume: Path | None = _path("BONFIRE_RESUME")
 """The last file or folder passed to `save` if the trial continues after an interruption; else None."""
 
 data: Path | None = _path("BONFIRE_DATA")
-"""The folder with the Parquet files of `data.dataset`; None without one."""
+"""The folder with `data.files` or the Parquet files of `data.dataset`; None with `data.stream`."""
 
 
 def epochs(default: int | None = None) -> int:

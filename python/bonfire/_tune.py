@@ -184,10 +184,21 @@ def _link_local_paths(content: dict[str, Any], folder: Path) -> None:
     dataset = content.get("data", {}).get("dataset")
     if dataset and (os.path.exists(dataset) or "*" in str(dataset)):
         content["data"]["dataset"] = os.path.abspath(dataset)
+    if files := content.get("data", {}).get("files"):
+        content["data"]["files"] = _absolute_sources(files)
     image = Path(content.get("image", ""))
     if image.is_file() and not image.is_absolute():
         (folder / image.name).symlink_to(image.absolute())
         content["image"] = image.name
+
+
+def _absolute_sources(files: Any) -> Any:
+    """Makes the paths in data.files absolute. URLs and names of datasets stay."""
+    if isinstance(files, Mapping):
+        return {name: _absolute_sources(source) for name, source in files.items()}
+    text = str(files)
+    is_path = os.path.exists(text) or ("/" in text and "://" not in text)
+    return os.path.abspath(text) if is_path else files
 
 
 def _check_workers(connection: Connection, progress: Progress, has_pool: bool) -> None:

@@ -255,6 +255,14 @@ async fn with_same_data(
     mut matches: Vec<Match>,
     manifests: &BTreeMap<Digest, DatasetManifest>,
 ) -> Result<Vec<Match>, Error> {
+    let files = bonfire_sources::data_files::upload(&front.link, file).await?;
+    matches.retain(|matched| {
+        matched
+            .spec
+            .program
+            .iter()
+            .all(|one| one.data_files == files)
+    });
     let fleet = &front.link.fleet;
     if let Some((source, _)) = source_of(fleet, file, VALID, &file.valid).await? {
         let mut same = Vec::new();

@@ -98,8 +98,13 @@ async fn corrected_spec(
     }
     spec::warn(&file);
     program::check(&file)?;
-    let new = program::upload(&front.link, &file).await?;
-    if let Some(new) = &new {
+    let mut new = program::upload(&front.link, &file).await?;
+    if let Some(new) = &mut new {
+        if !new.data_files.keys().eq(old.data_files.keys()) {
+            let text = format!("data.files of {path} differs from that of {sweep}");
+            return Err(Error::invalid(text).hint("start a new sweep with bonfire run"));
+        }
+        new.data_files.clone_from(&old.data_files);
         note(&match changes(&old, new).as_slice() {
             [] => format!("the command and the files of {path} have not changed"),
             keys => format!("from {path}: new {}", keys.join(", ")),
@@ -167,6 +172,7 @@ fn changes(old: &Program, new: &Program) -> Vec<&'static str> {
         ),
         ("setup", old.setup != new.setup),
         ("workdir", old.workdir != new.workdir),
+        ("data.stream", old.streams != new.streams),
         ("env", old.env != new.env),
         ("secrets", old.secrets != new.secrets),
         ("keep", old.keep != new.keep),

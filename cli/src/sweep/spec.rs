@@ -3,7 +3,7 @@
 use bonfire_client::Error;
 use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit::{self, Submission};
-use bonfire_sources::pretrained;
+use bonfire_sources::{data_files, pretrained};
 
 use crate::args::SpecArgs;
 use crate::connect::Link;
@@ -33,7 +33,7 @@ pub fn warn(file: &SpecFile) {
     }
 }
 
-/// Uploads the networks, the program and the rows of a spec, and completes it.
+/// Uploads the networks, the program and the data of a spec, and completes it.
 ///
 /// # Errors
 /// As [`pretrained::upload`] and [`submit::prepare`].
@@ -43,5 +43,9 @@ pub async fn prepare(link: &Link, file: &SpecFile) -> Result<Submission, Error> 
     let own_class = link
         .local()
         .map(|_| bonfire_engine::numerics_class as fn() -> String);
-    submit::prepare(link, &file, own_class).await
+    let mut submission = submit::prepare(link, &file, own_class).await?;
+    if let Some(program) = &mut submission.spec.program {
+        program.data_files = data_files::upload(link, &file).await?;
+    }
+    Ok(submission)
 }

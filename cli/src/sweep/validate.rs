@@ -4,7 +4,7 @@ use bonfire_client::Error;
 use bonfire_client::dataset::files::total_bytes;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID, rows_of};
 use bonfire_client::sweep::submit::{self, Submission, admit_file};
-use bonfire_client::sweep::{cut, findings};
+use bonfire_client::sweep::{cut, data_files, findings};
 use bonfire_domain::admit::{Data, Notices, Table, Workers, describe_memory};
 use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::validate::Rows;
@@ -28,6 +28,13 @@ pub struct DatasetSummary {
 pub async fn check_data(global: &Global, file: &SpecFile) -> Result<Option<DatasetSummary>, Error> {
     let found = pretrained::find(file, REPORTER).await?;
     let file = &found.file;
+    for source in file.spec.file_sources() {
+        if data_files::is_registered(source, file.folder())
+            && let Some(link) = link_for(global, source.text).await
+        {
+            data_files::find(&link.fleet, file, source).await?;
+        }
+    }
     let summary = match file.check_data()? {
         Some(summary) => {
             admit(
@@ -121,14 +128,17 @@ async fn registered_manifest(
     let SpecRows::Registered { name, version } = source else {
         return Ok(None);
     };
-    let link = match Link::open(global, IfMissing::Fail).await {
-        Ok(link) => link,
-        Err(failure) => {
-            note(&format!("dataset {name} was not checked: {}", failure.text));
-            return Ok(None);
-        }
+    let Some(link) = link_for(global, name).await else {
+        return Ok(None);
     };
     submit::dataset_manifest(&link.fleet, file, key, name, version.as_deref())
         .await
         .map(Some)
+}
+
+/// The fleet in which a dataset is checked, if there is one.
+async fn link_for(global: &Global, dataset: &str) -> Option<Link> {
+    let link = Link::open(global, IfMissing::Fail).await;
+    let explain = |e: &Error| note(&format!("dataset {dataset} was not checked: {}", e.text));
+    link.inspect_err(explain).ok()
 }

@@ -1,7 +1,7 @@
 //! Calls [`bonfire_domain::admit`] with the manifests and the workers of this fleet.
 
 use bonfire_domain::Digest;
-use bonfire_domain::admit::{Admitted, Data, Stage, Workers};
+use bonfire_domain::admit::{Admitted, Data, Stage, Workers, data_files_problems};
 use bonfire_domain::dataset::{DatasetManifest, parse_version};
 use bonfire_domain::spec::{Problem, Spec};
 use tokio::task::spawn_blocking;
@@ -26,9 +26,13 @@ pub(crate) async fn admit(
         let workers = view.cluster.workers().map(|worker| &worker.info);
         let workers = workers.map(|info| (info.memory, info.numerics.as_str()));
         let manifests = [dataset, valid].map(|version| text(version).map(str::to_owned));
-        (manifests, Workers::new(workers, has_pools))
+        let problems = data_files_problems(&spec, view.cluster.library());
+        (spec, problems, manifests, Workers::new(workers, has_pools))
     });
-    let (manifests, workers) = read.await?;
+    let (spec, problems, manifests, workers) = read.await?;
+    if !problems.is_empty() {
+        return Ok(Err(problems));
+    }
     // A wide table takes seconds.
     let admitted = spawn_blocking(move || {
         let parse = |text: Option<String>| serde_json::from_str::<DatasetManifest>(&text?).ok();

@@ -2,6 +2,7 @@
 
 pub mod baseline;
 pub mod cut;
+pub mod data_files;
 pub mod files;
 pub mod findings;
 pub mod follow;

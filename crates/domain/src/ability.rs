@@ -46,6 +46,11 @@ const KNOWN: &[Ability] = &[
         is_needed: crate::retraining::is_job,
         lack: "check whether a retrained model may take over: upgrade them",
     },
+    Ability {
+        name: "data-files",
+        is_needed: |spec| spec.file_sources().next().is_some(),
+        lack: "give programs unchanged files (data.files): upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

@@ -5,6 +5,7 @@
 //! findings that need rows, such as a column that gives the label away, are left to clients.
 
 mod arguments;
+mod data_files;
 pub mod fit;
 pub mod left_over;
 mod memory;
@@ -26,6 +27,7 @@ use crate::validate::{
     validate_validation_rows,
 };
 pub use arguments::argument_warnings;
+pub use data_files::{ROWS_AS_FILES, data_files_problems};
 pub use memory::describe_memory;
 pub use secrets::secret_warnings;
 

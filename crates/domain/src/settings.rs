@@ -23,6 +23,7 @@ const KNOWN: &[Setting] = &[
     ("metrics: tensorboard", |spec| {
         spec.program.as_ref().is_some_and(|p| p.tensorboard)
     }),
+    ("data.files", |spec| spec.file_sources().next().is_some()),
 ];
 
 /// The names of all of them.

@@ -6,6 +6,7 @@
 pub mod checks;
 mod command;
 pub mod consent;
+pub mod data_files;
 mod deletes;
 mod ingest;
 mod ingestion;

@@ -331,3 +331,72 @@ fn the_scheduler_can_be_turned_off_whatever_its_settings_are() {
     let refused = with_scheduler("command: [a]", asha, &[("kind", "none"), ("eta", "2")]);
     assert!(refused.unwrap_err().contains("eta: is only for"));
 }
+
+fn with_data(data: &str) -> String {
+    format!("kind: sweep\nversion: 1\nname: own\ncommand: [a]\ndata: {{ {data} }}\n")
+}
+
+#[test]
+fn data_files_are_one_source_or_several() {
+    for (data, keys) in [
+        ("files: s3://b/pets", "data.files"),
+        (
+            "files: { a: ./x, b: y@12 }, stream: true",
+            "data.files.a data.files.b",
+        ),
+    ] {
+        let spec = read(with_data(data).as_bytes());
+        check_round_trip(&spec);
+        let found = Vec::from_iter(spec.file_sources().map(|source| source.key()));
+        assert_eq!(found.join(" "), keys);
+        assert_eq!(spec.data, None);
+    }
+}
+
+#[test]
+fn invalid_data_files_are_refused() {
+    let built_in = "kind: sweep\nversion: 1\nname: a\ntask: regression\nmodel: { kind: linear }\ndata: { dataset: d, label: y, files: x }";
+    for (text, expected) in [
+        (
+            with_data("stream: true, dataset: d"),
+            "data.stream: only works with data.files",
+        ),
+        (
+            with_data("files: x, dataset: d"),
+            "cannot be combined with data.dataset",
+        ),
+        (with_data("files: {}"), "expected 1 to 64 sources, found 0"),
+        (with_data("files: [x]"), "expected text, or a map"),
+        (with_data("files: { ../a: x }"), "the name of a subfolder"),
+        (with_data("files: { '': x }"), "the name of a subfolder"),
+        (
+            built_in.to_owned(),
+            "data.files: is only for your own programs",
+        ),
+    ] {
+        let problems = check(text.as_bytes(), &[]).unwrap_err();
+        assert_eq!(problems.len(), 1, "{problems:?}");
+        assert!(problems[0].to_string().contains(expected), "{problems:?}");
+    }
+}
+
+#[test]
+fn a_sweep_continues_only_if_it_reads_its_files_in_the_same_way() {
+    let text = with_data("files: { a: ./x }");
+    let (spec, written) = (
+        read(text.as_bytes()),
+        SpecText::of(text.as_bytes(), &[]).unwrap(),
+    );
+    for (stored, is_same) in [
+        (with_data("files: { a: x@12 }"), true),
+        (with_data("files: { a: x@12 }, stream: true"), false),
+        (with_data("files: x@12"), false),
+        (
+            "kind: sweep\nversion: 1\nname: own\ncommand: [a]".to_owned(),
+            false,
+        ),
+    ] {
+        let found = written.continues(&read(stored.as_bytes()).canonical(), &spec);
+        assert_eq!(found.is_some(), is_same, "{stored}");
+    }
+}

@@ -34,6 +34,8 @@ pub struct Files {
     /// Files by their path in the archive, with their path on disk and size.
     all: BTreeMap<PathBuf, (PathBuf, u64)>,
     left_over: LeftOver,
+    /// The paths on disk of the sources in `data.files`.
+    data: Vec<PathBuf>,
 }
 
 /// The folder that becomes the working directory of a program: that of the spec, or the highest one above it in `files`, such as `..`.
@@ -68,7 +70,7 @@ fn canonical(path: &Path) -> PathBuf {
 }
 
 impl Files {
-    /// Finds the files that a program lists, without ignored ones, its image, and checkpoints of earlier runs.
+    /// Finds the files that a program lists, without ignored ones, its image, its `data.files`, and checkpoints of earlier runs.
     ///
     /// - `folder`: the folder of the spec. The entries of `files` are relative to it.
     ///
@@ -81,7 +83,11 @@ impl Files {
             .iter()
             .map(|entry| target_of(&root, &folder, entry));
         let listed: Vec<PathBuf> = listed.collect();
+        let data = program
+            .file_sources()
+            .map(|source| canonical(&folder.join(source.text)));
         let mut files = Files {
+            data: data.collect(),
             left_over: LeftOver::new(program, listed.clone()),
             listed,
             root,
@@ -118,6 +124,8 @@ impl Files {
         let is_inside_another = others.any(|(i, other)| i != number && target.starts_with(other));
         let full = canonical(top);
         let is_in_repository = full.ancestors().any(|folder| folder.join(".git").exists());
+        let data = self.data.clone();
+        let is_data = move |path: &Path| !data.is_empty() && data.contains(&canonical(path));
         let mut walk = WalkBuilder::new(top);
         walk.hidden(false)
             .ignore(false)
@@ -128,7 +136,9 @@ impl Files {
             .require_git(is_in_repository)
             .add_custom_ignore_filename(IGNORE_FILE)
             .follow_links(true)
-            .filter_entry(|entry| entry.depth() == 0 || !is_excluded(entry.path()));
+            .filter_entry(move |entry| {
+                entry.depth() == 0 || !(is_excluded(entry.path()) || is_data(entry.path()))
+            });
         for file in walk.build() {
             let file = match file {
                 Ok(file) => file,
@@ -223,6 +233,13 @@ impl Files {
     /// Whether a path in the archive is an entry of `files`, or inside one.
     pub fn is_listed(&self, path: &Path) -> bool {
         self.listed.iter().any(|entry| path.starts_with(entry))
+    }
+
+    /// Whether a path below the root is inside a source of `data.files`, or is a folder with one.
+    pub fn has_data(&self, path: &Path) -> bool {
+        let path = canonical(&self.root.join(path));
+        let mut sources = self.data.iter();
+        sources.any(|source| path.starts_with(source) || source.starts_with(&path))
     }
 
     /// The checkpoints that were found among the files.

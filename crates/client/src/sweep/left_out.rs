@@ -48,7 +48,9 @@ pub fn find(files: &Files, command: &[String]) -> BTreeMap<PathBuf, Option<PathB
         };
         // A script names the checkpoints that it writes.
         let is_written = source.is_some() && files.left_over().checkpoint_of(path).is_some();
-        !is_written && is_left_out(files, path) && !is_unwanted()
+        // It also names its data, for runs by hand.
+        let is_data = source.is_some() && files.has_data(path);
+        !is_written && !is_data && is_left_out(files, path) && !is_unwanted()
     });
     // A folder stands for the files in it.
     let all: BTreeSet<PathBuf> = named.keys().cloned().collect();

@@ -14,7 +14,7 @@ use bonfire_domain::validate::{Rows, complete, validate, validate_validation_row
 use crate::dataset::feature;
 use crate::dataset::name::dataset_name;
 use crate::sweep::files::Files;
-use crate::sweep::program;
+use crate::sweep::{data_files, program};
 use crate::{Error, text};
 
 /// Fields for the training rows and the validation rows.
@@ -102,6 +102,7 @@ impl SpecFile {
     /// # Errors
     /// Files cannot be read, or all problems of the spec.
     pub fn check_data(&self) -> Result<Option<Peek>, Error> {
+        data_files::check(self)?;
         program::check(self)?;
         let SpecRows::Files(source) = &self.source else {
             return Ok(None);

@@ -19,7 +19,9 @@ impl Cluster {
         };
         let is_user = |sweep: &&Sweep| {
             let Some(data) = &sweep.spec.data else {
-                return needs("", sweep.dataset);
+                let mut sources = sweep.spec.file_sources();
+                return needs("", sweep.dataset)
+                    || sources.any(|source| needs(source.text, source.version()));
             };
             let mut valid = data.valid.iter();
             needs(&data.dataset, sweep.dataset)

@@ -104,6 +104,20 @@ impl Library {
         }])
     }
 
+    /// Refuses the first of these versions that is not stored.
+    pub(super) fn check_versions(
+        &self,
+        versions: impl IntoIterator<Item = Digest>,
+    ) -> Result<(), Refusal> {
+        let mut versions = versions.into_iter();
+        match versions.find(|version| !self.versions.contains_key(version)) {
+            Some(missing) => Err(Refusal::NoSuchDataset {
+                version: missing.short(),
+            }),
+            None => Ok(()),
+        }
+    }
+
     /// Whether a dataset with another name has this version.
     pub(super) fn is_shared(&self, name: &str, version: Digest) -> bool {
         let mut others = self.datasets.iter().filter(|(other, _)| *other != name);

@@ -64,7 +64,7 @@ fn refused(problem: &str) -> Refusal {
     Refusal::NotExtended { problem }
 }
 
-/// Takes the program of a canonical spec, except for what the scheduler depends on.
+/// Takes the program of a canonical spec, except for its data and what the scheduler depends on.
 fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
     let corrected = Spec::from_canonical(corrected).map_err(|error| Refusal::SpecUnreadable {
         problem: error.to_string(),
@@ -73,6 +73,11 @@ fn replace_program(spec: &mut Spec, corrected: &str) -> Result<(), Refusal> {
         return Err(refused("only a command and its files can be replaced"));
     };
     (new.by_steps, new.pauses) = (old.by_steps, old.pauses);
+    // The data stays, but may be read in the other way. A client that sends none does not know these settings.
+    if new.data_files.is_empty() || old.data_files.is_empty() {
+        new.streams = old.streams;
+    }
+    new.data_files.clone_from(&old.data_files);
     if (&new.image, new.image_file) == (&old.image, old.image_file) {
         new.image_digest = old.image_digest.take();
     }

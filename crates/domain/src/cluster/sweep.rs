@@ -365,15 +365,11 @@ impl Cluster {
         if self.sweeps.names.contains_key(&name) {
             return Err(Refusal::NameTaken { name });
         }
-        if let Some(version) = dataset
-            && !self.library.versions.contains_key(&version)
-        {
-            return Err(Refusal::NoSuchDataset {
-                version: version.short(),
-            });
-        }
+        self.library.check_versions(dataset)?;
         let unreadable = |problem: String| Refusal::SpecUnreadable { problem };
         let spec = Spec::from_canonical(spec_text).map_err(|e| unreadable(e.to_string()))?;
+        let files = spec.file_sources().filter_map(|source| source.version());
+        self.library.check_versions(files)?;
         let kind = spec
             .search
             .as_ref()

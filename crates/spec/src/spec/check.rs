@@ -74,7 +74,8 @@ fn read(root: &Node, sink: &mut Sink) -> Spec {
         let Some(node) = root.find(field.path) else {
             continue;
         };
-        if no_data && (field.path.starts_with("data.") || field.path == "task") {
+        let is_about_rows = field.path.starts_with("data.") || field.path == "task";
+        if no_data && is_about_rows && !program::DATA_KEYS.contains(&field.path) {
             continue;
         }
         if matches!(field.ty, FieldType::Parameters) {
@@ -318,6 +319,10 @@ fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         let message =
             "is only for your own programs; built-in models save their checkpoints by themselves";
         sink.push(root.position_of(files), files, message);
+    }
+    for path in program::DATA_KEYS.into_iter().filter(|path| is_set(path)) {
+        let message = "is only for your own programs; built-in models read data.dataset";
+        sink.push(root.position_of(path), path, message);
     }
     if is_set("workdir") {
         let message = "is only for your own programs: add a command, or remove it";

@@ -31,8 +31,8 @@ impl SpecText {
     /// other defaults, or may be newer than the sweep.
     ///
     /// - `sweep`: its stored canonical spec.
-    /// - `spec`: parsed from this text, and completed with the sweep's dataset. The caller must check the sources of the dataset and of the
-    ///   validation rows.
+    /// - `spec`: parsed from this text, and completed with the sweep's dataset. The caller must check the sources of the dataset, of the
+    ///   validation rows and of `data.files`.
     pub fn continues(&self, sweep: &str, spec: &Spec) -> Option<Limits> {
         let stored = Spec::from_canonical(sweep).ok()?;
         let mut wanted = spec.clone();
@@ -77,6 +77,7 @@ impl SpecText {
             new.network.clone_from(&old.network);
         }
         if let (Some(old), Some(new)) = (&stored.program, &mut wanted.program) {
+            new.reads_data_like(old).then_some(())?;
             new.complete_from(old);
         }
         let url = &mut wanted.tracking.notify.url;

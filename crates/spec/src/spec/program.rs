@@ -1,6 +1,7 @@
 //! `command`: trials run a user's program. Keys for built-in models are refused, and parameters may have any names.
 
 mod arguments;
+mod data;
 mod env;
 mod printed;
 
@@ -16,6 +17,8 @@ use crate::dataset::BlobRef;
 
 pub use arguments::{EPOCHS, Piece, RESUME, pieces, prefix_of_all};
 pub(super) use arguments::{check_placeholders, places};
+pub(super) use data::DATA_KEYS;
+pub use data::FileSource;
 pub use printed::PrintedMetrics;
 
 /// The program of a trial.
@@ -68,6 +71,12 @@ pub struct Program {
     /// `None`: separate, with a warning if the program seems to need a shared one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workdir: Option<Workdir>,
+    /// `data.files`, by the subfolder of each source. See [`FileSource`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub data_files: BTreeMap<String, String>,
+    /// `data.stream`
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub streams: bool,
 }
 
 /// The working directory of the processes that run one trial on one machine.
@@ -93,6 +102,7 @@ impl Program {
         self.archive = stored.archive;
         self.image_file = stored.image_file;
         self.image_digest.clone_from(&stored.image_digest);
+        self.data_files.clone_from(&stored.data_files);
         for name in &self.env_names {
             match stored.env.get(name) {
                 Some(value) => self.env.insert(name.clone(), value.clone()),
@@ -103,7 +113,7 @@ impl Program {
 }
 
 /// Keys and groups that programs support.
-pub(super) const KEYS: [&str; 25] = [
+pub(super) const KEYS: [&str; 27] = [
     "kind",
     "version",
     "name",
@@ -118,6 +128,8 @@ pub(super) const KEYS: [&str; 25] = [
     "workdir",
     "serve",
     "data.dataset",
+    "data.files",
+    "data.stream",
     "search",
     "train.epochs",
     "train.seed",
@@ -156,7 +168,7 @@ pub(super) fn defaults(root: &Node) -> Spec {
     // Errors in users' programs usually happen again.
     spec.retry.attempts = 1;
     spec.objective.metric = String::new();
-    spec.data = root.get("data").map(|_| defaults::data(None));
+    spec.data = data::has_rows(root).then(|| defaults::data(None));
     spec
 }
 
@@ -185,6 +197,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
         check_keep(root, program, sink);
         check_checkpoint_files(root, program, sink);
         check_image(root, program, sink);
+        data::check(root, program, sink);
     }
     let mut secrets = spec.program.iter().flat_map(|program| &program.secrets);
     if secrets.any(|name| name.contains('=')) {

@@ -37,7 +37,7 @@ pub(super) fn name_versions(
     library: &Library,
 ) -> Result<Option<Digest>, Vec<Problem>> {
     let Some(data) = &mut spec.data else {
-        return Ok(None);
+        return name_file_versions(spec, library).map(|()| None);
     };
     let (mut training, mut problems) = (None, Vec::new());
     match find(library, &data.dataset) {
@@ -54,6 +54,27 @@ pub(super) fn name_versions(
     }
     match problems.is_empty() {
         true => Ok(training),
+        false => Err(problems),
+    }
+}
+
+/// The same for `data.files`.
+fn name_file_versions(spec: &mut Spec, library: &Library) -> Result<(), Vec<Problem>> {
+    let (mut versions, mut problems) = (Vec::new(), Vec::new());
+    for source in spec.file_sources() {
+        match find(library, source.text) {
+            Ok((name, version)) => versions.push((
+                source.folder.to_owned(),
+                format!("{name}@{}", version.hex()),
+            )),
+            Err(message) => problems.push(Problem::at_path(source.key(), message)),
+        }
+    }
+    if let Some(program) = &mut spec.program {
+        program.data_files.extend(versions);
+    }
+    match problems.is_empty() {
+        true => Ok(()),
         false => Err(problems),
     }
 }

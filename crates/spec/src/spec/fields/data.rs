@@ -320,4 +320,27 @@ pub(in super::super) const FIELDS: &[Field] = &[
         "what to do with missing values. fill: replace a missing number by the mean of its column (trees leave it missing), and treat missing categories as an additional category. mean: use the mean for all models; for a missing category, set all inputs of the column to 0. error: refuse the data. drop: leave the row out",
         accessors!(data?.missing),
     ),
+    Field::custom(
+        "data.files",
+        FieldType::ScalarOrMap {
+            scalar: &FieldType::Text,
+            map: &FieldType::Map {
+                of: &FieldType::Text,
+            },
+        },
+        "for your own program, instead of data.dataset: unchanged files from a folder, a prefix of a bucket, or a registered name[@version]. A map gives each source a subfolder",
+        |s| s.program.as_ref()?.data_files_json(),
+        |s, v| {
+            if let Some(program) = &mut s.program {
+                program.set_data_files(v);
+            }
+        },
+    ),
+    Field::custom(
+        "data.stream",
+        FieldType::Bool,
+        "with data.files: the program reads with bonfire.Dataset, and each worker downloads only what is read there; default: all files are downloaded first",
+        |s| s.program.as_ref()?.streams.then_some(Json::Bool(true)),
+        accessors!(program?.streams).1,
+    ),
 ];
