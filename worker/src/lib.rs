@@ -15,6 +15,7 @@ pub use config::{ConfigError, ExecutorConfig, WorkerConfig};
 pub use executor::executor_main;
 pub use gpus::Gpus;
 pub use gpus::check::{CheckReport, GpuReport, ModelReport, SpeedReport, check_gpus};
+pub use machine::disk::remove_all;
 pub use machine::ports::{PortRange, listen as listen_in_range};
 pub use machine::{cores, host_name, may_be_shared};
 

@@ -388,7 +388,7 @@ fn remove_worker_caches(data: &Path) {
         {
             // The lock is held until everything is deleted. The lock file stays, because it identifies the worker.
             for name in ["cache", "spool"] {
-                let _ = std::fs::remove_dir_all(folder.join(name));
+                let _ = bonfire_worker::remove_all(&folder.join(name));
             }
         }
     }

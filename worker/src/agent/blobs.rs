@@ -2,6 +2,7 @@
 
 pub mod cache;
 pub mod fetcher;
+pub mod pieces;
 pub mod publish;
 pub mod server;
 pub mod watch;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bonfire_domain::WorkerId;
 
 use super::error::WorkerError;
+use crate::machine::disk::remove_all;
 use crate::protocol::leftovers::kill_leftovers;
 
 /// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
@@ -55,7 +56,7 @@ pub(super) fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let path = dir.join("spool");
     kill_leftovers(&path);
-    if let Err(error) = std::fs::remove_dir_all(&path)
+    if let Err(error) = remove_all(&path)
         && error.kind() != io::ErrorKind::NotFound
     {
         // For example, a program has started a container, whose files belong to another user.

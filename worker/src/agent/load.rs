@@ -1,5 +1,6 @@
 //! Downloads what an attempt needs before its executor begins. Rows that do not fit into the cache are read later, in pieces.
 
+mod data_files;
 mod folder;
 mod lease;
 mod prepare;
@@ -19,7 +20,7 @@ use bonfire_domain::dataset::{BlobRef, DatasetFile, DatasetManifest, PreparedMan
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::order::{Activity, SlotInfo, StartOrder};
 use bonfire_domain::spec::Spec;
-use bonfire_domain::{Digest, Slot, WorkerId};
+use bonfire_domain::{AttemptId, Digest, Slot, WorkerId};
 use tokio::sync::{mpsc, oneshot};
 
 use super::blobs::cache::Pin;
@@ -32,9 +33,11 @@ use crate::machine::address::AddressFinder;
 use crate::machine::ports::PortRange;
 use crate::protocol::ends::damaged_dataset;
 use crate::protocol::frames::{Begin, LocalBlob, LocalCheckpoint, PrepareOrder};
+use data_files::SharedFiles;
 use folder::FolderLocks;
 use prepare::PreparedData;
 
+pub use data_files::DataFiles;
 pub use folder::TrialFolder;
 pub use progress::{LoadProgress, Stage};
 
@@ -54,6 +57,13 @@ pub enum LoaderRequest {
         slot: Slot,
         key: Digest,
         manifest: String,
+    },
+    /// Show a warning with the sweep, which keeps the first text of each topic.
+    Warn {
+        slot: Slot,
+        id: AttemptId,
+        topic: String,
+        text: String,
     },
 }
 
@@ -89,6 +99,7 @@ pub struct Loader {
     /// Blobs that an executor needed, but of which the fleet had no intact copy.
     gone: Arc<Mutex<BTreeSet<Digest>>>,
     folders: FolderLocks,
+    files: Arc<SharedFiles>,
 }
 
 /// An attempt that is ready to begin.
@@ -100,11 +111,14 @@ pub struct Loaded {
     pub blob_server: Option<BlobServer>,
     /// Set for a program. Must be kept until its files are uploaded.
     pub folder: Option<TrialFolder>,
+    /// Must be kept until the attempt has ended.
+    pub data_files: Option<DataFiles>,
 }
 
 impl Loader {
     pub fn new(fetcher: BlobFetcher, host: Host, agent: mpsc::Sender<LoaderRequest>) -> Loader {
         Loader {
+            files: Arc::new(SharedFiles::new(fetcher.clone())),
             fetcher,
             progress: LoadProgress::default(),
             host,
@@ -150,9 +164,11 @@ impl Loader {
             }) => Some(self.load_checkpoint(*manifest, *step, &mut pins).await?),
             _ => None,
         };
+        let mut data_files = None;
         let mut program = match &spec.program {
             Some(program) => {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
+                data_files = self.load_data_files(&order, program, &mut local).await?;
                 self.assign_resources(&order, spec, &mut local);
                 Some(local)
             }
@@ -186,6 +202,7 @@ impl Loader {
             pins,
             blob_server,
             folder,
+            data_files,
         })
     }
 

@@ -4,7 +4,10 @@
 //! run, and have the permissions of the attempt. Metrics are also written to the trial's metrics file, so that the search can use them.
 //!
 //! The jobs of retrainings use the fleet's own client, which sends the secret as its token. All their calls are forwarded, also those of gRPC.
+//!
+//! With `data.stream`, a program has a second address, at which [`files`] answers.
 
+pub mod files;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -12,7 +15,7 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bonfire_domain::checkpoint::Checkpoint;
@@ -32,6 +35,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
+use self::files::FileStream;
 use self::steps::StepNumbers;
 use super::link::{Upstream, coordinator_left, current_coordinator};
 use crate::machine;
@@ -84,6 +88,7 @@ pub struct Proxy {
     port: u16,
     /// By the secret in the address.
     clients: Arc<Clients>,
+    streams: Arc<Streams>,
     _task: Arc<AbortOnDropHandle<()>>,
 }
 
@@ -97,11 +102,17 @@ impl Proxy {
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
         let listener = TcpListener::from_std(listener)?;
-        let clients = Arc::default();
-        let task = tokio::spawn(serve(listener, Arc::clone(&clients), upstream));
+        let (clients, streams) = (Arc::default(), Arc::default());
+        let task = tokio::spawn(serve(
+            listener,
+            Arc::clone(&clients),
+            Arc::clone(&streams),
+            upstream,
+        ));
         Ok(Proxy {
             port,
             clients,
+            streams,
             _task: Arc::new(AbortOnDropHandle::new(task)),
         })
     }
@@ -121,7 +132,7 @@ impl Proxy {
         metrics_file: PathBuf,
         is_job: bool,
     ) -> io::Result<Vec<(String, String)>> {
-        let secret = format!("{:016x}{:016x}", machine::random()?, machine::random()?);
+        let secret = new_secret()?;
         let run = run_id(trial);
         let variables = [
             (
@@ -150,17 +161,39 @@ impl Proxy {
             .map(|(name, value)| (name.to_owned(), value))
             .into())
     }
+
+    /// Creates an address at which a program reads its files, as long as the caller keeps `stream`.
+    ///
+    /// # Errors
+    /// The system has no random numbers.
+    pub fn add_stream(&self, stream: &Arc<FileStream>) -> io::Result<String> {
+        let (secret, mut streams) = (new_secret()?, lock(&self.streams));
+        let address = format!("http://127.0.0.1:{}/{secret}/files", self.port);
+        streams.retain(|_, stream| stream.strong_count() > 0);
+        streams.insert(secret, Arc::downgrade(stream));
+        Ok(address)
+    }
+}
+
+fn new_secret() -> io::Result<String> {
+    Ok(format!(
+        "{:016x}{:016x}",
+        machine::random()?,
+        machine::random()?
+    ))
 }
 
 type Clients = Mutex<BTreeMap<String, Client>>;
+type Streams = Mutex<BTreeMap<String, Weak<FileStream>>>;
 
-fn lock(clients: &Clients) -> MutexGuard<'_, BTreeMap<String, Client>> {
-    clients.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn serve(
     listener: TcpListener,
     clients: Arc<Clients>,
+    streams: Arc<Streams>,
     upstream: watch::Receiver<Option<Upstream>>,
 ) {
     loop {
@@ -169,10 +202,18 @@ async fn serve(
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
-        let service = service_fn(move |request| {
+        // Otherwise the end of an answer may wait for an acknowledgement.
+        let _ = stream.set_nodelay(true);
+        let (clients, streams, upstream) =
+            (Arc::clone(&clients), Arc::clone(&streams), upstream.clone());
+        let service = service_fn(move |request: Request<Incoming>| {
             let (clients, upstream) = (Arc::clone(&clients), upstream.clone());
+            let for_files = call_for_files(request.uri().path(), &streams);
             async move {
+                // These calls wait for the next coordinator.
+                if let Some((stream, call)) = for_files {
+                    return Ok(files::respond(stream, &call, request).await);
+                }
                 Ok::<_, Infallible>(tokio::select! {
                     biased;
                     response = respond(request, &clients, upstream.clone()) => response,
@@ -188,6 +229,13 @@ async fn serve(
                 .await;
         });
     }
+}
+
+/// For a path below an address of [`Proxy::add_stream`]: the stream, if its attempt still runs, and the rest of the path.
+fn call_for_files(path: &str, streams: &Streams) -> Option<(Option<Arc<FileStream>>, String)> {
+    let (secret, rest) = path.strip_prefix('/')?.split_once('/')?;
+    let call = rest.strip_prefix("files/")?.to_owned();
+    Some((lock(streams).get(secret).and_then(Weak::upgrade), call))
 }
 
 /// Whether a call is one of MLflow's client or of `bonfire serve`. The coordinator decides which of them an attempt may make.

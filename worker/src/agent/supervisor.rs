@@ -129,6 +129,7 @@ impl SlotSupervisors {
             pins: Vec::new(),
             blob_server: None,
             folder: None,
+            data_files: None,
             uploads: VecDeque::new(),
             uploading: None,
             progress: Progress::default(),
@@ -276,6 +277,15 @@ impl SlotSupervisors {
                 }
                 vec![]
             }
+            LoaderRequest::Warn {
+                slot,
+                id,
+                topic,
+                text,
+            } => {
+                let warned = event_input(slot, WorkerEvent::Warned { id, topic, text });
+                Vec::from_iter(self.attempt(slot, id).map(|_| warned))
+            }
             LoaderRequest::Prepared {
                 slot,
                 key,
@@ -297,6 +307,7 @@ impl SlotSupervisors {
                     Ok(loaded) => {
                         attempt.blob_server = loaded.blob_server;
                         attempt.folder = loaded.folder;
+                        attempt.data_files = loaded.data_files;
                         return self.send_begin(slot, loaded.begin, loaded.pins);
                     }
                     Err(end) => {

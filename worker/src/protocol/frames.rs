@@ -86,6 +86,9 @@ pub struct LocalProgram {
     pub archive: Option<LocalBlob>,
     /// Files of the dataset, in order.
     pub data: Vec<LocalBlob>,
+    /// The folder with `data.files`, or with `data.stream` the address at which they are read.
+    pub data_folder: Option<PathBuf>,
+    pub data_address: Option<String>,
     /// Data folder of the worker, where the results of `setup` are kept.
     pub worker_dir: PathBuf,
     /// The folder for its working directory. It has the same path at each start of the trial.

@@ -2,6 +2,7 @@
 //! deleted.
 
 mod chunks;
+mod derived;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 
+use derived::{size_of_entry, source_of};
 pub use space::share_for_rows;
 
 /// How long a disk counts as full after a failed write. Longer than the pause before the next attempt.
@@ -181,7 +183,7 @@ impl Cache {
             .is_some_and(|since| since.elapsed() < FULL_FOR)
     }
 
-    /// Blobs that are not pinned and have not been used for `age`.
+    /// Blobs that are not pinned and have not been used for `age`, and those from which such entries were made.
     ///
     /// # Errors
     /// The folder cannot be read.
@@ -196,8 +198,10 @@ impl Cache {
                 .modified()?
                 .elapsed()
                 .is_ok_and(|unused| unused >= age);
-            let digest = digest_of(&entry.path()).filter(|_| is_old);
-            idle.extend(digest.filter(|digest| !self.lock().pins.contains_key(digest)));
+            let path = entry.path();
+            let digest = digest_of(&path).filter(|_| is_old);
+            let digest = digest.filter(|digest| !self.lock().pins.contains_key(digest));
+            idle.extend(digest.map(|digest| source_of(&path).unwrap_or(digest)));
         }
         Ok(idle)
     }
@@ -234,7 +238,8 @@ impl Cache {
             let Ok(metadata) = entry.metadata() else {
                 continue; // a download has just renamed the file
             };
-            files.push((metadata.modified()?, metadata.len(), entry.path()));
+            let path = entry.path();
+            files.push((metadata.modified()?, size_of_entry(&path, &metadata), path));
         }
         files.sort();
         let mut bytes: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
@@ -243,14 +248,8 @@ impl Cache {
             if bytes <= bytes_max {
                 break;
             }
-            let digest = digest_of(&path);
-            let mut state = self.lock();
-            if digest.is_some_and(|digest| state.pins.contains_key(&digest)) {
-                continue;
-            }
-            if fs::remove_file(&path).is_ok() {
+            if self.evict(&path) {
                 bytes -= size;
-                digest.map(|digest| state.verified.remove(&digest));
             }
         }
         Ok(bytes_before - bytes)

@@ -202,7 +202,11 @@ impl BlobFetcher {
                 let unused = coordinator.fleet.find_unused(blobs.to_vec()).await;
                 let Ok(unused) = unused else { break };
                 let cache = self.cache.clone();
-                let _ = tokio::task::spawn_blocking(move || cache.delete(&unused)).await;
+                let delete = move || {
+                    cache.delete(&unused);
+                    cache.delete_derived(&unused);
+                };
+                let _ = tokio::task::spawn_blocking(delete).await;
             }
         }
     }

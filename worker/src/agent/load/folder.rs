@@ -2,7 +2,7 @@
 //! checkpoints. So only one attempt may have it at a time.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,6 +12,7 @@ use bonfire_domain::order::StartOrder;
 use tokio::sync::OwnedMutexGuard;
 
 use super::Loader;
+use crate::machine::disk::remove_all;
 use crate::protocol::spool::guest_lock;
 
 /// Other members that work in the folder are ended within this time, unless their worker hangs.
@@ -54,7 +55,7 @@ impl Drop for TrialFolder {
         // What is left after an error is moved away by the next attempt, or deleted by the next start of the worker.
         let _ = std::thread::Builder::new().spawn(move || {
             wait_for_guests(&path);
-            let _ = fs::remove_dir_all(&path);
+            let _ = remove_all(&path);
             drop(lock);
         });
     }

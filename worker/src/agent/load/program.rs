@@ -37,7 +37,8 @@ impl Loader {
             Some(version) => {
                 let (_, files) = self.dataset(version).await?;
                 if !self.claim(&files, pins).await? {
-                    self.check_disk(total_bytes(&files)).await?;
+                    let remedy = "let the program read its data from where it is stored";
+                    self.check_disk(total_bytes(&files), remedy).await?;
                 }
                 self.fetch_files(files, pins)
                     .await
@@ -78,7 +79,7 @@ impl Loader {
     }
 
     /// Refuses a dataset that would fill the disk. It may exceed the limit of the cache.
-    async fn check_disk(&self, bytes: u64) -> Result<(), AttemptEnd> {
+    pub(super) async fn check_disk(&self, bytes: u64, remedy: &str) -> Result<(), AttemptEnd> {
         let available = on_cache(&self.fetcher.cache, Cache::available).await?;
         if bytes <= available || available < AVAILABLE_MIN {
             return Ok(());
@@ -86,7 +87,7 @@ impl Loader {
         let (needed, available) = (bytes.div_ceil(1 << 20), available >> 20);
         let text = format!(
             "a program gets its whole dataset as files, but the dataset has {needed} MiB, and this worker's disk has room for {available} MiB; \
-             use a worker with a larger disk (resources.labels), or let the program read its data from where it is stored"
+             use a worker with a larger disk (resources.labels), or {remedy}"
         );
         Err(failed(Failure::Unusable, text))
     }

@@ -18,7 +18,7 @@ use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
 use crate::agent::blobs::server::BlobServer;
 use crate::agent::keep::FilesToKeep;
-use crate::agent::load::{LoadProgress, TrialFolder};
+use crate::agent::load::{DataFiles, LoadProgress, TrialFolder};
 use crate::agent::slot::Limits;
 use crate::protocol::ends::lost_checkpoint;
 use crate::protocol::frames::WrittenCheckpoint;
@@ -41,6 +41,8 @@ pub(super) struct ActiveAttempt {
     pub(super) blob_server: Option<BlobServer>,
     /// Has the working directory of its program, which is deleted with it.
     pub(super) folder: Option<TrialFolder>,
+    /// Lets its program read `data.files`.
+    pub(super) data_files: Option<DataFiles>,
     /// Checkpoints that wait for their upload.
     pub(super) uploads: VecDeque<WrittenCheckpoint>,
     pub(super) uploading: Option<AbortOnDropHandle<()>>,

@@ -194,6 +194,7 @@ impl<'a> Launch<'a> {
             .iter()
             .find(|(name, _)| name == MLFLOW_URI);
         secrets.extend(uri.map(|(_, uri)| uri.clone()));
+        secrets.extend(local.data_address.clone());
         let folder = Folder::make(&trial.begin.spool, &local.trial_dir);
         let folder = folder.map_err(io_failed("make the trial's folder"))?;
         set(&mut variables, "BONFIRE_PARAMS", &folder.params);
@@ -342,6 +343,7 @@ impl<'a> Launch<'a> {
         mounts.extend([(trial.begin.spool.clone(), true), (python.clone(), false)]);
         mounts.extend(folder.work.parent().map(|trial| (trial.to_owned(), true)));
         mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
+        mounts.extend(local.data_folder.clone().map(|folder| (folder, false)));
         Ok(Container {
             runtime,
             image,

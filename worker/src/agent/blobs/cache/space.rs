@@ -8,7 +8,7 @@ use bonfire_domain::Digest;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_store::free_bytes;
 
-use super::{Cache, Pin, State};
+use super::{Cache, Pin, State, size_of_entry};
 
 /// The bytes that rows may use of those that are available on a disk. The rest is left for checkpoints.
 pub fn share_for_rows(available: u64) -> u64 {
@@ -25,9 +25,17 @@ impl Cache {
     /// The free space of the disk if the cache were empty.
     pub fn available(&self) -> u64 {
         let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
-        // Files with chunks have holes.
-        let size = |file: fs::Metadata| file.len().min(512 * file.blocks());
-        let sizes = entries.filter_map(|entry| Some(size(entry.ok()?.metadata().ok()?)));
+        let size = |entry: fs::DirEntry| {
+            let file = entry.metadata().ok()?;
+            // Files with chunks have holes.
+            let limit = if file.is_dir() {
+                u64::MAX
+            } else {
+                512 * file.blocks()
+            };
+            Some(size_of_entry(&entry.path(), &file).min(limit))
+        };
+        let sizes = entries.flatten().filter_map(size);
         free_bytes(&self.inner.dir).saturating_add(sizes.sum())
     }
 
@@ -63,6 +71,13 @@ impl Cache {
             let _ = self.shrink_to(left); // if this fails, a full disk causes another attempt
         }
         Some(pin)
+    }
+
+    /// Deletes the least recently used entries until a new one of this size fits.
+    pub fn make_room_for(&self, bytes: u64) {
+        let capacity = self.capacity();
+        let left = capacity.saturating_sub(self.lock().reserved.saturating_add(bytes));
+        let _ = self.shrink_to(left); // if this fails, the next cleanup tries again
     }
 
     /// Makes room for temporary files: `wanted` bytes, but at most half of the space that no attempt uses. Returns their number.

@@ -85,6 +85,14 @@ impl Launch<'_> {
             linked.map_err(io_failed("link the data"))?;
             set(&mut self.variables, "BONFIRE_DATA", &self.folder.data);
         }
+        if let Some(folder) = &self.local.data_folder {
+            set(&mut self.variables, "BONFIRE_DATA", folder);
+        }
+        if let Some(address) = &self.local.data_address {
+            self.variables
+                .0
+                .insert("BONFIRE_FILES".to_owned(), address.clone());
+        }
         self.write_parameters()?;
         // No program may start in a folder that is not filled yet.
         self.wait_for_all(&mut link)?;

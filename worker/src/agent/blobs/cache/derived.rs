@@ -1,0 +1,111 @@
+//! Entries of the cache that are made from blobs: files with pieces of them, and folders with unpacked files.
+//!
+//! Such an entry is named `OWN.SOURCE`. It is pinned by the first digest, and deleted when the fleet no longer uses the blob with the second.
+
+use std::fs::{self, Metadata};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bonfire_domain::Digest;
+
+use super::{Cache, digest_of};
+use crate::machine;
+use crate::machine::disk::remove_all;
+
+/// The file in a folder that says how many bytes the folder counts for, so that nobody has to add them up.
+const SIZE_FILE: &str = "bytes";
+
+impl Cache {
+    /// The path of such an entry, whether or not it exists.
+    pub fn derived_path(&self, own: Digest, source: Digest) -> PathBuf {
+        self.path(own).with_extension(source.hex())
+    }
+
+    /// Creates an empty folder that counts for `bytes`, instead of an earlier one. The caller must have pinned it.
+    ///
+    /// # Errors
+    /// Errors of the disk.
+    pub fn create_folder(&self, path: &Path, bytes: u64) -> io::Result<()> {
+        if path.exists() {
+            // What is left after an error is deleted like any other old entry.
+            let _ = remove_all(&set_aside(path)?);
+        }
+        self.make_room_for(bytes);
+        fs::create_dir(path)?;
+        fs::write(path.join(SIZE_FILE), bytes.to_string())
+    }
+
+    /// Deletes the entries that were made from these blobs, except pinned ones.
+    pub fn delete_derived(&self, sources: &[Digest]) {
+        let entries = fs::read_dir(&self.inner.dir).into_iter().flatten();
+        for path in entries.flatten().map(|entry| entry.path()) {
+            if source_of(&path).is_some_and(|source| sources.contains(&source)) {
+                self.evict(&path);
+            }
+        }
+    }
+
+    /// Deletes an entry unless it is pinned. Returns whether it is gone.
+    pub(super) fn evict(&self, path: &Path) -> bool {
+        let (digest, mut state) = (digest_of(path), self.lock());
+        if digest.is_some_and(|digest| state.pins.contains_key(&digest)) {
+            return false;
+        }
+        digest.map(|digest| state.verified.remove(&digest));
+        if !path.is_dir() {
+            return fs::remove_file(path).is_ok();
+        }
+        // Deleting many files takes too long to hold the lock. Without its name, no attempt can begin to use the folder.
+        let moved = match digest {
+            Some(_) => set_aside(path),
+            None => Ok(path.to_owned()),
+        };
+        drop(state);
+        moved.and_then(|moved| remove_all(&moved)).is_ok()
+    }
+}
+
+/// The blob from which an entry was made.
+pub(super) fn source_of(path: &Path) -> Option<Digest> {
+    Digest::parse(path.extension()?.to_str()?)
+}
+
+/// The bytes of any entry of the cache.
+pub(super) fn size_of_entry(path: &Path, metadata: &Metadata) -> u64 {
+    if !metadata.is_dir() {
+        return metadata.len();
+    }
+    let text = fs::read_to_string(path.join(SIZE_FILE));
+    text.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+fn set_aside(folder: &Path) -> io::Result<PathBuf> {
+    let moved = folder.with_file_name(format!("deleted-{:016x}", machine::random()?));
+    fs::rename(folder, &moved).map(|()| moved)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn folders_count_with_their_size_and_go_with_their_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = Cache::open(dir.path(), 100).unwrap();
+        let [a, b, source] = [b"a", b"b", b"s"].map(|name| Digest::of(name));
+        let paths = [a, b].map(|own| cache.derived_path(own, source));
+        cache.create_folder(&paths[0], 60).unwrap();
+        cache.create_folder(&paths[1], 60).unwrap();
+        assert!(!paths[0].exists(), "both do not fit");
+        let pin = cache.pin([b]);
+        assert_eq!(cache.idle(Duration::ZERO).unwrap(), []);
+        cache.delete_derived(&[source]);
+        assert!(paths[1].exists());
+        drop(pin);
+        assert_eq!(cache.idle(Duration::ZERO).unwrap(), [source]);
+        cache.delete_derived(&[source]);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,243 @@
+//! Reads ranges of the packs of unchanged files, for programs with `data.stream`. Only the pieces around them are downloaded, once for all
+//! programs on this worker, and checked before anybody gets them.
+
+mod store;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bonfire_data::files::{Checksums, Pack, Span};
+use bonfire_domain::Digest;
+use bonfire_proto::client::ClientError;
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use self::store::{Next, Store};
+use super::cache::Pin;
+use super::fetcher::{BlobFetcher, FetchError};
+
+/// Pieces are divided at the multiples of this size. A multiple of the size of a checksum's chunk.
+const BLOCK_BYTES: u64 = 1 << 20;
+/// Downloads at a time from an object store, where each one takes long to begin.
+const STORE_DOWNLOADS_MAX: u32 = 64;
+/// Downloads at a time from the coordinator, which has connections of all workers.
+const COORDINATOR_DOWNLOADS_MAX: u32 = 8;
+
+/// What all attempts on a worker share.
+pub struct Pieces {
+    fetcher: BlobFetcher,
+    store: Arc<Store>,
+    downloads: Semaphore,
+    /// Held while a whole pack is in memory.
+    whole_pack: tokio::sync::Mutex<()>,
+}
+
+/// Reads for one attempt.
+pub struct PieceReader {
+    pieces: Arc<Pieces>,
+    packs: Arc<[Pack]>,
+    downloaded_bytes: AtomicU64,
+    _pin: Arc<Mutex<Pin>>,
+}
+
+/// Bytes of the data in a pack.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// The number of the pack.
+    pub pack: usize,
+    pub range: Range<u64>,
+    /// What is downloaded if they are missing. It contains `range`.
+    pub piece: Range<u64>,
+}
+
+/// Ranges of a pack, each with its position in the result.
+type Targets = Vec<(Range<u64>, usize)>;
+
+impl Pieces {
+    pub fn new(fetcher: BlobFetcher) -> Pieces {
+        Pieces {
+            store: Arc::new(Store::new(fetcher.cache.clone())),
+            fetcher,
+            downloads: Semaphore::new(STORE_DOWNLOADS_MAX as usize),
+            whole_pack: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+impl PieceReader {
+    pub fn new(pieces: Arc<Pieces>, packs: Arc<[Pack]>) -> PieceReader {
+        PieceReader {
+            _pin: pieces.store.pin_newest(),
+            pieces,
+            packs,
+            downloaded_bytes: AtomicU64::new(0),
+        }
+    }
+
+    pub fn downloaded_bytes(&self) -> u64 {
+        self.downloaded_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The bytes of all ranges, one after the other. Waits while the coordinator or its store is away.
+    ///
+    /// # Errors
+    /// [`FetchError::Gone`] if the fleet has no intact copy.
+    pub async fn read(self: &Arc<Self>, wanted: Vec<Wanted>) -> Result<Vec<u8>, FetchError> {
+        let this = Arc::clone(self);
+        let (mut bytes, blocks) = blocking(move || {
+            let range_of = |one: &Wanted| (this.packs[one.pack].blob.digest, one.range.clone());
+            let (bytes, missing) = this.pieces.store.read(wanted.iter().map(range_of));
+            (bytes, this.blocks_of(&wanted, &missing))
+        })
+        .await?;
+        let (mut blocks, mut running) = (blocks.into_iter(), JoinSet::new());
+        loop {
+            let free = STORE_DOWNLOADS_MAX as usize - running.len();
+            for ((pack, start, end), targets) in blocks.by_ref().take(free) {
+                let this = Arc::clone(self);
+                running.spawn(async move {
+                    let pack = this.packs[pack];
+                    let download = |range| this.download_data(pack, range);
+                    let block = this.load(pack.blob.digest, start..end, download).await?;
+                    Ok::<_, FetchError>((start, block, targets))
+                });
+            }
+            let Some(ended) = running.join_next().await else {
+                return Ok(bytes);
+            };
+            let (start, block, targets) = ended.map_err(|_| FetchError::ShuttingDown)??;
+            for (range, at) in targets {
+                let part = &block[(range.start - start) as usize..(range.end - start) as usize];
+                bytes[at..][..part.len()].copy_from_slice(part);
+            }
+        }
+    }
+
+    /// The blocks that have the ranges with these numbers, by pack, start and end. Blocks consist of whole chunks.
+    fn blocks_of(
+        &self,
+        wanted: &[Wanted],
+        numbers: &[usize],
+    ) -> BTreeMap<(usize, u64, u64), Targets> {
+        let mut blocks = BTreeMap::<_, Targets>::new();
+        let (mut numbers, mut position) = (numbers.iter().peekable(), 0);
+        for (number, Wanted { pack, range, piece }) in wanted.iter().enumerate() {
+            if numbers.next_if_eq(&&number).is_some() {
+                let piece = span(self.packs[*pack], piece).checked_range();
+                for block in range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES) {
+                    let start = piece.start.max(block * BLOCK_BYTES);
+                    let end = piece.end.min((block + 1) * BLOCK_BYTES);
+                    let part = range.start.max(start)..range.end.min(end);
+                    let at = position + (part.start - range.start) as usize;
+                    blocks
+                        .entry((*pack, start, end))
+                        .or_default()
+                        .push((part, at));
+                }
+            }
+            position += (range.end - range.start) as usize;
+        }
+        blocks
+    }
+
+    /// Gets a range of a blob. Only the parts that are neither stored nor on their way are downloaded.
+    async fn load<F>(
+        &self,
+        blob: Digest,
+        range: Range<u64>,
+        download: impl Fn(Range<u64>) -> F,
+    ) -> Result<Vec<u8>, FetchError>
+    where
+        F: Future<Output = Result<Bytes, FetchError>>,
+    {
+        let mut bytes = Vec::new();
+        loop {
+            let rest = range.start + bytes.len() as u64..range.end;
+            if rest.is_empty() {
+                return Ok(bytes);
+            }
+            match self.pieces.store.next(blob, rest) {
+                Next::Read(part) => {
+                    let store = Arc::clone(&self.pieces.store);
+                    let read = move || store.read(std::iter::once((blob, part)));
+                    let (part, missing) = blocking(read).await?;
+                    if missing.is_empty() {
+                        bytes.extend_from_slice(&part);
+                    }
+                }
+                Next::Wait(mut ended) => _ = ended.changed().await,
+                Next::Download(claim) => {
+                    let part = download(claim.range.clone()).await?;
+                    bytes.extend_from_slice(&part);
+                    blocking(move || claim.store(&part)).await?;
+                }
+            }
+        }
+    }
+
+    /// Downloads whole chunks. The checksums of the pack are kept like its data, so they need no memory.
+    async fn download_data(&self, pack: Pack, range: Range<u64>) -> Result<Bytes, FetchError> {
+        let are_intact = move |bytes: &[u8]| Checksums::new(&pack, bytes.to_vec()).is_some();
+        let download = |range| self.download(pack, range, are_intact);
+        let checksums = self.load(pack.blob.digest, pack.checksums_range(), download);
+        let (checksums, span) = (Checksums::new(&pack, checksums.await?), span(pack, &range));
+        let is_intact = move |bytes: &[u8]| {
+            checksums
+                .as_ref()
+                .is_some_and(|all| all.check(&span, bytes).is_some())
+        };
+        self.download(pack, range, is_intact).await
+    }
+
+    async fn download(
+        &self,
+        pack: Pack,
+        range: Range<u64>,
+        is_intact: impl Fn(&[u8]) -> bool,
+    ) -> Result<Bytes, FetchError> {
+        let (pieces, digest, range) = (&*self.pieces, pack.blob.digest, &range);
+        self.downloaded_bytes
+            .fetch_add(range.end - range.start, Ordering::Relaxed);
+        let fetched = pieces.fetcher.call(|coordinator| async move {
+            let permits = match coordinator.blobs.transfers_max() {
+                1 => STORE_DOWNLOADS_MAX / COORDINATOR_DOWNLOADS_MAX,
+                _ => 1,
+            };
+            let _permits = pieces.downloads.acquire_many(permits).await;
+            coordinator.blobs.get_range(digest, range.clone()).await
+        });
+        match fetched.await {
+            Ok(bytes) if is_intact(&bytes) => return Ok(bytes),
+            Ok(_) | Err(FetchError::Call(ClientError::NotFound(_) | ClientError::Damaged(_))) => {}
+            Err(error) => return Err(error),
+        }
+        // The digest of the whole pack shows whether the stored copy is damaged. The coordinator then notices that, too.
+        let _only_one = pieces.whole_pack.lock().await;
+        let whole = pieces.fetcher.read(digest, pack.blob.bytes).await?;
+        let part = whole.get(range.start as usize..range.end as usize);
+        part.map(Bytes::copy_from_slice)
+            .ok_or_else(|| FetchError::Gone {
+                digest,
+                reason: "it is shorter than the index of its dataset says".to_owned(),
+            })
+    }
+}
+
+fn span(pack: Pack, range: &Range<u64>) -> Span {
+    Span {
+        pack,
+        offset: range.start,
+        bytes: range.end - range.start,
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, FetchError> {
+    spawn_blocking(work)
+        .await
+        .map_err(|_| FetchError::ShuttingDown)
+}

@@ -1,0 +1,412 @@
+//! Knows which ranges of blobs are on this machine or on their way, and keeps them on the disk.
+//!
+//! Ranges are appended to segments, which are files in the cache. The cache deletes the oldest ones when it needs room, without telling
+//! anybody: a segment that cannot be read is forgotten. Ranges that were downloaded together are used together, so that order is a good one.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use bonfire_domain::Digest;
+use tokio::sync::watch;
+
+use crate::agent::blobs::cache::{Cache, Pin};
+use crate::machine;
+
+/// A segment has this share of the cache, but at most [`SEGMENT_BYTES_MAX`].
+const SEGMENTS_MIN: u64 = 16;
+const SEGMENT_BYTES_MAX: u64 = 64 << 20;
+/// While programs read, the newest segments are pinned, up to this size and half of the cache. A large checkpoint, which is pinned too, would
+/// otherwise leave no room for the windows in which rows are shuffled.
+const PINNED_BYTES_MAX: u64 = 2 << 30;
+
+pub(super) struct Store {
+    cache: Cache,
+    map: Mutex<Map>,
+    /// The segment that is being filled. If both are needed, this is locked first.
+    writer: Mutex<Option<Writer>>,
+    pin: Mutex<Weak<Mutex<Pin>>>,
+}
+
+#[derive(Default)]
+struct Map {
+    /// By blob and start. They do not overlap.
+    extents: BTreeMap<(Digest, u64), Extent>,
+    /// By their number, which only grows.
+    segments: BTreeMap<u64, Segment>,
+    next_segment: u64,
+}
+
+struct Extent {
+    end: u64,
+    place: Place,
+}
+
+enum Place {
+    Stored {
+        segment: u64,
+        offset: u64,
+    },
+    /// The sender is dropped when the download has ended, however that happens.
+    Downloading(watch::Receiver<()>),
+}
+
+struct Segment {
+    name: Digest,
+    path: PathBuf,
+    bytes: u64,
+}
+
+struct Writer {
+    segment: u64,
+    file: File,
+    free: Range<u64>,
+}
+
+/// How to get the first bytes of a range.
+pub(super) enum Next {
+    /// Read this part of it.
+    Read(Range<u64>),
+    /// Wait until this closes, and ask again.
+    Wait(watch::Receiver<()>),
+    Download(Claim),
+}
+
+/// A range that only the owner of this value downloads. If it is dropped, somebody else may.
+pub(super) struct Claim {
+    store: Arc<Store>,
+    blob: Digest,
+    pub(super) range: Range<u64>,
+    place: Option<Place>,
+    _downloading: watch::Sender<()>,
+}
+
+/// A part of a range that lies in one segment.
+struct Part {
+    segment: u64,
+    offset: u64,
+    /// The number of the range, and the place in the result.
+    number: usize,
+    target: Range<usize>,
+}
+
+impl Store {
+    pub(super) fn new(cache: Cache) -> Store {
+        Store {
+            cache,
+            map: Mutex::default(),
+            writer: Mutex::default(),
+            pin: Mutex::default(),
+        }
+    }
+
+    /// Keeps the newest segments in the cache as long as anybody has the result.
+    pub(super) fn pin_newest(&self) -> Arc<Mutex<Pin>> {
+        let mut shared = lock(&self.pin);
+        let pin = shared.upgrade();
+        let pin = pin.unwrap_or_else(|| Arc::new(Mutex::new(self.cache.pin([]))));
+        *shared = Arc::downgrade(&pin);
+        pin
+    }
+
+    /// Reads ranges into one buffer, one after the other. Also returns the numbers of those that are missing in whole or in part, ascending.
+    pub(super) fn read(
+        &self,
+        ranges: impl Iterator<Item = (Digest, Range<u64>)>,
+    ) -> (Vec<u8>, Vec<usize>) {
+        let (mut parts, mut missing, mut total) = (Vec::new(), Vec::new(), 0);
+        let map = lock(&self.map);
+        for (number, (blob, range)) in ranges.enumerate() {
+            let target = |at: u64| total + (at - range.start) as usize;
+            let mut at = range.start;
+            while at < range.end {
+                let Some((
+                    start,
+                    &Extent {
+                        end,
+                        place: Place::Stored { segment, offset },
+                    },
+                )) = map.find(blob, at)
+                else {
+                    missing.push(number);
+                    break;
+                };
+                let end = end.min(range.end);
+                parts.push(Part {
+                    segment,
+                    offset: offset + at - start,
+                    number,
+                    target: target(at)..target(end),
+                });
+                at = end;
+            }
+            total = target(range.end);
+        }
+        drop(map);
+        let mut bytes = vec![0; total];
+        parts.sort_unstable_by_key(|part| part.segment);
+        for parts in parts.chunk_by(|a, b| a.segment == b.segment) {
+            if self.read_parts(parts, &mut bytes).is_err() {
+                self.forget(parts[0].segment);
+                missing.extend(parts.iter().map(|part| part.number));
+            }
+        }
+        missing.sort_unstable();
+        missing.dedup();
+        (bytes, missing)
+    }
+
+    /// - `parts`: of the same segment.
+    fn read_parts(&self, parts: &[Part], into: &mut [u8]) -> io::Result<()> {
+        let path_of = |segment: &Segment| segment.path.clone();
+        let path = lock(&self.map).segments.get(&parts[0].segment).map(path_of);
+        let file = File::open(path.ok_or(io::ErrorKind::NotFound)?)?;
+        let read = |part: &Part| file.read_exact_at(&mut into[part.target.clone()], part.offset);
+        parts.iter().try_for_each(read)
+    }
+
+    fn forget(&self, segment: u64) {
+        let mut map = lock(&self.map);
+        let Some(forgotten) = map.segments.remove(&segment) else {
+            return;
+        };
+        let is_in_it =
+            |place: &Place| matches!(place, Place::Stored { segment: s, .. } if *s == segment);
+        map.extents.retain(|_, extent| !is_in_it(&extent.place));
+        drop(map);
+        let _ = fs::remove_file(forgotten.path); // usually the cache has done that
+    }
+
+    /// - `range`: not empty.
+    pub(super) fn next(self: &Arc<Store>, blob: Digest, range: Range<u64>) -> Next {
+        let mut map = lock(&self.map);
+        if let Some((_, extent)) = map.find(blob, range.start) {
+            return match &extent.place {
+                Place::Stored { .. } => Next::Read(range.start..extent.end.min(range.end)),
+                Place::Downloading(ended) => Next::Wait(ended.clone()),
+            };
+        }
+        let mut later = map.extents.range((blob, range.start)..(blob, range.end));
+        let end = later.next().map_or(range.end, |((_, start), _)| *start);
+        let (sender, ended) = watch::channel(());
+        let place = Place::Downloading(ended);
+        map.extents
+            .insert((blob, range.start), Extent { end, place });
+        Next::Download(Claim {
+            store: Arc::clone(self),
+            blob,
+            range: range.start..end,
+            place: None,
+            _downloading: sender,
+        })
+    }
+
+    fn append(&self, blob: Digest, bytes: &[u8]) -> io::Result<Place> {
+        let (length, mut current) = (bytes.len() as u64, lock(&self.writer));
+        let is_usable = |writer: &mut Writer| {
+            let is_known = lock(&self.map).segments.contains_key(&writer.segment);
+            is_known && writer.free.start + length <= writer.free.end
+        };
+        let mut writer = match current.take_if(is_usable) {
+            Some(writer) => writer,
+            None => {
+                *current = None;
+                self.add_segment(blob, length)?
+            }
+        };
+        let (segment, offset) = (writer.segment, writer.free.start);
+        writer.file.write_all_at(bytes, offset)?;
+        writer.free.start += length;
+        *current = Some(writer);
+        Ok(Place::Stored { segment, offset })
+    }
+
+    /// - `source`: the segment is deleted with the dataset that has this blob.
+    fn add_segment(&self, source: Digest, bytes_min: u64) -> io::Result<Writer> {
+        let capacity = self.cache.capacity();
+        if bytes_min > capacity {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let bytes = (capacity / SEGMENTS_MIN)
+            .min(SEGMENT_BYTES_MAX)
+            .max(bytes_min);
+        let name = Digest::of(&machine::random()?.to_le_bytes());
+        let pinned =
+            lock(&self.map).newest((capacity / 2).min(PINNED_BYTES_MAX).saturating_sub(bytes));
+        if let Some(pin) = lock(&self.pin).upgrade() {
+            lock(&pin).replace(pinned.into_iter().chain([name]));
+        }
+        self.cache.make_room_for(bytes);
+        self.forget_oldest();
+        let path = self.cache.derived_path(name, source);
+        let file = File::create_new(&path)?;
+        // So the cache counts all of it from now on.
+        file.set_len(bytes)?;
+        let mut map = lock(&self.map);
+        let segment = map.next_segment;
+        map.next_segment += 1;
+        map.segments.insert(segment, Segment { name, path, bytes });
+        Ok(Writer {
+            segment,
+            file,
+            free: 0..bytes,
+        })
+    }
+
+    /// Forgets segments that the cache has deleted. Nobody may ask for their ranges again, and the map would grow with the dataset.
+    fn forget_oldest(&self) {
+        loop {
+            let map = lock(&self.map);
+            let oldest = map.segments.first_key_value();
+            let Some((&number, _)) = oldest.filter(|(_, segment)| !segment.path.exists()) else {
+                return;
+            };
+            drop(map);
+            self.forget(number);
+        }
+    }
+}
+
+impl Map {
+    /// The extent that has a position of a blob, after its start.
+    fn find(&self, blob: Digest, at: u64) -> Option<(u64, &Extent)> {
+        let ((of, start), extent) = self.extents.range(..=(blob, at)).next_back()?;
+        (*of == blob && at < extent.end).then_some((*start, extent))
+    }
+
+    /// The names of the newest segments that have at most `bytes_max` together.
+    fn newest(&self, bytes_max: u64) -> Vec<Digest> {
+        let segments = self.segments.values().rev();
+        let fitting = segments.scan(bytes_max, |left, segment| {
+            *left = left.checked_sub(segment.bytes)?;
+            Some(segment.name)
+        });
+        fitting.collect()
+    }
+}
+
+impl Claim {
+    /// Stores the bytes of the range. If the disk fails or is full, they are downloaded again when they are needed again.
+    pub(super) fn store(mut self, bytes: &[u8]) {
+        self.place = self.store.append(self.blob, bytes).ok();
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let (key, end) = ((self.blob, self.range.start), self.range.end);
+        let mut map = lock(&self.store.map);
+        // The segment may have been forgotten since the bytes were written. Then nothing would ever remove the extent.
+        let is_known = |place: &Place| matches!(place, Place::Stored { segment, .. } if map.segments.contains_key(segment));
+        match self.place.take().filter(is_known) {
+            Some(place) => map.extents.insert(key, Extent { end, place }),
+            None => map.extents.remove(&key),
+        };
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(dir: &tempfile::TempDir, bytes_max: u64) -> Arc<Store> {
+        Arc::new(Store::new(Cache::open(dir.path(), bytes_max).unwrap()))
+    }
+
+    fn blob() -> Digest {
+        Digest::of(b"pack")
+    }
+
+    fn content(range: Range<u64>) -> Vec<u8> {
+        range.map(|at| (at % 251) as u8).collect()
+    }
+
+    #[track_caller]
+    fn claim(store: &Arc<Store>, range: Range<u64>) -> Claim {
+        match store.next(blob(), range) {
+            Next::Download(claim) => claim,
+            _ => panic!("it is not missing"),
+        }
+    }
+
+    #[track_caller]
+    fn add(store: &Arc<Store>, range: Range<u64>) {
+        let claim = claim(store, range);
+        let bytes = content(claim.range.clone());
+        claim.store(&bytes);
+    }
+
+    fn missing(store: &Store, ranges: &[Range<u64>]) -> Vec<usize> {
+        store
+            .read(ranges.iter().map(|range| (blob(), range.clone())))
+            .1
+    }
+
+    #[test]
+    fn a_range_is_downloaded_by_one_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store(&dir, 1_600);
+        let first = claim(&store, 100..200);
+        assert_eq!(claim(&store, 0..300).range, 0..100);
+        let Next::Wait(ended) = store.next(blob(), 150..300) else {
+            panic!("it is on its way");
+        };
+        assert!(ended.has_changed().is_ok());
+        drop(first);
+        assert!(ended.has_changed().is_err());
+        assert_eq!(claim(&store, 150..300).range, 150..300);
+    }
+
+    #[test]
+    fn ranges_are_read_across_segments() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store(&dir, 1_600);
+        for range in [60..120, 0..60, 120..130] {
+            add(&store, range);
+        }
+        let (bytes, none) = store.read([(blob(), 50..125), (blob(), 3..4)].into_iter());
+        assert_eq!(
+            (bytes, none),
+            ([content(50..125), content(3..4)].concat(), vec![])
+        );
+        assert_eq!(missing(&store, &[125..131, 0..1, 500..501]), [0, 2]);
+        assert_eq!(
+            store.read([(Digest::of(b"other"), 0..1)].into_iter()).1,
+            [0]
+        );
+    }
+
+    #[test]
+    fn the_oldest_ranges_make_room_and_pinned_ones_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = store(&dir, 1_600);
+        let pin = store.pin_newest();
+        for start in (0..10_000).step_by(100) {
+            add(&store, start..start + 100);
+            let files = fs::read_dir(dir.path()).unwrap();
+            let bytes: u64 = files
+                .map(|file| file.unwrap().metadata().unwrap().len())
+                .sum();
+            assert!(bytes <= 1_600, "{bytes}");
+        }
+        assert!(lock(&store.map).extents.len() < 50);
+        store.cache.make_room(false);
+        assert_eq!(
+            missing(&store, &[0..1, 9_200..10_000, 9_100..9_200]),
+            [0, 2]
+        );
+        drop(pin);
+        store.cache.make_room(false);
+        assert_eq!(missing(&store, &[0..1, 9_900..10_000]), [0, 1]);
+        add(&store, 9_900..10_000);
+        assert_eq!(missing(&store, &[0..1, 9_900..10_000]), [0]);
+    }
+}

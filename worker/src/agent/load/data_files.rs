@@ -1,0 +1,175 @@
+//! Provides the `data.files` of a program: as a folder, or with `data.stream` through the proxy.
+
+mod folder;
+mod seal;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bonfire_data::files::Index;
+use bonfire_domain::Digest;
+use bonfire_domain::dataset::{DatasetFile, DatasetManifest, FileTree};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::StartOrder;
+use bonfire_domain::spec::Program;
+
+use self::folder::{FolderUse, FolderUsers};
+use super::{Loader, LoaderRequest, from_data_error};
+use crate::agent::blobs::cache::Cache;
+use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::on_cache;
+use crate::agent::blobs::pieces::{PieceReader, Pieces};
+use crate::agent::proxy::files::{FileStream, Tree, Warn};
+use crate::protocol::ends::damaged_dataset;
+use crate::protocol::frames::LocalProgram;
+
+/// The program can read its files until this is dropped.
+pub enum DataFiles {
+    Folder { _use: FolderUse },
+    Stream { _stream: Arc<FileStream> },
+}
+
+/// What the attempts on this worker share.
+pub(super) struct SharedFiles {
+    pieces: Arc<Pieces>,
+    /// By the key of their sources.
+    trees: Mutex<BTreeMap<Digest, Weak<Tree>>>,
+    folders: FolderUsers,
+}
+
+/// The entries of `data.files`.
+struct Sources {
+    /// The same for all specs that give their programs the same files.
+    key: Digest,
+    /// Each after its subfolder, which is empty if it has none.
+    trees: Vec<(String, FileTree)>,
+    /// All that is stored for them.
+    blobs: Vec<DatasetFile>,
+}
+
+impl SharedFiles {
+    pub(super) fn new(fetcher: BlobFetcher) -> SharedFiles {
+        SharedFiles {
+            pieces: Arc::new(Pieces::new(fetcher)),
+            trees: Mutex::default(),
+            folders: FolderUsers::default(),
+        }
+    }
+}
+
+impl Loader {
+    /// Tells `local` where the files are. `None` if the program has none.
+    pub(super) async fn load_data_files(
+        &self,
+        order: &StartOrder,
+        program: &Program,
+        local: &mut LocalProgram,
+    ) -> Result<Option<DataFiles>, AttemptEnd> {
+        if program.data_files.is_empty() {
+            return Ok(None);
+        }
+        let sources = self.sources(program).await?;
+        // Of the attempts that start together, only the first one does the work.
+        let turn = self.fetcher.cache.transfer_lock(sources.key);
+        let turn = turn.lock_owned().await;
+        if !program.streams {
+            let used = self.use_folder(order, &sources, Arc::new(turn)).await?;
+            local.data_folder = Some(used.path());
+            return Ok(Some(DataFiles::Folder { _use: used }));
+        }
+        let tree = self.tree(&sources).await?;
+        let reader = PieceReader::new(Arc::clone(&self.files.pieces), tree.packs());
+        let capacity = on_cache(&self.fetcher.cache, Cache::capacity).await?;
+        let stream = Arc::new(FileStream::new(tree, reader, capacity, self.warner(order)));
+        let address = self
+            .host
+            .proxy
+            .as_ref()
+            .map(|proxy| proxy.add_stream(&stream));
+        local.data_address = address.transpose().map_err(|e| failed(Failure::Io, e))?;
+        Ok(Some(DataFiles::Stream { _stream: stream }))
+    }
+
+    async fn sources(&self, program: &Program) -> Result<Sources, AttemptEnd> {
+        let (mut key, mut trees, mut blobs) = (Vec::new(), Vec::new(), Vec::new());
+        for source in program.file_sources() {
+            let unusable = || {
+                failed(
+                    Failure::Unusable,
+                    format!("{} is no dataset of files", source.key()),
+                )
+            };
+            let version = source.version().ok_or_else(unusable)?;
+            let (text, files) = self.dataset(version).await?;
+            let manifest = serde_json::from_str::<DatasetManifest>(&text).ok();
+            let tree = manifest.and_then(|manifest| manifest.tree);
+            trees.push((source.folder.to_owned(), tree.ok_or_else(unusable)?));
+            key.extend(source.folder.bytes().chain([b'/']).chain(version.0));
+            blobs.extend(files);
+        }
+        Ok(Sources {
+            key: Digest::of(&key),
+            trees,
+            blobs,
+        })
+    }
+
+    async fn tree(&self, sources: &Sources) -> Result<Arc<Tree>, AttemptEnd> {
+        let trees = || {
+            self.files
+                .trees
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if let Some(tree) = trees().get(&sources.key).and_then(Weak::upgrade) {
+            return Ok(tree);
+        }
+        let indexes = self.indexes(sources).await?;
+        let tree = Arc::new(on_cache(&self.fetcher.cache, |_| Tree::new(indexes)).await?);
+        let mut trees = trees();
+        trees.retain(|_, tree| tree.strong_count() > 0);
+        trees.insert(sources.key, Arc::downgrade(&tree));
+        Ok(tree)
+    }
+
+    /// The index of each source, after its subfolder.
+    async fn indexes(&self, sources: &Sources) -> Result<Vec<(String, Index)>, AttemptEnd> {
+        let mut indexes = Vec::new();
+        for (folder, tree) in &sources.trees {
+            let parts = tree.index.iter().map(|&blob| DatasetFile { blob, rows: 0 });
+            let (parts, mut pins) = (Vec::from_iter(parts), Vec::new());
+            let parts = self.fetch_files(parts, &mut pins).await;
+            let parts = parts.map_err(from_data_error)?;
+            let read = move |_: &Cache| -> Result<Index, AttemptEnd> {
+                let mut index = Index::default();
+                for part in parts {
+                    let bytes = std::fs::read(part.path).map_err(|e| failed(Failure::Io, e))?;
+                    index.add_part(&bytes).map_err(damaged_dataset)?;
+                }
+                Ok(index)
+            };
+            indexes.push((folder.clone(), on_cache(&self.fetcher.cache, read).await??));
+        }
+        Ok(indexes)
+    }
+
+    fn warner(&self, order: &StartOrder) -> Warn {
+        let (agent, slot, id) = (self.agent.clone(), order.slot, order.id);
+        Box::new(move |topic, text| {
+            tracing::warn!(slot = slot.0, "{text}");
+            let (agent, topic) = (agent.clone(), topic.to_owned());
+            // Fails only if the agent has ended.
+            tokio::spawn(async move {
+                agent
+                    .send(LoaderRequest::Warn {
+                        slot,
+                        id,
+                        topic,
+                        text,
+                    })
+                    .await
+                    .ok()
+            });
+        })
+    }
+}

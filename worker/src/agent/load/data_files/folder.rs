@@ -1,0 +1,222 @@
+//! Unpacks `data.files` into a folder in the cache, which trials use one after the other or together.
+//!
+//! The folder is read-only, and a trial that finds it unused checks it first. But permissions do not stop root. So if the worker runs
+//! as root, each trial that runs at the same time gets a copy of its own, as far as the cache has room.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bonfire_data::files::{Index, Unpacker};
+use bonfire_domain::dataset::{BlobRef, DatasetFile};
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::order::{Activity, StartOrder};
+use bonfire_domain::{Digest, TrialId};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{Sources, seal};
+use crate::agent::blobs::cache::{Cache, Pin};
+use crate::agent::blobs::fetcher::BlobFetcher;
+use crate::agent::blobs::on_cache;
+use crate::agent::load::{Loader, from_data_error};
+
+/// What a file needs on the disk in addition to its bytes, at most: the rest of its last block.
+const FILE_BYTES: u64 = 4_096;
+/// Packs that are downloaded before they are unpacked and can be deleted.
+const PACKS_AT_A_TIME: usize = 8;
+
+/// The copies that attempts use, by the key of their sources and their number.
+pub(super) type FolderUsers = Mutex<BTreeMap<(Digest, u32), Weak<Unpacked>>>;
+
+/// The right to create and check the copies of some sources. Threads keep it, because they go on if the attempt ends.
+type Turn = Arc<OwnedMutexGuard<()>>;
+
+/// Keeps a folder in the cache.
+pub struct FolderUse(Arc<Unpacked>);
+
+pub(super) struct Unpacked {
+    entry: PathBuf,
+    /// The first trial that uses it.
+    trial: TrialId,
+    _pins: Vec<Pin>,
+}
+
+impl FolderUse {
+    pub(super) fn path(&self) -> PathBuf {
+        seal::files_in(&self.0.entry)
+    }
+}
+
+impl Loader {
+    pub(super) async fn use_folder(
+        &self,
+        order: &StartOrder,
+        sources: &Sources,
+        turn: Turn,
+    ) -> Result<FolderUse, AttemptEnd> {
+        let users = || {
+            self.files
+                .folders
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let (key, trial) = (sources.key, order.id.trial);
+        let used: BTreeMap<u32, Arc<Unpacked>> = users()
+            .range((key, 0)..=(key, u32::MAX))
+            .filter_map(|((_, number), copy)| Some((*number, copy.upgrade()?)))
+            .collect();
+        // The worker has created this folder.
+        let is_root = self.host.spool.metadata().is_ok_and(|own| own.uid() == 0);
+        if let Some(copy) = used.values().find(|copy| copy.trial == trial || !is_root) {
+            return Ok(FolderUse(Arc::clone(copy)));
+        }
+        let number = (0..u32::MAX).find(|n| !used.contains_key(n)).unwrap_or(0);
+        let sizes = sources
+            .trees
+            .iter()
+            .map(|(_, tree)| tree.bytes + tree.files * FILE_BYTES);
+        let own = BlobRef {
+            digest: Digest::of(&[&key.0[..], &number.to_le_bytes()].concat()),
+            bytes: sizes.sum(),
+        };
+        let mut pins = vec![self.fetcher.cache.pin([own.digest])];
+        // If the packs fit too, they stay, so that another copy needs no download.
+        let folder = DatasetFile { blob: own, rows: 0 };
+        let keeps_packs = self
+            .claim(&[&sources.blobs[..], &[folder]].concat(), &mut pins)
+            .await?;
+        if let Some(copy) = used.into_values().next().filter(|_| !keeps_packs) {
+            let text = "trials that run at the same time share the folder of data.files, and can change its files because their worker runs as root: \
+                        start it as another user, raise its cache_bytes_max to make room for copies, or use data.stream";
+            self.warner(order)("data-files-shared", text.to_owned());
+            return Ok(FolderUse(copy));
+        }
+        let fits = keeps_packs || self.claim(&[folder], &mut pins).await?;
+        let source = sources.blobs.first().map_or(key, |file| file.blob.digest);
+        let entry = self.fetcher.cache.derived_path(own.digest, source);
+        if !self
+            .in_turn(&turn, &entry, |_, entry| Ok(seal::is_intact(entry)))
+            .await?
+        {
+            if !fits {
+                let remedy = "set data.stream: true and read them with bonfire.Dataset";
+                self.check_disk(own.bytes, remedy).await?;
+                let text = format!(
+                    "data.files needs {} MiB on each worker, which exceeds the limit of a cache (cache_bytes_max), so other sweeps download it again; \
+                     to download only what is read there, {remedy}",
+                    own.bytes.div_ceil(1 << 20)
+                );
+                self.warner(order)("data-files-large", text);
+            }
+            self.in_turn(&turn, &entry, move |cache, entry| {
+                cache.create_folder(entry, own.bytes)
+            })
+            .await?;
+            self.unpack(sources, &entry, keeps_packs, &turn).await?;
+            self.in_turn(&turn, &entry, |_, entry| seal::seal(entry))
+                .await?;
+        }
+        let copy = Arc::new(Unpacked {
+            entry,
+            trial,
+            _pins: pins,
+        });
+        let mut users = users();
+        users.retain(|_, copy| copy.strong_count() > 0);
+        users.insert((key, number), Arc::downgrade(&copy));
+        Ok(FolderUse(copy))
+    }
+
+    /// Works on an entry of the cache on another thread.
+    async fn in_turn<T: Send + 'static>(
+        &self,
+        turn: &Turn,
+        entry: &Path,
+        work: impl FnOnce(&Cache, &Path) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, AttemptEnd> {
+        let (turn, entry) = (Arc::clone(turn), entry.to_owned());
+        let done = on_cache(&self.fetcher.cache, move |cache| {
+            let _turn = turn;
+            work(cache, &entry)
+        });
+        done.await?.map_err(not_written)
+    }
+
+    /// Downloads the next packs while the last ones are unpacked.
+    async fn unpack(
+        &self,
+        sources: &Sources,
+        entry: &Path,
+        keeps_packs: bool,
+        turn: &Turn,
+    ) -> Result<(), AttemptEnd> {
+        let indexes = self.indexes(sources).await?;
+        let packs = indexes.iter().flat_map(|(_, index)| index.packs());
+        let packs: Vec<BlobRef> = packs.map(|pack| pack.blob).collect();
+        let total = packs.iter().map(|pack| pack.bytes).sum();
+        let stage = Arc::new(self.progress.begin(Activity::DownloadingData, total));
+        let (sender, mut fetched) = tokio::sync::mpsc::channel(1);
+        let unpacking = self.in_turn(turn, entry, move |cache, entry| {
+            let packs = std::iter::from_fn(|| fetched.blocking_recv());
+            unpack_all(cache, &indexes, &seal::files_in(entry), packs, keeps_packs)
+        });
+        let downloading = async move {
+            for packs in packs.chunks(PACKS_AT_A_TIME) {
+                let pins = Vec::from_iter(
+                    packs
+                        .iter()
+                        .map(|pack| self.fetcher.cache.pin([pack.digest])),
+                );
+                let fetch = |fetcher: BlobFetcher, blob: BlobRef| {
+                    let count = stage.counter();
+                    let fetcher = fetcher.with_progress(count.clone());
+                    async move { fetcher.fetch(blob, false).await.map(|()| count(blob.bytes)) }
+                };
+                let fetched = self.fetcher.transfer_all(packs.to_vec(), fetch).await;
+                fetched.map_err(from_data_error)?;
+                for pin in pins {
+                    // If this fails, unpacking has, and its error counts.
+                    if sender.send(pin).await.is_err() {
+                        return Ok(());
+                    }
+                }
+            }
+            Ok::<_, AttemptEnd>(())
+        };
+        let (downloaded, unpacked) = tokio::join!(downloading, unpacking);
+        downloaded.and(unpacked)
+    }
+}
+
+/// - `fetched`: a pin for each pack of the indexes, as soon as it is in the cache.
+fn unpack_all(
+    cache: &Cache,
+    indexes: &[(String, Index)],
+    into: &Path,
+    mut fetched: impl Iterator<Item = Pin>,
+    keeps_packs: bool,
+) -> std::io::Result<()> {
+    for (folder, index) in indexes {
+        let folder = into.join(folder);
+        std::fs::create_dir_all(&folder)?;
+        let unpacker = Unpacker::new(index, &folder).map_err(std::io::Error::other)?;
+        for (number, pack) in index.packs().iter().enumerate() {
+            let pin = fetched.next().ok_or(std::io::ErrorKind::Interrupted)?;
+            let mut file = File::open(cache.path(pack.blob.digest))?;
+            unpacker
+                .unpack(number, &mut file)
+                .map_err(std::io::Error::other)?;
+            drop(pin);
+            if !keeps_packs {
+                cache.delete(&[pack.blob.digest]);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn not_written(error: impl std::fmt::Display) -> AttemptEnd {
+    failed(Failure::Io, format!("cannot unpack data.files: {error}"))
+}

@@ -1,0 +1,321 @@
+//! Answers the reader of a program with `data.stream`. Its address is in `BONFIRE_FILES`; `docs/contributing/protocol.md` has the requests.
+
+mod tree;
+
+use std::io;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::{Frame, Incoming};
+use tokio::sync::mpsc;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Body;
+use crate::agent::blobs::fetcher::FetchError;
+use crate::agent::blobs::pieces::{PieceReader, Wanted};
+
+pub use tree::Tree;
+
+/// Maximum number of ranges in a request.
+const RANGES_MAX: usize = 1 << 18;
+/// A range is four numbers: its position and length, and those of its piece.
+const RANGE_BYTES: usize = 32;
+/// An answer is read and sent in parts of this size, so that it needs little memory.
+const PART_BYTES: u64 = 16 << 20;
+const INDEX_PART_BYTES: usize = 1 << 20;
+/// Downloads count as wasted above this multiple of what the program has read. With more machines than the reader has lanes, each piece
+/// has rows of two machines, which is no fault of the cache.
+const WASTE_FACTOR: u64 = 3;
+
+/// Shows a text with the sweep, once for each topic.
+pub type Warn = Box<dyn Fn(&str, String) + Send + Sync>;
+
+/// The files that one attempt may read.
+pub struct FileStream {
+    tree: Arc<Tree>,
+    reader: Arc<PieceReader>,
+    cache_bytes: u64,
+    read_bytes: AtomicU64,
+    warn: Warn,
+    has_told_waste: AtomicBool,
+    has_told_error: AtomicBool,
+}
+
+/// The ranges of a request that are not answered yet, each with its piece. The next one is the last.
+type Ranges = Vec<(Range<u64>, Range<u64>)>;
+
+type Refusal = (StatusCode, String);
+
+/// A body that a task produces.
+struct Parts {
+    parts: mpsc::Receiver<io::Result<Bytes>>,
+    _task: Option<AbortOnDropHandle<()>>,
+}
+
+/// - `stream`: `None` if the attempt has ended.
+/// - `call`: the path below the address.
+pub(super) async fn respond(
+    stream: Option<Arc<FileStream>>,
+    call: &str,
+    request: Request<Incoming>,
+) -> Response<Body> {
+    let result = match (stream, request.method().clone(), call) {
+        (None, ..) => Err((
+            StatusCode::FORBIDDEN,
+            "the trial with this address has ended".to_owned(),
+        )),
+        (Some(stream), Method::POST, "read") => stream.read(request.into_body()).await,
+        (Some(stream), Method::GET, "index") => stream.index().await,
+        (Some(stream), Method::GET, "pieces") => {
+            stream.on_tree(|tree| whole(row_groups(tree))).await
+        }
+        (Some(stream), ..) => stream.members(call),
+    };
+    result.unwrap_or_else(|(status, text)| {
+        let mut response = whole(text.into());
+        *response.status_mut() = status;
+        response
+    })
+}
+
+impl FileStream {
+    /// - `cache_bytes`: what the cache of this worker may hold.
+    pub fn new(tree: Arc<Tree>, reader: PieceReader, cache_bytes: u64, warn: Warn) -> FileStream {
+        FileStream {
+            tree,
+            reader: Arc::new(reader),
+            cache_bytes,
+            read_bytes: AtomicU64::new(0),
+            warn,
+            has_told_waste: AtomicBool::new(false),
+            has_told_error: AtomicBool::new(false),
+        }
+    }
+
+    /// The number of files, their sizes, and their paths, each ended by a zero.
+    async fn index(&self) -> Result<Response<Body>, Refusal> {
+        let measure = |tree: &Tree| {
+            let lengths = tree
+                .files()
+                .map(|(folder, file)| folder.len() + file.path.len());
+            lengths.fold((0_u64, 8), |(count, bytes), length| {
+                (count + 1, bytes + 9 + length as u64)
+            })
+        };
+        let (count, bytes) = self.on_tree(measure).await?;
+        let (tree, (sender, parts)) = (Arc::clone(&self.tree), mpsc::channel(1));
+        // It ends when the program has gone.
+        tokio::task::spawn_blocking(move || {
+            let mut part = count.to_le_bytes().to_vec();
+            let mut add = |items: &[&[u8]]| {
+                for item in items {
+                    part.extend_from_slice(item);
+                }
+                part.len() < INDEX_PART_BYTES
+                    || sender
+                        .blocking_send(Ok(std::mem::take(&mut part).into()))
+                        .is_ok()
+            };
+            let is_wanted = tree
+                .files()
+                .all(|(_, file)| add(&[&file.bytes.to_le_bytes()]))
+                && tree
+                    .files()
+                    .all(|(folder, file)| add(&[folder.as_bytes(), file.path.as_bytes(), &[0]]));
+            if is_wanted {
+                let _ = sender.blocking_send(Ok(part.into()));
+            }
+        });
+        Ok(Parts { parts, _task: None }.into_response(bytes))
+    }
+
+    /// Looks at all files on another thread, because there may be millions.
+    async fn on_tree<T: Send + 'static>(&self, work: fn(&Tree) -> T) -> Result<T, Refusal> {
+        let tree = Arc::clone(&self.tree);
+        let done = tokio::task::spawn_blocking(move || work(&tree)).await;
+        done.map_err(|_| self.refusal(&FetchError::ShuttingDown))
+    }
+
+    /// Where each row of a tar file begins, and where the last one ends.
+    fn members(&self, call: &str) -> Result<Response<Body>, Refusal> {
+        let number = call.strip_prefix("members/").and_then(|n| n.parse().ok());
+        let file = number.and_then(|number| self.tree.file(number));
+        let file = file.ok_or_else(|| {
+            (
+                StatusCode::NOT_FOUND,
+                "there is no such request or file".to_owned(),
+            )
+        })?;
+        let offsets = file.row_offsets().into_iter().flat_map(u64::to_le_bytes);
+        Ok(whole(offsets.collect()))
+    }
+
+    async fn read(self: Arc<Self>, body: Incoming) -> Result<Response<Body>, Refusal> {
+        let invalid = |text| (StatusCode::BAD_REQUEST, text);
+        let body = Limited::new(body, RANGES_MAX * RANGE_BYTES).collect().await;
+        let body = body.map_err(|_| {
+            invalid(format!(
+                "the request is incomplete or has more than {RANGES_MAX} ranges"
+            ))
+        })?;
+        let mut ranges = parse(&body.to_bytes(), self.tree.bytes()).map_err(invalid)?;
+        let lengths = ranges.iter().map(|(range, _)| range.end - range.start);
+        let bytes = lengths.fold(0, u64::saturating_add);
+        let first = self.read_part(&mut ranges).await?;
+        if ranges.is_empty() {
+            return Ok(whole(first));
+        }
+        let (sender, parts) = mpsc::channel(1);
+        let task = tokio::spawn(async move {
+            let mut part = Ok(first);
+            // An error closes the connection, and the warning has its reason.
+            while sender.send(part).await.is_ok() && !ranges.is_empty() {
+                let read = self.read_part(&mut ranges).await;
+                part = read.map_err(|(_, text)| io::Error::other(text));
+            }
+        });
+        let task = Some(AbortOnDropHandle::new(task));
+        Ok(Parts { parts, _task: task }.into_response(bytes))
+    }
+
+    /// Reads the next [`PART_BYTES`], and removes them from `ranges`.
+    async fn read_part(&self, ranges: &mut Ranges) -> Result<Bytes, Refusal> {
+        let (mut wanted, mut left) = (Vec::<Wanted>::with_capacity(ranges.len()), PART_BYTES);
+        while let Some((range, piece)) = ranges.pop() {
+            let end = range.end.min(range.start + left);
+            self.tree.locate(range.start..end, &piece, &mut wanted);
+            left -= end - range.start;
+            if end < range.end {
+                ranges.push((end..range.end, piece));
+                break;
+            }
+        }
+        let bytes = self.reader.read(wanted).await;
+        let bytes = bytes.map_err(|error| self.refusal(&error))?;
+        self.count(bytes.len() as u64);
+        Ok(bytes.into())
+    }
+
+    /// Warns if pieces leave the cache before their rows are used. What is downloaded ahead of its use fits into the cache otherwise.
+    fn count(&self, bytes: u64) {
+        let read = self.read_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let downloaded = self.reader.downloaded_bytes();
+        let is_wasted = downloaded.saturating_sub(self.cache_bytes) > read * WASTE_FACTOR;
+        if is_wasted && !self.has_told_waste.swap(true, Ordering::Relaxed) {
+            let [downloaded, read, cache] =
+                [downloaded, read, self.cache_bytes].map(|bytes| bytes.div_ceil(1 << 20));
+            let text = format!(
+                "a worker downloads the same pieces again and again ({downloaded} MiB for {read} MiB of rows), because its cache of {cache} MiB is too small \
+                 for the order in which they are read: raise cache_bytes_max of the workers, run fewer trials on each, or shuffle with bonfire.DataLoader"
+            );
+            (self.warn)("stream-cache", text);
+        }
+    }
+
+    /// Also warns, since the program may hide the error.
+    fn refusal(&self, error: &FetchError) -> Refusal {
+        let text = match error {
+            FetchError::Gone { .. } => format!(
+                "data.files is damaged: {error}; add the dataset again (bonfire dataset add --as-files) and resume"
+            ),
+            _ => format!("cannot download data.files: {error}"),
+        };
+        if !self.has_told_error.swap(true, Ordering::Relaxed) {
+            (self.warn)("stream-error", text.clone());
+        }
+        (StatusCode::BAD_GATEWAY, text)
+    }
+}
+
+/// For each row group of a Parquet file: the number of the file, and its rows, offset and size.
+fn row_groups(tree: &Tree) -> Bytes {
+    let groups = tree.files().zip(0_u64..).flat_map(|((_, file), number)| {
+        let pieces = file.pieces.iter();
+        pieces.flat_map(move |piece| [number, piece.rows, piece.offset, piece.bytes])
+    });
+    groups.flat_map(u64::to_le_bytes).collect()
+}
+
+/// - `bytes`: the size of the tree.
+fn parse(body: &[u8], bytes: u64) -> Result<Ranges, String> {
+    let (ranges, rest) = body.as_chunks::<RANGE_BYTES>();
+    if !rest.is_empty() {
+        return Err(format!(
+            "each range of the request must have {RANGE_BYTES} bytes"
+        ));
+    }
+    let read = |numbers: &[u8; RANGE_BYTES]| {
+        let number = |n: usize| u64::from_le_bytes(numbers.as_chunks::<8>().0[n]);
+        let [range, piece] = [0, 2].map(|n| number(n)..number(n).saturating_add(number(n + 1)));
+        match piece.start <= range.start && range.end <= piece.end && piece.end <= bytes {
+            true => Ok((range, piece)),
+            false => Err(format!(
+                "the bytes {range:?} must be within their piece {piece:?}, and that within the {bytes} bytes of the files"
+            )),
+        }
+    };
+    ranges.iter().rev().map(read).collect()
+}
+
+fn whole(bytes: Bytes) -> Response<Body> {
+    Response::new(
+        Full::new(bytes)
+            .map_err(|never| match never {})
+            .boxed_unsync(),
+    )
+}
+
+impl Parts {
+    fn into_response(self, bytes: u64) -> Response<Body> {
+        let mut response = Response::new(self.boxed_unsync());
+        response
+            .headers_mut()
+            .insert(header::CONTENT_LENGTH, bytes.into());
+        response
+    }
+}
+
+impl hyper::body::Body for Parts {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        self.parts.poll_recv(context).map_ok(Frame::data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(numbers: &[u64]) -> Result<Ranges, String> {
+        let body = numbers.iter().flat_map(|number| number.to_le_bytes());
+        parse(&body.collect::<Vec<u8>>(), 100)
+    }
+
+    #[test]
+    fn ranges_must_be_within_their_pieces_and_the_files() {
+        assert_eq!(
+            check(&[5, 1, 0, 10, 90, 10, 90, 10]),
+            Ok(vec![(90..100, 90..100), (5..6, 0..10)])
+        );
+        for invalid in [
+            &[5, 1, 0][..],
+            &[5, 6, 0, 10],
+            &[5, 1, 6, 10],
+            &[5, 1, 0, 101],
+            &[5, u64::MAX, 0, u64::MAX],
+        ] {
+            assert!(check(invalid).is_err(), "{invalid:?}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The files of `data.files` as a program sees them. No I/O.
+//!
+//! All files, in the order of their paths and without gaps, form one sequence of bytes. A position is an offset in it.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bonfire_data::files::{File, Index, Pack};
+
+use crate::agent::blobs::pieces::Wanted;
+
+pub struct Tree {
+    /// Each after the beginning of its paths: nothing, or a folder and a slash.
+    sources: Vec<(String, Index)>,
+    packs: Arc<[Pack]>,
+    /// In order. Each one ends where the next begins. Usually there is one for each pack.
+    runs: Vec<Run>,
+    bytes: u64,
+}
+
+/// Positions whose bytes follow each other in a pack.
+struct Run {
+    position: u64,
+    pack: usize,
+    offset: u64,
+}
+
+impl Tree {
+    /// - `sources`: each after its subfolder, which is empty if it has none.
+    pub fn new(mut sources: Vec<(String, Index)>) -> Tree {
+        for (folder, _) in sources.iter_mut().filter(|(folder, _)| !folder.is_empty()) {
+            folder.push('/');
+        }
+        sources.sort_by(|a, b| a.0.cmp(&b.0));
+        let (mut packs, mut numbers) = (Vec::<Pack>::new(), HashMap::new());
+        let (mut runs, mut position) = (Vec::<Run>::new(), 0_u64);
+        for (_, index) in &sources {
+            for span in (0..index.len()).flat_map(|n| index.spans(n, 0..index.file(n).bytes)) {
+                let goes_on = |run: &Run| {
+                    packs[run.pack] == span.pack
+                        && run.offset + position - run.position == span.offset
+                };
+                if !runs.last().is_some_and(goes_on) {
+                    let pack = *numbers.entry(span.pack).or_insert_with(|| {
+                        packs.push(span.pack);
+                        packs.len() - 1
+                    });
+                    runs.push(Run {
+                        position,
+                        pack,
+                        offset: span.offset,
+                    });
+                }
+                position += span.bytes;
+            }
+        }
+        Tree {
+            sources,
+            packs: packs.into(),
+            runs,
+            bytes: position,
+        }
+    }
+
+    pub fn packs(&self) -> Arc<[Pack]> {
+        Arc::clone(&self.packs)
+    }
+
+    /// The size of all files.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The files in order, each after the beginning of its path.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&str, File<'_>)> {
+        let sources = self.sources.iter();
+        sources.flat_map(|(folder, index)| index.files().map(move |file| (folder.as_str(), file)))
+    }
+
+    pub(super) fn file(&self, mut number: usize) -> Option<File<'_>> {
+        for (_, index) in &self.sources {
+            match number.checked_sub(index.len()) {
+                Some(rest) => number = rest,
+                None => return Some(index.file(number)),
+            }
+        }
+        None
+    }
+
+    /// Adds where the bytes at some positions are stored.
+    ///
+    /// - `piece`: contains `range`, and ends within the tree.
+    pub(super) fn locate(&self, range: Range<u64>, piece: &Range<u64>, into: &mut Vec<Wanted>) {
+        let mut at = range.start;
+        let mut next = self.runs.partition_point(|run| run.position <= at);
+        while at < range.end {
+            let run = &self.runs[next - 1];
+            let end = self.runs.get(next).map_or(self.bytes, |run| run.position);
+            let in_pack =
+                |position: u64| run.offset + position.clamp(run.position, end) - run.position;
+            into.push(Wanted {
+                pack: run.pack,
+                range: in_pack(at)..in_pack(range.end),
+                piece: in_pack(piece.start)..in_pack(piece.end),
+            });
+            (at, next) = (end, next + 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_and_their_pieces_are_cut_where_runs_end() {
+        let runs = [(0, 0, 500), (100, 1, 0), (110, 0, 610)];
+        let tree = Tree {
+            sources: Vec::new(),
+            packs: Vec::new().into(),
+            runs: runs
+                .map(|(position, pack, offset)| Run {
+                    position,
+                    pack,
+                    offset,
+                })
+                .into(),
+            bytes: 200,
+        };
+        let locate = |range, piece| {
+            let mut found = Vec::new();
+            tree.locate(range, &piece, &mut found);
+            Vec::from_iter(
+                found
+                    .into_iter()
+                    .map(|one| (one.pack, one.range, one.piece)),
+            )
+        };
+        assert_eq!(locate(10..20, 5..150), [(0, 510..520, 505..600)]);
+        let all = [
+            (0, 590..600, 550..600),
+            (1, 0..10, 0..10),
+            (0, 610..620, 610..700),
+        ];
+        assert_eq!(locate(90..120, 50..200), all);
+        assert_eq!(locate(100..110, 100..110), [(1, 0..10, 0..10)]);
+        assert_eq!(locate(200..200, 200..200), []);
+    }
+}
