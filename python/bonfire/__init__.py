@@ -30,8 +30,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ._sweep import Result, run
 
-# Trials do not need these, so they are imported at their first use.
+# Most trials do not need these, so they are imported at their first use.
 _LAZY = {
+    "DataLoader": "_loader",
+    "Dataset": "_dataset",
     "Range": "_space",
     "Sweep": "_results",
     "TrialError": "_tune",
@@ -39,6 +41,8 @@ _LAZY = {
     "tune": "_tune",
 }
 if TYPE_CHECKING:
+    from ._dataset import Dataset
+    from ._loader import DataLoader
     from ._results import Sweep, load
     from ._space import Range
     from ._tune import TrialError, tune
@@ -56,6 +60,8 @@ else:
 
 
 __all__ = [
+    "DataLoader",
+    "Dataset",
     "Range",
     "Result",
     "Sweep",
@@ -132,6 +138,7 @@ _count = 0
 _shards = 0
 _last_epoch: float | None = None
 _skipped: set[str] = set()
+_warned: set[str] = set()
 
 params: dict[str, Any] = _params
 """The parameters of this trial."""
@@ -168,6 +175,8 @@ def log(*, epoch: float | None = None, step: int | None = None, **metrics: Any) 
     """
     if not _is_first():
         return
+    if loader := sys.modules.get("bonfire._loader"):
+        loader.check_report()
     line = _position(epoch, step)
     for name, value in metrics.items():
         try:
@@ -386,6 +395,17 @@ def _write(line: dict[str, Any]) -> None:
         line = {**line, "bonfire": {"logged": time.clock_gettime(_FILE_CLOCK)}}
     with _metrics.open("a", encoding="utf-8") as file:
         file.write(json.dumps(line, default=_plain) + "\n")
+
+
+def _warn(topic: str, text: str) -> None:
+    """Once for each topic: in the log, and in a trial also as a warning of its sweep."""
+    if topic in _warned or not _is_first():
+        return
+    _warned.add(topic)
+    print(f"warning: {text}", file=sys.stderr, flush=True)
+    if _metrics is not None:
+        with _metrics.open("a", encoding="utf-8") as file:
+            file.write(json.dumps({"bonfire": {"warning": [topic, text]}}) + "\n")
 
 
 def _plain(value: Any) -> Any:

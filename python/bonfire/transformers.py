@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,15 +21,19 @@ from transformers import TrainingArguments as Arguments
 
 import bonfire
 from bonfire import _optimizers
+from bonfire._loader import Batches
 
 # In each checkpoint: the parameters and settings with which the training has begun.
 _SETTINGS = "bonfire_settings.json"
+# And what the order of a `bonfire.Dataset` has depended on.
+_ORDER = "bonfire_order.json"
 
 
 class Callback(TrainerCallback):
     """Reports what the Trainer logs, and keeps each checkpoint that it saves.
 
-    If the trial must stop, it saves and ends the script. Outside a trial it does nothing.
+    If the trial must stop, it saves and ends the script. It gives a `bonfire.Dataset` the order of
+    `bonfire.DataLoader`; outside a trial it does nothing else.
     """
 
     def __init__(self) -> None:
@@ -36,6 +41,7 @@ class Callback(TrainerCallback):
         # After the last step of an epoch, its evaluation must come before a stop.
         self._is_epoch_ending = False
         self._settings: _optimizers.Settings | None = None
+        self._batches: _TrainerBatches | None = None
         if bonfire.resume:
             self._read_settings_before_loading()
 
@@ -60,8 +66,16 @@ class Callback(TrainerCallback):
         control: TrainerControl,
         optimizer: Any = None,
         lr_scheduler: Any = None,
+        train_dataloader: Any = None,
         **_: Any,
     ) -> None:
+        self._batches = _replace_batches(train_dataloader, args)
+        folder = bonfire.resume or _checkpoint(args, state.global_step)
+        if self._batches and state.global_step and (folder / _ORDER).exists():
+            order = json.loads((folder / _ORDER).read_text("utf-8"))
+            self._batches.check_change(
+                order, "rows of this epoch repeat or are skipped"
+            )
         if bonfire.resume and state.global_step == 0:
             raise RuntimeError(
                 "the trial continues from a checkpoint, but the Trainer has not loaded it; "
@@ -108,6 +122,10 @@ class Callback(TrainerCallback):
     ) -> None:
         # This also waits until all processes have written their files.
         must_stop = self._must_stop(args)
+        if self._batches and args.should_save:
+            path = _checkpoint(args, state.global_step) / _ORDER
+            with suppress(FileNotFoundError):  # a search of the Trainer saves elsewhere
+                path.write_text(json.dumps(self._batches.describe()), "utf-8")
         if self._is_trial:
             self._save(args, state)
         if must_stop and not self._is_epoch_ending:
@@ -115,7 +133,7 @@ class Callback(TrainerCallback):
             bonfire._exit_stopped()
 
     def _save(self, args: Arguments, state: TrainerState) -> None:
-        folder = Path(args.output_dir, f"checkpoint-{state.global_step}")
+        folder = _checkpoint(args, state.global_step)
         if state.is_world_process_zero and self._settings:
             (folder / _SETTINGS).write_text(json.dumps(self._settings), "utf-8")
         # Each process writes the state of its random numbers, and with FSDP its part of the model.
@@ -139,9 +157,54 @@ class Callback(TrainerCallback):
         return bool(votes)
 
 
+class _TrainerBatches(Batches):
+    """With what accelerate expects of a batch sampler. The Trainer itself skips the steps that are done."""
+
+    accumulation = 1
+
+    def describe(self) -> dict[str, Any]:
+        # The Trainer finds its position from the steps of the optimiser.
+        return {**super().describe(), "total": self.batch_size * self.accumulation}
+
+    @property
+    def sampler(self) -> _TrainerBatches:
+        return self
+
+    @property
+    def batch_size(self) -> int:
+        return self.plan().total
+
+
+def _replace_batches(loader: Any, args: Arguments) -> _TrainerBatches | None:
+    """Only replaces plain shuffling, not an order that the script has chosen."""
+    dataset = getattr(loader, "dataset", None)
+    if not isinstance(dataset, bonfire.Dataset) or not hasattr(loader, "rng_types"):
+        return None  # a loader without `rng_types` reads for all processes
+    # With several processes, accelerate deals out the batches of PyTorch's sampler.
+    shard = loader.batch_sampler
+    whole = getattr(shard, "batch_sampler", shard)
+    sampler = getattr(whole, "sampler", None)
+    is_random = isinstance(sampler, torch.utils.data.RandomSampler)
+    if not is_random or getattr(sampler, "replacement", False):
+        return None
+    place = getattr(shard, "process_index", 0), getattr(shard, "num_processes", 1)
+    seed = str(args.seed if args.data_seed is None else args.data_seed)
+    size = loader.total_batch_size // place[1]
+    batches = _TrainerBatches(dataset, size, True, whole.drop_last, seed)
+    batches.given_place, batches.accumulation = place, args.gradient_accumulation_steps
+    # PyTorch refuses to set this attribute. With only another sampler, accelerate would fill up the
+    # last batch with repeated rows.
+    vars(getattr(loader, "base_dataloader", loader))["batch_sampler"] = batches
+    return batches
+
+
+def _checkpoint(args: Arguments, step: int | None) -> Path:
+    return Path(args.output_dir, f"checkpoint-{step}")
+
+
 def _best_checkpoint(args: Arguments, state: TrainerState) -> Path | None:
     step = getattr(state, "best_global_step", None)
-    path = Path(args.output_dir, f"checkpoint-{step}")
+    path = _checkpoint(args, step)
     if step is None and state.best_model_checkpoint:
         path = Path(state.best_model_checkpoint)
     return path if path.exists() else None

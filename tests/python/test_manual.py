@@ -115,8 +115,15 @@ def test_the_reference_of_the_python_module_is_its_docstrings():
     homes = {alias.name: node.module for node in imports for alias in node.names}
     text = PYTHON_HEAD + "\n## In a trial\n"
     text += "".join(describe_python(f"bonfire.{name}", *entry) for name, entry in in_trial.items() if name in public)
+    reader = ["Dataset", "DataLoader"]
+    text += "\n## Reading data\n"
+    for name in reader:
+        node, meaning = definitions(modules[homes[name]])[name]
+        [constructor] = [method for method in node.body if getattr(method, "name", None) == "__init__"]
+        call = declaration(f"bonfire.{name}", constructor).removesuffix(" -> None")
+        text += describe_python(f"bonfire.{name}", node, meaning).replace(f"class bonfire.{name}", call)
     text += "\n## Running sweeps\n"
-    for name in sorted(set(public) - set(in_trial), key=str.swapcase):
+    for name in sorted(set(public) - {*in_trial, *reader}, key=str.swapcase):
         text += describe_python(f"bonfire.{name}", *definitions(modules[homes[name]])[name])
     text += "\n## Callbacks\n"
     for module in ["lightning", "transformers"]:

@@ -6,17 +6,23 @@ use std::path::Path;
 use crate::protocol::spool::python_dir;
 
 /// Names and contents of the files in `python/bonfire`.
-const FILES: [(&str, &str); 14] = [
+const FILES: [(&str, &str); 20] = [
     ("__init__.py", include_str!("module/__init__.py")),
     ("_command.py", include_str!("module/_command.py")),
+    ("_dataset.py", include_str!("module/_dataset.py")),
+    ("_files.py", include_str!("module/_files.py")),
     ("_fingerprint.py", include_str!("module/_fingerprint.py")),
     ("_function.py", include_str!("module/_function.py")),
+    ("_loader.py", include_str!("module/_loader.py")),
     ("_optimizers.py", include_str!("module/_optimizers.py")),
+    ("_order.py", include_str!("module/_order.py")),
     ("_preload.py", include_str!("module/_preload.py")),
     ("_progress.py", include_str!("module/_progress.py")),
     ("_results.py", include_str!("module/_results.py")),
+    ("_rows.py", include_str!("module/_rows.py")),
     ("_space.py", include_str!("module/_space.py")),
     ("_sweep.py", include_str!("module/_sweep.py")),
+    ("_tar.py", include_str!("module/_tar.py")),
     ("_trial.py", include_str!("module/_trial.py")),
     ("_tune.py", include_str!("module/_tune.py")),
     ("lightning.py", include_str!("module/lightning.py")),

@@ -1,0 +1,46 @@
+"""Writes numbered rows in the three forms that the reader knows."""
+
+import io
+import random
+import tarfile
+
+PATTERNS = {"files": "files/*.bin", "tar": "tar/*.tar", "parquet": "parquet/*.parquet"}
+
+
+def content(number, size):
+    """It begins with the number, and cannot be compressed."""
+    return number.to_bytes(4, "little") + random.Random(number).randbytes(size + number % 7)
+
+
+def number_of(row):
+    return int.from_bytes(row.get("bytes", row.get("bin"))[:4], "little")
+
+
+def write(folder, kind, count, size, parts=3):
+    """The rows are sorted, and in `parts` folders or files."""
+    (folder / kind).mkdir(parents=True, exist_ok=True)
+    for part in range(parts):
+        numbers = range(count * part // parts, count * (part + 1) // parts)
+        path = folder / kind / f"{part:02}"
+        if kind == "files":
+            path.mkdir()
+            for number in numbers:
+                (path / f"{number:06}.bin").write_bytes(content(number, size))
+        elif kind == "tar":
+            members = [(f"{n}.bin", content(n, size)) for n in numbers]
+            write_tar(path.with_suffix(".tar"), members)
+        else:
+            import pyarrow.parquet
+
+            columns = {"bin": [content(n, size) for n in numbers], "list": [[2**60 + n, None] for n in numbers]}
+            pyarrow.parquet.write_table(pyarrow.table(columns), path.with_suffix(".parquet"), row_group_size=25)
+
+
+def write_tar(path, members, form=tarfile.PAX_FORMAT):
+    """A member without bytes is a folder."""
+    with tarfile.open(path, "w", format=form) as archive:
+        for name, data in members:
+            member = tarfile.TarInfo(name)
+            member.type, member.size = (tarfile.DIRTYPE, 0) if data is None else (tarfile.REGTYPE, len(data))
+            member.mtime = 1.5 if form == tarfile.PAX_FORMAT else 1  # a fraction needs a header of its own
+            archive.addfile(member, io.BytesIO(data or b""))
