@@ -24,6 +24,15 @@ if [ "${1:-}" = function ]; then
   exec "$python" bench/peers/short_trials.py "${@:2}"
 fi
 
+if [ "${1:-}" = reader ]; then
+  # Further arguments are those of bench/peers/readers.py. BONFIRE_BIN may name a binary that is already built.
+  [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
+  export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
+  torch="$(scripts/pytorch.sh)"
+  peers="$(bench/peers/install.sh reader)"
+  PYTHONPATH="python:$peers" exec "$torch/bin/python" bench/peers/readers.py "${@:2}"
+fi
+
 if [ "${1:-}" = store ]; then
   # Further arguments are --pairs N and --mib SIZE. BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2

@@ -86,7 +86,21 @@ create_environment() {
   echo "$home/bin/python"
 }
 
+# Prints a folder for PYTHONPATH, which adds these packages to the environment of scripts/pytorch.sh.
+install_beside_pytorch() {
+  local requirements="$here/requirements/$name.txt"
+  if ! cmp -s "$requirements" "$home/requirements.txt"; then
+    echo "  installing $requirements in $home" >&2
+    rm -rf "$home"
+    "$("$here/../../scripts/pytorch.sh")/bin/pip" install --quiet --disable-pip-version-check --no-deps --target "$home" \
+      --requirement "$requirements" >&2 || fail "pip failed on $requirements"
+    cp "$requirements" "$home/requirements.txt"
+  fi
+  echo "$home"
+}
+
 case "$name" in
+  reader) install_beside_pytorch ;;
   ceph) unpack_ceph ;;
   etcd) unpack_etcd ;;
   fortunes) install_fortunes ;;
