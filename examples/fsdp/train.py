@@ -1,4 +1,4 @@
-"""Fine-tunes GPT-2 on Python's language reference, with the model split over all processes (FSDP2).
+"""Fine-tunes GPT-2 on the texts of make_texts.py, with the model split over all processes (FSDP2).
 
 No process ever holds the whole model. The result does not depend on the number of processes, apart
 from rounding, so the training can continue on more or fewer. export.py converts its checkpoints.
@@ -7,7 +7,6 @@ from rounding, so the training can continue on more or fewer. export.py converts
 import argparse
 import os
 import shutil
-from pydoc_data.topics import topics
 from typing import Any
 
 import bonfire
@@ -25,7 +24,6 @@ parser = argparse.ArgumentParser()
 parser.add_argument("--model", default="distilbert/distilgpt2")
 parser.add_argument("--lr", type=float, default=1e-4)
 parser.add_argument("--epochs", type=int, default=4)
-parser.add_argument("--steps", type=int, default=10, help="in each epoch")
 parser.add_argument("--batch", type=int, default=6, help="texts of all processes")
 parser.add_argument("--length", type=int, default=64, help="tokens of each text")
 args = parser.parse_args()
@@ -40,9 +38,19 @@ if args.batch % size:
     parser.error(f"--batch must be a multiple of the number of processes, {size}")
 
 tokenizer = AutoTokenizer.from_pretrained(args.model)
-tokens = torch.tensor(tokenizer("\n".join(topics.values()), verbose=False).input_ids)
-texts = tokens.unfold(0, args.length, args.length)
-valid, train = texts[: 4 * args.batch], texts[4 * args.batch :]
+
+
+def tokenize(row: dict[str, Any]) -> torch.Tensor:
+    tokens = tokenizer(row["bytes"].decode(), truncation=True, max_length=args.length)
+    return torch.tensor(tokens.input_ids)
+
+
+def loader_of(pattern: str, shuffle: bool) -> bonfire.DataLoader:
+    texts = bonfire.Dataset(pattern, tokenize, local="texts")
+    return bonfire.DataLoader(texts, args.batch // size, shuffle, drop_last=True)
+
+
+train, valid = loader_of("train/*", shuffle=True), loader_of("valid/*", shuffle=False)
 
 # Dropout would differ with the number of processes.
 config = GPT2Config.from_pretrained(
@@ -68,20 +76,18 @@ def load_published() -> None:
             own.copy_(file.get_slice(key)[first : first + len(own)])
 
 
-def state_of(epoch: int) -> dict[str, Any]:
+def state_of_training() -> dict[str, Any]:
     weights, moments = get_state_dict(model, optimizer)
-    return {"model": weights, "optimizer": moments, "epoch": epoch}
+    return {"model": weights, "optimizer": moments, "loader": train.state_dict()}
 
 
 def loss_of(batch: torch.Tensor) -> torch.Tensor:
-    """The loss on this process's share of a batch."""
-    own = batch[rank::size].to(device)
-    return model(own, labels=own).loss
+    batch = batch.to(device)
+    return model(batch, labels=batch).loss
 
 
-done = 0
 if bonfire.resume:
-    state = state_of(0)
+    state = state_of_training()
     dcp.load(state, checkpoint_id=bonfire.resume)
     set_state_dict(
         model,
@@ -92,25 +98,24 @@ if bonfire.resume:
     # That has also loaded the learning rate, but a fork or a copy of pbt has a new one.
     for group in optimizer.param_groups:
         group["lr"] = args.lr
-    done = state.pop("epoch")
+    train.load_state_dict(state["loader"])
     del state
 else:
     load_published()
 
-for epoch in range(done + 1, args.epochs + 1):
-    torch.manual_seed(bonfire.seed + epoch)  # all processes draw the same batches
-    for rows in torch.randint(len(train), (args.steps, args.batch)):
-        loss_of(train[rows]).backward()
+for epoch in range(train.epoch + 1, args.epochs + 1):
+    for batch in train:
+        loss_of(batch).backward()
         optimizer.step()
         optimizer.zero_grad()
     with torch.no_grad():
-        loss = torch.stack([loss_of(batch) for batch in valid.split(args.batch)]).mean()
+        loss = torch.stack([loss_of(batch) for batch in valid]).mean()
     dist.all_reduce(loss)
     bonfire.log(epoch=epoch, **{"valid.loss": loss / size})
 
     # Each process writes its own files, and each machine uploads those that it has.
     folder = f"checkpoint-{epoch}"
-    dcp.save(state_of(epoch), checkpoint_id=folder)
+    dcp.save(state_of_training(), checkpoint_id=folder)
     if rank == 0:
         config.save_pretrained(folder)
         tokenizer.save_pretrained(folder)

@@ -1,54 +1,83 @@
-"""Trains on an array that need not fit into memory: DATA_DIR=... torchrun --nproc-per-node=2 train.py"""
+"""Classifies photographs that need not fit on any one disk. By hand: torchrun --nproc-per-node=2 train.py"""
 
+import io
 import os
-from pathlib import Path
+from typing import Any
 
 import bonfire
 import numpy as np
 import torch
 import torch.distributed as dist
-from torch.nn.functional import mse_loss
-from torch.nn.parallel import DistributedDataParallel
-from torch.utils.data import DataLoader, DistributedSampler
+from PIL import Image
+from torch import nn
 
-device = torch.device("cpu")
-if torch.cuda.is_available():
-    device = torch.device("cuda", int(os.environ["LOCAL_RANK"]))
-    torch.cuda.set_device(device)
-dist.init_process_group("nccl" if device.type == "cuda" else "gloo")
+BATCH_SIZE = 48  # of all processes together
+SAVE_STEPS = 10  # with a real dataset, every few minutes
 
-# Each row has its features, and then the number to predict.
-rows = np.load(Path(os.environ["DATA_DIR"], "rows.npy"), mmap_mode="c")
-train, valid = rows[1000:], torch.tensor(rows[:1000], device=device)
-sampler: DistributedSampler[int] = DistributedSampler(train)
-loader = DataLoader(train, batch_size=256 // dist.get_world_size(), sampler=sampler)
 
-torch.manual_seed(bonfire.seed)
-layers = torch.nn.Sequential(
-    torch.nn.Linear(rows.shape[1] - 1, 64), torch.nn.ReLU(), torch.nn.Linear(64, 1)
-).to(device)
-model = DistributedDataParallel(layers)
-optimizer = torch.optim.AdamW(model.parameters(), lr=0.01)
-done = 0
-if bonfire.resume:
-    saved = torch.load(bonfire.resume, map_location=device)
-    layers.load_state_dict(saved["model"])
-    optimizer.load_state_dict(saved["optimizer"])
-    done = saved["epoch"]
+def decode(row: dict[str, Any]) -> tuple[torch.Tensor, int]:
+    image = Image.open(io.BytesIO(row["bytes"])).convert("RGB").resize((32, 32))
+    return torch.tensor(np.array(image)).permute(2, 0, 1) / 255 - 0.5, row["label"]
 
-for epoch in range(done + 1, bonfire.epochs(default=3) + 1):
-    sampler.set_epoch(epoch)
-    for batch in loader:
-        batch = batch.to(device)
-        optimizer.zero_grad()
-        mse_loss(model(batch[:, :-1]), batch[:, -1:]).backward()
-        optimizer.step()
-    if dist.get_rank() == 0:
-        state = {"model": layers.state_dict(), "optimizer": optimizer.state_dict()}
-        torch.save({"epoch": epoch, **state}, "model.pt")
-        bonfire.save("model.pt", epoch=epoch)
+
+def main() -> None:
+    device = torch.device("cpu")
+    if torch.cuda.is_available():
+        device = torch.device("cuda", int(os.environ["LOCAL_RANK"]))
+        torch.cuda.set_device(device)
+    dist.init_process_group("nccl" if device.type == "cuda" else "gloo")
+
+    size = BATCH_SIZE // dist.get_world_size()
+    train = bonfire.Dataset("train/*.jpg", decode, local="photos")
+    loader = bonfire.DataLoader(train, batch_size=size, shuffle=True, num_workers=2)
+    valid = bonfire.Dataset("valid/*", decode, local="photos", classes=train.classes)
+
+    torch.manual_seed(bonfire.seed)
+    layers = nn.Sequential(
+        nn.Conv2d(3, 16, 3, stride=2),
+        nn.ReLU(),
+        nn.AdaptiveMaxPool2d(1),
+        nn.Flatten(),
+        nn.Linear(16, len(train.classes)),
+    ).to(device)
+    model = nn.parallel.DistributedDataParallel(layers)
+    optimizer = torch.optim.AdamW(model.parameters(), lr=0.01)
+    parts = {"model": layers, "optimizer": optimizer, "loader": loader}
+    step = 0
+    if bonfire.resume:
+        saved = torch.load(bonfire.resume, map_location=device)
+        for name, part in parts.items():
+            part.load_state_dict(saved[name])
+        step = saved["step"]
+
+    def save() -> None:
+        if dist.get_rank() == 0:
+            state = {name: part.state_dict() for name, part in parts.items()}
+            torch.save({"step": step, **state}, "model.pt")
+            bonfire.save("model.pt", epoch=step / len(loader), step=step)
+
+    for epoch in range(loader.epoch, bonfire.epochs(default=3)):
+        for images, labels in loader:
+            optimizer.zero_grad()
+            scores = model(images.to(device))
+            nn.functional.cross_entropy(scores, labels.to(device)).backward()
+            optimizer.step()
+            step += 1
+            if step % SAVE_STEPS == 0 and step % len(loader):
+                save()
+
+        # Each process validates its own share.
+        right = torch.tensor(0, device=device)
         with torch.no_grad():
-            loss = mse_loss(layers(valid[:, :-1]), valid[:, -1:])
-        bonfire.log(epoch=epoch, val_loss=loss)
+            for images, labels in bonfire.DataLoader(valid, batch_size=size):
+                guesses = layers(images.to(device)).argmax(1)
+                right += (guesses == labels.to(device)).sum()
+        dist.all_reduce(right)
+        bonfire.log(epoch=epoch + 1, step=step, accuracy=right / len(valid))
+        save()
 
-dist.destroy_process_group()
+    dist.destroy_process_group()
+
+
+if __name__ == "__main__":
+    main()

@@ -4,8 +4,7 @@ version: 1
 name: large
 command: [python3, train.py]
 files: [train.py]
-env: [DATA_DIR]
+data: { files: photos, stream: true }
 train: { epochs: 3 }
 resources: { workers: 4, gpu: 1 }
-workdir: shared
-search: { objective: { metric: val_loss, goal: minimize } }
+search: { objective: { metric: accuracy, goal: maximize } }

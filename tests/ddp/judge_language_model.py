@@ -1,13 +1,14 @@
 """For examples/fsdp: makes a tiny model, or prints the losses of a model as plain PyTorch finds them in one process.
 
 judge_language_model.py make FOLDER
-judge_language_model.py train FOLDER EXPORTED EPOCHS STEPS LR
+judge_language_model.py train FOLDER EXPORTED EPOCHS TEXTS LR
 """
 
 import json
 import sys
-from pydoc_data.topics import topics
+from pathlib import Path
 
+import bonfire
 import torch
 import transformers
 
@@ -21,17 +22,24 @@ if action == "make":
     transformers.GPT2LMHeadModel(config).save_pretrained(folder)
     sys.exit()
 
-exported, epochs, steps, lr = rest
+exported, epochs, texts, lr = rest
 tokenizer = transformers.AutoTokenizer.from_pretrained(exported)
-texts = torch.tensor(tokenizer("\n".join(topics.values()), verbose=False).input_ids).unfold(0, 64, 64)
-valid, train = texts[:24], texts[24:]
+
+
+def tokens(paths):
+    return torch.tensor([tokenizer(path.read_text(), truncation=True, max_length=64).input_ids for path in paths])
+
+
+valid = tokens(Path(texts).glob("valid/*"))
+# The reader only supplies the order.
+order = bonfire.DataLoader(bonfire.Dataset("train/*", lambda row: row["path"], local=texts), 6, shuffle=True)
 model = transformers.AutoModelForCausalLM.from_pretrained(folder)
 optimizer = torch.optim.AdamW(model.parameters(), lr=float(lr))
 losses = []
-for epoch in range(1, int(epochs) + 1):
-    torch.manual_seed(17 + epoch)
-    for rows in torch.randint(len(train), (int(steps), 6)):
-        model(train[rows], labels=train[rows]).loss.backward()
+for _ in range(int(epochs)):
+    for paths in order:
+        batch = tokens(Path(texts, path) for path in paths)
+        model(batch, labels=batch).loss.backward()
         optimizer.step()
         optimizer.zero_grad()
     with torch.no_grad():

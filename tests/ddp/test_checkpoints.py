@@ -1,6 +1,7 @@
 """Checkpoints of PyTorch, Lightning and transformers: a script's own, the best, forked and sharded ones."""
 
 import json
+import os
 import re
 import subprocess
 from contextlib import ExitStack
@@ -60,17 +61,21 @@ def test_the_callback_for_lightning_saves_the_part_of_each_worker(tmp_path):
 
 
 def python(*arguments):
-    return subprocess.check_output(["python3", *map(str, arguments)], text=True)
+    variables = {**os.environ, "PYTHONPATH": str(ROOT / "python")}
+    return subprocess.check_output(["python3", *map(str, arguments)], env=variables, text=True)
 
 
 def test_the_fsdp_example_loses_a_worker_and_grows_again(tmp_path):
     judge, example = HERE / "judge_language_model.py", ROOT / "examples/fsdp"
     python(judge, "make", tmp_path / "tiny")
+    python(example / "make_texts.py", tmp_path / "texts", "--train=12")
     # The trial must not end before it has grown, so it has more epochs than it will train.
-    command = ["python3", "train.py", f"--model={tmp_path / 'tiny'}", "--lr=0.001", "--epochs=1000", "--steps=2"]
+    command = ["python3", "train.py", f"--model={tmp_path / 'tiny'}", "--lr=0.001", "--epochs=1000"]
     search = {"objective": {"metric": "valid.loss", "goal": "minimize"}}
     resources = {"workers": {"min": 2, "max": 3}}
-    write_spec(tmp_path, files=[str(example / "train.py")], command=command, search=search, resources=resources)
+    data = {"files": "texts", "stream": True}
+    files = [str(example / "train.py")]
+    write_spec(tmp_path, files=files, command=command, data=data, search=search, resources=resources)
 
     with coordinator(tmp_path / "data") as running, ExitStack() as stack:
         workers = [stack.enter_context(worker(running, tmp_path / f"worker-{number}")) for number in range(3)]
@@ -97,7 +102,9 @@ def test_the_fsdp_example_loses_a_worker_and_grows_again(tmp_path):
     assert log.count("saved epoch 1 with") == 1, log
     assert len(list(tmp_path.glob("checkpoint/*.distcp"))) == 3
     python(example / "export.py", tmp_path / "checkpoint", tmp_path / "model")
-    expected = json.loads(python(judge, "train", tmp_path / "tiny", tmp_path / "model", last, 2, 0.001))
+    expected = json.loads(
+        python(judge, "train", tmp_path / "tiny", tmp_path / "model", last, tmp_path / "texts", 0.001)
+    )
     losses = [point["value"] for point in points if point["key"] == "valid.loss"][:last]
     assert losses == pytest.approx(expected["losses"], rel=1e-4)
     assert expected["exported"] == pytest.approx(losses[-1], rel=1e-5)

@@ -117,13 +117,14 @@ def test_a_pytorch_script_is_paused_and_continued(with_pytorch, tmp_path):
     assert ([attempt["from_step"] for attempt in trial["attempt_history"]], trial["epochs"]) == ([0, 3], 27)
 
 
-def test_two_processes_train_on_a_shared_file(with_pytorch):
+def test_two_processes_train_on_streamed_photographs(with_pytorch):
     reader = with_pytorch
     shutil.copytree(ROOT / "examples/large-dataset", reader.path(), dirs_exist_ok=True)
     reader.open("docs/guides/multi-gpu.md")
     reader.follow()
-    # Predicting the mean gives 1.4.
-    assert document(reader, "trial show best")["value"] < 0.3
+    # Guessing gives a third.
+    assert document(reader, "trial show best")["value"] > 0.8
+    assert document(reader, "sweep show last").get("warnings", []) == []
 
 
 def test_the_notebook_loads_its_best_model(reader):
