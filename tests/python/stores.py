@@ -171,8 +171,10 @@ class StoreFleet:
     def coordinator(self, orphan_seconds=3600):
         (self.data / "address").unlink(missing_ok=True)
         place = ["--data", self.data, "--port", str(self.port), "--config", self.config(orphan_seconds)]
+        # A large log takes longer to replay.
+        limit = 180 + sum(file.stat().st_size for file in self.data.glob("log/*")) // 10**6
         self.spawn("coordinator", self.credentials, "coordinator", *place)
-        wait_until(lambda: (self.data / "address").exists() or self.processes["coordinator"].poll() is not None, 180)
+        wait_until(lambda: (self.data / "address").exists() or self.processes["coordinator"].poll() is not None, limit)
         assert (self.data / "address").exists(), self.logs()
         self.token = (self.data / "token").read_text().strip()
 
