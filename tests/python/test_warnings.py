@@ -121,3 +121,14 @@ def test_a_quiet_run_names_the_checkpoints_that_it_leaves_out(tmp_path):
     write_spec(tmp_path, command=["true"], checkpoint={"files": "last.pt"})
     done = subprocess.run([BONFIRE, "run", "tune.yaml", "--quiet"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0 and "warning: left out" in done.stderr and "last.pt" in done.stderr
+
+
+def test_a_worker_that_stalls_for_longer_than_an_epoch_says_so(tmp_path):
+    script = """kill -STOP $PPID
+for epoch in 1 2 3; do sleep 0.6; echo $epoch > last.pt; echo "Epoch $epoch loss $1"; done
+kill -CONT $PPID; sleep 0.1
+"""
+    (tmp_path / "train.sh").write_text(script)
+    spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
+    assert "stalled" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-stall"]

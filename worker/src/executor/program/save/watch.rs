@@ -7,6 +7,7 @@ mod others;
 mod progress;
 mod ranks;
 mod rival;
+mod stall;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -25,6 +26,7 @@ use self::listing::Listing;
 use self::others::{Member, Others};
 use self::progress::{Complete, Progress};
 use self::rival::Rival;
+use self::stall::Stalls;
 use super::shards::delete;
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
@@ -247,14 +249,28 @@ struct Watch {
 
 impl Watch {
     fn run(mut self, events: &Receiver<Event>) {
-        let mut next_look = Instant::now();
+        let started = Instant::now();
+        let mut next_look = started;
+        let mut stalls = Stalls::default();
         loop {
-            match events.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
-                Ok(Event::Evaluated(evaluation)) => self.add_evaluation(evaluation),
+            let event = events.recv_timeout(next_look.saturating_duration_since(Instant::now()));
+            stalls.add_delay(next_look.elapsed());
+            match event {
+                Ok(Event::Evaluated(evaluation)) => {
+                    if !evaluation.is_repeat {
+                        stalls.add_evaluation();
+                    }
+                    self.add_evaluation(evaluation);
+                }
                 Ok(Event::Moved(time)) => self.progress.add_move(time),
                 Ok(Event::Hurried) => self.progress.hurry(),
                 Ok(Event::Signalled) => self.progress.interrupt(),
-                Ok(Event::Ended(exit)) => return self.finish(exit),
+                Ok(Event::Ended(exit)) => {
+                    if let Some(warning) = stalls.warning(started.elapsed()) {
+                        self.outbox.warn("checkpoint-stall", &warning);
+                    }
+                    return self.finish(exit);
+                }
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
                     let pause = self.look(true);
