@@ -9,6 +9,7 @@ use crate::id::{LogIndex, SweepId, WallMs};
 
 /// Maximum number of recorded actions of a sweep. The oldest ones are removed.
 const ACTS_MAX: usize = 100;
+pub(super) const SUBMITTED: &str = "submitted";
 
 /// An action of a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +25,7 @@ pub struct Act {
 pub fn act_of(command: &Command) -> Option<(Option<SweepId>, String, WallMs)> {
     let text = |text: &str| text.to_owned();
     Some(match command {
-        Command::SubmitSweep { at, .. } => (None, text("submitted"), *at),
+        Command::SubmitSweep { at, .. } => (None, text(SUBMITTED), *at),
         Command::ControlSweep { sweep, action, at } => {
             let what = match action {
                 SweepAction::Pause | SweepAction::SetAside => "paused",
@@ -70,7 +71,12 @@ impl Cluster {
         command: Command,
     ) -> Vec<Effect> {
         let act = act_of(&command);
+        let next = SweepId(self.sweeps.next);
         let effects = self.apply_one(index, command);
+        // A repeated submission creates no sweep, and so changes no owner.
+        if let Some(created) = self.sweeps.all.get_mut(&next) {
+            created.owner = Some(by.as_str().into());
+        }
         let is_refused = effects.iter().any(|e| matches!(e, Effect::Refused(_)));
         let created = effects.iter().find_map(|effect| match effect {
             Effect::SweepCreated { sweep } => Some(*sweep),

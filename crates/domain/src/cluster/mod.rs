@@ -25,6 +25,7 @@ mod history;
 mod kept;
 mod library;
 mod outranked;
+mod owners;
 mod population;
 mod postponed;
 mod preempt;

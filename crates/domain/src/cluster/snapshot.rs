@@ -28,6 +28,8 @@ const POSTPONED: u16 = 9;
 const RESTORE: u16 = 7;
 /// Tag of the section with the trials whose checkpoints `checkpoint.keep.trials` has deleted.
 const OUTRANKED: u16 = 4;
+/// Tag of the section with the owners that the recorded actions on sweeps do not show.
+const OWNERS: u16 = 17;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -89,6 +91,7 @@ impl Cluster {
         let mark = Some(self.sweeps.restore_mark).filter(|mark| mark.0 != 0);
         newer.extend(mark.map(|mark| (RESTORE, postcard::to_stdvec(&mark).unwrap_or_default())));
         newer.extend(section(OUTRANKED, &self.outranked()));
+        newer.extend(section(OWNERS, &self.underivable_owners()));
         let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
@@ -140,6 +143,7 @@ impl Cluster {
         if format != WITHOUT_ACTS {
             let (acts, rest) = postcard::take_from_bytes(rest).map_err(damaged)?;
             cluster.sweeps.acts = acts;
+            cluster.derive_owners();
             let (steering, rest): (Vec<(SweepId, Steering)>, _) = match format {
                 WITH_STEERING.. => postcard::take_from_bytes(rest).map_err(damaged)?,
                 _ => (Vec::new(), rest),
@@ -162,6 +166,7 @@ impl Cluster {
                     POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
                     RESTORE => cluster.sweeps.restore_mark = decode_whole(bytes)?,
                     OUTRANKED => cluster.set_outranked(decode_whole(bytes)?),
+                    OWNERS => cluster.set_owners(decode_whole(bytes)?),
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }

@@ -125,6 +125,9 @@ pub struct Sweep {
     /// Trials whose checkpoints `checkpoint.keep.trials` has deleted. Stored in the same way.
     #[serde(skip)]
     pub(crate) outranked: BTreeSet<u32>,
+    /// See `owners.rs`.
+    #[serde(skip)]
+    pub(crate) owner: Option<Arc<str>>,
 }
 
 impl Sweep {
@@ -414,6 +417,7 @@ impl Cluster {
             steering: Steering::default(),
             kept: Kept::default(),
             outranked: BTreeSet::new(),
+            owner: None,
         };
         self.sweeps.insert(sweep, self.applied);
         Ok(vec![Effect::SweepCreated { sweep: id }])

@@ -1,5 +1,7 @@
 //! Inputs and actions of the leader.
 
+use std::collections::BTreeMap;
+
 use bonfire_search::Assignment;
 
 use crate::ability::Abilities;
@@ -66,6 +68,8 @@ pub enum Input {
     AskWithdrawn { sweep: SweepId, request: u64 },
     /// These blobs have been deleted on all nodes.
     BlobsDeleted { chunks: Vec<Digest> },
+    /// How many GPUs the trials of each user may have at a time. Users without an entry have no limit.
+    GpuLimits(BTreeMap<String, u32>),
 }
 
 /// What the leader wants to be done.

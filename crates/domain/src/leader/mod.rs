@@ -141,6 +141,8 @@ pub struct Leader {
     moving: BTreeSet<AttemptId>,
     /// Attempts on several workers that only have to evaluate and save.
     finishing: BTreeSet<AttemptId>,
+    /// See [`Input::GpuLimits`].
+    gpu_limits: BTreeMap<String, u32>,
 }
 
 impl Leader {
@@ -165,6 +167,7 @@ impl Leader {
             probed: BTreeMap::new(),
             taken_back: BTreeMap::new(),
             moving: BTreeSet::new(),
+            gpu_limits: BTreeMap::new(),
         };
         let grace = Now(time.now.0.saturating_add(config.start_grace_ms));
         for worker in cluster.workers() {
@@ -279,7 +282,16 @@ impl Leader {
                 self.deleting = false;
                 vec![self.report_deleted(chunks)]
             }
+            Input::GpuLimits(limits) => {
+                self.gpu_limits = limits;
+                vec![]
+            }
         }
+    }
+
+    /// How many GPUs the trials of this owner of sweeps may have at a time, if there is a limit.
+    pub fn gpu_limit(&self, owner: Option<&str>) -> Option<u32> {
+        self.gpu_limits.get(owner?).copied()
     }
 
     fn propose(&mut self, commands: Vec<Command>, pending: Pending) -> Action {
