@@ -398,14 +398,15 @@ def _write(line: dict[str, Any]) -> None:
 
 
 def _warn(topic: str, text: str) -> None:
-    """Once for each topic: in the log, and in a trial also as a warning of its sweep."""
+    """Once for each topic. In a trial, the worker adds it to the log and to the warnings of the sweep."""
     if topic in _warned or not _is_first():
         return
     _warned.add(topic)
-    print(f"warning: {text}", file=sys.stderr, flush=True)
-    if _metrics is not None:
-        with _metrics.open("a", encoding="utf-8") as file:
-            file.write(json.dumps({"bonfire": {"warning": [topic, text]}}) + "\n")
+    if _metrics is None:
+        print(f"warning: {text}", file=sys.stderr, flush=True)
+        return
+    with _metrics.open("a", encoding="utf-8") as file:
+        file.write(json.dumps({"bonfire": {"warning": [topic, text]}}) + "\n")
 
 
 def _plain(value: Any) -> Any:

@@ -9,7 +9,7 @@ import functools
 import os
 import random
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -65,6 +65,7 @@ class DataLoader:
         self._saved: Mapping[str, Any] | None = None
         self._looks = 0
         _watch_accelerate()
+        _correct_lightning()
 
     @property
     def epoch(self) -> int:
@@ -320,3 +321,26 @@ def _watch_accelerate() -> None:
 
     vars(warn_and_prepare)["is_watched"] = True
     accelerator.prepare = warn_and_prepare
+
+
+def _correct_lightning() -> None:
+    """For a mean with `sync_dist`, Lightning averages the processes' numbers of rows as integers.
+
+    That is only right if they are equal, which they are with PyTorch's repeated rows.
+    """
+    for package in ("lightning.pytorch", "pytorch_lightning"):
+        name = f"{package}.trainer.connectors.logger_connector.result"
+        metric = getattr(sys.modules.get(name), "_ResultMetric", None)
+        if metric and not hasattr(metric.compute, "is_watched"):
+            metric.compute = _with_fractions(metric.compute)
+
+
+def _with_fractions(compute: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    @functools.wraps(compute)
+    def convert_and_compute(self: Any) -> Any:
+        if hasattr(self, "cumulated_batch_size"):
+            self.cumulated_batch_size = self.cumulated_batch_size.to(self.value.dtype)
+        return compute(self)
+
+    vars(convert_and_compute)["is_watched"] = True
+    return convert_and_compute

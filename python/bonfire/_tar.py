@@ -71,6 +71,8 @@ def _members(content: bytes | mmap.mmap) -> Iterator[tuple[int, str, int, int]]:
                 yield begin, name.decode(errors="surrogateescape"), start, size
             begin, extended = following, {}
         at = following
+    if at < length and content[at]:
+        raise ValueError("it ends within a header")
 
 
 def _name(content: bytes | mmap.mmap, at: int) -> bytes:

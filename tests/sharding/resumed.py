@@ -46,6 +46,8 @@ def begin_step(step, numbers):
 
 
 def with_ddp():
+    import accelerate
+
     if "RANK" in os.environ:
         dist.init_process_group("gloo")
     model, step = Model(), 0
@@ -70,13 +72,11 @@ def with_ddp():
     total = sum(batch.sum() for batch in valid)
     if PROCESSES > 1:
         dist.all_reduce(total)
-    bonfire.log(step=step, total=total)
+    bonfire.log(epoch=EPOCHS, step=step, total=total)
     note("warnings", sorted(bonfire._warned))
     # Two mistakes, at which the warnings are aimed.
     bonfire.log(step=step, own=sum(batch.sum() for batch in valid))
     if PROCESSES > 1:
-        import accelerate
-
         accelerate.Accelerator(cpu=True).prepare(bonfire.DataLoader(data))
         dist.barrier()
 

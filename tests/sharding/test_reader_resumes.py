@@ -11,7 +11,7 @@ from pathlib import Path
 import needs
 import pytest
 import reader_data
-from fleet import BONFIRE, fleet
+from fleet import BONFIRE, Fleet
 from own_checkpoints import write_spec
 from waiting import wait_until
 
@@ -36,16 +36,25 @@ def batches(folder, processes):
 
 
 @contextmanager
-def worker(running, folder):
-    access = ["--coordinator", running.url.removeprefix("http://"), "--token-file", running.data / "token"]
-    with subprocess.Popen(
-        [BONFIRE, "worker", "--slots=1", "--name", folder.name, "--data", folder, *access]
-    ) as process:
+def background(*arguments):
+    with subprocess.Popen([BONFIRE, *arguments]) as process:
         try:
-            wait_until(lambda: folder.name in running.run("fleet", "list"), process=process)
             yield process
         finally:
             process.terminate()
+
+
+def start_fleet(stack, folder):
+    """A coordinator, and the processes of its three workers."""
+    coordinator = stack.enter_context(background("coordinator", "--port=0", "--data", folder / "fleet"))
+    wait_until((folder / "fleet/address").exists, process=coordinator)
+    running = Fleet(folder / "fleet")
+    access = ["--coordinator", running.url.removeprefix("http://"), "--token-file", running.data / "token"]
+    names = [f"worker-{number}" for number in range(3)]
+    commands = (["worker", "--slots=1", "--name", name, "--data", folder / name, *access] for name in names)
+    workers = [stack.enter_context(background(*command)) for command in commands]
+    wait_until(lambda: all(name in running.run("fleet", "list") for name in names))
+    return running, workers
 
 
 @pytest.mark.parametrize("library", SAVED)
@@ -66,10 +75,11 @@ def test_two_workers_go_on_with_the_batches_of_a_run_by_hand(tmp_path, library):
         command=[str(python), script.name, library, str(tmp_path)],
         files=[str(script), reader_data.__file__],
         data={"files": "data", "stream": True},
+        train={"epochs": 3},
         resources={"workers": {"min": 2, "max": 3}},
     )
-    with fleet(tmp_path / "fleet", "--workers=0") as running, ExitStack() as stack:
-        workers = [stack.enter_context(worker(running, tmp_path / f"worker-{number}")) for number in range(3)]
+    with ExitStack() as stack:
+        running, workers = start_fleet(stack, tmp_path)
         trial = running.run("sweep", "submit", str(tmp_path / "tune.yaml")).strip() + "/0"
 
         def document(*arguments):
