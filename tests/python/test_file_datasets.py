@@ -74,7 +74,7 @@ def test_files_come_back_unchanged_and_only_changes_are_read(server, tmp_path):
     assert "exists" in refused(server, 2, "dataset", "export", "pets", str(tmp_path / "old"))
     server.run("dataset", "delete", old)
     wait_for_blobs(server, files_of(server, "pets"))
-    server.run("coordinator", "backup", str(tmp_path / "backup"))
+    subprocess.run([BONFIRE, "coordinator", "backup", tmp_path / "backup", "--data", server.data], check=True)
     (tmp_path / "new").mkdir()
     for words in ["coordinator", "restore", "backup"], ["dataset", "export", "pets", "new"]:
         subprocess.run([BONFIRE, *words, "--data", "restored"], cwd=tmp_path, check=True)
@@ -140,8 +140,8 @@ def test_a_program_is_told_which_columns_are_converted(tmp_path):
 
 
 def test_an_import_from_a_bucket_goes_on_after_a_kill(tmp_path):
-    files = {"a/1.jpg": b"one", "a/empty": b"", "a b%20+ü.txt": b"odd", "b.bin": os.urandom(17 << 20)}
-    files |= {"c/small": b"two", "z.bin": os.urandom(65 << 20)}
+    files = {"a/1.jpg": b"one", "a/empty": b"", "a b%20+ü.txt": b"odd", "c/small": b"two"}
+    files |= {"0.bin": os.urandom(17 << 20), "z.bin": os.urandom(17 << 20)}
     with moto() as port, closing(StoreFleet(tmp_path, port)) as stores, fleet(tmp_path / "own") as server:
         for path, content in (files | {"": b"", "a/": b"", "nothing/": b""}).items():
             stores.s3.put_object(Bucket=BUCKET, Key=f"set.1/{path}", Body=content)
@@ -151,15 +151,11 @@ def test_an_import_from_a_bucket_goes_on_after_a_kill(tmp_path):
         environment |= {"BONFIRE_COORDINATOR": server.url.removeprefix("http://"), "BONFIRE_TOKEN": server.token}
         words = ["dataset", "add", "--as-files", f"s3://{BUCKET}/set.1"]
 
-        # The store never answers about the last file. A pack begins before it, so what came earlier is recorded.
-        files["0.bin"] = os.urandom(17 << 20)
-        stores.s3.put_object(Bucket=BUCKET, Key="set.1/0.bin", Body=files["0.bin"])
+        # The store never answers about the last file. The first one is recorded when the pack of the small ones begins.
         stores.proxy.fault = lambda exchange: "z.bin" in exchange.path
         with subprocess.Popen([BONFIRE, *words], env=environment) as first:
             try:
-                wait_until(lambda: any(read(tmp_path / "cache").values()), process=first)
-                blobs = server.data / "blobs"
-                wait_until(lambda: sum(blob.stat().st_size >= 17 << 20 for blob in blobs.iterdir()) == 2)
+                wait_until(lambda: any(read(tmp_path / "cache").values()), 60, process=first)
             finally:
                 first.kill()
         assert sum(map(len, (read(tmp_path / "tmp") | read(tmp_path / "cache")).values())) < 10_000

@@ -272,11 +272,7 @@ fn do_jobs(
             Job::Upload(pack) => {
                 store.put(pack)?;
             }
-            Job::Record(entries) => {
-                for frame in encode(entries)? {
-                    journal.add(&frame)?;
-                }
-            }
+            Job::Record(entries) => journal.add(&encode(entries)?)?,
         }
     }
     Ok(())

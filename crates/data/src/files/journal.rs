@@ -26,9 +26,15 @@ impl FrameWriter {
         Ok(FrameWriter { file, path })
     }
 
-    pub fn add(&mut self, frame: &[u8]) -> Result<(), DataError> {
-        let head = [(frame.len() as u64).to_le_bytes(), checksum(frame)];
-        let written = self.file.write_all(&[head.as_flattened(), frame].concat());
+    /// Appends frames with one write.
+    pub fn add(&mut self, frames: &[Vec<u8>]) -> Result<(), DataError> {
+        let mut bytes = Vec::new();
+        for frame in frames {
+            bytes.extend_from_slice(&(frame.len() as u64).to_le_bytes());
+            bytes.extend_from_slice(&checksum(frame));
+            bytes.extend_from_slice(frame);
+        }
+        let written = self.file.write_all(&bytes);
         written.map_err(|e| DataError::write(&self.path, e))
     }
 }

@@ -16,7 +16,7 @@ use super::{Listed, Pack, Source};
 use crate::error::DataError;
 
 /// How often a file is read before the import gives up, if it changes each time.
-const READS_MAX: usize = 3;
+const READS_MAX: usize = 4;
 /// A pack of a large file is read in this many ranges at once.
 const RANGES: u64 = 8;
 
@@ -90,16 +90,6 @@ impl Packer<'_> {
     /// Adds a file that is large, or has changed since it was listed. All its bytes are from one state of it.
     fn add_alone(&mut self, mut file: Listed, earlier: Vec<Entry>) -> Result<(), DataError> {
         for _ in 0..READS_MAX {
-            let Some(now) = self.source.find(&file.path)? else {
-                // In a bucket, an empty object without a file is the mark of a folder.
-                let (count, first) = &mut self.tally.gone;
-                *count += usize::from(file.bytes > 0);
-                if first.is_empty() && file.bytes > 0 {
-                    *first = file.path;
-                }
-                return Ok(());
-            };
-            file = now;
             if file.bytes <= self.limits.small_bytes {
                 if let Some(content) = read_small(self.source, &file)? {
                     return self.add_small(content, earlier);
@@ -108,6 +98,17 @@ impl Packer<'_> {
                 self.count_read(file.bytes);
                 return self.push(entry);
             }
+            let Some(now) = self.source.find(&file.path)? else {
+                // In a bucket, an empty object that cannot be found is the mark of a folder.
+                if file.bytes > 0 {
+                    self.tally.gone.0 += 1;
+                    if self.tally.gone.0 == 1 {
+                        self.tally.gone.1 = file.path;
+                    }
+                }
+                return Ok(());
+            };
+            file = now;
         }
         Err(DataError::source(
             &Path::new(&self.source.name()).join(&file.path),

@@ -305,7 +305,7 @@ fn a_file_that_changes_during_the_import_is_not_mixed() {
     let change = |file: &Listed, offset: u64| {
         let path = file.path.as_str();
         match files.get(path) {
-            None => fs::remove_file(world.path(path)).unwrap(),
+            None => drop(fs::remove_file(world.path(path))),
             Some(new) if path != "large" || offset == 80_000 => {
                 if fs::read(world.path(path)).unwrap() != *new {
                     world.write(path, new);
