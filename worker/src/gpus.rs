@@ -12,7 +12,9 @@ mod toolkit;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use bonfire_domain::placement::{GpuSupport, SLOTS_PER_GPU, is_mig_slice};
+use bonfire_domain::placement::{
+    GPU_MEMORY, GPU_MODEL, GpuSupport, SLOTS_PER_GPU, describe_gpu, is_mig_slice,
+};
 use bonfire_engine::HAS_GPU;
 
 use crate::machine::slurm::SlurmJob;
@@ -187,6 +189,10 @@ fn configured(all: &[Gpu], names: &[String]) -> Result<Vec<Gpu>, String> {
 pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
     let supports = gpus.iter().flat_map(|gpu| gpu.support.labels(&gpu.device));
     let mut labels: BTreeMap<String, String> = supports.collect();
+    labels.extend(
+        gpus.iter()
+            .flat_map(|gpu| describe_gpu(&gpu.device, gpu.name.clone(), gpu.memory)),
+    );
     let mut add = |key: &str, value: &dyn Fn(&Gpu) -> Option<String>| {
         let mut values: Vec<String> = gpus.iter().filter_map(value).collect();
         values.sort(); // with MIG, the names of the slices alternate
@@ -195,8 +201,8 @@ pub fn labels(gpus: &[Gpu]) -> BTreeMap<String, String> {
             labels.insert(key.to_owned(), values.join(", "));
         }
     };
-    add("gpu", &|gpu| gpu.name.clone());
-    add("gpu-memory", &|gpu| {
+    add(GPU_MODEL, &|gpu| gpu.name.clone());
+    add(GPU_MEMORY, &|gpu| {
         Some(format!("{} GiB", gpu.memory? >> 30))
     });
     add("gpu-driver", &|gpu| gpu.driver.clone());

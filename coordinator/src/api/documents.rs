@@ -425,12 +425,16 @@ pub(crate) async fn fleet_document(context: &Context) -> Result<(FleetDocument, 
         let lost = view
             .leader
             .map(|leader| view::lost_workers(view.cluster, leader));
+        let away = view
+            .leader
+            .map(|leader| view::away_workers(view.cluster, leader));
         let document = FleetDocument {
             leader: is_leading.then_some(own_id),
             term: view.term,
             nodes: nodes.into_iter().map(node).collect(),
             workers: view::workers(view.cluster, view.leader),
             lost: lost.unwrap_or_default(),
+            away: away.unwrap_or_default(),
             notices: conditions.notices(view),
             pools: conditions.pools,
             settings: bonfire_domain::settings::known(),

@@ -24,7 +24,13 @@ pub(crate) async fn admit(
     let read = app.read_local(move |view| {
         let text = |version: Option<Digest>| view.cluster.library().version_text(version?);
         let workers = view.cluster.workers().map(|worker| &worker.info);
-        let workers = workers.map(|info| (info.memory, info.numerics.as_str()));
+        let away = view
+            .leader
+            .iter()
+            .flat_map(|leader| leader.away_workers(view.cluster));
+        let workers = workers
+            .chain(away)
+            .map(|info| (info.memory, info.numerics.as_str()));
         let manifests = [dataset, valid].map(|version| text(version).map(str::to_owned));
         let problems = data_files_problems(&spec, view.cluster.library());
         (spec, problems, manifests, Workers::new(workers, has_pools))

@@ -51,11 +51,19 @@ const KNOWN: &[Ability] = &[
         is_needed: |spec| spec.file_sources().next().is_some(),
         lack: "give programs unchanged files (data.files): upgrade them",
     },
+    Ability::optional(ANY_SLOTS),
+    Ability::optional(RAISED_LIMITS),
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 
 /// Each member of a program uploads its own files of a shared checkpoint. If one member lacks this, the first one collects all files.
 pub const DIRECT_UPLOADS: &str = "direct-uploads";
+
+/// A member may have slots that are not adjacent.
+pub const ANY_SLOTS: &str = "any-slots";
+
+/// It takes higher limits for an attempt that runs.
+pub const RAISED_LIMITS: &str = "raised-limits";
 
 struct Ability {
     name: &'static str,

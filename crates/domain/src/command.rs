@@ -13,6 +13,7 @@ use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::{WorkerEvent, WorkerInfo};
 use crate::origin::Origin;
+use crate::placement::Place;
 use crate::settings;
 use crate::spec::{Limits, Spec};
 
@@ -253,6 +254,14 @@ pub enum Command {
         before: Digest,
         blob: BlobRef,
     },
+    /// Like `StartGroup`, also for one member, if the slots of a member are not adjacent.
+    StartScattered {
+        id: AttemptId,
+        places: Vec<Place>,
+        at: WallMs,
+    },
+    /// No trial of a sweep runs, so the time until the next one starts does not count towards `search.limit.time`.
+    StopClock { sweep: SweepId, at: WallMs },
 }
 
 /// A trial that has the parameters of another one, and a new seed.

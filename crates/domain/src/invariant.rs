@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use crate::cluster::{Cluster, QUEUE_PER_SLOT, Sweep, Trial, TrialState};
+use crate::cluster::{Cluster, QUEUE_PER_SLOT, Sweep, Trial, TrialState, WorkerState};
 use crate::effect::Effect;
 use crate::id::{Digest, SlotId, TrialId};
 
@@ -60,6 +60,7 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
                 return broken("I4", format!("slot {slot:?} has {} attempts", queue.len()));
             }
         }
+        check_places(cluster, worker)?;
         for (slot, attempt) in worker.attempts() {
             let slot = SlotId {
                 worker: worker.id(),
@@ -86,6 +87,26 @@ pub fn check_all(cluster: &Cluster) -> Result<(), Broken> {
         check_sweep(cluster, sweep, &occupied)?;
     }
     check_references(cluster)
+}
+
+/// Only attempts with a single slot share it, and no slots are stored for a member that has ended.
+fn check_places(cluster: &Cluster, worker: &WorkerState) -> Result<(), Broken> {
+    let mut is_single = BTreeMap::new();
+    for (id, _, place) in cluster.places_on(worker) {
+        let single = place.slots.len() == 1;
+        for slot in place.slots {
+            if is_single
+                .insert(slot, single)
+                .is_some_and(|other| !(other && single))
+            {
+                return broken("I4", format!("{id:?} has {slot:?}, which is taken"));
+            }
+        }
+    }
+    match worker.scattered.keys().find(|id| !worker.has_attempt(**id)) {
+        Some(id) => broken("I4", format!("{id:?} has ended, and still has slots")),
+        None => Ok(()),
+    }
 }
 
 fn check_sweep(

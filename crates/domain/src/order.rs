@@ -14,6 +14,7 @@ use crate::dataset::BlobRef;
 use crate::fault::AttemptEnd;
 use crate::id::{AttemptId, Digest, Slot, SlotId, WorkerId};
 use crate::job::JobTime;
+use crate::spec::AttemptLimits;
 
 pub use loading::{Activity, Loading};
 
@@ -51,7 +52,11 @@ pub struct StartOrder {
     pub id: AttemptId,
     /// `digits-k2f/17`, for logs and paths.
     pub label: String,
+    /// The first one, if the member has several.
     pub slot: Slot,
+    /// For each member on this worker whose slots are not adjacent: all of them. Only for workers with
+    /// [`ANY_SLOTS`](crate::ability::ANY_SLOTS).
+    pub scattered: Vec<Vec<Slot>>,
     /// The canonical spec of the sweep. With `parameters` filled in, it is that of the trial.
     pub spec: String,
     pub parameters: Assignment,
@@ -132,6 +137,11 @@ pub enum Order {
     /// Like `Stop` without a checkpoint, because another member has failed. This one keeps its files as if it had failed itself.
     StopAfterFailure {
         id: AttemptId,
+    },
+    /// The limits of its sweep after an edit. The attempt takes those that are higher than its own.
+    RaiseLimits {
+        id: AttemptId,
+        limits: AttemptLimits,
     },
 }
 

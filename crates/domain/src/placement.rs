@@ -1,27 +1,37 @@
 //! Decides where trials can run, and explains why not.
+//!
+//! A member of an attempt gets any free slots of one worker that has the memory for it. All GPUs of an attempt are of one model. Of the
+//! workers with room, the one with the fewest idle GPUs comes first.
 
 mod gpu;
+mod load;
 mod needs;
-mod reservation;
+mod room;
 mod skip;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ability::Abilities;
+use crate::ability::{ANY_SLOTS, Abilities};
 use crate::cluster::{Cluster, QUEUE_PER_SLOT, WorkerState};
 use crate::command::Admission;
-use crate::id::{Slot, SlotId, WorkerId};
+use crate::id::{SlotId, WorkerId};
 use crate::numerics;
-use crate::order::WorkerInfo;
+use crate::order::{SlotInfo, WorkerInfo};
 use crate::select::DEPLOYMENT;
-use crate::spec::{DeviceSpec, EngineSpec, ModelSpec, Spec};
+use crate::spec::{EngineSpec, ModelSpec, Spec};
+use room::{Free, Kind, Rules, kinds, lack_of_device, members_in_memory};
 
-pub use gpu::{GpuSupport, is_gpu_label, is_mig_slice, numerics_class, trains_on_gpu};
+pub use gpu::{
+    GPU_MEMORY, GPU_MODEL, GpuSupport, describe_gpu, is_gpu_label, is_mig_slice, numerics_class,
+    trains_on_gpu,
+};
+pub use load::{Load, Place};
 pub use needs::Needs;
-pub use reservation::{decide_reservation, has_idle_slot};
-pub use skip::Skip;
+pub use room::{is_place_for, slots_needed};
+pub use skip::{Busy, Skip};
 
 /// Label of workers that run users' programs. Old workers lack it, and cannot run programs.
 pub const PROGRAMS: &str = "programs";
@@ -43,241 +53,265 @@ pub const CPU: &str = "cpu";
 /// A GPU is offered as several slots, so that programs can share it.
 pub const SLOTS_PER_GPU: usize = 4;
 
-/// Number of attempts on each slot, including proposed ones.
-pub type Load = BTreeMap<SlotId, usize>;
+/// The places that are free for the members of a spec.
+struct Found<'a> {
+    /// The best one first.
+    free: Vec<Free<'a>>,
+    /// For how many members each worker has memory left.
+    memory: BTreeMap<WorkerId, usize>,
+}
 
-/// The slots where attempts of this spec can start now: for each attempt, one slot for each member. Slots with the fewest attempts come
-/// first. `may_queue`: an attempt may wait behind a running one.
+/// Where attempts of this spec can start now, the best first: for each attempt, a place for each member. They all fit at once.
+///
+/// - `may_queue`: an attempt may wait behind a running one.
+/// - `usable`: other workers are skipped.
 ///
 /// # Errors
-/// As [`free_slots`], and [`Skip::TooFew`].
+/// If there is none: the most informative [`Skip`]. Only with [`Skip::AllBusy`] and [`Skip::TooFew`] can the end of an attempt help.
 pub fn decide_starts(
     cluster: &Cluster,
     abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     may_queue: bool,
-    reachable: impl Fn(&WorkerState) -> bool,
-) -> Result<Vec<Vec<SlotId>>, Skip> {
-    let mut slots = free_slots(cluster, abilities, spec, load, may_queue, reachable)?;
-    let resources = &spec.resources;
-    let members_min = usize::from(resources.min_workers());
-    let members_max = usize::from(resources.workers);
-    if members_max == 1 {
-        return Ok(slots.into_iter().map(|slot| vec![slot]).collect());
+    usable: impl Fn(&WorkerState) -> bool,
+) -> Result<Vec<Vec<Place>>, Skip> {
+    let Found {
+        mut free,
+        mut memory,
+    } = find_free(cluster, abilities, spec, load, may_queue, usable)?;
+    let members_min = usize::from(spec.resources.min_workers());
+    let workers = usize::from(spec.resources.workers);
+    if workers == 1 {
+        let places = within_memory(free, memory).into_iter();
+        return Ok(places.map(|place| vec![place]).collect());
     }
-    let mut free = 0;
-    let mut starts: Vec<Vec<SlotId>> = Vec::new();
-    while let Some(first) = slots.first().copied() {
-        let is_alike = |slot: &SlotId| can_train_together(cluster, spec, first, *slot);
-        let (mut alike, others): (Vec<SlotId>, Vec<SlotId>) = slots.into_iter().partition(is_alike);
-        free = free.max(alike.len());
+    let mut most = 0;
+    let mut starts: Vec<Vec<Place>> = Vec::new();
+    while let Some(best) = free.first() {
+        let (model, first) = (best.model, best.place.first());
+        let is_alike = |other: &Free<'_>| {
+            other.model == model && has_same_numerics(cluster, spec, first, other.place.first())
+        };
+        let (alike, others): (Vec<_>, Vec<_>) = free.into_iter().partition(is_alike);
+        let mut alike = within_memory(alike, memory.clone());
+        most = most.max(alike.len());
         // Fewer members are possible if the spec allows it.
         loop {
-            let size = alike.len().clamp(members_min, members_max);
+            let size = alike.len().clamp(members_min, workers);
             let Some(group) = take_group(&mut alike, size) else {
                 break;
             };
+            for place in &group {
+                memory.entry(place.worker).and_modify(|left| *left -= 1);
+            }
             starts.push(group);
         }
-        slots = others;
+        free = others;
     }
+    starts.sort_by_key(|group| Reverse(group.len()));
     match starts.is_empty() {
         true => Err(Skip::TooFew {
-            free,
+            free: most,
             wanted: members_min,
         }),
         false => Ok(starts),
     }
 }
 
-/// The slots that can take one more member of an attempt, which already runs on the slot `beside`. Those with the fewest attempts come
-/// first.
+/// The places for further members of an attempt that already runs on the slot `beside`, the best first.
 pub fn decide_joins(
     cluster: &Cluster,
     abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     beside: SlotId,
-    reachable: impl Fn(&WorkerState) -> bool,
-) -> Vec<SlotId> {
-    let slots = free_slots(cluster, abilities, spec, load, false, reachable);
-    let mut slots = slots.unwrap_or_default();
-    slots.retain(|slot| can_train_together(cluster, spec, beside, *slot));
-    slots
-}
-
-/// Whether two slots may train a trial together. Built-in models need the same numerics class, for bit-identical results.
-fn can_train_together(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId) -> bool {
-    let class = |id: SlotId| {
-        Some(numerics_class(
-            &cluster.worker(id.worker)?.info,
-            spec,
-            id.slot,
-        ))
+    usable: impl Fn(&WorkerState) -> bool,
+) -> Vec<Place> {
+    let found = find_free(cluster, abilities, spec, load, false, usable);
+    let (Ok(Found { mut free, memory }), Some(worker)) = (found, cluster.worker(beside.worker))
+    else {
+        return Vec::new();
     };
-    match (class(one), class(other)) {
-        _ if spec.program.is_some() => true,
-        (Some(one), Some(other)) => numerics::is_same(&one, &other),
-        _ => false,
-    }
+    let slot = worker.info.slots.get(usize::from(beside.slot.0));
+    let model = slot.map_or("", |slot| gpu::model(&worker.info.labels, &slot.device));
+    free.retain(|other| {
+        (other.model.is_empty() || other.model == model)
+            && has_same_numerics(cluster, spec, beside, other.place.first())
+    });
+    within_memory(free, memory)
 }
 
-/// Chooses free slots for a group. Programs expect the same number of members on each machine, so this uses as few machines as possible
-/// with equal numbers, or else those with the most free slots. Slots of one machine are consecutive.
-fn take_group(free: &mut Vec<SlotId>, wanted: usize) -> Option<Vec<SlotId>> {
-    if free.len() < wanted {
-        return None;
-    }
-    let mut by_worker: BTreeMap<WorkerId, Vec<SlotId>> = BTreeMap::new();
-    for slot in free.iter() {
-        by_worker.entry(slot.worker).or_default().push(*slot);
-    }
-    let mut machines: Vec<Vec<SlotId>> = by_worker.into_values().collect();
-    machines.iter_mut().for_each(|slots| slots.sort_unstable());
-    let divisors = (1..=wanted).filter(|count| wanted.is_multiple_of(*count));
-    let mut even = divisors.filter_map(|count| {
-        let each = wanted / count;
-        let mut fit: Vec<&Vec<SlotId>> = machines.iter().filter(|m| m.len() >= each).collect();
-        fit.sort_by_key(|slots| slots.len()); // keeps the larger machines free
-        let chosen = fit.iter().take(count).flat_map(|slots| &slots[..each]);
-        (fit.len() >= count).then(|| chosen.copied().collect::<Vec<SlotId>>())
-    });
-    let group = even.next().unwrap_or_else(|| {
-        machines.sort_by_key(|slots| std::cmp::Reverse(slots.len()));
-        machines.concat().into_iter().take(wanted).collect()
-    });
-    free.retain(|slot| !group.contains(slot));
-    Some(group)
-}
-
-/// The slots that can take one member of an attempt now, those with the fewest attempts first.
-///
-/// `may_queue`: an attempt may wait behind a running one. `load`: number of attempts on each slot. Workers for which `reachable` is false
-/// are skipped.
+/// The free places for one member.
 ///
 /// # Errors
 /// If there is none: the most informative [`Skip`].
-fn free_slots(
-    cluster: &Cluster,
+fn find_free<'a>(
+    cluster: &'a Cluster,
     abilities: impl Fn(WorkerId) -> Abilities,
     spec: &Spec,
     load: &Load,
     may_queue: bool,
-    reachable: impl Fn(&WorkerState) -> bool,
-) -> Result<Vec<SlotId>, Skip> {
-    let attempts_max = if may_queue { QUEUE_PER_SLOT } else { 1 };
-    let mut skip = Skip::NoWorkers;
-    let mut busy = 0;
-    let mut found: Vec<(usize, SlotId)> = Vec::new();
+    usable: impl Fn(&WorkerState) -> bool,
+) -> Result<Found<'a>, Skip> {
+    let attempts_max = match may_queue && !takes_several(spec) {
+        true => QUEUE_PER_SLOT,
+        false => 1,
+    };
+    let by_model =
+        has_several_gpus(spec) && !must_mix_models(spec, cluster.workers().map(|w| parts(&w.info)));
+    let (mut free, mut memory) = (Vec::new(), BTreeMap::new());
+    let (mut skip, mut busy, mut lacks_memory) = (Skip::NoWorkers, 0, false);
     for worker in cluster.workers() {
-        if let Err(why) = check_worker(worker, abilities(worker.id()), spec) {
+        let (info, abilities) = (&worker.info, abilities(worker.id()));
+        if let Err(why) = check_worker(worker, abilities, spec) {
             skip = skip.max(why);
             continue;
         }
-        if !reachable(worker) {
+        if !usable(worker) {
             continue;
         }
-        let slots = &worker.info.slots;
-        let mut first = 0;
-        while first < slots.len() {
-            let id = |slot: usize| SlotId {
-                worker: worker.id(),
-                slot: Slot(slot as u16),
-            };
-            let attempts = |slot: usize| load.get(&id(slot)).copied().unwrap_or(0);
-            match check_slot(spec, &worker.info.labels, slots, first) {
-                Err(why) => {
-                    skip = skip.max(why);
-                    first += 1;
-                }
-                Ok(1) if attempts(first) < attempts_max => {
-                    found.push((attempts(first), id(first)));
-                    first += 1;
-                }
-                Ok(count) if count > 1 && (first..first + count).all(|s| attempts(s) == 0) => {
-                    found.push((0, id(first)));
-                    first += count;
-                }
-                Ok(_) => {
-                    busy += 1;
-                    first += 1;
-                }
+        let kinds = match kinds(spec, &info.labels, &info.slots, by_model) {
+            Ok(kinds) => kinds,
+            Err(why) => {
+                skip = skip.max(why);
+                continue;
+            }
+        };
+        let any_slots = abilities.has(ANY_SLOTS);
+        let rules = Rules {
+            any_slots,
+            attempts_max,
+        };
+        match members_max(spec, &kinds, any_slots) {
+            0 => skip = skip.max(lack_of_device(spec)),
+            members => busy += members as u32,
+        }
+        let mut here = kinds
+            .iter()
+            .flat_map(|kind| kind.free(spec, info, load, rules));
+        match members_in_memory(spec, memory_left(info, load)) {
+            0 => lacks_memory |= here.next().is_some(),
+            members => {
+                memory.insert(worker.id(), members);
+                free.extend(here);
             }
         }
     }
-    if !found.is_empty() {
-        found.sort();
-        return Ok(found.into_iter().map(|(_, slot)| slot).collect());
+    if !free.is_empty() {
+        free.sort_unstable();
+        return Ok(Found { free, memory });
     }
+    let what = match spec.resources.gpu.ceil() as u16 {
+        _ if lacks_memory => Busy::Memory,
+        0 => Busy::Slots { slots: busy },
+        gpus => Busy::Gpus { gpus },
+    };
     Err(if busy > 0 {
-        Skip::AllBusy { slots: busy }
+        Skip::AllBusy { what }
     } else {
         skip
     })
 }
 
-/// Like [`slots_needed`], but also checks that a built-in model can use the GPU.
-fn check_slot(
-    spec: &Spec,
-    labels: &BTreeMap<String, String>,
-    devices: &[impl AsRef<str>],
-    first: usize,
-) -> Result<usize, Skip> {
-    let count = slots_needed(spec, devices, first).ok_or_else(|| Skip::NoSlotWithDevice {
-        device: wanted_device(spec),
-    })?;
-    gpu::check(spec, labels, devices[first].as_ref())?;
-    Ok(count)
+/// The best places of each worker, as many as it has memory for.
+fn within_memory(free: Vec<Free<'_>>, mut memory: BTreeMap<WorkerId, usize>) -> Vec<Place> {
+    let mut places: Vec<Place> = free.into_iter().map(|free| free.place).collect();
+    places.retain(|place| {
+        let left = memory.get_mut(&place.worker).filter(|left| **left > 0);
+        left.map(|left| *left -= 1).is_some()
+    });
+    places
 }
 
-/// Number of consecutive slots that an attempt needs on a worker if it starts at the slot `first`. `None` if it cannot start there.
+fn memory_left(worker: &WorkerInfo, load: &Load) -> u64 {
+    worker
+        .memory
+        .saturating_sub(load.memory_bytes(worker.worker))
+}
+
+fn members_max(spec: &Spec, kinds: &[Kind<'_>], any_slots: bool) -> usize {
+    kinds
+        .iter()
+        .map(|kind| kind.members_max(spec, any_slots))
+        .sum()
+}
+
+/// Built-in models only train together within a numerics class, for bit-identical results.
+fn has_same_numerics(cluster: &Cluster, spec: &Spec, one: SlotId, other: SlotId) -> bool {
+    let class = |id: SlotId| {
+        let worker = cluster.worker(id.worker)?;
+        Some(numerics_class(&worker.info, spec, id.slot))
+    };
+    if spec.program.is_some() || one == other {
+        return true;
+    }
+    let classes = class(one).zip(class(other));
+    classes.is_some_and(|(one, other)| numerics::is_same(&one, &other))
+}
+
+/// Chooses free places for a group. Programs expect the same number of members on each machine, so this uses as few machines as possible
+/// with equal numbers, or else those with the most free places. Places of one machine are consecutive.
+fn take_group(free: &mut Vec<Place>, wanted: usize) -> Option<Vec<Place>> {
+    if free.len() < wanted {
+        return None;
+    }
+    let mut by_worker: BTreeMap<WorkerId, Vec<usize>> = BTreeMap::new();
+    for (index, place) in free.iter().enumerate() {
+        by_worker.entry(place.worker).or_default().push(index);
+    }
+    let mut machines: Vec<Vec<usize>> = by_worker.into_values().collect();
+    machines.sort_unstable(); // by their best places
+    let divisors = (1..=wanted).filter(|count| wanted.is_multiple_of(*count));
+    let mut even = divisors.filter_map(|count| {
+        let each = wanted / count;
+        let mut fit: Vec<&Vec<usize>> = machines.iter().filter(|m| m.len() >= each).collect();
+        fit.sort_by_key(|places| places.len()); // keeps the larger machines free
+        let chosen = fit.iter().take(count).flat_map(|places| &places[..each]);
+        (fit.len() >= count).then(|| chosen.copied().collect::<Vec<usize>>())
+    });
+    let chosen = even.next().unwrap_or_else(|| {
+        machines.sort_by_key(|places| Reverse(places.len()));
+        machines.concat().into_iter().take(wanted).collect()
+    });
+    let group: Vec<Place> = chosen.iter().map(|index| free[*index].clone()).collect();
+    free.retain(|place| !group.contains(place));
+    Some(group)
+}
+
+/// What [`must_mix_models`] needs to know of a worker.
+pub fn parts(worker: &WorkerInfo) -> (&BTreeMap<String, String>, u64, &[SlotInfo]) {
+    (&worker.labels, worker.memory, &worker.slots)
+}
+
+/// Whether an attempt only fits on these workers with GPUs of several models, even if they are idle. It then gets them, instead of waiting
+/// for ever.
 ///
-/// `devices`: those of the worker's slots. A GPU has several consecutive slots, so that attempts can use a part of it.
-pub fn slots_needed(spec: &Spec, devices: &[impl AsRef<str>], first: usize) -> Option<usize> {
-    let device = devices.get(first)?.as_ref();
-    let gpu = spec.resources.gpu;
-    // Programs cannot use GPUs that only the tensor library has found.
-    if device.starts_with("gpu:") && spec.program.is_some() {
-        return None;
+/// - `workers`: the labels, the bytes of memory and the devices of the slots of each.
+pub fn must_mix_models<'a, D: AsRef<str> + 'a>(
+    spec: &Spec,
+    workers: impl Iterator<Item = (&'a BTreeMap<String, String>, u64, &'a [D])>,
+) -> bool {
+    let wanted = usize::from(spec.resources.min_workers());
+    let (mut mixed, mut by_model) = (0, BTreeMap::<&str, usize>::new());
+    for (labels, memory, devices) in workers {
+        let Ok(members) = check_fit(spec, labels, memory, devices) else {
+            continue;
+        };
+        mixed += members;
+        let mut here = BTreeMap::<&str, usize>::new();
+        for kind in kinds(spec, labels, devices, true).unwrap_or_default() {
+            *here.entry(kind.model).or_default() += kind.members_max(spec, true);
+        }
+        for (model, of_model) in here {
+            let all = by_model.entry(model).or_default();
+            *all += of_model.min(members);
+            if *all >= wanted {
+                return false;
+            }
+        }
     }
-    let is_requested = match spec.train.device {
-        DeviceSpec::Cuda(n) => device == format!("cuda:{n}"),
-        DeviceSpec::Gpu(Some(n)) => device.split_once(':').map(|(_, n)| n) == Some(&n.to_string()),
-        _ => true,
-    };
-    if !is_requested {
-        return None;
-    }
-    if gpu == 0.0 {
-        let wanted = usize::from(spec.resources.slots.max(1));
-        let next = devices[first..].iter().take(wanted);
-        let is_enough = next.filter(|device| device.as_ref() == CPU).count() == wanted;
-        return is_enough.then_some(wanted);
-    }
-    if device == CPU {
-        return None;
-    }
-    let end_of_gpu = |slot: usize| {
-        let device = devices[slot].as_ref();
-        slot + devices[slot..]
-            .iter()
-            .take_while(|other| other.as_ref() == device)
-            .count()
-    };
-    let start = devices.iter().position(|other| other.as_ref() == device)?;
-    if gpu < 1.0 {
-        let count = (gpu * (end_of_gpu(start) - start) as f64).ceil() as usize;
-        return (first + count <= end_of_gpu(start)).then_some(count);
-    }
-    let mut end = first;
-    for _ in 0..gpu as usize {
-        let device = devices.get(end)?.as_ref();
-        // A process that has a MIG slice sees no other GPU.
-        let fits = device != CPU && (gpu == 1.0 || !is_mig_slice(device));
-        end = fits.then(|| end_of_gpu(end))?;
-    }
-    (first == start).then_some(end - first)
+    mixed >= wanted
 }
 
 /// Whether attempts of this spec could use a slot if it were free.
@@ -287,19 +321,32 @@ pub fn can_use(
     spec: &Spec,
     slot: SlotId,
 ) -> bool {
-    let worker = cluster.worker(slot.worker);
-    let slot = usize::from(slot.slot.0);
-    worker.is_some_and(|worker| {
-        let info = &worker.info;
-        let needed = |first| check_slot(spec, &info.labels, &info.slots, first).unwrap_or(0);
+    cluster.worker(slot.worker).is_some_and(|worker| {
+        let kinds = kinds(spec, &worker.info.labels, &worker.info.slots, false).unwrap_or_default();
+        let mut units = kinds.iter().flat_map(|kind| &kind.units);
         check_worker(worker, abilities(worker.id()), spec).is_ok()
-            && (0..=slot).any(|first| first + needed(first) > slot)
+            && units.any(|unit| unit.contains(&usize::from(slot.slot.0)))
     })
 }
 
-/// Whether attempts of this spec may hold several slots.
+/// The GPUs that one member of an attempt counts as, in hundredths.
+pub fn gpu_share(spec: &Spec) -> u32 {
+    spec.resources.gpu_percent()
+}
+
+/// Whether an attempt of this spec may have more than one GPU.
+pub fn has_several_gpus(spec: &Spec) -> bool {
+    let resources = &spec.resources;
+    resources.gpu > 1.0 || (resources.gpu > 0.0 && resources.workers > 1)
+}
+
+/// Whether one idle slot may be too little for an attempt of this spec.
 pub fn takes_several(spec: &Spec) -> bool {
-    spec.resources.slots > 1 || spec.resources.gpu > 0.0 || spec.resources.workers > 1
+    let resources = &spec.resources;
+    resources.slots > 1
+        || resources.gpu > 0.0
+        || resources.workers > 1
+        || resources.memory.is_some()
 }
 
 /// Whether the trials of this spec are servers of a deployed model, which do not end.
@@ -312,35 +359,17 @@ pub fn reuses_slots(spec: &Spec) -> bool {
     spec.resources.preempt || spec.parallel_max().is_some()
 }
 
-/// Adds an attempt to the load of its slots, the first of which is `first`. If it may use several, is a server, or its sweep reuses them,
-/// they are marked as full, so that nothing waits behind it.
-pub fn add_load(load: &mut Load, spec: &Spec, worker: Option<&WorkerState>, first: SlotId) {
-    let is_full = takes_several(spec) || is_server(spec) || reuses_slots(spec);
-    let Some(worker) = worker.filter(|_| is_full) else {
-        *load.entry(first).or_insert(0) += 1;
-        return;
-    };
-    let number = usize::from(first.slot.0);
-    let count = slots_needed(spec, &worker.info.slots, number).unwrap_or(1);
-    for slot in number..number + count {
-        let slot = Slot(slot as u16);
-        *load.entry(SlotId { slot, ..first }).or_insert(0) += QUEUE_PER_SLOT;
-    }
+/// Whether no attempt may wait on a slot behind one of this spec.
+pub fn holds_slots_alone(spec: &Spec) -> bool {
+    takes_several(spec) || is_server(spec) || reuses_slots(spec)
 }
 
 /// Number of slots of a worker that its attempts use.
 pub fn used_slots(cluster: &Cluster, worker: &WorkerState) -> usize {
-    let mut load = Load::new();
-    for (slot, id) in worker.attempts() {
-        let first = SlotId {
-            worker: worker.id(),
-            slot,
-        };
-        if let Some(sweep) = cluster.sweep(id.trial.sweep) {
-            add_load(&mut load, &sweep.spec, Some(worker), first);
-        }
-    }
-    load.len()
+    let slots = cluster
+        .places_on(worker)
+        .flat_map(|(.., place)| place.slots);
+    slots.collect::<BTreeSet<_>>().len()
 }
 
 /// How many members of attempts of this spec a worker can run at a time; at least one. `memory` is in bytes.
@@ -354,38 +383,37 @@ pub fn check_fit(
     devices: &[impl AsRef<str>],
 ) -> Result<usize, Skip> {
     check_worker_fit(spec, labels, memory)?;
-    let (mut members, mut first) = (0, 0);
-    let device = wanted_device(spec);
-    let mut skip = Skip::NoSlotWithDevice { device };
-    while first < devices.len() {
-        match check_slot(spec, labels, devices, first) {
-            Ok(count) => (members, first) = (members + 1, first + count),
-            Err(why) => (skip, first) = (skip.max(why), first + 1),
-        }
-    }
-    if members > 0 { Ok(members) } else { Err(skip) }
+    let members = members_max(spec, &kinds(spec, labels, devices, false)?, true);
+    Ok(members.min(members_in_memory(spec, memory)))
 }
 
-/// Marks the slots for up to `wanted` members of attempts as taken, and returns the number of members that fit.
-///
-/// - `free`: for each slot of the worker, whether it is free.
-pub fn take_free(spec: &Spec, worker: &WorkerInfo, free: &mut [bool], wanted: usize) -> usize {
-    if check_worker_fit(spec, &worker.labels, worker.memory).is_err() {
+/// Adds up to `wanted` members of attempts to the load of a worker, and returns the number of members that fit.
+pub fn take_free(
+    spec: &Spec,
+    (worker, abilities): (&WorkerInfo, Abilities),
+    load: &mut Load,
+    wanted: usize,
+) -> usize {
+    if check_worker_fit(spec, &worker.labels, worker.memory).is_err()
+        || abilities.check(spec).is_err()
+    {
         return 0;
     }
-    let mut members = 0;
-    for first in 0..free.len() {
-        if members < wanted
-            && free[first]
-            && let Ok(count) = check_slot(spec, &worker.labels, &worker.slots, first)
-            && let Some(slots) = free.get_mut(first..first + count)
-            && !slots.contains(&false)
-        {
-            slots.fill(false);
-            members += 1;
-        }
+    let rules = Rules {
+        any_slots: abilities.has(ANY_SLOTS),
+        attempts_max: 1,
+    };
+    let kinds = kinds(spec, &worker.labels, &worker.slots, false).unwrap_or_default();
+    let free = kinds
+        .iter()
+        .flat_map(|kind| kind.free(spec, worker, load, rules));
+    let mut free: Vec<Free<'_>> = free.collect();
+    free.sort_unstable();
+    free.truncate(wanted.min(members_in_memory(spec, memory_left(worker, load))));
+    for one in &free {
+        load.add(spec, &one.place);
     }
-    members
+    free.len()
 }
 
 fn check_worker_fit(
@@ -426,18 +454,5 @@ fn check_worker(worker: &WorkerState, abilities: Abilities, spec: &Spec) -> Resu
         Admission::Quarantined { reason } => Err(Skip::AllQuarantined {
             reason: reason.clone(),
         }),
-    }
-}
-
-/// The device or slots that an attempt needs, for messages.
-fn wanted_device(spec: &Spec) -> String {
-    let (gpu, slots) = (spec.resources.gpu, spec.resources.slots);
-    match &spec.train.device {
-        DeviceSpec::Cuda(n) => format!("cuda:{n}"),
-        DeviceSpec::Gpu(Some(n)) => format!("GPU {n}"),
-        _ if gpu > 0.0 && gpu <= 1.0 => "a GPU".to_owned(),
-        _ if gpu > 0.0 => format!("{gpu} GPUs"),
-        _ if slots > 1 => format!("{slots} slots"),
-        _ => "a slot for the CPU".to_owned(),
     }
 }

@@ -16,6 +16,7 @@ use crate::ability::Abilities;
 use crate::id::{Digest, Now, WorkerId};
 use crate::job::{JOB_LABEL, JobTime};
 use crate::order::WorkerInfo;
+use crate::placement::Load;
 use crate::spec::Spec;
 use crate::view::PoolDocument;
 
@@ -64,8 +65,8 @@ pub struct Demand {
 pub struct Machine {
     pub info: WorkerInfo,
     pub abilities: Abilities,
-    /// For each slot, whether a trial could start there.
-    pub free: Vec<bool>,
+    /// What is taken of it. All slots are, if no trial can start there.
+    pub load: Load,
     pub time: Option<JobTime>,
 }
 

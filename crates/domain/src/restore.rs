@@ -36,6 +36,7 @@ impl RestoreMark {
             | Order::TakeBack { id }
             | Order::Discard { id }
             | Order::StopAfterFailure { id }
+            | Order::RaiseLimits { id, .. }
             | Order::Meet { id, .. }
             | Order::Stacks { id, .. } => id,
             Order::Acknowledge { .. } | Order::Leave | Order::Stay => return,

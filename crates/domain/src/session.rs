@@ -155,8 +155,10 @@ impl Session {
             }
             Order::UploadAgain { id, chunks } => vec![SessionAction::UploadAgain { id, chunks }],
             Order::Leave if self.leaving.is_some() && self.is_idle() => vec![SessionAction::Exit],
-            // `Stay` is for the worker's `Lifetime`, and `Discard` for its uploads.
-            Order::Leave | Order::Stay | Order::Discard { .. } => vec![],
+            // `Stay` is for the worker's `Lifetime`, and the last two are for its supervisors.
+            Order::Leave | Order::Stay | Order::Discard { .. } | Order::RaiseLimits { .. } => {
+                vec![]
+            }
             Order::Meet { id, peers } => match self.find_running(id) {
                 Some((slot, _)) => vec![SessionAction::Meet { slot, id, peers }],
                 None => vec![],

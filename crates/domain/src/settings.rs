@@ -9,8 +9,9 @@ use crate::spec::Spec;
 /// A name, which never changes because coordinators send it, and whether a spec uses the setting.
 type Setting = (&'static str, fn(&Spec) -> bool);
 
-/// The only one that a submission sets by itself.
+/// The two that a submission sets by itself.
 pub const ROWS_VERSION: &str = "train.rows_version";
+pub const GPU_IN_PERCENT: &str = "resources.gpu between quarters";
 
 const KNOWN: &[Setting] = &[
     (ROWS_VERSION, Spec::has_sharded_rows),
@@ -24,6 +25,10 @@ const KNOWN: &[Setting] = &[
         spec.program.as_ref().is_some_and(|p| p.tensorboard)
     }),
     ("data.files", |spec| spec.file_sources().next().is_some()),
+    (GPU_IN_PERCENT, |spec| spec.resources.gpu_in_percent),
+    ("resources.gpu_memory", |spec| {
+        spec.resources.gpu_memory.is_some()
+    }),
 ];
 
 /// The names of all of them.

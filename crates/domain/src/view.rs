@@ -34,7 +34,7 @@ pub use artifacts::ArtifactDocument;
 pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
-pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, lost_workers, workers};
+pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, away_workers, lost_workers, workers};
 pub use loading::LoadingDocument;
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;

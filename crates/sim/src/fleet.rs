@@ -6,6 +6,7 @@
 //! clients (workers train external trials), and trials on several workers (each uses a single one).
 
 mod document;
+mod time_limit;
 mod trainer;
 mod worker;
 
@@ -90,6 +91,8 @@ enum Event {
         index: usize,
     },
     Tick,
+    /// The earliest time at which `search.limit.time` can be over.
+    TimeLimit,
 }
 
 /// See the documentation of the module.
@@ -239,12 +242,9 @@ impl TableFleet {
             dataset: None,
             at: self.time().wall,
         };
-        let limit = spec.search.as_ref().and_then(|search| search.limit.time);
         let effects = self.apply(vec![command]);
         self.inbox.push_back(Input::Applied { tag: None, effects });
-        if let Some(limit) = limit {
-            self.queue.after(limit.0, Event::Tick);
-        }
+        self.await_time_limit();
         self.deliver_all();
     }
 
@@ -255,6 +255,7 @@ impl TableFleet {
             Event::Crash { index } => self.crash(index),
             Event::Return { index } => self.join(index),
             Event::Tick => self.inbox.push_back(Input::Tick),
+            Event::TimeLimit => self.check_time_limit(),
         }
     }
 

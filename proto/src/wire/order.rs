@@ -5,6 +5,7 @@ use bonfire_domain::order::{
     FirstEpoch, GpuLoad, Listening, Member, Order, Peer, SlotInfo, StartOrder, Unreachable,
     Uploading, WorkerInfo, WorkerStatus,
 };
+use bonfire_domain::spec::{AttemptLimits, Millis};
 use bonfire_domain::{Slot, SlotId, WorkerId};
 
 use super::{
@@ -42,6 +43,11 @@ impl From<Order> for Message {
             }),
             Order::TakeBack { id } => Message::TakeBack(id.into()),
             Order::Discard { id } => Message::Discard(id.into()),
+            Order::RaiseLimits { id, limits } => Message::RaiseLimits(pb::RaiseLimits {
+                attempt: Some(id.into()),
+                time_ms: limits.time.map(|time| time.0),
+                no_progress_ms: limits.no_progress.map(|time| time.0),
+            }),
             Order::Stacks { id, request } => Message::CollectStacks(pb::CollectStacks {
                 attempt: Some(id.into()),
                 request,
@@ -52,7 +58,11 @@ impl From<Order> for Message {
 
 impl From<StartOrder> for pb::Start {
     fn from(order: StartOrder) -> pb::Start {
+        let slots = |slots: &Vec<Slot>| pb::start::Slots {
+            slots: slots.iter().map(|slot| u32::from(slot.0)).collect(),
+        };
         pb::Start {
+            scattered: order.scattered.iter().map(slots).collect(),
             attempt: Some(order.id.into()),
             label: order.label,
             slot: u32::from(order.slot.0),
@@ -85,8 +95,17 @@ impl TryFrom<pb::Start> for StartOrder {
             pb::start::FirstEpoch::Unknown => FirstEpoch::Unknown,
         };
         let members = m.members.into_iter().map(TryInto::try_into);
+        check_max("start.scattered", m.scattered.len(), SLOTS_MAX)?;
+        let slots = |m: &pb::start::Slots| -> Result<Vec<Slot>, WireError> {
+            check_max("start.scattered.slots", m.slots.len(), SLOTS_MAX)?;
+            let slots = m.slots.iter();
+            slots
+                .map(|slot| to_u16("start.scattered.slots", *slot).map(Slot))
+                .collect()
+        };
         Ok(StartOrder {
             id,
+            scattered: m.scattered.iter().map(slots).collect::<Result<_, _>>()?,
             label: text("start.label", m.label, NAME_BYTES_MAX)?,
             slot: Slot(slot),
             spec: text("start.spec_json", m.spec_json, SPEC_BYTES_MAX)?,
@@ -130,6 +149,15 @@ impl TryFrom<pb::Member> for Member {
 fn to_u16(field: &'static str, value: u32) -> Result<u16, WireError> {
     check_max(field, value as usize, u16::MAX.into())?;
     Ok(value as u16)
+}
+
+pub(super) fn raise_limits(m: pb::RaiseLimits) -> Result<Order, WireError> {
+    let limits = AttemptLimits {
+        time: m.time_ms.map(Millis),
+        no_progress: m.no_progress_ms.map(Millis),
+    };
+    let id = attempt_id("raise_limits.attempt", m.attempt)?;
+    Ok(Order::RaiseLimits { id, limits })
 }
 
 pub(super) fn meet(m: pb::Meet) -> Result<Order, WireError> {

@@ -143,6 +143,7 @@ impl TryFrom<pb::ToWorker> for ToWorker {
             Message::Leave(_) => ToWorker::Order(Order::Leave),
             Message::Stay(_) => ToWorker::Order(Order::Stay),
             Message::Meet(m) => ToWorker::Order(order::meet(m)?),
+            Message::RaiseLimits(m) => ToWorker::Order(order::raise_limits(m)?),
             Message::Discard(m) => {
                 let id = attempt_id("discard", Some(m))?;
                 ToWorker::Order(Order::Discard { id })

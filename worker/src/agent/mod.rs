@@ -339,6 +339,7 @@ impl Agent {
                 self.lifetime.keep(self.clock.now())
             }
             LinkEvent::Order(order) => match *order {
+                Order::RaiseLimits { id, limits } => self.supervisors.raise_limits(id, limits),
                 Order::Discard { id } => {
                     let inputs = self.supervisors.discard(id);
                     self.step_all(inputs);

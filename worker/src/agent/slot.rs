@@ -92,6 +92,8 @@ pub enum SlotOrder {
         begin: Box<Begin>,
         limits: Limits,
     },
+    /// Replaces the limits of the attempt.
+    Limits(Limits),
     /// Ends the attempt by force, but lets its executor store what it has written.
     Kill,
     /// Kills the process of the attempt at once.
@@ -331,6 +333,12 @@ impl SlotState {
                     process.lines.clear();
                 }
                 ExecutorOrder::Begin(begin)
+            }
+            SlotOrder::Limits(limits) => {
+                if let Some(current) = &mut self.current {
+                    current.limits = limits;
+                }
+                return;
             }
             SlotOrder::Kill => return self.end_overdue(),
             SlotOrder::Discard => return self.kill_overdue(),

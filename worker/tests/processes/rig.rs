@@ -238,6 +238,7 @@ pub fn start_order(number: u32, yaml: &str, until: u64, from: Option<Checkpoint>
         large_files_from: None,
         first_epoch: bonfire_domain::order::FirstEpoch::One,
         changed_parameters: Vec::new(),
+        scattered: Vec::new(),
         id: id(number),
         label: format!("test/{number}"),
         slot: Slot(0),

@@ -53,9 +53,12 @@ impl Foreground {
             let Some(fits) = fit::room_on_workers(spec, &fleet) else {
                 return Ok(());
             };
+            if self.workers.is_none() && fit::fits_when_all_are_back(spec, &fleet) {
+                return Ok(());
+            }
             let possible: usize = fits.iter().flatten().sum();
             let wanted = usize::from(resources.workers);
-            if possible >= wanted || (possible > 0 && self.workers.is_none()) {
+            if possible >= wanted {
                 return Ok(());
             }
             if fits.len() < local_workers && began.elapsed() < join_max {

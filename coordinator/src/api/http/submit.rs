@@ -250,6 +250,7 @@ async fn lack_of_workers(context: &Context, spec: &Spec) -> Result<Option<Proble
     }
     let (fleet, _) = fleet_document(context).await?;
     let lack = fit::room_on_workers(spec, &fleet).and_then(fit::lack);
+    let lack = lack.filter(|_| !fit::fits_when_all_are_back(spec, &fleet));
     Ok(
         lack.map(|lack| {
             Problem::at_path("resources", format!("no worker here can run it: {lack}"))

@@ -62,6 +62,7 @@ pub async fn prepare(
                 _ => failure,
             })?;
     }
+    fit_gpus(client, &mut spec).await?;
     check_settings(&client.fleet, &spec).await?;
     spec.program = program::upload(client, file).await?;
     let origin = origin::of(&file.path);
@@ -183,6 +184,23 @@ async fn check_settings(fleet: &Fleet, spec: &Spec) -> Result<(), Error> {
     settings::check(spec, "the coordinator", &fleet.settings).map_err(Error::invalid)
 }
 
+/// Says where the fleet gives trials other GPUs than a user would expect: of several models, or a larger part of one.
+async fn fit_gpus(client: &Client, spec: &mut Spec) -> Result<(), Error> {
+    if !spec.resources.gpu_in_percent && !bonfire_domain::placement::has_several_gpus(spec) {
+        return Ok(());
+    }
+    let fleet: FleetDocument = documents::get(&client.fleet, documents::FLEET).await?;
+    let mut notes = Vec::from_iter(bonfire_domain::admit::fit::mixed_models(spec, &fleet));
+    let is_known = fleet.settings.iter().any(|s| s == settings::GPU_IN_PERCENT);
+    if spec.resources.gpu_in_percent && !is_known {
+        spec.resources.gpu_in_percent = false;
+        let note = "the coordinator is an older version of bonfire, so resources.gpu is rounded up to a multiple of 0.25: upgrade it";
+        notes.push(note.to_owned());
+    }
+    client.reporter.notices(&notes);
+    Ok(())
+}
+
 /// Takes back the version of the rows that admission has chosen, if the coordinator is too old for it.
 async fn fit_rows_version(fleet: &Fleet, admitted: &mut Admitted) -> Result<(), Error> {
     if !admitted.spec.has_sharded_rows() {
@@ -204,6 +222,7 @@ async fn workers(client: &Client, own_class: Option<fn() -> String>) -> Result<W
     let joined = fleet
         .workers
         .iter()
+        .chain(&fleet.away)
         .map(|w| (w.memory, w.numerics.as_str()));
     // The workers of this process may not have joined yet. Only their processor is known then, and not their memory.
     let own = own_class

@@ -1,6 +1,6 @@
 //! Whether a fleet has a worker for a spec. A new sweep without one would wait for ever, so its user is told at once.
 
-use crate::placement::{Skip, check_fit};
+use crate::placement::{Skip, check_fit, must_mix_models};
 use crate::spec::{EngineSpec, ModelSpec, Spec};
 use crate::view::FleetDocument;
 
@@ -26,4 +26,21 @@ pub fn lack(room: Vec<Result<usize, Skip>>) -> Option<Skip> {
     let has_room = room.iter().flatten().any(|members| *members > 0);
     let lacks = room.into_iter().filter_map(Result::err);
     lacks.max().filter(|_| !has_room)
+}
+
+/// Whether a worker can run a spec when it is back. The sweep then waits for it.
+pub fn fits_when_all_are_back(spec: &Spec, fleet: &FleetDocument) -> bool {
+    let mut all = fleet.workers.iter().chain(&fleet.away);
+    all.any(|w| check_fit(spec, &w.labels, w.memory, &w.devices).is_ok())
+}
+
+/// Warns if the fleet has too few GPUs of any one model for a trial.
+pub fn mixed_models(spec: &Spec, fleet: &FleetDocument) -> Option<String> {
+    let all = fleet.workers.iter().chain(&fleet.away);
+    let all = all.map(|w| (&w.labels, w.memory, w.devices.as_slice()));
+    must_mix_models(spec, all).then(|| {
+        "the fleet has too few GPUs of any one model, so each trial gets several models, and may be held back by the slowest and smallest; \
+         ask for fewer GPUs, or set resources.gpu_memory"
+            .to_owned()
+    })
 }

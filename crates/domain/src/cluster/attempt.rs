@@ -10,34 +10,34 @@ use crate::checkpoint::Checkpoint;
 use crate::command::Admission;
 use crate::effect::{Effect, Refusal};
 use crate::fault::{AttemptEnd, Blame, Failure, LESS_MEMORY, LostCause, Retry};
-use crate::id::{AttemptId, SlotId, TrialId, WallMs, WorkerId};
+use crate::id::{AttemptId, TrialId, WallMs, WorkerId};
 use crate::numerics;
-use crate::placement::numerics_class;
+use crate::placement::{Place, numerics_class};
 
 /// A trial fails if this many jobs in a row are killed under it without a new checkpoint. It may be the cause, and would else get new jobs
 /// for ever.
 const JOB_ENDS_MAX: u32 = 10;
 
 impl Cluster {
-    /// Starts an attempt with one member on each of these slots. If one of them is taken, no member starts.
+    /// Starts an attempt with one member on each of these places. If one of them is taken, no member starts.
     pub(super) fn start_attempt(
         &mut self,
         AttemptId { trial: id, attempt }: AttemptId,
-        slots: &[SlotId],
+        places: &[Place],
         at: WallMs,
     ) -> Outcome {
-        let first = *slots.first().ok_or(Refusal::NoSuchWorker)?;
-        for slot in slots {
-            self.check_free(id, *slot, slots)?;
+        let first = places.first().ok_or(Refusal::NoSuchWorker)?.first();
+        for place in places {
+            self.check_free(id, place, places)?;
         }
-        self.check_slots_fit(id.sweep, slots)?;
+        self.check_slots_fit(id.sweep, places)?;
         let worker = self.fleet.workers.get(&first.worker);
         let worker = worker.ok_or(Refusal::NoSuchWorker)?;
         let spec = self.sweep(id.sweep).map(|sweep| &sweep.spec);
         let numerics = spec.map(|spec| numerics_class(&worker.info, spec, first.slot));
         let numerics = numerics.unwrap_or_default();
         let is_repeatable = spec.is_some_and(|spec| numerics::is_repeatable(spec));
-        let name = self.fleet.worker_names(slots.iter().copied());
+        let name = self.fleet.worker_names(places.iter().map(Place::first));
         let sweep = self.sweep_mut(id.sweep)?;
         let running = sweep.state == SweepState::Running;
         let external = sweep.spec.is_external();
@@ -68,7 +68,7 @@ impl Cluster {
         trial.slot = Some(first);
         trial.stop_request = None;
         trial.reason = None;
-        let last_member = u16::try_from(slots.len() - 1).unwrap_or(u16::MAX);
+        let last_member = u16::try_from(places.len() - 1).unwrap_or(u16::MAX);
         trial.set_attempt(AttemptRecord {
             attempt: attempt.of_member(last_member),
             worker: name,
@@ -78,25 +78,27 @@ impl Cluster {
             ended: None,
         });
         sweep.set_state(id.number, TrialState::Running);
+        sweep.running_since.get_or_insert(at); // after `Command::StopClock`
         sweep.kept.notes.remove(&id.number);
         let id = AttemptId { trial: id, attempt };
-        let members = (0..).zip(slots);
-        let start = |(member, slot): (u16, &SlotId)| self.fleet.occupy(*slot, id.of_member(member));
+        let members = (0..).zip(places);
+        let start = |(member, place): (u16, &Place)| self.fleet.occupy(place, id.of_member(member));
         Ok(members.map(start).collect())
     }
 
-    /// Checks whether an attempt may start on a slot. `slots` are the slots of all its members.
+    /// Checks whether an attempt may start on a place. `places` are those of all its members.
     pub(super) fn check_free(
         &self,
         id: TrialId,
-        slot: SlotId,
-        slots: &[SlotId],
+        place: &Place,
+        places: &[Place],
     ) -> Result<(), Refusal> {
+        let slot = place.first();
         let worker = self.fleet.workers.get(&slot.worker);
         let worker = worker.ok_or(Refusal::NoSuchWorker)?;
         let queue = worker.slots.get(&slot.slot).ok_or(Refusal::NoSuchWorker)?;
         let is_full = queue.len() >= QUEUE_PER_SLOT || worker.admission != Admission::Open;
-        if is_full || self.overlaps(worker, id, slot, slots) {
+        if is_full || self.overlaps(worker, id, place, places) {
             return Err(Refusal::SlotTaken);
         }
         Ok(())

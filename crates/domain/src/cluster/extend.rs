@@ -100,6 +100,16 @@ impl Cluster {
         Ok(self.transition(id, TrialState::Pending, at))
     }
 
+    /// Stops counting the time of a sweep of which nothing runs. The next attempt starts the clock again.
+    pub(super) fn stop_clock(&mut self, id: SweepId, at: WallMs) -> Outcome {
+        let sweep = self.sweep_mut(id)?;
+        if sweep.runs_on_workers() && sweep.running.is_empty() {
+            sweep.ran_ms = sweep.running_ms(at);
+            sweep.running_since = None;
+        }
+        Ok(vec![])
+    }
+
     /// Moves the times from which time limits are measured. The start times that users see stay as they are.
     pub(super) fn shift_times(&mut self, by_ms: i64) -> Vec<Effect> {
         let open = self.sweeps().filter(|sweep| !sweep.state.is_terminal());

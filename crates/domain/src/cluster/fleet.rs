@@ -1,7 +1,6 @@
 //! The workers of the fleet, and the attempts on their slots.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +11,7 @@ use crate::effect::{Effect, Refusal};
 use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs, WorkerId};
 use crate::order::{Order, WorkerInfo};
-use crate::placement::{slots_needed, takes_several};
+use crate::placement::Place;
 
 /// Maximum number of attempts on a slot: the running one and the next one.
 pub const QUEUE_PER_SLOT: usize = 2;
@@ -35,6 +34,9 @@ pub struct WorkerState {
     /// Events before `next_event` that are not applied yet.
     #[serde(skip)]
     pub postponed: Postponed,
+    /// All slots of the members whose slots are not adjacent. `slots` has a member only at its first one.
+    #[serde(skip)]
+    pub scattered: BTreeMap<AttemptId, Vec<Slot>>,
 }
 
 impl WorkerState {
@@ -90,6 +92,7 @@ impl Fleet {
                         crashes: Vec::new(),
                         next_event: first_unacknowledged,
                         postponed: Postponed::new(),
+                        scattered: BTreeMap::new(),
                     },
                 );
             }
@@ -97,18 +100,25 @@ impl Fleet {
         vec![Effect::WorkerChanged { worker }]
     }
 
-    /// Gives a slot to an attempt.
-    pub(super) fn occupy(&mut self, slot: SlotId, id: AttemptId) -> Effect {
-        let worker = self.workers.get_mut(&slot.worker);
-        if let Some(queue) = worker.and_then(|w| w.slots.get_mut(&slot.slot)) {
+    /// Gives slots to a member of an attempt.
+    pub(super) fn occupy(&mut self, place: &Place, id: AttemptId) -> Effect {
+        let slot = place.first();
+        if let Some(worker) = self.workers.get_mut(&slot.worker)
+            && let Some(queue) = worker.slots.get_mut(&slot.slot)
+        {
             queue.push(id);
+            if !place.is_adjacent() {
+                worker.scattered.insert(id, place.slots.clone());
+            }
         }
         Effect::Start { slot, id }
     }
 
     /// Removes an attempt from its slot, and returns that slot.
     pub(super) fn free_slot(&mut self, worker: WorkerId, id: AttemptId) -> Option<SlotId> {
-        let mut slots = self.workers.get_mut(&worker)?.slots.iter_mut();
+        let state = self.workers.get_mut(&worker)?;
+        state.scattered.remove(&id);
+        let mut slots = state.slots.iter_mut();
         let (slot, queue) = slots.find(|(_, queue)| queue.contains(&id))?;
         queue.retain(|other| *other != id);
         let slot = *slot;
@@ -186,36 +196,5 @@ impl Cluster {
             }
         }
         Ok(effects)
-    }
-
-    /// Whether a member that starts at `slot` would need a slot that another attempt or member uses. An attempt may only wait behind
-    /// another one if both have a single slot and a single member. `slots`: the first slots of all members.
-    pub(super) fn overlaps(
-        &self,
-        worker: &WorkerState,
-        trial: TrialId,
-        slot: SlotId,
-        slots: &[SlotId],
-    ) -> bool {
-        let spec = |trial: TrialId| self.sweeps.all.get(&trial.sweep).map(|sweep| &sweep.spec);
-        let slots_of = |trial: TrialId, first: Slot| {
-            let spec = spec(trial).filter(|spec| takes_several(spec));
-            let first = usize::from(first.0);
-            let count = spec.and_then(|spec| slots_needed(spec, &worker.info.slots, first));
-            first..first + count.unwrap_or(1)
-        };
-        let may_queue = |trial: TrialId| spec(trial).is_none_or(|spec| spec.resources.workers == 1);
-        let needed = slots_of(trial, slot.slot);
-        let overlaps = |used: &Range<usize>| needed.start < used.end && used.start < needed.end;
-        let is_taken = worker.attempts().any(|(first, id)| {
-            let used = slots_of(id.trial, first);
-            let is_single = needed.len() == 1 && used.len() == 1;
-            let can_wait = is_single && may_queue(trial) && may_queue(id.trial);
-            !can_wait && overlaps(&used)
-        });
-        let mut others = slots
-            .iter()
-            .filter(|other| other.worker == slot.worker && other.slot != slot.slot);
-        is_taken || others.any(|other| overlaps(&slots_of(trial, other.slot)))
     }
 }

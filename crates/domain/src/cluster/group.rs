@@ -62,7 +62,8 @@ impl Cluster {
         let members = self.fleet.members(id);
         let slots = members.iter().map(|(_, slot)| *slot).chain([slot]);
         let workers = self.fleet.worker_names(slots);
-        self.check_free(id.trial, slot, &[slot])?;
+        let place = self.adjacent_place(id.trial, slot);
+        self.check_free(id.trial, &place, &[])?;
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let workers_max = sweep.spec.resources.workers;
         let is_running = sweep.state == SweepState::Running;
@@ -82,7 +83,7 @@ impl Cluster {
         }
         record.attempt = record.attempt.of_member(number);
         record.worker = workers;
-        Ok(vec![self.fleet.occupy(slot, id.of_member(number))])
+        Ok(vec![self.fleet.occupy(&place, id.of_member(number))])
     }
 
     /// Whether an attempt can continue with `others` members after one has ended like this. Built-in models can if enough members are left.

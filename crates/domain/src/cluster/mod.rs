@@ -26,6 +26,7 @@ mod kept;
 mod library;
 mod outranked;
 mod owners;
+mod places;
 mod population;
 mod postponed;
 mod preempt;
@@ -182,8 +183,10 @@ impl Cluster {
             Command::PromoteEarly { trial, .. } => self.promote_early(trial),
             Command::Recall { sweep, at } => self.recall(sweep, at),
             Command::ShiftTimes { by_ms } => Ok(self.shift_times(by_ms)),
-            Command::StartAttempt { id, slot, at } => self.start_attempt(id, &[slot], at),
-            Command::StartGroup { id, slots, at } => self.start_attempt(id, &slots, at),
+            Command::StartAttempt { id, slot, at } => self.start_adjacent(id, &[slot], at),
+            Command::StartGroup { id, slots, at } => self.start_adjacent(id, &slots, at),
+            Command::StartScattered { id, places, at } => self.start_scattered(id, &places, at),
+            Command::StopClock { sweep, at } => self.stop_clock(sweep, at),
             Command::By { command, .. } => Ok(self.apply_one(index, *command)),
             Command::JoinAttempt { id, slot, .. } => self.join_attempt(id, slot),
             Command::Resize { id } => Ok(self.resize(id)),

@@ -2,8 +2,8 @@
 
 use super::{Cluster, Sweep};
 use crate::effect::Refusal;
-use crate::id::{Digest, SlotId, SweepId};
-use crate::placement::slots_needed;
+use crate::id::{Digest, SweepId};
+use crate::placement::{Place, is_place_for, slots_needed};
 use crate::spec::Spec;
 
 impl Cluster {
@@ -23,18 +23,21 @@ impl Cluster {
     }
 
     /// Refuses slots that were chosen for the spec before an edit.
-    pub(super) fn check_slots_fit(&self, id: SweepId, slots: &[SlotId]) -> Result<(), Refusal> {
-        let Some(sweep) = self.sweep(id).filter(|s| s.steering.edited.is_some()) else {
+    pub(super) fn check_slots_fit(&self, id: SweepId, places: &[Place]) -> Result<(), Refusal> {
+        let Some(sweep) = self.sweep(id).filter(|s| s.is_edited()) else {
             return Ok(());
         };
         let resources = &sweep.spec.resources;
         let members = usize::from(resources.min_workers())..=usize::from(resources.workers);
-        let has_device = |slot: &SlotId| {
-            let worker = self.worker(slot.worker);
-            let first = usize::from(slot.slot.0);
-            worker.is_some_and(|w| slots_needed(&sweep.spec, &w.info.slots, first).is_some())
+        let has_device = |place: &Place| {
+            let first = usize::from(place.first().slot.0);
+            self.worker(place.worker)
+                .is_some_and(|worker| match place.is_adjacent() {
+                    true => slots_needed(&sweep.spec, &worker.info.slots, first).is_some(),
+                    false => is_place_for(&sweep.spec, &worker.info, place),
+                })
         };
-        if members.contains(&slots.len()) && slots.iter().all(has_device) {
+        if members.contains(&places.len()) && places.iter().all(has_device) {
             return Ok(());
         }
         Err(Refusal::SpecChanged)
@@ -42,6 +45,10 @@ impl Cluster {
 }
 
 impl Sweep {
+    pub(crate) fn is_edited(&self) -> bool {
+        self.steering.edited.is_some()
+    }
+
     /// The spec of an edit that changes where trials run, and not the search. An ended sweep takes it for trials that are resumed later.
     pub(super) fn with_other_placement(&self, before: Digest, text: &str) -> Option<Spec> {
         let spec = Spec::from_canonical(text).ok()?;

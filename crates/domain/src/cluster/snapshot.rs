@@ -30,6 +30,8 @@ const RESTORE: u16 = 7;
 const OUTRANKED: u16 = 4;
 /// Tag of the section with the owners that the recorded actions on sweeps do not show.
 const OWNERS: u16 = 17;
+/// Tag of the section with the slots of members, where these are not adjacent.
+const SCATTERED: u16 = 15;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -88,6 +90,7 @@ impl Cluster {
         let mut newer = Vec::new();
         newer.extend(section(FINDINGS, &findings));
         newer.extend(section(POSTPONED, &self.postponed()));
+        newer.extend(section(SCATTERED, &self.scattered()));
         let mark = Some(self.sweeps.restore_mark).filter(|mark| mark.0 != 0);
         newer.extend(mark.map(|mark| (RESTORE, postcard::to_stdvec(&mark).unwrap_or_default())));
         newer.extend(section(OUTRANKED, &self.outranked()));
@@ -164,6 +167,7 @@ impl Cluster {
                     KEPT => cluster.set_kept(decode_whole(bytes)?),
                     FINDINGS => cluster.set_findings(decode_whole(bytes)?),
                     POSTPONED => cluster.set_postponed(decode_whole(bytes)?),
+                    SCATTERED => cluster.set_scattered(decode_whole(bytes)?),
                     RESTORE => cluster.sweeps.restore_mark = decode_whole(bytes)?,
                     OUTRANKED => cluster.set_outranked(decode_whole(bytes)?),
                     OWNERS => cluster.set_owners(decode_whole(bytes)?),

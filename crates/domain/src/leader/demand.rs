@@ -7,7 +7,7 @@ use super::agenda::Rank;
 use super::job_time::time_to_save;
 use crate::cluster::{Cluster, Sweep, TrialState, WorkerState};
 use crate::command::Admission;
-use crate::id::{Slot, SlotId, SweepId};
+use crate::id::{SlotId, SweepId};
 use crate::job::JOB_LABEL;
 use crate::placement::Load;
 use crate::pool::{Demand, Machine, Situation};
@@ -92,19 +92,17 @@ impl Leader {
             .map(|contact| &contact.status);
         let is_open = worker.admission == Admission::Open
             && status.is_none_or(|status| !status.leaving && !status.disk_full);
-        let is_free = |slot: &Slot| {
-            let (worker, slot) = (worker.id(), *slot);
-            is_open
-                && load
-                    .get(&SlotId { worker, slot })
-                    .is_none_or(|attempts| *attempts == 0)
-        };
-        let free: Vec<bool> = worker.slots.keys().map(is_free).collect();
-        let matters = free.contains(&true) || worker.info.labels.contains_key(JOB_LABEL);
+        let mut load = load.of_worker(worker.id());
+        for &slot in worker.slots.keys().filter(|_| !is_open) {
+            let worker = worker.id();
+            load.block(SlotId { worker, slot });
+        }
+        let matters =
+            load.has_idle_slot(&worker.info) || worker.info.labels.contains_key(JOB_LABEL);
         matters.then(|| Machine {
             info: worker.info.clone(),
             abilities: self.abilities()(worker.id()),
-            free,
+            load,
             time: self.job_time(worker.id()),
         })
     }

@@ -5,8 +5,8 @@ use crate::cluster::{Cluster, Sweep, SweepState, Trial, TrialState};
 use crate::command::{Command, SweepAction};
 use crate::deployment::{Announced, Phase, Server, Status, Step, Wanted, decide};
 use crate::fault::AttemptEnd;
-use crate::id::{SlotId, TrialId, WallMs};
-use crate::placement::{Load, add_load};
+use crate::id::{TrialId, WallMs};
+use crate::placement::{Load, Place};
 
 /// After a server has failed and is not restarted, the next one starts this much later.
 const FAILED_PAUSE_MS: u64 = 30_000;
@@ -109,7 +109,7 @@ impl Leader {
         }
         let free = self.free_slots(cluster, sweep, &self.load(cluster)).ok()?;
         let mut others = free.iter().flatten().filter(|slot| slot.worker != shared);
-        let is_suitable = |slot: &SlotId| {
+        let is_suitable = |slot: &Place| {
             // The worker of a pool would be kept for the server alone, until its job ends.
             let stays = self.contacts.get(&slot.worker).is_some_and(|c| !c.is_job);
             let worker = cluster.worker(slot.worker);
@@ -127,17 +127,14 @@ impl Leader {
         if self.proposed_trials().contains(&waiting) || fits(sweep, &load) {
             return None;
         }
-        let slots = |sweep: &Sweep, first: SlotId| {
-            let mut used = Load::new();
-            add_load(&mut used, &sweep.spec, cluster.worker(first.worker), first);
-            used
+        let old_place = |server: &Server| {
+            let worker = cluster.worker(server.slot.filter(|_| !server.is_new)?.worker)?;
+            cluster
+                .places_on(worker)
+                .find(|(id, ..)| id.trial == server.trial)
         };
-        let old_slots = |server: &Server| match (cluster.sweep(server.trial.sweep), server.slot) {
-            (Some(sweep), Some(first)) if !server.is_new => slots(sweep, first),
-            _ => Load::new(),
-        };
-        for (slot, _) in servers.iter().flat_map(old_slots) {
-            load.remove(&slot);
+        for (_, old, place) in servers.iter().filter_map(old_place) {
+            load.remove(&old.spec, &place);
         }
         let rank = self.agenda.rank(sweep.id)?;
         let ahead = self.agenda.heads().filter(|other| *other < rank);
@@ -148,12 +145,13 @@ impl Leader {
             return None;
         }
         let free = self.free_slots(cluster, sweep, &load).ok()?.concat();
-        let needed: Load = free
-            .into_iter()
-            .flat_map(|first| slots(sweep, first))
-            .collect();
+        // A new server may have found free slots, but too little memory.
+        let needs_memory = sweep.spec.resources.memory.is_some();
         for server in servers {
-            server.is_in_the_way = old_slots(server).keys().any(|s| needed.contains_key(s));
+            server.is_in_the_way = old_place(server).is_some_and(|(.., old)| {
+                free.iter()
+                    .any(|new| new.overlaps(&old) || (needs_memory && new.worker == old.worker))
+            });
         }
         Some(())
     }

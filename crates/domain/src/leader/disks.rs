@@ -1,11 +1,10 @@
 //! Moves trials away from workers whose disk is full or read-only.
 
-use super::slots::is_empty;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::Cluster;
 use crate::command::Command;
 use crate::id::{AttemptId, WorkerId};
-use crate::placement::{Load, add_load};
+use crate::placement::Load;
 
 /// A disk may be full for this long before trials move, because they lose the work since their last checkpoint.
 const FULL_MS_MAX: u64 = 3_000;
@@ -46,14 +45,12 @@ impl Leader {
             return false;
         };
         // Members on other workers free their slots, too.
-        let mut own = Load::new();
-        for (_, slot) in cluster.fleet().members(id) {
-            add_load(&mut own, &sweep.spec, cluster.worker(slot.worker), slot);
-        }
         let mut load = load.clone();
-        load.retain(|slot, _| !own.contains_key(slot));
+        for place in cluster.places_of(id) {
+            load.remove(&sweep.spec, &place);
+        }
         let free = self.free_slots(cluster, sweep, &load).unwrap_or_default();
-        let idle = free.iter().filter(|slots| is_empty(&load, slots));
+        let idle = free.iter().filter(|slots| load.is_idle(slots));
         idle.count() > self.moving.iter().filter(|other| **other != id).count()
     }
 }

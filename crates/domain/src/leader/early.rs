@@ -2,9 +2,8 @@
 //!
 //! This delays no other trial: when their slot is needed, these trials save a checkpoint and wait again. They end with the sweep.
 
-use super::place::start_command;
 use super::servers::Crowding;
-use super::slots::take_slots;
+use super::slots::{start_command, take_slots};
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Sweep, TrialState};
 use crate::command::Command;

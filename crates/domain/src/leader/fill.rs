@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::vec::IntoIter;
 
 use super::groups::awaits_old_members;
-use super::place::start_command;
 use super::servers::{crowding, hold_slots, keeps_slot};
-use super::slots::{is_empty, take_slots};
+use super::slots::{start_command, take_slots};
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep, WorkerState};
 use crate::command::Command;
-use crate::id::{Attempt, AttemptId, SlotId, TrialId};
-use crate::placement::{Load, Skip, add_load, decide_reservation, takes_several};
+use crate::id::{Attempt, AttemptId, TrialId};
+use crate::placement::{Load, Place, Skip, decide_starts, is_server, takes_several};
 
 /// Slots are given out in two rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +28,7 @@ struct Starts<'a> {
     sweep: &'a Sweep,
     load: &'a mut Load,
     /// Groups of slots, each enough for one attempt.
-    free: IntoIter<Vec<SlotId>>,
+    free: IntoIter<Vec<Place>>,
     /// Each trial gets the best of all free groups, but this many are left to other sweeps.
     kept: usize,
     commands: Vec<Command>,
@@ -107,11 +106,11 @@ impl Leader {
         cluster: &Cluster,
         sweep: &Sweep,
         load: &Load,
-    ) -> Result<Vec<Vec<SlotId>>, Skip> {
+    ) -> Result<Vec<Vec<Place>>, Skip> {
         let mut free = self.free_slots(cluster, sweep, load)?;
         if self.may_queue(sweep) {
-            let empty = free.iter().filter(|slots| is_empty(load, slots));
-            let empty: Vec<Vec<SlotId>> = empty.cloned().collect();
+            let empty = free.iter().filter(|slots| load.is_idle(slots));
+            let empty: Vec<Vec<Place>> = empty.cloned().collect();
             free.extend(empty);
         }
         Ok(free)
@@ -123,9 +122,31 @@ impl Leader {
         cluster: &Cluster,
         sweep: &Sweep,
         load: &Load,
-    ) -> Option<BTreeSet<SlotId>> {
+    ) -> Option<Vec<Place>> {
         let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
-        decide_reservation(cluster, self.abilities(), &sweep.spec, load, usable)
+        // The servers of deployed models do not end, so waiting for their slots is useless.
+        let mut servers = Load::new();
+        for (_, other, place) in cluster
+            .workers()
+            .flat_map(|worker| cluster.places_on(worker))
+        {
+            if is_server(&other.spec) {
+                servers.add(&other.spec, &place);
+            }
+        }
+        let all = decide_starts(
+            cluster,
+            self.abilities(),
+            &sweep.spec,
+            &servers,
+            false,
+            usable,
+        );
+        let attempts = |places: &Vec<Place>| -> usize {
+            let slots = places.iter().flat_map(Place::slot_ids);
+            slots.map(|slot| load.attempts(slot)).sum()
+        };
+        all.ok()?.into_iter().min_by_key(attempts)
     }
 
     /// Keeps slots for a trial that needs several: nothing else starts on them. Returns whether this has changed the load; `None` if the
@@ -137,9 +158,13 @@ impl Leader {
         load: &mut Load,
     ) -> Option<bool> {
         let mut has_changed = false;
-        for slot in self.reservation(cluster, sweep, load)? {
-            let attempts = load.insert(slot, QUEUE_PER_SLOT).unwrap_or(0);
-            has_changed |= attempts != QUEUE_PER_SLOT;
+        let places = self.reservation(cluster, sweep, load)?;
+        for slot in places.iter().flat_map(Place::slot_ids) {
+            let attempts = load.attempts(slot);
+            if attempts < QUEUE_PER_SLOT {
+                has_changed = true;
+                load.block(slot);
+            }
             if attempts == 0 {
                 self.reserved.insert(slot, sweep.id);
             }
@@ -153,13 +178,13 @@ impl Leader {
         cluster: &Cluster,
         sweep: &Sweep,
         load: &mut Load,
-        free: impl Iterator<Item = Vec<SlotId>>,
+        free: impl Iterator<Item = Vec<Place>>,
     ) {
         if takes_several(&sweep.spec) && sweep.trials_left() > 0 {
             self.reserve(cluster, sweep, load);
         } else {
             let next = free.take(sweep.trials_left() as usize);
-            load.extend(next.flatten().map(|slot| (slot, QUEUE_PER_SLOT)));
+            next.flatten().for_each(|place| load.block(place.first()));
         }
     }
 
@@ -205,7 +230,7 @@ impl Leader {
             };
             let (trial, attempt) = (id, trial.attempt.next());
             match later {
-                Some(_) => hold_slots(starts.cluster, sweep, starts.load, slots),
+                Some(_) => hold_slots(sweep, starts.load, &slots),
                 None => starts.add(AttemptId { trial, attempt }, slots),
             }
         }
@@ -242,7 +267,7 @@ impl Leader {
 
 impl Starts<'_> {
     /// Takes the best free slots for a trial with these earlier attempts.
-    fn take(&mut self, leader: &Leader, history: &[AttemptRecord]) -> Option<Vec<SlotId>> {
+    fn take(&mut self, leader: &Leader, history: &[AttemptRecord]) -> Option<Vec<Place>> {
         let (cluster, spec) = (self.cluster, &self.sweep.spec);
         let proposed = leader.pending.values().chain([&self.pending]);
         let crowding = crowding(cluster, self.sweep, proposed);
@@ -251,11 +276,10 @@ impl Starts<'_> {
     }
 
     /// Starts an attempt on these slots, which are added to the load.
-    fn add(&mut self, id: AttemptId, slots: Vec<SlotId>) {
-        for slot in &slots {
-            let worker = self.cluster.worker(slot.worker);
-            add_load(self.load, &self.sweep.spec, worker, *slot);
-            self.pending.starts.push((id.trial, *slot));
+    fn add(&mut self, id: AttemptId, slots: Vec<Place>) {
+        for place in &slots {
+            self.load.add(&self.sweep.spec, place);
+            self.pending.starts.push((id.trial, place.clone()));
         }
         self.commands.push(start_command(id, slots, self.time));
     }

@@ -60,8 +60,15 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     Some((ending, reason))
 }
 
-/// When `search.limit.time` of a running sweep is over. Trials for which a user has reopened a sweep may take any time, and so may repeats.
+/// When the leader must act on the `search.limit.time` of a sweep: when that is over, or at once if the time counts while nothing runs.
 pub(super) fn time_limit_end(sweep: &Sweep) -> Option<WallMs> {
+    let end = end_of_time(sweep)?;
+    let is_idle = sweep.runs_on_workers() && sweep.running().is_empty();
+    Some(if is_idle { WallMs(0) } else { end })
+}
+
+/// When `search.limit.time` of a running sweep is over. Trials for which a user has reopened a sweep may take any time, and so may repeats.
+fn end_of_time(sweep: &Sweep) -> Option<WallMs> {
     let limit = sweep.spec.search.as_ref()?.limit.time?;
     let is_reopened = sweep.exhausted == Some(Reason::Reopened);
     if sweep.state != SweepState::Running || is_reopened || sweep.is_confirming() {
@@ -109,7 +116,7 @@ impl Leader {
         Some(self.propose(vec![command], pending))
     }
 
-    /// Stops sweeps that have run for longer than `search.limit.time`.
+    /// Stops sweeps that have run for longer than `search.limit.time`, and the clocks of those that wait.
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
         self.update_agenda(cluster);
@@ -120,11 +127,16 @@ impl Leader {
             let Some(limit) = limit.filter(|_| !is_closing) else {
                 continue;
             };
-            let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
-            let command = Command::ControlSweep {
-                sweep: sweep.id,
-                action: SweepAction::Stop { reason },
-                at: time.wall,
+            let at = time.wall;
+            let command = if end_of_time(sweep).is_some_and(|end| end <= at) {
+                let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
+                let (sweep, action) = (sweep.id, SweepAction::Stop { reason });
+                Command::ControlSweep { sweep, action, at }
+            } else if self.proposed_trials().iter().any(|id| id.sweep == sweep.id) {
+                continue; // it is about to run
+            } else {
+                let sweep = sweep.id;
+                Command::StopClock { sweep, at }
             };
             let pending = Pending {
                 closes: Some(sweep.id),

@@ -129,16 +129,17 @@ impl Leader {
                     *first,
                     reachable,
                 );
-                if let Some(slot) = free.into_iter().find(|slot| !is_needed(slot)) {
+                if let Some(place) = free.into_iter().find(|place| !is_needed(&place.first())) {
                     if sweep.spec.program.is_some() {
                         return Some(
                             self.propose(vec![Command::Resize { id }], Pending::default()),
                         );
                     }
-                    let at = time.wall;
+                    // A member of a built-in model has one slot or one GPU, so its slots are adjacent.
+                    let (slot, at) = (place.first(), time.wall);
                     let command = Command::JoinAttempt { id, slot, at };
                     let pending = Pending {
-                        starts: vec![(id.trial, slot)],
+                        starts: vec![(id.trial, place)],
                         ..Pending::default()
                     };
                     return Some(self.propose(vec![command], pending));

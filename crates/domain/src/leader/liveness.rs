@@ -86,6 +86,7 @@ impl Leader {
             disk_full_since: None,
         };
         self.contacts.insert(worker, contact);
+        self.record_return(&info, status.replaces);
         let mut actions = Vec::new();
         if let Some(replaced) = status.replaces {
             self.forget_loss(replaced);
@@ -132,6 +133,9 @@ impl Leader {
             return vec![self.join(time, info, status.first_unacknowledged)];
         }
         let mut actions = orders::reconcile(cluster, worker, &status);
+        if let Some(state) = cluster.worker(worker) {
+            actions.extend(self.raise_limits(cluster, state));
+        }
         actions.extend(self.connect_ready(cluster, &status));
         if status.leaving {
             actions.extend(self.drain(time, cluster, worker, &status));
@@ -211,6 +215,9 @@ impl Leader {
         contact.silent_before_ms = time.now.since(contact.last_message);
         if contact.status.leaving && contact.status.attempts.is_empty() {
             // It has left as planned, so there is no need to wait for it.
+            if let Some(info) = contact.info.clone() {
+                self.record_away(time, info);
+            }
             self.forget_loss(worker);
             return vec![self.lose(time, worker)];
         }

@@ -1,4 +1,5 @@
-//! Remembers lost workers for a while, so that users see what has happened. A new leader does not know those of the last one.
+//! Remembers lost workers for a while, so that users see what has happened, and trials that need them wait. A new leader
+//! does not know those of the last one.
 
 use super::{Leader, Time};
 use crate::cluster::{Cluster, WorkerState};
@@ -7,6 +8,8 @@ use crate::job::JOB_LABEL;
 use crate::order::WorkerInfo;
 
 const REMEMBERED_MS: u64 = 3_600_000;
+/// For this long, a worker that was lost or has left is expected to come back.
+const AWAY_MS: u64 = 24 * 3_600_000;
 /// Maximum number of remembered workers. The oldest ones are forgotten.
 const REMEMBERED_MAX: usize = 100;
 
@@ -42,12 +45,38 @@ impl Leader {
         lost.filter(|lost| cluster.worker(lost.info.worker).is_none())
     }
 
+    /// The workers that were lost or have left, and may come back. Not jobs: their pools say what they can bring.
+    pub fn away_workers<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = &'a WorkerInfo> {
+        let away = self.away.iter().map(|(info, _)| info);
+        away.filter(|info| cluster.worker(info.worker).is_none())
+    }
+
+    pub(super) fn record_away(&mut self, time: Time, info: WorkerInfo) {
+        if !info.labels.contains_key(JOB_LABEL) {
+            self.record_return(&info, None);
+            self.away.push_back((info, time.now));
+        }
+        if self.away.len() > REMEMBERED_MAX {
+            self.away.pop_front();
+        }
+    }
+
+    /// A worker that is started again has a new id, but its name or its data directory tells which one it was.
+    pub(super) fn record_return(&mut self, info: &WorkerInfo, replaces: Option<WorkerId>) {
+        self.away
+            .retain(|(away, _)| away.name != info.name && Some(away.worker) != replaces);
+    }
+
     pub(super) fn forget_loss(&mut self, worker: WorkerId) {
         self.lost.retain(|lost| lost.info.worker != worker);
     }
 
     pub(super) fn record_loss(&mut self, time: Time, worker: &WorkerState, loss: Loss) {
         self.forget_loss(worker.id());
+        self.record_away(time, worker.info.clone());
         let is_job = worker.info.labels.contains_key(JOB_LABEL);
         self.lost.push_back(LostWorker {
             info: worker.info.clone(),
@@ -63,5 +92,7 @@ impl Leader {
     pub(super) fn forget_old_losses(&mut self, time: Time) {
         self.lost
             .retain(|lost| time.now.since(lost.since) < REMEMBERED_MS);
+        self.away
+            .retain(|(_, since)| time.now.since(*since) < AWAY_MS);
     }
 }

@@ -39,6 +39,8 @@ use crate::cluster::{Cluster, Sweep};
 use crate::command::{Admission, Command};
 use crate::effect::Effect;
 use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
+use crate::order::WorkerInfo;
+use crate::placement::Place;
 use agenda::Agenda;
 
 /// Limits and times of the leader.
@@ -87,7 +89,7 @@ impl Default for LeaderConfig {
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Pending {
     /// Trials that start, and their slots. With several workers, a trial has one entry for each.
-    starts: Vec<(TrialId, SlotId)>,
+    starts: Vec<(TrialId, Place)>,
     /// Trials whose attempt ends, and the slots that become free.
     ends: Vec<(TrialId, SlotId)>,
     /// Trials that are promoted or replaced by a fork.
@@ -116,6 +118,8 @@ pub struct Leader {
     contacts: BTreeMap<WorkerId, Contact>,
     /// Workers that were lost recently, oldest first.
     lost: VecDeque<LostWorker>,
+    /// Workers that were lost or have left, and since when, oldest first.
+    away: VecDeque<(WorkerInfo, Now)>,
     /// Sweeps whose sampler was asked for trials, until these are created.
     suggesting: BTreeSet<SweepId>,
     /// Open sweeps that have had a turn, and whether their sampler uses results.
@@ -154,6 +158,7 @@ impl Leader {
             pending: BTreeMap::new(),
             contacts: BTreeMap::new(),
             lost: VecDeque::new(),
+            away: VecDeque::new(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
             agenda: Agenda::default(),
@@ -335,9 +340,16 @@ impl Leader {
                 vec![]
             }
             Effect::TrialAssigned { request, id } => self.answer_assigned(request, id),
-            Effect::SweepEnded { sweep } | Effect::SweepExtended { sweep } => {
+            Effect::SweepEnded { sweep } => {
                 self.probed.remove(&sweep);
                 vec![]
+            }
+            Effect::SweepExtended { sweep } => {
+                self.probed.remove(&sweep);
+                let workers = cluster.workers();
+                workers
+                    .flat_map(|worker| self.raise_limits(cluster, worker))
+                    .collect()
             }
             Effect::Suspect { worker, reason } => {
                 let admission = Admission::Quarantined { reason };

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
-use super::Action;
-use crate::cluster::{Cluster, StopRequest, Sweep, Trial};
+use super::{Action, Leader};
+use crate::ability::RAISED_LIMITS;
+use crate::cluster::{Cluster, StopRequest, Sweep, Trial, WorkerState};
 use crate::command::Admission;
 use crate::id::{AttemptId, SlotId, WorkerId};
 use crate::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
@@ -17,8 +18,11 @@ pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Ac
         Cow::Borrowed(_) => sweep.spec_text.to_string(),
         Cow::Owned(extended) => extended.canonical(),
     };
+    let scattered = cluster.worker(slot.worker)?.scattered.iter();
+    let scattered = scattered.filter(|(member, _)| member.without_member() == id.without_member());
     let order = StartOrder {
         id,
+        scattered: scattered.map(|(_, slots)| slots.clone()).collect(),
         label: sweep.label_of(trial.number),
         slot: slot.slot,
         // Only the coordinator sends notifications.
@@ -46,6 +50,23 @@ pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
     match cluster.current(id).is_some_and(Trial::is_failing) {
         true => Order::StopAfterFailure { id },
         false => Order::Stop { id, save },
+    }
+}
+
+impl Leader {
+    /// Tells the attempts on a worker the limits of their sweeps, if those were edited. A worker does not say which limits it has, so each
+    /// heartbeat is answered with these orders.
+    pub(super) fn raise_limits(&self, cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {
+        if !self.abilities()(worker.id()).has(RAISED_LIMITS) {
+            return vec![];
+        }
+        let order = |(_, id): (_, AttemptId)| {
+            let sweep = cluster.sweep(id.trial.sweep).filter(|s| s.is_edited())?;
+            let (worker, limits) = (worker.id(), sweep.spec.limits);
+            let order = Order::RaiseLimits { id, limits };
+            Some(Action::Order { worker, order })
+        };
+        worker.attempts().filter_map(order).collect()
     }
 }
 

@@ -1,24 +1,17 @@
 //! Decides which sweep gets free slots, and asks samplers for the trials that can start.
 
-use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
 use bonfire_search::SchedulerKind;
 
 use super::agenda::Rank;
 use super::fill::Round;
-use super::job_time::time_to_save;
 use super::servers::open_servers;
-use super::slots::is_empty;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Sweep, SweepState, WorkerState};
-use crate::command::Command;
-use crate::id::{AttemptId, SlotId, SweepId, TrialId, WallMs, WorkerId};
+use crate::id::{AttemptId, SlotId, SweepId, WallMs};
 use crate::order::Order;
-use crate::placement::{
-    Load, Skip, add_load, check_fit, decide_starts, has_idle_slot, is_server, reuses_slots,
-    takes_several,
-};
+use crate::placement::{Load, Skip, can_use, is_server, reuses_slots, takes_several};
 
 /// Time after which a trial that waits behind another one may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
@@ -134,7 +127,14 @@ impl Leader {
             .filter_map(|rank| cluster.sweep(rank.sweep));
         heads.any(|sweep| {
             takes_several(&sweep.spec)
-                && has_idle_slot(cluster, self.abilities(), &sweep.spec, load)
+                && cluster.workers().any(|state| {
+                    let worker = state.id();
+                    let mut slots = state.slots.keys().map(|&slot| SlotId { worker, slot });
+                    slots.any(|slot| {
+                        load.attempts(slot) == 0
+                            && can_use(cluster, self.abilities(), &sweep.spec, slot)
+                    })
+                })
         })
     }
 
@@ -148,45 +148,6 @@ impl Leader {
         let members_max = |worker| self.check_fit(sweep, worker).unwrap_or(0);
         let members: usize = cluster.workers().map(members_max).sum();
         Some(members.div_ceil(sharing).max(open_servers(sweep)))
-    }
-
-    /// How many members of a sweep's attempts a worker can run at a time, or what it lacks.
-    pub(super) fn check_fit(&self, sweep: &Sweep, worker: &WorkerState) -> Result<usize, Skip> {
-        self.abilities()(worker.id()).check(&sweep.spec)?;
-        let info = &worker.info;
-        check_fit(&sweep.spec, &info.labels, info.memory, &info.slots)
-    }
-
-    /// The attempts on each slot, including proposed ones.
-    pub(super) fn load(&self, cluster: &Cluster) -> Load {
-        let mut load = Load::new();
-        let add = |load: &mut Load, trial: &TrialId, slot: SlotId| {
-            if let Some(sweep) = cluster.sweep(trial.sweep) {
-                add_load(load, &sweep.spec, cluster.worker(slot.worker), slot);
-            }
-        };
-        for worker in cluster.workers() {
-            let id = worker.id();
-            for (slot, attempt) in worker.attempts() {
-                add(&mut load, &attempt.trial, SlotId { worker: id, slot });
-            }
-        }
-        for pending in self.pending.values() {
-            for (trial, slot) in &pending.starts {
-                add(&mut load, trial, *slot);
-            }
-            for (trial, slot) in &pending.ends {
-                if cluster
-                    .sweep(trial.sweep)
-                    .is_some_and(|sweep| reuses_slots(&sweep.spec))
-                {
-                    continue;
-                }
-                let attempts = load.entry(*slot).or_insert(0);
-                *attempts = attempts.saturating_sub(1);
-            }
-        }
-        load
     }
 
     /// Whether trials of this sweep may be queued behind running ones. Only if its sampler does not use results, and no scheduler pauses or
@@ -206,40 +167,6 @@ impl Leader {
 
     fn sampler_uses_results(&self, sweep: &Sweep) -> bool {
         self.uses_results.get(&sweep.id).copied().unwrap_or(true)
-    }
-
-    /// Whether attempts can start on a worker now.
-    pub(super) fn is_reachable(&self, worker: WorkerId) -> bool {
-        let contact = self.contacts.get(&worker);
-        contact.is_some_and(|c| c.connected && !c.status.leaving && !c.status.disk_full)
-    }
-
-    /// The slots where attempts of this sweep can start now, grouped by attempt, or why there are none.
-    pub(super) fn free_slots(
-        &self,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        load: &Load,
-    ) -> Result<Vec<Vec<SlotId>>, Skip> {
-        let (spec, may_queue) = (&sweep.spec, self.may_queue(sweep));
-        let (save_ms, lacks_time) = (OnceCell::new(), Cell::new(false));
-        let has_time = |worker: WorkerId| {
-            let save_ms = || *save_ms.get_or_init(|| time_to_save(sweep));
-            let has_time = self.job_time(worker).is_none_or(|t| t.is_enough(save_ms()));
-            lacks_time.set(lacks_time.get() || !has_time);
-            has_time
-        };
-        let reachable = |w: &WorkerState| self.is_reachable(w.id());
-        let usable = |w: &WorkerState| reachable(w) && has_time(w.id());
-        decide_starts(cluster, self.abilities(), spec, load, may_queue, usable).map_err(|skip| {
-            let would_start = || {
-                decide_starts(cluster, self.abilities(), spec, load, may_queue, reachable).is_ok()
-            };
-            match lacks_time.get() && would_start() {
-                true => Skip::TooLittleTime,
-                false => skip,
-            }
-        })
     }
 
     /// How many attempts of a sweep may start before it has used its share.
@@ -273,7 +200,7 @@ impl Leader {
         let Ok(free) = self.free_slots(cluster, sweep, load) else {
             return vec![];
         };
-        let idle = free.iter().filter(|slots| is_empty(load, slots));
+        let idle = free.iter().filter(|slots| load.is_idle(slots));
         let idle = idle.count();
         let queued = |worker: &WorkerState| {
             let queues = worker.slots.values();
@@ -365,12 +292,4 @@ fn sweeps_with_queued_attempts(cluster: &Cluster) -> BTreeSet<SweepId> {
 fn sampler_uses_results(sweep: &Sweep) -> bool {
     let sampler = sweep.spec.sampler();
     sampler.is_some_and(|sampler| sampler.uses_results())
-}
-
-pub(super) fn start_command(id: AttemptId, slots: Vec<SlotId>, time: Time) -> Command {
-    let at = time.wall;
-    match slots[..] {
-        [slot] => Command::StartAttempt { id, slot, at },
-        _ => Command::StartGroup { id, slots, at },
-    }
 }

@@ -10,8 +10,8 @@ use super::servers::hold_slots;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Sweep, Trial};
 use crate::command::Command;
-use crate::id::{AttemptId, SlotId, WallMs};
-use crate::placement::{Load, add_load, is_server};
+use crate::id::{AttemptId, WallMs};
+use crate::placement::{Load, is_server};
 
 /// After an interruption, a built-in model trains until its next checkpoint or for this long, before it can be interrupted again.
 const PROTECTED_MS: u64 = 60_000;
@@ -48,7 +48,7 @@ impl Leader {
         let wanted = ready.min(possible);
         let chosen = decide_victims(&future, victims, |load| places(load).len() >= wanted);
         for slots in places(&without(&future, &chosen)).into_iter().take(wanted) {
-            hold_slots(cluster, sweep, load, slots);
+            hold_slots(sweep, load, &slots);
         }
         if self.may_get_slots(time, cluster, sweep) {
             return vec![];
@@ -81,8 +81,9 @@ impl Leader {
     /// Whether something is under way that changes how many slots the sweep lacks.
     fn may_get_slots(&self, time: Time, cluster: &Cluster, sweep: &Sweep) -> bool {
         let changes = |pending: &Pending| {
-            let mut trials = pending.starts.iter().chain(&pending.ends);
-            pending.preempts || trials.any(|(trial, _)| trial.sweep == sweep.id)
+            let starts = pending.starts.iter().map(|(trial, _)| trial);
+            let mut trials = starts.chain(pending.ends.iter().map(|(trial, _)| trial));
+            pending.preempts || trials.any(|trial| trial.sweep == sweep.id)
         };
         let is_leaving = |id: &AttemptId| {
             self.is_taken_back(time, *id) && cluster.workers().any(|worker| worker.has_attempt(*id))
@@ -99,21 +100,14 @@ impl Leader {
         future: &mut Load,
     ) -> Vec<Victim> {
         let mut loads: BTreeMap<AttemptId, Load> = BTreeMap::new();
-        for worker in cluster.workers() {
-            for (slot, id) in worker.attempts() {
-                if let Some(sweep) = cluster.sweep(id.trial.sweep) {
-                    let slot = SlotId {
-                        worker: worker.id(),
-                        slot,
-                    };
-                    add_load(
-                        loads.entry(id.without_member()).or_default(),
-                        &sweep.spec,
-                        Some(worker),
-                        slot,
-                    );
-                }
-            }
+        for (id, sweep, place) in cluster
+            .workers()
+            .flat_map(|worker| cluster.places_on(worker))
+        {
+            loads
+                .entry(id.without_member())
+                .or_default()
+                .add(&sweep.spec, &place);
         }
         let mut victims = Vec::new();
         for (id, load) in loads {
@@ -123,7 +117,7 @@ impl Leader {
                 .current(id)
                 .filter(|trial| trial.stop_request.is_none() && !has_ended);
             let (Some(sweep), Some(trial)) = (cluster.sweep(id.trial.sweep), trial) else {
-                subtract(future, &load);
+                future.subtract(&load);
                 continue;
             };
             let (priority, is_queued) = (
@@ -145,7 +139,7 @@ impl Leader {
         victims.sort_by_key(|v| {
             (
                 !v.is_queued,
-                v.load.len(),
+                v.load.slots().len(),
                 v.lost_ms,
                 v.priority,
                 Reverse(v.id),
@@ -204,14 +198,6 @@ fn without(load: &Load, victims: &[Victim]) -> Load {
     let mut load = load.clone();
     victims
         .iter()
-        .for_each(|victim| subtract(&mut load, &victim.load));
+        .for_each(|victim| load.subtract(&victim.load));
     load
-}
-
-fn subtract(load: &mut Load, part: &Load) {
-    for (slot, attempts) in part {
-        if let Some(all) = load.get_mut(slot) {
-            *all = all.saturating_sub(*attempts);
-        }
-    }
 }

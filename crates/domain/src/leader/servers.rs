@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Pending, Time};
 use crate::cluster::{Cluster, Sweep, TrialState};
 use crate::id::{Now, SlotId, WorkerId};
-use crate::placement::{Load, add_load, is_server};
+use crate::placement::{Load, Place, is_server};
 
 /// A slot is kept free for a server that starts again within this time.
 const RESTART_MS_MAX: u64 = 5_000;
@@ -27,7 +27,7 @@ pub(super) fn crowding<'a>(
     let running = staying.filter_map(|trial| Some((trial.number, trial.slot?)));
     let starts = proposed.flat_map(|pending| &pending.starts);
     let starting = starts.filter(|(id, _)| id.sweep == sweep.id);
-    let starting = starting.map(|(id, slot)| (id.number, *slot));
+    let starting = starting.map(|(id, place)| (id.number, place.first()));
     // A start that was just applied may still be among the proposed ones.
     let slots: BTreeMap<u32, SlotId> = running.chain(starting).collect();
     for slot in slots.values() {
@@ -50,9 +50,9 @@ pub(super) fn keeps_slot(sweep: &Sweep, time: Time, start: Now) -> bool {
 }
 
 /// Keeps other trials from these slots.
-pub(super) fn hold_slots(cluster: &Cluster, sweep: &Sweep, load: &mut Load, slots: Vec<SlotId>) {
-    for slot in slots {
-        add_load(load, &sweep.spec, cluster.worker(slot.worker), slot);
+pub(super) fn hold_slots(sweep: &Sweep, load: &mut Load, places: &[Place]) {
+    for place in places {
+        load.add(&sweep.spec, place);
     }
 }
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Leader, Time};
-use crate::cluster::{Cluster, QUEUE_PER_SLOT, StopRequest, Sweep, SweepState, TrialState};
+use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, TrialState};
 use crate::id::{SlotId, SweepId, TrialId, WorkerId};
 use crate::order::Unreachable;
-use crate::placement::{Load, Needs, Skip};
+use crate::placement::{Busy, Load, Needs, Place, Skip};
 
 const WHEN_BUSY: &str = "wait, add a worker, or pause another sweep";
 
@@ -76,7 +76,9 @@ impl Leader {
         };
         let reason = match self.free_slots(cluster, sweep, load) {
             Ok(free) => return self.why_kept(cluster, sweep, load, &free),
-            Err(Skip::AllBusy { .. }) if slots > 1 => {
+            Err(Skip::AllBusy {
+                what: Busy::Slots { .. },
+            }) if slots > 1 => {
                 format!("it needs {slots} slots of one worker, and some are busy; {WHEN_BUSY}")
             }
             Err(skip @ Skip::AllBusy { .. }) => format!("{skip}; {WHEN_BUSY}"),
@@ -98,15 +100,14 @@ impl Leader {
         cluster: &Cluster,
         sweep: &Sweep,
         load: &Load,
-        free: &[Vec<SlotId>],
+        free: &[Vec<Place>],
     ) -> Option<String> {
         let keeper = |slot: &SlotId| self.reserved.get(slot).filter(|id| **id != sweep.id);
-        let name = &cluster
-            .sweep(*free.iter().flatten().find_map(keeper)?)?
-            .name;
+        let mut slots = free.iter().flatten().flat_map(Place::slot_ids);
+        let name = &cluster.sweep(*slots.find_map(|slot| keeper(&slot))?)?.name;
         let mut load = load.clone();
         let kept = self.reserved.keys().filter(|slot| keeper(slot).is_some());
-        load.extend(kept.map(|slot| (*slot, QUEUE_PER_SLOT)));
+        kept.for_each(|slot| load.block(*slot));
         self.free_slots(cluster, sweep, &load).is_err().then(|| {
             format!(
                 "the free slots are kept for a larger trial of {name}; wait, add a worker, or let others go first with bonfire sweep pause {name}"

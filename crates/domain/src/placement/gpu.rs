@@ -1,4 +1,4 @@
-//! Which GPUs built-in models can use. A worker tests each of its GPUs, and reports the results in its labels.
+//! Which GPUs a spec can use. A worker tests each of its GPUs, and reports the results in its labels, with the model and the memory.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,15 @@ use super::Skip;
 use crate::id::Slot;
 use crate::numerics;
 use crate::order::WorkerInfo;
-use crate::spec::{DeviceSpec, ModelSpec, Precision, Spec};
+use crate::spec::{DeviceSpec, ModelSpec, Precision, Spec, parse_bytes};
 
 /// The labels of a GPU begin with this, followed by its name in the fleet.
 const PREFIX: &str = "device.";
+
+/// The label with the models of all GPUs of a worker.
+pub const GPU_MODEL: &str = "gpu";
+/// The label with the sizes of their memory, such as `24 GiB, 80 GiB`.
+pub const GPU_MEMORY: &str = "gpu-memory";
 
 /// What built-in models can do with a GPU.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,7 +50,37 @@ fn keys(device: &str) -> [String; 3] {
     ["numerics", "bf16", "problem"].map(|key| format!("{PREFIX}{device}.{key}"))
 }
 
-/// Whether a label belongs to a [`GpuSupport`].
+/// The labels with the model of a GPU and its bytes of memory.
+pub fn describe_gpu(
+    device: &str,
+    model: Option<String>,
+    memory: Option<u64>,
+) -> impl Iterator<Item = (String, String)> + use<> {
+    let model = model.map(|model| (format!("{PREFIX}{device}.model"), model));
+    let memory = memory.map(|bytes| (format!("{PREFIX}{device}.memory"), bytes.to_string()));
+    model.into_iter().chain(memory)
+}
+
+/// The model of a GPU. Workers of earlier releases only name those of all their GPUs together, which then count as one.
+pub(super) fn model<'a>(labels: &'a BTreeMap<String, String>, device: &str) -> &'a str {
+    let own = labels.get(&format!("{PREFIX}{device}.model"));
+    own.or(labels.get(GPU_MODEL))
+        .map_or("unknown", String::as_str)
+}
+
+/// The bytes of memory of a GPU, or else the least of all GPUs of its worker.
+fn memory(labels: &BTreeMap<String, String>, device: &str) -> Option<u64> {
+    if let Some(bytes) = labels.get(&format!("{PREFIX}{device}.memory")) {
+        return bytes.parse().ok();
+    }
+    let sizes = labels.get(GPU_MEMORY)?.split(',');
+    let least = sizes
+        .map(|size| parse_bytes(&size.replace(' ', "")))
+        .min()??;
+    u64::try_from(least).ok()
+}
+
+/// Whether a label describes one GPU.
 pub fn is_gpu_label(key: &str) -> bool {
     key.starts_with(PREFIX) && key.contains(':')
 }
@@ -65,12 +100,21 @@ pub fn numerics_class(worker: &WorkerInfo, spec: &Spec, slot: Slot) -> String {
     }
 }
 
-/// Checks that the model of a spec can train on a device. Programs bring their own libraries, and can use any GPU.
+/// Checks that a device is large enough for a spec, and that its model can train there. Programs bring their own libraries.
 pub(super) fn check(
     spec: &Spec,
     labels: &BTreeMap<String, String>,
     device: &str,
 ) -> Result<(), Skip> {
+    if let Some(bytes) = spec
+        .resources
+        .gpu_memory
+        .filter(|_| spec.resources.gpu > 0.0)
+        && memory(labels, device).is_none_or(|has| has < bytes)
+    {
+        let gpus = spec.resources.gpu.ceil() as u16;
+        return Err(Skip::NoGpuWithMemory { gpus, bytes });
+    }
     if !trains_on_gpu(spec) {
         return Ok(());
     }

@@ -5,11 +5,8 @@
 pub enum Skip {
     #[error("no worker is connected")]
     NoWorkers,
-    #[error("{}", match slots {
-        1 => "the only suitable slot is busy".to_owned(),
-        _ => format!("all {slots} suitable slots are busy"),
-    })]
-    AllBusy { slots: u32 },
+    #[error("{what}")]
+    AllBusy { what: Busy },
     /// There are free slots for some of the members, but all must start together.
     #[error(
         "it needs {wanted} workers at once (resources.workers), and there are free slots for {free}"
@@ -17,6 +14,12 @@ pub enum Skip {
     TooFew { free: usize, wanted: usize },
     #[error("no worker has {device}")]
     NoSlotWithDevice { device: String },
+    #[error(
+        "no worker has {} with at least {:.1} GiB of memory (resources.gpu_memory)",
+        if *gpus == 1 { "a GPU".to_owned() } else { format!("{gpus} GPUs") },
+        *bytes as f64 / f64::from(1 << 30)
+    )]
+    NoGpuWithMemory { gpus: u16, bytes: u64 },
     /// The problem says what to install or to change.
     #[error("built-in models cannot use {device}: {problem}")]
     UnusableGpu { device: String, problem: String },
@@ -40,4 +43,25 @@ pub enum Skip {
         "every suitable worker is quarantined: {reason}; bonfire fleet resume lets it run trials again"
     )]
     AllQuarantined { reason: String },
+    #[error("it needs the worker {name}, which is away: start it again, or add another one")]
+    Away { name: String },
+}
+
+/// What others have taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Busy {
+    /// With the number of members that the workers have room for.
+    #[error("{}", match slots {
+        1 => "the only suitable slot is busy".to_owned(),
+        _ => format!("all {slots} suitable slots are busy"),
+    })]
+    Slots { slots: u32 },
+    /// With the number that a member needs.
+    #[error("{}", match gpus {
+        1 => "all suitable GPUs are busy".to_owned(),
+        _ => format!("no worker has {gpus} free GPUs of one model"),
+    })]
+    Gpus { gpus: u16 },
+    #[error("running trials leave too little memory for it (resources.memory)")]
+    Memory,
 }

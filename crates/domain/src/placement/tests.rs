@@ -1,6 +1,7 @@
 //! Tests of the slots that attempts take.
 #![allow(clippy::unwrap_used)]
 use super::*;
+use crate::id::Slot;
 
 /// `expected`: for each slot, how many an attempt needs that starts there, or `-` if it cannot.
 #[track_caller]
@@ -29,15 +30,17 @@ fn check(resources: &str, devices: &str, expected: &str) {
 #[track_caller]
 fn check_group(free: &[u16], wanted: usize, expected: &str) {
     let slots = (0..).zip(free).flat_map(|(worker, count)| {
-        let id = move |slot| SlotId {
+        let id = move |slot| Place {
             worker: WorkerId(worker),
-            slot: Slot(slot),
+            slots: vec![Slot(slot)],
         };
         (0..*count).map(id)
     });
-    let mut slots: Vec<SlotId> = slots.collect();
+    let mut slots: Vec<Place> = slots.collect();
     let group = take_group(&mut slots, wanted).unwrap_or_default();
-    let shown = group.iter().map(|p| format!("{}.{}", p.worker.0, p.slot.0));
+    let shown = group
+        .iter()
+        .map(|p| format!("{}.{}", p.worker.0, p.slots[0].0));
     assert_eq!(shown.collect::<Vec<_>>().join(" "), expected, "{free:?}");
     assert_eq!(
         slots.len() + group.len(),
@@ -55,7 +58,7 @@ fn a_group_takes_equal_numbers_of_slots_on_few_machines() {
 }
 
 #[test]
-fn an_attempt_takes_consecutive_slots() {
+fn a_first_slot_stands_for_adjacent_ones() {
     let devices = "c c c 0 0 0 0 1 1 1 1";
     check("slots: 1", devices, "1 1 1 - - - - - - - -");
     check("slots: 2", devices, "2 2 - - - - - - - - -");
@@ -64,7 +67,7 @@ fn an_attempt_takes_consecutive_slots() {
     check("gpu: 2", devices, "- - - 8 - - - - - - -");
     check("gpu: 3", devices, "- - - - - - - - - - -");
     check("gpu: 0.5", devices, "- - - 2 2 2 - 2 2 2 -");
-    check("gpu: 0.3", devices, "- - - 2 2 2 - 2 2 2 -");
+    check("gpu: 0.3", devices, "- - - 1 1 1 1 1 1 1 1");
     check("gpu: 0.1", devices, "- - - 1 1 1 1 1 1 1 1");
 }
 

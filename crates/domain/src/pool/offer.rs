@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::id::WorkerId;
 use crate::order::{SlotInfo, WorkerInfo};
 use crate::placement::{
-    CPU, GpuSupport, PROGRAMS, PYTHON, SLOTS_PER_GPU, Skip, TORCH, check_fit, model_label,
+    CPU, GPU_MEMORY, GpuSupport, PROGRAMS, PYTHON, SLOTS_PER_GPU, Skip, TORCH, check_fit,
+    describe_gpu, model_label,
 };
 use crate::spec::{ModelSpec, Spec};
 
@@ -55,6 +56,9 @@ impl Offer {
         };
         for device in (0..self.gpus).map(|number| format!("cuda:{number}")) {
             labels.extend(support.labels(&device));
+            if !self.labels.contains_key(GPU_MEMORY) {
+                labels.extend(describe_gpu(&device, None, spec.resources.gpu_memory));
+            }
             slots.extend(vec![slot(&device); SLOTS_PER_GPU]);
         }
         WorkerInfo {

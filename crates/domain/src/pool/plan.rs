@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Demand, Machine, Offer, Situation};
+use crate::ability::Abilities;
 use crate::id::WorkerId;
 use crate::job::POOL_LABEL;
 use crate::order::WorkerInfo;
-use crate::placement::{check_fit, take_free};
+use crate::placement::{Load, check_fit, take_free};
 
 /// What a pool can add to the fleet.
 #[derive(Clone, Debug)]
@@ -28,13 +29,13 @@ pub(super) struct Plan {
     pub keep: BTreeSet<WorkerId>,
 }
 
-/// A worker with its slots that the plan has not used yet.
-type Present<'a> = (&'a Machine, Vec<bool>);
+/// A worker with its load, including what the plan has added.
+type Present<'a> = (&'a Machine, Load);
 
 /// The workers that a pool will get.
 struct Coming {
-    /// The free slots of each job that the plan uses.
-    jobs: Vec<Vec<bool>>,
+    /// The load of each job that the plan uses.
+    jobs: Vec<Load>,
     jobs_max: usize,
 }
 
@@ -48,7 +49,7 @@ struct Suitable {
 
 pub(super) fn decide_jobs(situation: &Situation, supplies: &[Supply<'_>]) -> Plan {
     let machines = situation.machines.iter();
-    let mut present: Vec<Present<'_>> = machines.map(|m| (m, m.free.clone())).collect();
+    let mut present: Vec<Present<'_>> = machines.map(|m| (m, m.load.clone())).collect();
     let empty = |supply: &Supply<'_>| Coming {
         jobs: Vec::new(),
         jobs_max: supply.under_way + supply.room,
@@ -56,7 +57,7 @@ pub(super) fn decide_jobs(situation: &Situation, supplies: &[Supply<'_>]) -> Pla
     let mut coming: Vec<Coming> = supplies.iter().map(empty).collect();
     let mut keep = BTreeSet::new();
     for demand in &situation.demands {
-        present.retain(|(_, free)| free.contains(&true));
+        present.retain(|(machine, load)| load.has_idle_slot(&machine.info));
         let suitable = suitable_pools(demand, supplies);
         let (mut wanted, mut class) = (demand.members, None);
         if demand.group.0 > 1 {
@@ -68,17 +69,17 @@ pub(super) fn decide_jobs(situation: &Situation, supplies: &[Supply<'_>]) -> Pla
             wanted = wanted.min(whole_groups(here + later.sum::<usize>(), demand.group));
             if wanted > here {
                 // Also those of another class: it may become the largest one.
-                let needed = present.iter().filter(|(machine, free)| {
+                let needed = present.iter().filter(|(machine, load)| {
                     machine.job().is_some()
                         && machine.info.labels.contains_key(POOL_LABEL)
-                        && take_present(demand, machine, &mut free.clone(), 1) > 0
+                        && take_present(demand, machine, &mut load.clone(), 1) > 0
                 });
                 keep.extend(needed.map(|(machine, _)| machine.info.worker));
             }
         }
-        for (machine, free) in &mut present {
+        for (machine, load) in &mut present {
             if wanted > 0 && class.is_none_or(|class| class == machine.info.numerics) {
-                wanted -= take_present(demand, machine, free, wanted);
+                wanted -= take_present(demand, machine, load, wanted);
             }
         }
         for pool in &suitable {
@@ -112,10 +113,15 @@ fn suitable_pools(demand: &Demand, supplies: &[Supply<'_>]) -> Vec<Suitable> {
     suitable
 }
 
-fn take_present(demand: &Demand, machine: &Machine, free: &mut [bool], wanted: usize) -> usize {
+fn take_present(demand: &Demand, machine: &Machine, load: &mut Load, wanted: usize) -> usize {
     let has_time = machine.time.is_none_or(|t| t.is_enough(demand.save_ms));
-    match has_time && machine.abilities.check(&demand.spec).is_ok() {
-        true => take_free(&demand.spec, &machine.info, free, wanted),
+    match has_time {
+        true => take_free(
+            &demand.spec,
+            (&machine.info, machine.abilities),
+            load,
+            wanted,
+        ),
         false => 0,
     }
 }
@@ -123,13 +129,13 @@ fn take_present(demand: &Demand, machine: &Machine, free: &mut [bool], wanted: u
 /// The numerics class with room for the most members, and their number. Programs may mix classes, so they have none.
 fn largest_class<'a>(demand: &Demand, present: &[Present<'a>]) -> (Option<&'a str>, usize) {
     let mut classes: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-    for (machine, free) in present {
+    for (machine, load) in present {
         let class = demand
             .spec
             .program
             .is_none()
             .then_some(machine.info.numerics.as_str());
-        let members = take_present(demand, machine, &mut free.clone(), usize::MAX);
+        let members = take_present(demand, machine, &mut load.clone(), usize::MAX);
         *classes.entry(class).or_default() += members;
     }
     let largest = classes.into_iter().max_by_key(|(_, members)| *members);
@@ -147,8 +153,14 @@ fn whole_groups(members: usize, (min, max): (usize, usize)) -> usize {
 impl Coming {
     /// The members that could still be placed.
     fn room_for(&self, demand: &Demand, pool: &Suitable) -> usize {
-        let room =
-            |free: &Vec<bool>| take_free(&demand.spec, &pool.worker, &mut free.clone(), usize::MAX);
+        let room = |load: &Load| {
+            take_free(
+                &demand.spec,
+                (&pool.worker, Abilities::ALL),
+                &mut load.clone(),
+                usize::MAX,
+            )
+        };
         let on_planned: usize = self.jobs.iter().map(room).sum();
         on_planned + (self.jobs_max - self.jobs.len()) * pool.members
     }
@@ -156,15 +168,29 @@ impl Coming {
     /// Places up to `wanted` members, and adds jobs until there are `jobs_max`. Returns the number of members that have a place.
     fn take(&mut self, demand: &Demand, pool: &Suitable, wanted: usize, jobs_max: usize) -> usize {
         let mut taken = 0;
-        for free in self.jobs.iter_mut().filter(|free| free.contains(&true)) {
+        for load in self
+            .jobs
+            .iter_mut()
+            .filter(|load| load.has_idle_slot(&pool.worker))
+        {
             if taken < wanted {
-                taken += take_free(&demand.spec, &pool.worker, free, wanted - taken);
+                taken += take_free(
+                    &demand.spec,
+                    (&pool.worker, Abilities::ALL),
+                    load,
+                    wanted - taken,
+                );
             }
         }
         while taken < wanted && self.jobs.len() < jobs_max.min(self.jobs_max) {
-            let mut free = vec![true; pool.worker.slots.len()];
-            taken += take_free(&demand.spec, &pool.worker, &mut free, wanted - taken);
-            self.jobs.push(free);
+            let mut load = Load::new();
+            taken += take_free(
+                &demand.spec,
+                (&pool.worker, Abilities::ALL),
+                &mut load,
+                wanted - taken,
+            );
+            self.jobs.push(load);
         }
         taken
     }

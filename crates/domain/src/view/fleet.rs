@@ -50,6 +50,9 @@ pub struct FleetDocument {
     /// Workers that were lost recently, and have not come back.
     #[serde(default)]
     pub lost: Vec<WorkerDocument>,
+    /// Workers that were lost or have left, and for which trials wait instead of being refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub away: Vec<WorkerDocument>,
     /// What may keep workers from joining, with the remedy.
     #[serde(default)]
     pub notices: Vec<String>,
@@ -96,6 +99,11 @@ pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
         ..idle_worker(&lost.info, "lost", Some(lost.loss.to_string()))
     };
     leader.lost_workers(cluster).map(row).collect()
+}
+
+pub fn away_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
+    let away = leader.away_workers(cluster);
+    away.map(|info| idle_worker(info, "away", None)).collect()
 }
 
 fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> WorkerDocument {

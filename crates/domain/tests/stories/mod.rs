@@ -12,6 +12,7 @@ mod external;
 mod gpus;
 mod groups;
 mod outranked;
+mod places;
 mod population;
 mod postponed;
 mod preempt;

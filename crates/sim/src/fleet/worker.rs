@@ -2,7 +2,7 @@
 
 use bonfire_domain::WorkerId;
 use bonfire_domain::order::{SlotInfo, WorkerInfo};
-use bonfire_domain::placement::{GpuSupport, PROGRAMS, TORCH, model_label};
+use bonfire_domain::placement::{GpuSupport, PROGRAMS, TORCH, describe_gpu, model_label};
 use bonfire_domain::session::{Session, SessionConfig};
 use bonfire_domain::spec::{DeviceSpec, ModelSpec, Spec};
 use rand_chacha::ChaCha8Rng;
@@ -58,6 +58,7 @@ impl Worker {
             problem: None,
         };
         labels.extend(support.labels(&device));
+        labels.extend(describe_gpu(&device, None, spec.resources.gpu_memory));
         WorkerInfo {
             worker: id,
             name: format!("worker-{}", self.number + 1),

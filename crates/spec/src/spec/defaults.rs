@@ -79,6 +79,8 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             workers_min: 0,
             slots: 1,
             gpu: 0.0,
+            gpu_in_percent: false,
+            gpu_memory: None,
             priority: 0,
             preempt: false,
             preemptible: None,

@@ -262,7 +262,10 @@ impl DeploymentSpec {
             "retry": { "attempts": 1_000, "lost": 1_000_000 },
             "tracking": { "tags": { DEPLOYMENT_TAG: name } },
         });
-        check(sweep.to_string().as_bytes(), &[])
+        let mut spec = check(sweep.to_string().as_bytes(), &[])?;
+        // With another rounding, an upgrade would replace the running servers by ones with less of a GPU.
+        spec.resources.gpu_in_percent = false;
+        Ok(spec)
     }
 }
 

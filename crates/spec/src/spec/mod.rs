@@ -21,6 +21,7 @@ mod field_type;
 mod fields;
 mod file;
 mod fixed;
+mod gpu_share;
 mod layers;
 mod limits;
 mod locate;
@@ -277,6 +278,12 @@ pub struct Resources {
     pub slots: u16,
     /// GPUs for each process. A fraction shares a GPU.
     pub gpu: f64,
+    /// Whether a fraction counts in hundredths. Sweeps of earlier releases round it up to quarters. See [`Resources::gpu_percent`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpu_in_percent: bool,
+    /// The least memory that each GPU must have, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gpu_memory: Option<u64>,
     /// From -100 to 100. Higher ones come first.
     pub priority: i16,
     /// Whether trials with a lower priority are interrupted to make room.

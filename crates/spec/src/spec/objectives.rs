@@ -50,7 +50,11 @@ pub fn warnings(spec: &Spec) -> Vec<Problem> {
         Some(Problem::at_path(path, message))
     };
     let goals = spec.objectives().enumerate().filter_map(warning);
-    let others = [super::confirm::warning(spec), super::shards::warning(spec)];
+    let others = [
+        super::confirm::warning(spec),
+        super::shards::warning(spec),
+        super::gpu_share::warning(spec),
+    ];
     goals.chain(others.into_iter().flatten()).collect()
 }
 

@@ -191,6 +191,7 @@ pub(super) fn complete(root: &Node, spec: &mut Spec, sink: &mut Sink) {
             }
         }
     }
+    spec.resources.choose_gpu_rounding();
     env::check(root, sink);
     printed::check(root, sink);
     if let Some(program) = &spec.program {

@@ -94,6 +94,7 @@ impl Spec {
         if !is_set("train.rows_version") {
             self.train.rows_version = stored.train.rows_version;
         }
+        self.resources.gpu_in_percent = stored.resources.gpu_in_percent;
         self.train.avoids_small_shards = stored.train.avoids_small_shards;
         if let (Some(old), Some(new)) = (stored.train.strategy, &mut self.train.strategy) {
             new.rounds_sum = old.rounds_sum;

@@ -34,6 +34,11 @@ fn orders_round_trip() {
     check_round_trip(Order::Leave);
     check_round_trip(Order::Stay);
     check_round_trip(Order::Discard { id: ID });
+    let limits = AttemptLimits {
+        time: Some(Millis(7)),
+        no_progress: None,
+    };
+    check_round_trip(Order::RaiseLimits { id: ID, limits });
     check_round_trip(Order::TakeBack { id: ID });
     check_round_trip(Order::Stacks { id: ID, request: 9 });
     let parameters = [
@@ -51,6 +56,7 @@ fn orders_round_trip() {
         id: ID,
         label: "digits-k2f/17".into(),
         slot: Slot(2),
+        scattered: vec![vec![Slot(2), Slot(9)]],
         spec: "{}".into(),
         parameters: parameters.into_iter().collect(),
         target_epoch: 9,

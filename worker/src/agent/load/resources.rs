@@ -72,17 +72,26 @@ impl Loader {
         local
     }
 
-    /// An attempt gets adjacent slots. The order only contains the first one.
-    fn slots_from(&self, slot: Slot, spec: &Spec) -> &[SlotInfo] {
-        let (slots, first) = (&self.host.slots, usize::from(slot.0));
-        let count = slots_needed(spec, slots, first).unwrap_or(1);
-        slots.get(first..first + count).unwrap_or_default()
+    /// The slots of the member that begins at `first`. They are adjacent, unless the order names them.
+    fn slots_from(&self, order: &StartOrder, first: Slot, spec: &Spec) -> Vec<SlotInfo> {
+        let all = &self.host.slots;
+        if let Some(named) = order
+            .scattered
+            .iter()
+            .find(|named| named.first() == Some(&first))
+        {
+            let slots = named.iter().filter_map(|slot| all.get(usize::from(slot.0)));
+            return slots.cloned().collect();
+        }
+        let first = usize::from(first.0);
+        let count = slots_needed(spec, all, first).unwrap_or(1);
+        all.get(first..first + count).unwrap_or_default().to_vec()
     }
 
     /// The GPUs of an attempt, or of one of its members, such as `cuda:0`.
     pub fn gpus_of(&self, order: &StartOrder, spec: &Spec) -> Vec<String> {
-        let slots = self.slots_from(order.slot, spec).iter();
-        let mut devices: Vec<String> = slots.map(|slot| slot.device.clone()).collect();
+        let slots = self.slots_from(order, order.slot, spec).into_iter();
+        let mut devices: Vec<String> = slots.map(|slot| slot.device).collect();
         devices.retain(|device| self.host.gpus.iter().any(|gpu| gpu.device == *device));
         devices.dedup();
         devices
@@ -96,19 +105,19 @@ impl Loader {
         local: &mut LocalProgram,
     ) {
         let host = &self.host;
-        let slots_from = |slot: Slot| self.slots_from(slot, spec);
+        let slots_from = |slot: Slot| self.slots_from(order, slot, spec);
         local.gpus = self.gpus_of(order, spec);
-        local.threads = machine::threads(host.cores, &host.slots, slots_from(order.slot));
+        local.threads = machine::threads(host.cores, &host.slots, &slots_from(order.slot));
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
         let members = self.local_members(order).into_iter();
-        let mut slots: Vec<&SlotInfo> = members.flat_map(|m| slots_from(m.slot.slot)).collect();
+        let mut slots: Vec<SlotInfo> = members.flat_map(|m| slots_from(m.slot.slot)).collect();
         // But each torchrun counts the local ranks of its processes from 0.
         let program = spec.program.as_ref();
         let is_torchrun = program.is_some_and(|program| Torchrun::find(&program.command).is_some());
         if slots.is_empty() || is_torchrun {
-            slots = slots_from(order.slot).iter().collect();
+            slots = slots_from(order.slot);
         }
-        let mut devices: Vec<&str> = slots.into_iter().map(|slot| &*slot.device).collect();
+        let mut devices: Vec<&str> = slots.iter().map(|slot| &*slot.device).collect();
         devices.dedup();
         local.gpu_variables = gpus::variables(&devices, &host.gpus);
     }

@@ -4,10 +4,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bonfire_domain::metric::LogLine;
+use bonfire_domain::spec::{AttemptLimits, Millis};
 use bonfire_domain::stacks::{ProcessStack, describe};
 
 use super::cause::KillReason;
-use super::{SlotEvent, SlotOrder, SlotState};
+use super::{Limits, SlotEvent, SlotOrder, SlotState};
 use crate::agent::python::stacks::collect_stacks;
 use crate::machine::clock;
 use crate::machine::process::memory;
@@ -46,6 +47,20 @@ impl RunningProgram {
             true => marked(&self.spool),
             false => descendants(executor),
         }
+    }
+}
+
+impl Limits {
+    /// Takes those of the time limits that are higher. Returns whether one was.
+    pub fn raise(&mut self, to: AttemptLimits) -> bool {
+        // Without a limit on either side, there is none.
+        let higher = |own: Option<Duration>, other: Option<Millis>| {
+            Some(own?.max(Duration::from_millis(other?.0)))
+        };
+        let before = *self;
+        self.time = higher(self.time, to.time);
+        self.no_progress = higher(self.no_progress, to.no_progress);
+        *self != before
     }
 }
 

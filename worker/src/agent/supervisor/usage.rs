@@ -2,6 +2,7 @@
 
 use bonfire_domain::metric::{Point, SYSTEM_PREFIX};
 use bonfire_domain::pace::Pace;
+use bonfire_domain::spec::AttemptLimits;
 use bonfire_domain::stacks::ProcessStack;
 use bonfire_domain::{AttemptId, Slot};
 use tokio::sync::oneshot;
@@ -40,6 +41,19 @@ impl SlotSupervisors {
         };
         let points = values.into_iter().map(point).collect();
         self.reports.with(|reports| reports.add_points(id, points));
+    }
+
+    /// Gives an attempt those of the limits that are higher than its own.
+    pub(in crate::agent) fn raise_limits(&mut self, id: AttemptId, to: AttemptLimits) {
+        for slot in (0..self.supervisors.len() as u16).map(Slot) {
+            // One that is still loading gets its limits with the order to begin.
+            if let Some((orders, attempt)) = self.orders_and_attempt(slot, id)
+                && attempt.limits.raise(to)
+                && attempt.loading.is_none()
+            {
+                send_order(orders, slot, SlotOrder::Limits(attempt.limits));
+            }
+        }
     }
 
     /// Asks a slot for the stacks of its attempt. The channel is closed if it is gone.

@@ -82,7 +82,11 @@ pub(super) fn take(
     let old = spec.virtual_shards();
     spec.resources.workers = checked.resources.workers;
     spec.resources.workers_min = checked.resources.workers_min;
-    spec.resources.gpu = checked.resources.gpu;
+    // A sweep of an earlier release keeps its rounding as long as it keeps its fraction.
+    if spec.resources.gpu != checked.resources.gpu {
+        spec.resources.gpu = checked.resources.gpu;
+        spec.resources.gpu_in_percent = checked.resources.gpu_in_percent;
+    }
     spec.train.device = checked.train.device.clone();
     if spec.allows_any_names() || spec.data.is_none() {
         return Ok(());

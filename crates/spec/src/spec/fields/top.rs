@@ -79,8 +79,15 @@ pub(in super::super) const RESOURCES: &[Field] = &[
     Field::new(
         "resources.gpu",
         FieldType::real(0.0, 1_024.0),
-        "GPUs per process: 0 or 1 for built-in models (train.device: gpu sets it to 1). Your own programs can use several GPUs of one worker, or a fraction such as 0.5 to share one",
+        "GPUs per process: 0 or 1 for built-in models (train.device: gpu sets it to 1). Your own programs can use several GPUs of one worker, or a fraction such as 0.33 to share one. Fractions are rounded to hundredths, and up to at least 0.25",
         accessors!(resources.gpu),
+    ),
+    Field::custom(
+        "resources.gpu_memory",
+        FieldType::Or("none", &FieldType::Bytes),
+        "trials only get GPUs that have at least this much memory in all, such as 40GB; default: none",
+        |s| get(&s.resources.gpu_memory?),
+        accessors!(resources.gpu_memory).1,
     ),
     Field::new(
         "resources.priority",
@@ -103,7 +110,7 @@ pub(in super::super) const RESOURCES: &[Field] = &[
     Field::new(
         "resources.memory",
         FieldType::Or("none", &FieldType::Bytes),
-        "memory limit of a trial",
+        "memory limit of a trial, or of each of its workers. A worker only runs trials at once whose limits fit into its memory together",
         accessors!(resources.memory),
     ),
     Field::new(
@@ -120,7 +127,7 @@ pub(in super::super) const TAIL: &[Field] = &[
     Field::new(
         "limits.time",
         FieldType::Or("none", &FieldType::Duration { min_ms: 1_000 }),
-        "time limit of an attempt (one start of a trial); default for external trials: 1h",
+        "time limit of an attempt (one start of a trial), without the time in which it waits; default for external trials: 1h",
         accessors!(limits.time),
     ),
     Field::new(

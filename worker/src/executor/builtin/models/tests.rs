@@ -53,6 +53,7 @@ fn begin(spec: &Spec, spool: &Path) -> Begin {
             id: AttemptId { trial, attempt },
             label: "digits/1".into(),
             slot: Slot(0),
+            scattered: Vec::new(),
             spec: spec.canonical(),
             parameters: Default::default(),
             target_epoch: 1,

@@ -1,0 +1,170 @@
+//! The slots that a process holds, and what is taken of the workers.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::holds_slots_alone;
+use crate::cluster::QUEUE_PER_SLOT;
+use crate::id::{Slot, SlotId, WorkerId};
+use crate::order::WorkerInfo;
+use crate::spec::Spec;
+
+/// The slots of one member of an attempt.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Place {
+    pub worker: WorkerId,
+    /// In ascending order, and not empty.
+    pub slots: Vec<Slot>,
+}
+
+impl Place {
+    /// The slot whose executor runs the member. Trials and messages name a place by it.
+    pub fn first(&self) -> SlotId {
+        SlotId {
+            worker: self.worker,
+            slot: self.slots.first().copied().unwrap_or(Slot(0)),
+        }
+    }
+
+    pub fn slot_ids(&self) -> impl Iterator<Item = SlotId> + '_ {
+        let worker = self.worker;
+        self.slots.iter().map(move |&slot| SlotId { worker, slot })
+    }
+
+    pub fn overlaps(&self, other: &Place) -> bool {
+        self.worker == other.worker && self.slots.iter().any(|slot| other.slots.contains(slot))
+    }
+
+    /// Whether the slots follow each other. The first one and the spec then tell the others.
+    pub fn is_adjacent(&self) -> bool {
+        self.slots
+            .is_sorted_by(|a, b| a.0.checked_add(1) == Some(b.0))
+    }
+
+    /// Its GPUs, such as `cuda:1`, or `cpu`.
+    pub fn devices<'a>(&self, worker: &'a WorkerInfo) -> Vec<&'a str> {
+        let slots = self.slots.iter();
+        let slots = slots.filter_map(|slot| worker.slots.get(usize::from(slot.0)));
+        let mut devices: Vec<&str> = slots.map(|slot| slot.device.as_str()).collect();
+        devices.dedup();
+        devices
+    }
+}
+
+/// What attempts and reservations take: slots, parts of GPUs, and memory. It may be more than there is, since busy slots can be reserved.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// One that lets nothing wait behind it counts as a full queue.
+    attempts: BTreeMap<SlotId, u64>,
+    /// Of the processes that share a GPU, each at its first slot.
+    gpu_percent: BTreeMap<SlotId, u64>,
+    memory_bytes: BTreeMap<WorkerId, u64>,
+}
+
+impl Load {
+    pub fn new() -> Load {
+        Load::default()
+    }
+
+    /// Adds a member of an attempt of this spec.
+    pub fn add(&mut self, spec: &Spec, place: &Place) {
+        let attempts = match holds_slots_alone(spec) {
+            true => QUEUE_PER_SLOT as u64,
+            false => 1,
+        };
+        for slot in place.slot_ids() {
+            raise(&mut self.attempts, slot, attempts);
+        }
+        if let percent @ 1..100 = spec.resources.gpu_percent() {
+            raise(&mut self.gpu_percent, place.first(), percent.into());
+        }
+        if let Some(bytes) = spec.resources.memory {
+            raise(&mut self.memory_bytes, place.worker, bytes);
+        }
+    }
+
+    /// The reverse of [`Load::add`].
+    pub fn remove(&mut self, spec: &Spec, place: &Place) {
+        let mut part = Load::new();
+        part.add(spec, place);
+        self.subtract(&part);
+    }
+
+    /// Removes all that was added to `part`.
+    pub fn subtract(&mut self, part: &Load) {
+        lower(&mut self.attempts, &part.attempts);
+        lower(&mut self.gpu_percent, &part.gpu_percent);
+        lower(&mut self.memory_bytes, &part.memory_bytes);
+    }
+
+    /// Lets nothing start on a slot, or wait there.
+    pub fn block(&mut self, slot: SlotId) {
+        raise(&mut self.attempts, slot, QUEUE_PER_SLOT as u64);
+    }
+
+    pub fn attempts(&self, slot: SlotId) -> usize {
+        self.attempts.get(&slot).map_or(0, |count| *count as usize)
+    }
+
+    pub fn is_idle(&self, places: &[Place]) -> bool {
+        let mut slots = places.iter().flat_map(Place::slot_ids);
+        slots.all(|slot| self.attempts(slot) == 0)
+    }
+
+    pub fn has_idle_slot(&self, worker: &WorkerInfo) -> bool {
+        (0..worker.slots.len()).any(|slot| self.attempts(slot_id(worker, slot)) == 0)
+    }
+
+    /// The slots that are not idle.
+    pub fn slots(&self) -> impl ExactSizeIterator<Item = SlotId> + '_ {
+        self.attempts.keys().copied()
+    }
+
+    /// The part that is on one worker.
+    #[must_use]
+    pub fn of_worker(&self, worker: WorkerId) -> Load {
+        let [first, last] = [Slot(0), Slot(u16::MAX)].map(|slot| SlotId { worker, slot });
+        let part = |all: &BTreeMap<SlotId, u64>| -> BTreeMap<SlotId, u64> {
+            let own = all.range(first..=last);
+            own.map(|(slot, amount)| (*slot, *amount)).collect()
+        };
+        let memory = self.memory_bytes.get(&worker);
+        Load {
+            attempts: part(&self.attempts),
+            gpu_percent: part(&self.gpu_percent),
+            memory_bytes: memory.map(|bytes| (worker, *bytes)).into_iter().collect(),
+        }
+    }
+
+    pub(super) fn gpu_percent(&self, slot: SlotId) -> u64 {
+        self.gpu_percent.get(&slot).copied().unwrap_or(0)
+    }
+
+    pub(super) fn memory_bytes(&self, worker: WorkerId) -> u64 {
+        self.memory_bytes.get(&worker).copied().unwrap_or(0)
+    }
+}
+
+pub(super) fn slot_id(worker: &WorkerInfo, slot: usize) -> SlotId {
+    SlotId {
+        worker: worker.worker,
+        slot: Slot(slot as u16),
+    }
+}
+
+fn raise<K: Ord>(all: &mut BTreeMap<K, u64>, key: K, by: u64) {
+    let amount = all.entry(key).or_insert(0);
+    *amount = amount.saturating_add(by);
+}
+
+fn lower<K: Ord>(all: &mut BTreeMap<K, u64>, part: &BTreeMap<K, u64>) {
+    for (key, by) in part {
+        match all.get_mut(key) {
+            Some(amount) if *amount > *by => *amount -= by,
+            _ => {
+                all.remove(key);
+            }
+        }
+    }
+}
