@@ -62,14 +62,17 @@ class CountedFleet:
         worker = CountedWorker(self.running.ports[0])
         threading.Thread(target=worker.serve_forever, args=(0.2,), daemon=True).start()
         config = self.folder / f"{name}.toml"
-        config.write_text(f"cache_bytes_max = {cache}\n")
-        place = ["--data", str(self.folder / name), "--config", str(config), "--name", name]
-        fleet = ["--coordinator", f"127.0.0.1:{worker.server_address[1]}", "--token", self.running.token]
-        command = ["env", f"BONFIRE_HOLD={self.folder}", binary, "worker", "--slots=1", "--gpus=none", *place, *fleet]
+        token, relay = self.folder / str(worker.port) / "token", f"127.0.0.1:{worker.server_address[1]}"
+        settings = {"coordinators": [relay], "token_file": str(token), "data_dir": name, "name": name, "slots": 1}
+        settings |= {"address": "127.0.0.1", "cache_bytes_max": cache}
+        config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
+        command = ["env", f"BONFIRE_HOLD={self.folder}", binary, "worker", "--gpus=none", "--config", str(config)]
         with (self.folder / f"{name}.log").open("a") as log:
             worker.process = subprocess.Popen(command, stdout=log, stderr=log)
         self.running.others.append(worker.process)
         self.workers.append(worker)
+        wait_until(lambda: worker.downloaded or worker.process.poll() is not None, 120, details=self.running.logs)
+        assert worker.downloaded, self.running.logs()
         return worker
 
     def show(self, *arguments: str) -> Any:
@@ -81,7 +84,7 @@ class CountedFleet:
         return str(self.show("sweep", "submit", str(file))["sweep"])
 
     def finish(self, sweep: str, trial: int = 0) -> tuple[bytes, dict[tuple[str, int], float]]:
-        """Waits for a trial of a built-in model, which must use each row once in an epoch. Returns its weights and validation metrics."""
+        """Waits for a trial, which must use each row once in an epoch. Returns its weights and validation metrics."""
         wait_until(lambda: self.show("sweep", "show", sweep)["state"] != "running", 900, details=self.running.logs)
         name, file = f"{sweep}/{trial}", self.folder / f"{sweep}-{trial}.safetensors"
         assert self.show("trial", "show", name)["state"] == "completed", self.run("trial", "logs", name)
@@ -102,7 +105,7 @@ def counted_fleet(folder: Path) -> Iterator[CountedFleet]:
 
 
 def write_images(file: Path, rows: int, side: int, classes: int = 4) -> int:
-    """Square images that are sorted by class. Their bytes become floats, which makes large rows quickly. Returns their prepared size."""
+    """Square images that are sorted by class. Returns their prepared size, with a float for each byte."""
     random = np.random.default_rng(1)
     labels = np.arange(rows) * classes // rows
     patterns = random.integers(0, 8, (classes, side * side), dtype="u1")

@@ -6,16 +6,14 @@ import pyarrow.parquet as pq
 import pytest
 
 from counted import counted_fleet, write_images
-from waiting import wait_until
 
 SIDE = 32
-STEPS = 9
 
 
 def spec(workers, epochs=1):
     image = {"column": "image", "shape": [1, SIDE, SIDE]}
     return {
-        "data": {"dataset": "rows", "label": "y", "image": image, "batch": 1001},
+        "data": {"dataset": "rows", "label": "y", "image": image, "batch": 261},
         "task": "classification",
         "model": {"kind": "linear"},
         "train": {"epochs": epochs, "virtual_shards": 4},
@@ -45,29 +43,11 @@ def test_four_workers_download_a_quarter_each_and_keep_it_if_they_have_room(flee
         return outcome, [(worker.downloaded - old) / fleet.size for worker, old in zip(workers, before, strict=True)]
 
     _, first = shares(spec(4))
-    assert all(0.2 < share <= 0.3 for share in first), first
+    assert all(0.2 < share <= 0.3 for share in first), (first, fleet.run("trial", "logs", "last/0"))
     outcome, second = shares(spec(4, epochs=2))
     assert outcome == fleet.expected
     # The workers may have other ranks now. Those with room never download a chunk twice.
     assert all(share <= 0.5 for share in second[:3]) and 0.4 < second[3] <= 0.6, second
-    for worker in workers:
-        worker.stop()
-
-
-def test_a_paused_trial_continues_with_other_workers_and_virtual_shards(fleet):
-    workers = [fleet.counted_worker(f"large-{number}") for number in range(3)]
-    fleet.hold.at(STEPS // 2)
-    sweep = fleet.submit(spec(3, epochs=2))
-    wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
-    fleet.run("sweep", "edit", sweep, "--set=resources.workers=2")
-    fleet.hold.at(STEPS + 2)
-    wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
-    fleet.run("sweep", "edit", sweep, "--set=train.virtual_shards=6")
-    fleet.hold.release()
-    _, metrics = fleet.finish(sweep)
-    assert metrics["valid.loss", STEPS] == fleet.expected[1]["valid.loss", STEPS]
-    # Other virtual shards add the gradients of the same batches in another order.
-    assert metrics["valid.loss", 2 * STEPS] == pytest.approx(fleet.expected[1]["valid.loss", 2 * STEPS], rel=1e-4)
     for worker in workers:
         worker.stop()
 
@@ -77,7 +57,7 @@ def test_categories_take_four_bytes_and_give_the_same_weights(fleet):
     columns = {name: [f"{name}{i}" for i in random.integers(0, 100, rows)] for name in ["shop", "town"]}
     numbers = {"price": random.random(rows), "w": 1 + random.random(rows), "y": random.random(rows)}
     pq.write_table(pa.table(columns | numbers), fleet.folder / "sales.parquet")
-    workers, outcomes, uploaded = [fleet.counted_worker(f"large-{number}") for number in range(2)], [], []
+    workers, outcomes, uploaded = [fleet.counted_worker(f"table-{number}") for number in range(2)], [], []
     for version in [1, 2]:
         before = sum(worker.uploaded for worker in workers)
         table = {"data": {"dataset": "./sales.parquet", "label": "y", "weight": "w"}, "task": "regression"}

@@ -1,4 +1,4 @@
-"""Built-in models on large data: what many workers download, workers that come and go, sorted rows, and released versions."""
+"""Built-in models on large data: downloads, workers that come and go, sorted rows, and released versions."""
 
 import json
 import os
@@ -9,7 +9,6 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-
 from coordinators import BONFIRE
 from counted import counted_fleet, write_images
 from waiting import wait_until
@@ -95,6 +94,28 @@ def test_workers_that_leave_and_join_download_only_the_rows_that_they_take_over(
         print("with a lost worker and a new one:", [round(share, 3) for share in shares])
         # A virtual shard has 0.2 of the rows. At most three change their worker at each of the two changes.
         assert sum(shares) <= 1.05 + 6 * 0.2
+
+
+def test_a_trial_continues_within_an_epoch_on_other_workers_and_virtual_shards(tmp_path):
+    with counted_fleet(tmp_path) as fleet:
+        add_rows(fleet, 10_400)
+        wanted, steps = spec(3, batch=1001, epochs=2, virtual_shards=4), 9
+        _, expected = on_one_worker(fleet, wanted)
+        for number in range(3):
+            fleet.counted_worker(f"w{number}")
+        fleet.hold.at(4)
+        sweep = fleet.submit(wanted)
+        wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
+        fleet.run("sweep", "edit", sweep, "--set=resources.workers=2")
+        fleet.hold.at(steps + 2)
+        wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
+        fleet.run("sweep", "edit", sweep, "--set=train.virtual_shards=6")
+        wait_until(lambda: f"from step {steps + 2}" in fleet.run("trial", "logs", "last/0"), 120)
+        fleet.hold.release()
+        _, metrics = fleet.finish(sweep)
+        assert metrics["valid.loss", steps] == expected["valid.loss", steps]
+        # Other virtual shards add the gradients of the same batches in another order.
+        assert metrics["valid.loss", 2 * steps] == pytest.approx(expected["valid.loss", 2 * steps], rel=1e-4)
 
 
 def test_the_members_send_the_targets_of_a_language_model(tmp_path):

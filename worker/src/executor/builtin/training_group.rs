@@ -50,6 +50,8 @@ pub(super) struct TrainingGroup {
     /// The report of the last step, for members that have missed it.
     last_report: Option<StepReport>,
     virtual_shards: u32,
+    /// Whether members wait until the first one has the predictions of all. Earlier workers, which run other specs, do not.
+    confirms_predictions: bool,
     /// Which member computes which shards.
     division: Division,
     measurement: Measurement,
@@ -79,6 +81,7 @@ impl TrainingGroup {
             failing_since: None,
             last_report: None,
             virtual_shards: trial.spec.virtual_shards(),
+            confirms_predictions: trial.spec.has_sharded_rows(),
             division: Division::even(0, 1),
             measurement: Measurement::default(),
         })
@@ -243,15 +246,23 @@ impl TrainingGroup {
         predictions: &[f32],
         lengths: &[usize],
     ) -> Vec<f32> {
-        let received = match &mut self.group {
-            Some(group) => group.gather(EVALUATION_BIT | step, predictions, lengths),
-            None => return Vec::new(),
+        let (Some(group), tag) = (&mut self.group, EVALUATION_BIT | step) else {
+            return Vec::new();
         };
-        received.unwrap_or_else(|error| {
-            eprintln!("{error}");
-            self.group = None;
-            Vec::new()
-        })
+        match group.gather(tag, predictions, lengths) {
+            Ok(received) => {
+                // After the last step, a member that ends early would interrupt the first one, which would then download all rows.
+                if self.confirms_predictions && group.barrier(tag).is_err() {
+                    self.group = None; // if there is a next step, it fails
+                }
+                received
+            }
+            Err(error) => {
+                eprintln!("{error}");
+                self.group = None;
+                Vec::new()
+            }
+        }
     }
 
     /// Regularly compares the weights of all members. If they differ, the version that most members have is right. If several versions are
