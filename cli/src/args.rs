@@ -26,7 +26,7 @@ pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
 pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs, UpdateDataset};
 pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;
-pub use fleet::FleetCommand;
+pub use fleet::{ByUser, FleetCommand};
 pub use gc::Gc;
 pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};
@@ -179,6 +179,9 @@ pub enum Command {
     /// Submit, watch and control sweeps
     #[command(after_help = "Example:\n  bonfire sweep list", subcommand)]
     Sweep(SweepCommand),
+    /// Show who runs on which GPU, who waits and why, and the GPU hours of each user
+    #[command(after_help = "Examples:\n  bonfire queue\n  bonfire queue --user ann -o json")]
+    Queue(ByUser),
     /// Simulate a sweep on a table of known results
     #[command(
         after_help = "Examples:\n  bonfire sim space.yaml --table results.parquet --workers 64\n  bonfire sim space.yaml --table results.parquet --workers 512 --mtbf 2h --seed 3 -o json"

@@ -44,7 +44,7 @@ pub async fn run(global: &Global, command: &DatasetCommand) -> Outcome {
         DatasetCommand::Update(args) => update(global, args).await,
         DatasetCommand::Diff(args) => diff::diff(global, args).await,
         DatasetCommand::Export { dataset, file } => export::export(global, dataset, file).await,
-        DatasetCommand::List => list(global).await,
+        DatasetCommand::List(by) => list(global, by).await,
         DatasetCommand::Show(args) => show(global, &args.dataset).await,
         DatasetCommand::Verify(args) => verify(global, &args.dataset).await,
         DatasetCommand::Delete { dataset } => remove::dataset(global, dataset).await,
@@ -258,9 +258,10 @@ fn choose_name(
     )))
 }
 
-async fn list(global: &Global) -> Outcome {
+async fn list(global: &Global, by: &crate::args::ByUser) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let rows: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
+    let mut rows: Vec<DatasetDocument> = documents::get(&link.fleet, documents::DATASETS).await?;
+    rows.retain(|row| by.selects(row.owner.as_deref()));
     print_result(&rows, || match rows.is_empty() {
         true => "no datasets yet".to_owned(),
         false => table::datasets(&rows),

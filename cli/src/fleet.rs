@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod open;
+pub mod queue;
 pub mod restore;
 pub mod token;
 pub mod up;

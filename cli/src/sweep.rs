@@ -1,5 +1,6 @@
 //! The `sweep` commands.
 
+pub mod cancel;
 pub mod edit;
 pub mod export;
 pub mod foreground;
@@ -20,7 +21,7 @@ pub mod validate;
 
 use std::time::Duration;
 
-use bonfire_client::sweep::baseline;
+use bonfire_client::sweep::{baseline, own};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
@@ -55,7 +56,13 @@ pub async fn run(global: &Global, command: &SweepCommand) -> Outcome {
         SweepCommand::Pause(args) => control(global, &args.sweep, SweepAction::Pause).await,
         SweepCommand::Resume(args) => resume(global, &args.sweep, args.local).await,
         SweepCommand::Retry(args) => retry::retry(global, args).await,
-        SweepCommand::Cancel(Cancel { sweep, save }) => {
+        SweepCommand::Cancel(Cancel {
+            user: Some(user),
+            save,
+            ..
+        }) => cancel::of_user(global, user, *save).await,
+        SweepCommand::Cancel(Cancel { sweep, save, .. }) => {
+            let sweep = sweep.as_deref().unwrap_or_default();
             control(global, sweep, SweepAction::Cancel { save: *save }).await
         }
         SweepCommand::Delete(args) => control(global, &args.sweep, SweepAction::Delete).await,
@@ -123,12 +130,14 @@ fn filter_and_sort(rows: &mut Vec<SweepRow>, args: &ListSweeps) {
         let started = documents::seconds(&row.started).unwrap_or(0.0);
         let is_new = |since: Duration| now - started <= since.as_secs_f64();
         let experiment = args.experiment.as_ref();
-        args.since.is_none_or(is_new) && experiment.is_none_or(|name| *name == row.experiment)
+        args.by.selects(row.owner.as_deref())
+            && args.since.is_none_or(is_new)
+            && experiment.is_none_or(|name| *name == row.experiment)
     });
     match args.sort {
         SortSweeps::Started => {}
         SortSweeps::Name => rows.sort_by(|a, b| a.sweep.cmp(&b.sweep)),
-        SortSweeps::State => rows.sort_by(|a, b| a.state.cmp(&b.state)),
+        SortSweeps::State => rows.sort_by_key(|row| (row.waiting, row.state.clone())),
         SortSweeps::Best => rows.sort_by(|a, b| {
             // Only values of the same metric can be compared.
             let key = |row: &SweepRow| (row.objective.title(), row.objective.goal.clone());
@@ -301,7 +310,7 @@ async fn control(global: &Global, selector: &str, action: SweepAction) -> Outcom
     let cancels = matches!(action, SweepAction::Cancel { .. });
     let link = Link::open(global, IfMissing::Fail).await?;
     let is_local = link.local().is_some();
-    let row = documents::find_sweep(&link.fleet, selector).await?;
+    let row = own::find_sweep(&link.fleet, selector).await?;
     let (sweep, deployment) = (&row.sweep, row.tags.get(DEPLOYMENT));
     let name = documents::control(&link.fleet, sweep, action).await;
     let name = name.map_err(|error| {
@@ -370,7 +379,7 @@ async fn wait_for_end(link: &Link, name: &str) -> Result<(), Error> {
 /// Resumes a sweep: in the foreground, unless a fleet or another command runs it.
 async fn resume(global: &Global, selector: &str, local: LocalArgs) -> Outcome {
     Foreground::with(global, IfMissing::Fail, local, async |front| {
-        let mut row = documents::find_sweep(&front.link.fleet, selector).await?;
+        let mut row = own::find_sweep(&front.link.fleet, selector).await?;
         if !matches!(row.state.as_str(), "completed" | "cancelled") {
             front.use_pools_of(&row.sweep).await?;
         }

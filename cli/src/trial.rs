@@ -8,6 +8,7 @@ pub mod stacks;
 pub mod tensorboard;
 
 use bonfire_client::documents::{self, MetricPoint};
+use bonfire_client::sweep::own;
 use bonfire_client::{Error, text};
 use bonfire_domain::cluster::DROPPED;
 use bonfire_domain::command::TrialAction;
@@ -248,6 +249,7 @@ async fn why(global: &Global, selector: &str) -> Outcome {
 
 async fn stop(global: &Global, selector: &str) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
+    own::check(&link.fleet, selector).await?;
     let trial = documents::trial(&link.fleet, selector).await?.row.trial;
     let action = TrialAction::Stop;
     let trial = link
@@ -273,6 +275,7 @@ async fn resume_in(front: &mut Foreground, args: &ResumeTrial) -> Outcome {
         return Err(Error::invalid(text).hint("bonfire trial fork changes parameters"));
     }
     let epochs = args.epochs;
+    own::check(&front.link.fleet, &args.trial).await?;
     let before = documents::trial(&front.link.fleet, &args.trial).await?;
     let sweep = find_sweep(front, &before).await?;
     let flags = front.link.flags();
@@ -336,6 +339,7 @@ async fn fork_in(front: &mut Foreground, args: &ForkTrial) -> Outcome {
         }
         None => (args.trial.as_str(), None),
     };
+    own::check(&front.link.fleet, selector).await?;
     let parent = documents::trial(&front.link.fleet, selector).await?;
     let spec = documents::spec(&front.link.fleet, sweep_of(&parent)).await?;
     let (placement, overrides) = placement::split(&args.overrides);

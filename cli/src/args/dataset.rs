@@ -31,7 +31,7 @@ pub enum DatasetCommand {
     },
     /// List all datasets
     #[command(after_help = "Example:\n  bonfire dataset list")]
-    List,
+    List(super::ByUser),
     /// Show a dataset with its columns and statistics
     #[command(after_help = "Example:\n  bonfire dataset show digits -o json")]
     Show(Named),

@@ -39,3 +39,16 @@ pub enum FleetCommand {
         worker: String,
     },
 }
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ByUser {
+    /// Show only what belongs to the token with this name
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+}
+
+impl ByUser {
+    pub fn selects(&self, owner: Option<&str>) -> bool {
+        self.user.is_none() || self.user.as_deref() == owner
+    }
+}

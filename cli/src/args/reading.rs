@@ -8,9 +8,9 @@ use super::{
 
 #[rustfmt::skip]
 pub(super) fn only_reads(command: &Command) -> bool {
-    use Command::{Evaluate, Explain, Open, Package, Predict, Serve, Validate};
+    use Command::{Evaluate, Explain, Open, Package, Predict, Queue, Serve, Validate};
     match command {
-        Predict(_) | Evaluate(_) | Explain(_) | Serve(_) | Package(_) | Open(_) | Validate(_) => true,
+        Predict(_) | Evaluate(_) | Explain(_) | Serve(_) | Package(_) | Open(_) | Validate(_) | Queue(_) => true,
         Command::Gc(gc) => gc.dry_run,
         Command::Sweep(verb) => matches!(verb,
             Sweep::Preview(_) | Sweep::List(_) | Sweep::Show(_) | Sweep::Watch(_) | Sweep::Top(_) | Sweep::Suggest(_)
@@ -21,7 +21,7 @@ pub(super) fn only_reads(command: &Command) -> bool {
         Command::Checkpoint(verb) => matches!(verb,
             Checkpoint::List { .. } | Checkpoint::Show(_) | Checkpoint::Verify(_) | Checkpoint::Export(_) | Checkpoint::Diff { .. }),
         Command::Dataset(verb) => matches!(verb,
-            Dataset::List | Dataset::Show(_) | Dataset::Verify(_) | Dataset::Export { .. } | Dataset::Diff(_)),
+            Dataset::List(_) | Dataset::Show(_) | Dataset::Verify(_) | Dataset::Export { .. } | Dataset::Diff(_)),
         Command::Model(verb) => matches!(verb,
             Model::List | Model::Show { .. } | Model::History { .. } | Model::Card { .. } | Model::Monitor(_)),
         Command::Feature(verb) => matches!(verb, Feature::List | Feature::Show { .. } | Feature::Get { .. } | Feature::Drift { .. }),

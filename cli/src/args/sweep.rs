@@ -61,7 +61,9 @@ pub enum SweepCommand {
     )]
     Retry(RetrySweep),
     /// Cancel a sweep; it cannot be resumed
-    #[command(after_help = "Example:\n  bonfire sweep cancel digits-k2f --save")]
+    #[command(
+        after_help = "Examples:\n  bonfire sweep cancel digits-k2f --save\n  bonfire sweep cancel --user ann"
+    )]
     Cancel(Cancel),
     /// Delete a finished sweep with its trials and checkpoints
     #[command(after_help = "Example:\n  bonfire sweep delete digits-k2f")]
@@ -89,6 +91,8 @@ pub struct ListSweeps {
     /// Show only sweeps of this experiment
     #[arg(long, value_name = "NAME")]
     pub experiment: Option<String>,
+    #[command(flatten)]
+    pub by: super::ByUser,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -192,7 +196,11 @@ pub struct ImportanceArgs {
 #[derive(Clone, Debug, Args)]
 pub struct Cancel {
     /// Name of the sweep, a unique prefix of it, or `last`
-    pub sweep: String,
+    #[arg(required_unless_present = "user")]
+    pub sweep: Option<String>,
+    /// Instead, cancel all sweeps of the token with this name
+    #[arg(long, value_name = "NAME", conflicts_with = "sweep")]
+    pub user: Option<String>,
     /// Save a checkpoint of each running trial first
     #[arg(long)]
     pub save: bool,

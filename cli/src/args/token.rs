@@ -11,7 +11,7 @@ const LIFETIME_DAYS_MAX: u64 = 3_650;
 pub enum TokenCommand {
     /// Create a token and print it
     #[command(
-        after_help = "Examples:\n  bonfire token create ann --role user --data bonfire-data\n  bonfire token create guest --role read --expires 30d"
+        after_help = "Examples:\n  bonfire token create ann --role user --data bonfire-data\n  bonfire token create bob --role submitter --max-gpus 8\n  bonfire token create guest --role read --expires 30d"
     )]
     Create {
         /// Name of the user or worker, such as ann or rack-3
@@ -22,6 +22,12 @@ pub enum TokenCommand {
         /// Time after which the token stops working, such as 12h or 30d [default: never]
         #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
         expires: Option<Duration>,
+        /// For a submitter: the highest resources.priority of its sweeps [default: 0]
+        #[arg(long, value_name = "N", allow_negative_numbers = true)]
+        max_priority: Option<i16>,
+        /// For a submitter: how many GPUs its trials may have at a time [default: no limit]
+        #[arg(long, value_name = "N")]
+        max_gpus: Option<u32>,
     },
     /// List the tokens
     #[command(after_help = "Example:\n  bonfire token list")]
@@ -43,6 +49,8 @@ pub enum TokenRole {
     Worker,
     /// For users: submit and control work, and read everything
     User,
+    /// For users: submit work within limits, and change only their own
+    Submitter,
     /// Read everything and change nothing
     Read,
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 use bonfire_client::documents::now;
 use bonfire_client::{Error, text};
 use bonfire_coordinator::{
-    NamedToken, Role, TokensError, create_token, is_silent_member, list_tokens, revoke_token,
-    rotate_token,
+    NamedToken, Role, TokensError, create_limited_token, is_silent_member, list_tokens,
+    revoke_token, rotate_token,
 };
 use bonfire_domain::WallMs;
+use bonfire_domain::limits::UserLimits;
 use bonfire_domain::view::time_text;
 use serde_json::{Value, json};
 
@@ -29,15 +30,27 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
             name,
             role,
             expires,
+            max_priority,
+            max_gpus,
         } => {
             let role = match role {
                 TokenRole::Worker => Role::Worker,
                 TokenRole::User => Role::User,
+                TokenRole::Submitter => Role::Submitter,
                 TokenRole::Read => Role::Read,
+            };
+            if role != Role::Submitter && (max_priority.is_some() || max_gpus.is_some()) {
+                let text = "only a submitter has a highest priority and a limit of GPUs";
+                return Err(Error::invalid(text).hint("use --role submitter"));
+            }
+            let limits = UserLimits {
+                priority_max: max_priority.unwrap_or(0),
+                gpus_max: *max_gpus,
             };
             let now = now();
             let expires = expires.map(|after| WallMs(now.0 + after.as_secs() * 1_000));
-            let token = create_token(&data, name, role, now, expires).map_err(token_failure)?;
+            let token = create_limited_token(&data, name, (role, limits), now, expires)
+                .map_err(token_failure)?;
             let document = json!({ "name": name, "role": role, "token": token.text(), "expires": expires.map(time_text) });
             print_result(&document, || token.text())?;
             if !is_json() {
@@ -47,7 +60,13 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
         }
         TokenCommand::List => {
             let tokens = list_tokens(&data).map_err(token_failure)?;
-            let document = |token: &NamedToken| json!({ "name": token.name, "role": token.role, "created": time_text(token.created), "expires": token.expires.map(time_text) });
+            let document = |token: &NamedToken| {
+                let mut document = json!({ "name": token.name, "role": token.role, "created": time_text(token.created), "expires": token.expires.map(time_text) });
+                if let (Some(fields), Some(limits)) = (document.as_object_mut(), token.limits) {
+                    fields.insert("limits".to_owned(), json!(limits));
+                }
+                document
+            };
             let documents: Vec<Value> = tokens.iter().map(document).collect();
             print_result(&documents, || match tokens.is_empty() {
                 true => "no tokens but the fleet's own".to_owned(),
@@ -55,7 +74,7 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
                     &tokens,
                     &[
                         ("token", Left, &|token| token.name.clone()),
-                        ("role", Left, &|token| text::value(&json!(token.role))),
+                        ("role", Left, &role),
                         ("created", Left, &|token| {
                             table::short_time(&time_text(token.created))
                         }),
@@ -71,6 +90,20 @@ pub async fn run(global: &Global, command: &TokenCommand) -> Outcome {
         }
         TokenCommand::Rotate => rotate(&data).await,
     }
+}
+
+/// For example `submitter, priority up to 0, up to 8 GPUs`.
+fn role(token: &NamedToken) -> String {
+    let mut parts = vec![text::value(&json!(token.role))];
+    if let Some(limits) = token.limits {
+        parts.push(format!("priority up to {}", limits.priority_max));
+        parts.extend(
+            limits
+                .gpus_max
+                .map(|max| format!("up to {}", text::count(max.into(), "GPU"))),
+        );
+    }
+    parts.join(", ")
 }
 
 fn expiry(token: &NamedToken) -> String {

@@ -141,6 +141,7 @@ async fn delete(global: &Global, checkpoint: &str) -> Outcome {
         return Err(failure.hint_command("write SWEEP/NUMBER@STEP; see bonfire checkpoint list"));
     }
     let link = Link::open(global, IfMissing::Fail).await?;
+    bonfire_client::sweep::own::check(&link.fleet, checkpoint).await?;
     let document = documents::checkpoint(&link.fleet, checkpoint, false).await?;
     let (name, trial, step) = (document.checkpoint, document.trial, document.step);
     let delete = DeleteCheckpoint { trial, step };

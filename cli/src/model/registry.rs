@@ -62,6 +62,7 @@ async fn add_version(
     name: &str,
     threshold: Option<Threshold>,
 ) -> Result<AddedVersion, Error> {
+    bonfire_client::sweep::own::check(&link.fleet, trial).await?;
     let mut trained = TrainedModel::from_fleet(link, trial).await?;
     trained.set_threshold(Some(link), threshold).await?;
     output::notices(trained.threshold_note().as_slice());

@@ -120,7 +120,7 @@ pub fn summary(document: &SweepDocument) -> String {
     format!(
         "{} {}{reason}: {trials}, {}\n",
         document.sweep,
-        document.state,
+        table::sweep_state(&document.state, document.waiting),
         text::seconds(document.seconds)
     )
 }

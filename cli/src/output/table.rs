@@ -127,6 +127,20 @@ pub fn facts(rows: &[(&str, String)]) -> String {
         .collect()
 }
 
+/// Like [`of`], with the owners in the second column if there are any.
+fn with_owners<T>(rows: &[T], owner: fn(&T) -> Option<&str>, columns: &[Column<'_, T>]) -> String {
+    let user = |row: &T| owner(row).unwrap_or("-").to_owned();
+    let user: Column<'_, T> = ("user", Left, &user);
+    let user = rows.iter().any(|row| owner(row).is_some()).then_some(user);
+    let (first, rest) = columns.split_at(1);
+    of(rows, &[first, user.as_slice(), rest].concat())
+}
+
+/// The state of a sweep for people. In documents, one that waits is `running`.
+pub fn sweep_state(state: &str, is_waiting: bool) -> &str {
+    if is_waiting { "waiting" } else { state }
+}
+
 /// A table of sweeps.
 pub fn sweeps(rows: &[SweepRow]) -> String {
     let trials = |s: &SweepRow| match s.limit {
@@ -134,11 +148,14 @@ pub fn sweeps(rows: &[SweepRow]) -> String {
         _ => s.trials.to_string(),
     };
     let data = |s: &SweepRow| s.dataset.iter().flat_map(|d| d.chars().take(8)).collect();
-    of(
+    with_owners(
         rows,
+        |s| s.owner.as_deref(),
         &[
             ("sweep", Left, &|s| s.sweep.clone()),
-            ("state", Left, &|s| s.state.clone()),
+            ("state", Left, &|s| {
+                sweep_state(&s.state, s.waiting).to_owned()
+            }),
             ("trials", Right, &trials),
             ("best", Right, &|s| {
                 text::optional(s.best.as_ref().map(|best| best.value))
@@ -236,8 +253,9 @@ pub fn checkpoints(rows: &[CheckpointDocument]) -> String {
 }
 
 pub fn datasets(rows: &[DatasetDocument]) -> String {
-    of(
+    with_owners(
         rows,
+        |d| d.owner.as_deref(),
         &[
             ("dataset", Left, &|d| d.name.clone()),
             ("version", Left, &|d| d.version.chars().take(12).collect()),

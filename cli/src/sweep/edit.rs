@@ -1,5 +1,6 @@
 //! `sweep edit`: changes settings of a sweep. One that has ended continues with them. Also the edits that come with a resume or a fork.
 
+use bonfire_client::sweep::own;
 use bonfire_client::{Error, documents, text};
 use bonfire_proto::bodies::{EditBody, Edited};
 use bonfire_proto::wire::{Action, Change, Changed};
@@ -16,7 +17,7 @@ use crate::sweep::validate::show_warnings;
 /// Exit 2 if a setting cannot change, a value is invalid, or an ended sweep gets nothing to do. Then nothing is changed.
 pub async fn run(global: &Global, args: &EditSweep) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
-    let before = documents::find_sweep(&link.fleet, &args.sweep).await?;
+    let before = own::find_sweep(&link.fleet, &args.sweep).await?;
     let name = &before.sweep;
     let answer = send(&link, name, &args.overrides).await;
     let answer = answer.map_err(|failure| failure.context(name))?;

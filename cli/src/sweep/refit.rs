@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use bonfire_client::sweep::origin;
 use bonfire_client::sweep::submit::{Submission, submit};
+use bonfire_client::sweep::{origin, own};
 use bonfire_client::{Error, REFIT_OF, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::Notices;
@@ -26,6 +26,7 @@ const NAME_MAX: usize = 64;
 pub async fn refit(global: &Global, args: &RefitTrial) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
         let fleet = &front.link.fleet;
+        own::check(fleet, &args.trial).await?;
         let best = documents::checkpoint(fleet, &args.trial, !args.trial.contains('@')).await?;
         let trial = documents::trial(fleet, &best.trial).await?;
         let submission = Submission {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bonfire_client::dataset::feature;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
-use bonfire_client::sweep::submit;
+use bonfire_client::sweep::{own, submit};
 use bonfire_client::{Conflict, Error, documents};
 use bonfire_domain::Digest;
 use bonfire_domain::admit::completed;
@@ -45,7 +45,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, E
             front.link.place(),
             file.path.display()
         );
-        let hint = "run it without --resume, or see bonfire sweep list; a sweep that was edited continues with bonfire sweep resume";
+        let hint = "run it without --resume, or see bonfire sweep list; a sweep that was edited, or that another token has submitted, continues with bonfire sweep resume";
         return Err(Error::not_found(text).hint_command(hint));
     };
     let name = matched.row.sweep.clone();
@@ -142,7 +142,7 @@ fn has_other_files(file: &SpecFile, stored: &Spec) -> Result<bool, Error> {
 
 /// The newest sweep with the same spec, or else the newest one with other limits, or else with another search.
 async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, Error> {
-    let rows = documents::sweeps(&front.link.fleet).await?;
+    let rows = own::sweeps(&front.link.fleet).await?;
     let Some(written) = file.written() else {
         return Ok(None);
     };
@@ -173,9 +173,10 @@ async fn compare(
         return Ok(None); // it was written by a later release
     };
     let stored_dataset = spec.data.as_ref().and_then(|d| d.dataset.rsplit_once('@'));
-    let (wanted, dataset) = match (file.training_dataset_name(), stored_dataset) {
-        (None, None) => (file.spec.clone(), None),
-        (Some(name), Some((stored, version))) if name == stored => {
+    let names = file.training_dataset_names(row.owner.as_deref());
+    let (wanted, dataset) = match stored_dataset {
+        None if names.is_empty() => (file.spec.clone(), None),
+        Some((stored, version)) if names.iter().any(|name| name == stored) => {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
             // The version of trees decides which columns are left out.
             let mut written = file.spec.clone();

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bonfire_client::sweep::spec_file::SpecFile;
-use bonfire_client::sweep::{files, program};
+use bonfire_client::sweep::{files, own, program};
 use bonfire_client::{Error, documents, text};
 use bonfire_domain::cluster::TrialState;
 use bonfire_domain::command::SweepAction;
@@ -27,7 +27,7 @@ const ENTRIES_MAX: usize = 100_000;
 /// No trial has failed, the spec is not found or describes another search, or the fleet's refusal.
 pub async fn retry(global: &Global, args: &RetrySweep) -> Outcome {
     Foreground::with(global, IfMissing::Fail, args.local, async |front| {
-        let row = documents::find_sweep(&front.link.fleet, &args.sweep).await?;
+        let row = own::find_sweep(&front.link.fleet, &args.sweep).await?;
         let failed = row.count(TrialState::Failed);
         let (name, flags) = (row.sweep, front.link.flags().to_owned());
         if failed == 0 {

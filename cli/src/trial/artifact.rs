@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bonfire_client::sweep::own;
 use bonfire_client::{Error, cannot_write, documents, text};
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::check_artifact_name;
@@ -37,6 +38,7 @@ async fn add(global: &Global, args: &AddFile) -> Outcome {
     })?;
     let blob = digest_of(&args.file)?;
     let link = Link::open(global, IfMissing::Fail).await?;
+    own::check(&link.fleet, &args.trial).await?;
     // Checked first, so that nothing is uploaded for a trial that does not exist.
     let trial = documents::trial(&link.fleet, &args.trial).await?.row.trial;
     let uploaded = link.fleet.blobs().put_file(blob.digest, &args.file).await;

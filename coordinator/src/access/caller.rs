@@ -1,5 +1,7 @@
 //! Who has made the request that the current task handles.
 
+use bonfire_domain::limits::UserLimits;
+
 use super::permissions::Party;
 
 /// Who has made a request.
@@ -8,6 +10,32 @@ pub(crate) struct Caller {
     /// The name of the token; `None` for the fleet's own token.
     pub(crate) name: Option<String>,
     pub(crate) party: Party,
+    /// Set for a token of that role, and for the trials of its sweeps.
+    pub(crate) submitter: Option<Submitter>,
+}
+
+/// A user who may only change its own work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Submitter {
+    pub(crate) name: String,
+    pub(crate) limits: UserLimits,
+}
+
+impl Submitter {
+    pub(crate) fn is(&self, owner: Option<&str>) -> bool {
+        owner == Some(self.name.as_str())
+    }
+
+    /// Why it may not change `what`; `None` if it is the owner.
+    pub(crate) fn refusal(&self, what: &str, owner: Option<&str>) -> Option<String> {
+        (!self.is(owner)).then(|| {
+            format!(
+                "{what} belongs to {}, and {} has the role submitter, which may only change its own work",
+                owner.unwrap_or("the fleet"),
+                self.name
+            )
+        })
+    }
 }
 
 tokio::task_local! {
@@ -20,6 +48,19 @@ tokio::task_local! {
 /// Also `None` for paths that need no token, and in tasks that a handler has spawned. So check permissions only in the handler itself.
 pub(crate) fn caller() -> Option<String> {
     current()?.name
+}
+
+/// Whose work the current request creates. Unlike [`caller`], never the token of a worker that forwards it.
+pub(crate) fn user() -> Option<String> {
+    let caller = current()?;
+    caller
+        .name
+        .filter(|_| matches!(caller.party, Party::Token(_)))
+}
+
+/// The submitter for whom the current request is made, if there is one. As for [`caller`], only ask in the handler itself.
+pub(crate) fn submitter() -> Option<Submitter> {
+    current()?.submitter
 }
 
 /// The run of the trial for which the current request is made, if there is one.

@@ -3,8 +3,9 @@
 use percent_encoding::percent_decode_str;
 
 /// All of these paths return `index.html`, whose script shows the page for the path.
-pub(crate) const PAGE_PATHS: [&str; 12] = [
+pub(crate) const PAGE_PATHS: [&str; 13] = [
     "/",
+    "/queue",
     "/sweeps",
     "/sweeps/{name}",
     "/trials/{name}/{number}",

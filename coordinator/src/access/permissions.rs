@@ -47,7 +47,10 @@ pub(crate) enum Group {
     AddRows,
     /// Send the result of a job for the deployment that the path names.
     ReportJob,
-    /// Submit and control work, decide what is served, and delete.
+    /// Submit work, and change or delete sweeps, datasets, runs and models. A submitter may only do so with its own: see
+    /// `api/owners.rs` and `tracking/owners.rs`.
+    Change,
+    /// Change what all users share: workers, deployments, rollouts and experiments.
     Control,
     /// Change the group of coordinators, and read the addresses for alerts.
     Administer,
@@ -69,7 +72,7 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::Read,        "POST",       "/login"),
     (Group::Read,        "GET",        "/metrics"),
     (Group::Read,        "GET",        "/show/**"),
-    (Group::Read,        "GET",        "/v1/sweeps|trials|checkpoints|datasets|fleet|deployments/**"),
+    (Group::Read,        "GET",        "/v1/sweeps|trials|checkpoints|datasets|fleet|queue|deployments/**"),
     (Group::Read,        "GET",        "/v1/runs|logged-models/*/files"),
     (Group::Read,        "GET",        "/v1/runs|experiments|curves"),
     (Group::Read,        "GET",        "/v1/experiments/*/keys"),
@@ -91,22 +94,23 @@ const ROUTES: &[(Group, &str, &str)] = &[
     (Group::AddRows,     "POST",       "/bonfire.v1.Control/AddDataset"),
     (Group::AddRows,     "PUT",        "/v1/features/*"),
     (Group::Control,     "POST",       "/v1/deployments/*/retrainings"),
-    (Group::Control,     "POST",       "/bonfire.v1.Control/Submit|ControlSweep|ControlTrial|Fork|Change|Ask|Tell"),
-    (Group::Control,     "POST",       "/bonfire.v1.Control/AddArtifact|DeleteCheckpoint|Admit"),
-    (Group::Control,     "POST",       "/v1/sweeps|trials/**"),
+    (Group::Change,      "POST",       "/bonfire.v1.Control/Submit|ControlSweep|ControlTrial|Fork|Change|Ask|Tell"),
+    (Group::Change,      "POST",       "/bonfire.v1.Control/AddArtifact|DeleteCheckpoint"),
+    (Group::Control,     "POST",       "/bonfire.v1.Control/Admit"),
+    (Group::Change,      "POST",       "/v1/sweeps|trials/**"),
     (Group::Control,     "PUT DELETE", "/v1/deployments/*"),
-    (Group::Control,     "DELETE",     "/v1/datasets|features/*"),
-    // The address of a source may contain a key. So everything but the results of feature views also needs `Control`.
+    (Group::Change,      "DELETE",     "/v1/datasets|features/*"),
+    // The address of a source may contain a key. So everything but the results of feature views also needs `Change`.
     (Group::AddRows,     "GET PUT",    "/v1/sources/*"),
-    (Group::Control,     "GET",        "/v1/sources/*/consent"),
+    (Group::Change,      "GET",        "/v1/sources/*/consent"),
     (Group::Control,     "POST",       "/api/2.0/mlflow/experiments/update|delete|restore|delete-experiment-tag"),
-    (Group::Control,     "POST",       "/api/2.0/mlflow/runs/delete|restore"),
-    (Group::Control,     "DELETE",     "/api/2.0/mlflow/logged-models/**"),
+    (Group::Change,      "POST",       "/api/2.0/mlflow/runs/delete|restore"),
+    (Group::Change,      "DELETE",     "/api/2.0/mlflow/logged-models/**"),
     (Group::Control,     "POST",       "/v1/gc"),
-    (Group::Control,     "POST",       "/api/2.0/mlflow/registered-models/rename|alias"),
-    (Group::Control,     "POST",       "/api/2.0/mlflow/model-versions/transition-stage"),
-    (Group::Control,     "DELETE",     "/api/2.0/mlflow/registered-models|model-versions/delete|delete-tag|alias"),
-    (Group::Control,     "DELETE",     "/api/2.0/mlflow-artifacts/artifacts/**"),
+    (Group::Change,      "POST",       "/api/2.0/mlflow/registered-models/rename|alias"),
+    (Group::Change,      "POST",       "/api/2.0/mlflow/model-versions/transition-stage"),
+    (Group::Change,      "DELETE",     "/api/2.0/mlflow/registered-models|model-versions/delete|delete-tag|alias"),
+    (Group::Change,      "DELETE",     "/api/2.0/mlflow-artifacts/artifacts/**"),
     (Group::Administer,  "DELETE",     "/v1/coordinators/*"),
     (Group::Administer,  "*",          "/v1/peers/**"),
     (Group::Administer,  "*",          "/files/**"),
@@ -145,18 +149,19 @@ impl Party {
     /// Whether it may use a group.
     pub(crate) fn may(&self, group: Group) -> bool {
         use Group::{
-            AddRows, Announce, Connect, Control, Log, Public, Read, ReadModels, ReportJob,
+            AddRows, Announce, Change, Connect, Control, Log, Public, Read, ReadModels, ReportJob,
             ReportModel, UploadBlobs, Work,
         };
         #[rustfmt::skip]
         let groups: &[Group] = match self {
-            Party::Owner               => return true,
-            Party::Token(Role::User)   => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, AddRows, Control],
-            Party::Token(Role::Read)   => &[Connect, Read, ReadModels],
-            Party::Token(Role::Worker) => &[Connect, UploadBlobs, Work],
-            Party::Trial { .. }        => &[ReadModels, Log],
-            Party::Server { .. }       => &[ReadModels, ReportModel, Announce],
-            Party::Job { .. }          => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, ReportJob],
+            Party::Owner                  => return true,
+            Party::Token(Role::User)      => &[Connect, UploadBlobs, Read, ReadModels, Log, ReportModel, Announce, AddRows, Change, Control],
+            Party::Token(Role::Submitter) => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, Change],
+            Party::Token(Role::Read)      => &[Connect, Read, ReadModels],
+            Party::Token(Role::Worker)    => &[Connect, UploadBlobs, Work],
+            Party::Trial { .. }           => &[ReadModels, Log],
+            Party::Server { .. }          => &[ReadModels, ReportModel, Announce],
+            Party::Job { .. }             => &[Connect, UploadBlobs, Read, ReadModels, Log, AddRows, ReportJob],
         };
         group == Public || groups.contains(&group)
     }

@@ -10,6 +10,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bonfire_domain::limits::UserLimits;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,8 @@ pub enum Role {
     User,
     /// Read everything.
     Read,
+    /// Submit sweeps within limits, change only its own work, and read everything but the `env` of others.
+    Submitter,
 }
 
 /// A named token.
@@ -44,6 +47,9 @@ pub enum Role {
 pub struct NamedToken {
     pub name: String,
     pub role: Role,
+    /// Only for the role `submitter`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<UserLimits>,
     /// Digest of the secret.
     digest: Digest,
     /// When it was created.
@@ -190,6 +196,20 @@ pub fn create_token(
     now: WallMs,
     expires: Option<WallMs>,
 ) -> Result<Token, TokensError> {
+    create_limited_token(data, name, (role, UserLimits::default()), now, expires)
+}
+
+/// Like [`create_token`]. The limits only count for the role `submitter`.
+///
+/// # Errors
+/// As [`create_token`].
+pub fn create_limited_token(
+    data: &Path,
+    name: &str,
+    (role, limits): (Role, UserLimits),
+    now: WallMs,
+    expires: Option<WallMs>,
+) -> Result<Token, TokensError> {
     let tokens = list_tokens(data)?;
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
@@ -205,6 +225,7 @@ pub fn create_token(
     let mut named_token = NamedToken {
         name: name.to_owned(),
         role,
+        limits: (role == Role::Submitter).then_some(limits),
         digest: digest(&token),
         created: now,
         expires,

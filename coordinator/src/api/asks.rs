@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use bonfire_domain::AttemptId;
 use bonfire_domain::command::Command;
 use bonfire_domain::effect::{Effect, Refusal};
 use bonfire_domain::view::{AskDocument, TellDocument};
-use bonfire_domain::{AttemptId, select};
 use bonfire_proto::wire::{Ask, Tell};
 
-use crate::api::commands::{CommandError, find_trial, no_random_bytes};
+use crate::api::commands::{CommandError, no_random_bytes};
 use crate::api::context::Context;
+use crate::api::owners::{find_sweep, find_trial};
 use crate::app::AppError;
 
 /// How long a request waits for a slow sampler. Shorter than the timeout of our own clients.
@@ -19,10 +20,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) async fn ask(context: &Context, request: Ask) -> Result<AskDocument, CommandError> {
     // Not `read_local`: if there are no more trials, nothing is written to the log, so only this read shows whether this coordinator still
     // leads.
-    let sweep = context
-        .app
-        .read(move |view| select::sweep(view.cluster, &request.sweep))
-        .await??;
+    context.app.read(|_| ()).await?;
+    let sweep = find_sweep(context, request.sweep).await?;
     let request_id = match request.request_id {
         Some(request_id) => request_id,
         None => getrandom::u64().map_err(no_random_bytes)?,

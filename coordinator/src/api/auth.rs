@@ -143,7 +143,12 @@ fn identify(rules: &AuthRules, headers: &HeaderMap, method: &Method) -> Result<C
         Some(Holder::Named(name, role)) => (Some(name), Party::Token(role)),
         None => return Err(AuthError::InvalidToken),
     };
-    Ok(Caller { name, party })
+    let submitter = name.as_ref().and_then(|name| rules.tokens.submitter(name));
+    Ok(Caller {
+        name,
+        party,
+        submitter,
+    })
 }
 
 /// Checks the token and the permission of a request. `None` if it needs no token.
@@ -166,9 +171,10 @@ async fn check(
         let (Some(app), Some((worker, id))) = (app, forwarded_for::read(value)) else {
             return Err(caller.forbid(None, "this request for a trial"));
         };
-        let party = app.read_local(move |view| grants::party(view.cluster, worker, id));
+        let tokens = rules.tokens.clone();
+        let party = app.read_local(move |view| grants::party(view.cluster, &tokens, worker, id));
         let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
-        caller.party = party.await?.ok_or_else(ended)?;
+        (caller.party, caller.submitter) = party.await?.ok_or_else(ended)?;
     }
     let request = || format!("{method} {path}");
     match group {

@@ -1,18 +1,22 @@
 //! Changes stored sweeps and their trials: edits, resumes, forks and the like. [`bonfire_domain::change`] plans the steps; this module
 //! admits their specs, and proposes their commands.
 
+use std::sync::Arc;
+
 use bonfire_domain::admit::Stage;
 use bonfire_domain::change::{Plan, Step, plan};
-use bonfire_domain::command::{Command, SweepAction};
+use bonfire_domain::command::{Command, SweepAction, TrialAction};
 use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::{Digest, SweepId, select};
+use bonfire_domain::spec::Spec;
+use bonfire_domain::{Digest, SweepId};
 use bonfire_proto::wire::{Action, Change, Changed};
 use tokio::task::spawn_blocking;
 
 use crate::access::caller::caller;
-use crate::api::commands::{CommandError, find, find_trial};
+use crate::api::commands::CommandError;
 use crate::api::context::Context;
 use crate::api::needed;
+use crate::api::owners::{check_limits, find_checkpoint, find_sweep, find_trial};
 use crate::app::AppError;
 use crate::duties::admit::admit;
 
@@ -57,8 +61,7 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
             let at_step = fork.step.map_or_else(String::new, |n| format!("@{n}"));
             let name = format!("{}{at_step}", fork.trial);
             let has_step = name.contains('@');
-            let found = find(context, move |all| select::checkpoint(all, &name, false));
-            let (parent, step) = found.await?;
+            let (parent, step) = find_checkpoint(context, name).await?;
             let fork = Step::Fork {
                 request: fork.request_id,
                 parent: parent.number,
@@ -72,8 +75,17 @@ pub(crate) async fn change(context: &Context, change: Change) -> Result<Changed,
     take_steps(context, id, &steps).await
 }
 
-async fn find_sweep(context: &Context, name: String) -> Result<SweepId, CommandError> {
-    find(context, move |cluster| select::sweep(cluster, &name)).await
+/// Whether a step only ends work. That is allowed even if somebody else has raised the sweep above the limits of its owner.
+fn only_stops(step: &Step) -> bool {
+    use SweepAction::{Cancel, Delete, Pause, SetAside, Stop};
+    matches!(
+        step,
+        Step::Sweep(Pause | SetAside | Cancel { .. } | Stop { .. } | Delete)
+            | Step::Trial {
+                action: TrialAction::Stop,
+                ..
+            }
+    )
 }
 
 /// Proposes one step after the other. Before the first one, all have been tried and admitted.
@@ -108,9 +120,15 @@ async fn take_all(
 ) -> Result<(), CommandError> {
     let (mut is_admitted, mut repeats) = (false, 0);
     while let Some(step) = steps.get(*taken) {
-        let (plan, sweep, dataset) = plan_next(context, id, steps[*taken..].to_vec()).await?;
+        let (plan, sweep, dataset, stored) =
+            plan_next(context, id, steps[*taken..].to_vec()).await?;
         if !is_admitted {
             changed.warnings.clear();
+            if !steps.iter().all(only_stops) {
+                // The last spec has the changes of all steps.
+                let last = plan.specs.last().map(|(_, spec)| spec);
+                check_limits(context, last.unwrap_or(&stored)).await?;
+            }
             for (stored, spec) in plan.specs {
                 let fleet = (&context.app, &context.pools);
                 let admitted = admit(fleet, spec, Stage::Changed(stored), dataset).await?;
@@ -155,12 +173,12 @@ async fn take_all(
     Ok(())
 }
 
-/// The plan for the remaining steps, the name of the sweep, and the version of its dataset.
+/// The plan for the remaining steps, the name of the sweep, the version of its dataset, and its spec.
 async fn plan_next(
     context: &Context,
     id: SweepId,
     steps: Vec<Step>,
-) -> Result<(Plan, String, Option<Digest>), CommandError> {
+) -> Result<(Plan, String, Option<Digest>, Arc<Spec>), CommandError> {
     let cluster = match steps.len() {
         1 => context.app.read(move |v| v.cluster.excerpt(id)).await?,
         _ => context.app.snapshot().await?,
@@ -168,8 +186,14 @@ async fn plan_next(
     let sweep = cluster.sweep(id);
     let sweep = sweep.ok_or(AppError::Refused(Refusal::NoSuchSweep))?;
     let (name, dataset, at) = (sweep.name.clone(), sweep.dataset, context.clock.wall());
+    let spec = Arc::clone(&sweep.spec);
     let planned = spawn_blocking(move || plan(cluster, id, &steps, at)).await;
-    Ok((planned.map_err(|_| AppError::Stopping)??, name, dataset))
+    Ok((
+        planned.map_err(|_| AppError::Stopping)??,
+        name,
+        dataset,
+        spec,
+    ))
 }
 
 /// The name of the sweep or trial that a step has changed or created.

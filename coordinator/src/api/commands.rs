@@ -13,8 +13,10 @@ use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::{Cluster, Digest, TrialId};
 use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, SetAdmission, Submit};
 
+use crate::access::caller::user;
 use crate::api::context::Context;
 use crate::api::documents::sweep_name;
+use crate::api::owners::{Claim, check_limits, find_trial};
 use crate::api::{hidden_addresses, needed};
 use crate::app::{AppError, View};
 use crate::duties::admit::{admit, describe};
@@ -34,6 +36,9 @@ pub(crate) enum CommandError {
     Select(#[from] SelectError),
     #[error("{0}")]
     InvalidRequest(String),
+    /// A submitter wants to change the work of somebody else.
+    #[error("{0}")]
+    Forbidden(String),
     /// A spec is not admitted.
     #[error("{}", describe(.0))]
     Problems(Vec<Problem>),
@@ -103,11 +108,13 @@ async fn submit_command(
     request: &Submit,
 ) -> Result<impl Fn(String) -> Command, CommandError> {
     check_name(&request.name)?;
-    if let (Some(replicator), Some(nodes)) = (&context.replicator, &context.nodes)
-        && let Ok(spec) = Spec::from_canonical(&request.spec)
-    {
-        let checked = crate::replication::settings::check(replicator, nodes, &spec).await;
-        checked.map_err(CommandError::InvalidRequest)?;
+    // The command refuses a spec that cannot be read.
+    if let Ok(spec) = Spec::from_canonical(&request.spec) {
+        check_limits(context, &spec).await?;
+        if let (Some(replicator), Some(nodes)) = (&context.replicator, &context.nodes) {
+            let checked = crate::replication::settings::check(replicator, nodes, &spec).await;
+            checked.map_err(CommandError::InvalidRequest)?;
+        }
     }
     let spec = hidden_addresses::restore_in_spec(context, &request.spec).await;
     let spec = spec.map_err(|error| CommandError::InvalidRequest(error.to_string()))?;
@@ -214,12 +221,33 @@ pub(crate) async fn add_dataset(
     let parsed = serde_json::from_str::<DatasetManifest>(&request.manifest);
     let manifest = parsed
         .map_err(|e| CommandError::InvalidRequest(format!("the manifest is invalid: {e}")))?;
+    if let Claim::Taken(refusal) = Claim::of(context, &request.name).await? {
+        // Earlier clients add the rows of a spec under the name of their file. Rows that are the newest version already change nothing.
+        let (name, version) = (request.name, manifest.version);
+        let is_newest = context.app.read(move |view| {
+            let versions = view.cluster.library().datasets().get(&name);
+            versions.and_then(|versions| versions.last()) == Some(&version)
+        });
+        return match is_newest.await? {
+            true => Ok((version, false)),
+            false => Err(CommandError::Forbidden(format!(
+                "{refusal}: choose another name"
+            ))),
+        };
+    }
     let _check = context.blobs.checks.begin().await;
     check_blobs_exist(context, manifest.files.iter().map(|f| f.blob).collect()).await?;
     let command = Command::AddDataset {
         name: request.name,
         manifest: request.manifest,
         at: context.clock.wall(),
+    };
+    let command = match user() {
+        Some(who) => Command::By {
+            who,
+            command: Box::new(command),
+        },
+        None => command,
     };
     let effects = context.app.propose(command).await?;
     let has_changed = effects
@@ -328,11 +356,6 @@ pub(crate) async fn find<T: Send + 'static>(
         return Ok(found);
     }
     Ok(context.app.read(move |view| find(view.cluster)).await??)
-}
-
-/// Finds the trial that a request names.
-pub(crate) async fn find_trial(context: &Context, name: String) -> Result<TrialId, CommandError> {
-    find(context, move |cluster| select::trial(cluster, &name)).await
 }
 
 /// The full name of a trial.

@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bonfire_domain::cluster::{SweepState, TrialState};
+use bonfire_domain::leader;
 use bonfire_domain::restore::RestoreMark;
 use tokio_util::sync::CancellationToken;
 
+use crate::access::tokens::Tokens;
 use crate::api::http::serving::Http;
 use crate::api::stacks::StackRequests;
-use crate::app::{App, AppError, SINGLE_NODE};
+use crate::app::{App, AppError, Input, SINGLE_NODE};
 use crate::blobs::Blobs;
 use crate::blobs::janitor::Janitor;
 use crate::config::Limits;
@@ -30,6 +32,7 @@ use crate::tracking::trial_runs::TrialRuns;
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) app: App,
+    pub(crate) tokens: Tokens,
     pub(crate) tracker: Tracker,
     pub(crate) blobs: Blobs,
     pub(crate) janitor: Janitor,
@@ -72,6 +75,11 @@ impl Context {
     /// The time, in milliseconds since 1970.
     pub(crate) fn milliseconds(&self) -> i64 {
         self.clock.milliseconds()
+    }
+
+    /// Tells the leader the limits in the tokens, which are not in the log.
+    pub(crate) fn gpu_limits(&self) -> Input {
+        Input::Leader(leader::Input::GpuLimits(self.tokens.gpu_limits()))
     }
 
     /// The current problem of this coordinator, usually a full disk.
@@ -131,6 +139,8 @@ impl Context {
                 workers_connected: connected.count(),
                 sweeps: states.map(sweeps_in).to_vec(),
                 trials: TrialState::ALL.map(trials_in).to_vec(),
+                sweeps_waiting: cluster.sweeps().filter(|sweep| sweep.is_waiting()).count(),
+                gpus: cluster.gpus_by_user(view.time.wall),
                 ready,
                 store_failing,
                 store_failures,

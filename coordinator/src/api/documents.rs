@@ -2,7 +2,7 @@
 //!
 //! | path | document |
 //! |---|---|
-//! | `/v1/sweeps` | every sweep without its trials, oldest first |
+//! | `/v1/sweeps` | every sweep without its trials, oldest first; with `?own` those of the caller |
 //! | `/v1/sweeps/NAME` | a sweep with its trials: what `run` and `sweep show` print |
 //! | `/v1/sweeps/NAME/summary` | the same without the trials, for watching a large sweep |
 //! | `/v1/sweeps/NAME/next` | what its sampler would suggest next, and why; `?count=N` for several suggestions |
@@ -14,14 +14,16 @@
 //! | `/v1/trials/NAME/17/system`, `/v1/sweeps/NAME/system` | mean and peak of each `system.` metric |
 //! | `/v1/trials/NAME/17/metrics` | a list of the points of its metrics; only some metrics with `?key=NAME&key=NAME` |
 //! | `/v1/checkpoints/NAME/17@1200` | a checkpoint; without `@STEP` the latest, with `?best` the best |
-//! | `/v1/datasets`, `/v1/datasets/NAME[@VERSION]` | datasets; also `/manifest`, `/sweeps` |
-//! | `/v1/fleet` | nodes and workers |
+//! | `/v1/datasets`, `/v1/datasets/NAME[@VERSION]` | datasets; also `/manifest`, `/sweeps`, and `/usable` for the name under which the caller may add one |
+//! | `/v1/fleet`, `/v1/queue` | nodes and workers; what runs and waits, and GPU hours |
 //!
-//! `NAME` is a selector: a name, a unique prefix, or `last`.
+//! `NAME` is a selector: a name, a unique prefix, or `last`. With `?own`, `last` never means the sweep of a colleague.
 
 mod curves;
 mod pieces;
+mod queue;
 pub(crate) mod run_curves;
+mod selectors;
 mod system;
 mod thinning;
 mod trial;
@@ -33,17 +35,20 @@ use bonfire_domain::cluster::{Cluster, Sweep};
 use bonfire_domain::select::{self, SelectError};
 use bonfire_domain::spec::{hidden_address, with_notify_address};
 use bonfire_domain::view::{self, FleetDocument, NodeDocument, SUGGESTIONS_MAX};
-use bonfire_domain::{Digest, SweepId, WallMs};
+use bonfire_domain::{SweepId, WallMs};
 use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document, PATH_BYTES_MAX};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
+use crate::access::caller::{Submitter, submitter, user};
 use crate::access::paths::decode;
 use crate::api::context::Context;
+use crate::api::owners::usable_name;
 use crate::app::AppError;
 use crate::tracking::tracker::LogEntry;
+use selectors::dataset;
 use why::{Conditions, WaitingReasons, waiting_reasons};
 
 pub(crate) use curves::history;
@@ -80,6 +85,7 @@ impl From<SelectError> for DocumentError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Request {
     Sweeps,
+    OwnSweeps,
     Sweep(String),
     SweepSummary(String),
     SweepTrials(String),
@@ -101,7 +107,9 @@ enum Request {
     Dataset(String),
     DatasetManifest(String),
     DatasetSweeps(String),
+    UsableName(String),
     Fleet,
+    Queue,
 }
 
 impl Request {
@@ -141,6 +149,7 @@ fn parse(path: &str) -> Result<Request, DocumentError> {
     let parts: Vec<&str> = decoded.iter().map(String::as_str).collect();
     let trial = |name: &str, number: &str| format!("{name}/{number}");
     Ok(match parts.as_slice() {
+        ["sweeps"] if query == "own" => Request::OwnSweeps,
         ["sweeps"] => Request::Sweeps,
         ["sweeps", name] => Request::Sweep((*name).to_owned()),
         ["sweeps", name, "summary"] => Request::SweepSummary((*name).to_owned()),
@@ -183,7 +192,9 @@ fn parse(path: &str) -> Result<Request, DocumentError> {
         ["datasets", name] => Request::Dataset((*name).to_owned()),
         ["datasets", name, "manifest"] => Request::DatasetManifest((*name).to_owned()),
         ["datasets", name, "sweeps"] => Request::DatasetSweeps((*name).to_owned()),
+        ["datasets", name, "usable"] => Request::UsableName((*name).to_owned()),
         ["fleet"] => Request::Fleet,
+        ["queue"] => Request::Queue,
         _ => return Err(unknown()),
     })
 }
@@ -232,6 +243,11 @@ pub(crate) async fn get(context: &Context, path: &str) -> Result<Document, Docum
 async fn create_document(context: &Context, request: Request) -> Result<Document, DocumentError> {
     match request {
         Request::Fleet => fleet(context).await,
+        Request::Queue => queue::queue(context).await,
+        Request::UsableName(name) => {
+            let json = encode(&usable_name(context, name).await?)?;
+            Ok(Document { json, revision: 0 })
+        }
         Request::Trial(text) => trial::trial(context, text).await,
         Request::TrialWhy(text) => why::trial(context, text).await,
         Request::TrialStacks(text) => {
@@ -254,10 +270,10 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
                 Some(name) => context.app.snapshot_of(name).await?,
                 None => context.app.snapshot().await?,
             };
-            let wall = context.clock.wall();
+            let (wall, reader) = (context.clock.wall(), (user(), submitter()));
             on_blocking_thread(move || {
                 let revision = cluster.applied().0;
-                create_from_state(&cluster, request, wall, &waiting_reasons)
+                create_from_state(&cluster, request, wall, &waiting_reasons, reader)
                     .map(|json| Document { json, revision })
             })
             .await
@@ -284,6 +300,7 @@ fn create_from_state(
     request: Request,
     wall: WallMs,
     waiting_reasons: &WaitingReasons,
+    (user, submitter): (Option<String>, Option<Submitter>),
 ) -> Result<Bytes, DocumentError> {
     let row = |sweep: &Sweep| {
         let mut row = view::sweep_row(sweep, wall);
@@ -293,6 +310,10 @@ fn create_from_state(
     let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
     match request {
         Request::Sweeps => encode(&cluster.sweeps().map(row).collect::<Vec<_>>()),
+        Request::OwnSweeps => {
+            let own = cluster.sweeps().filter(|s| s.owner() == user.as_deref());
+            encode(&own.map(row).collect::<Vec<_>>())
+        }
         Request::Sweep(name) => {
             let id = select::sweep(cluster, &name)?;
             let mut document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
@@ -313,7 +334,11 @@ fn create_from_state(
             let id = select::sweep(cluster, &name)?;
             let sweep = cluster.sweep(id).ok_or_else(|| deleted(&name))?;
             let url = hidden_address(&sweep.spec.tracking.notify.url);
-            Ok(with_notify_address(&sweep.spec_text, &url).into())
+            let text = with_notify_address(&sweep.spec_text, &url);
+            Ok(match submitter.is_some_and(|who| !who.is(sweep.owner())) {
+                true => view::without_env(&text).into(),
+                false => text.into(),
+            })
         }
         Request::SweepNext { name, count } => {
             let id = select::sweep(cluster, &name)?;
@@ -357,35 +382,12 @@ fn create_from_state(
         | Request::TrialStacks(_)
         | Request::TrialSystem(_)
         | Request::SweepSystem(_)
+        | Request::UsableName(_)
+        | Request::Queue
         | Request::Fleet => Err(DocumentError::Failed(
             "this document needs more than the replicated state".to_owned(),
         )),
     }
-}
-
-/// Finds a dataset by its name, a unique prefix or `last`. `@` and the first digits of a version select an older version.
-fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentError> {
-    let (name, version) = text
-        .split_once('@')
-        .map_or((text, None), |(n, v)| (n, Some(v)));
-    let name = select::dataset(cluster, name)?;
-    let versions = cluster
-        .library()
-        .datasets()
-        .get(name)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    let found = match version {
-        None => versions.last().copied(),
-        Some(wanted) => {
-            let hexes: Vec<String> = versions.iter().map(Digest::hex).collect();
-            let hex = select::choose("dataset version", wanted, hexes.iter().map(String::as_str))?;
-            Digest::parse(hex)
-        }
-    };
-    let found =
-        found.ok_or_else(|| DocumentError::NotFound(format!("no dataset is named {text}")))?;
-    Ok((name.to_owned(), found))
 }
 
 async fn fleet(context: &Context) -> Result<Document, DocumentError> {

@@ -7,17 +7,28 @@ use bonfire_domain::select::DEPLOYMENT;
 use bonfire_domain::view::run_id;
 use bonfire_domain::{AttemptId, Cluster, WorkerId};
 
+use crate::access::caller::Submitter;
 use crate::access::permissions::Party;
+use crate::access::tokens::Tokens;
 
-/// The attempt as a party. `None` if it has ended, or belongs to another worker. Ids of workers are random, and the role `worker` cannot
-/// list them. `id`: as the worker knows it.
-pub(crate) fn party(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> Option<Party> {
+/// The attempt as a party, and its owner if that is a submitter. `None` if it has ended, or belongs to another worker. Ids of workers are
+/// random, and the role `worker` cannot list them. `id`: as the worker knows it.
+pub(crate) fn party(
+    cluster: &Cluster,
+    tokens: &Tokens,
+    worker: WorkerId,
+    id: AttemptId,
+) -> Option<(Party, Option<Submitter>)> {
     let id = cluster.restore_mark().attempt(id);
     let trial = cluster.current(id)?;
     let mut attempts = cluster.worker(worker)?.attempts();
     attempts.find(|(_, attempt)| *attempt == id)?;
     let sweep = cluster.sweep(id.trial.sweep)?;
-    Some(match sweep.spec.program.as_ref()?.command.as_slice() {
+    let submitter = sweep.owner().and_then(|owner| tokens.submitter(owner));
+    let run = run_id(&sweep.label_of(trial.number));
+    let party = match sweep.spec.program.as_ref()?.command.as_slice() {
+        // A submitter must not gain rights by the choice of its command.
+        _ if submitter.is_some() => Party::Trial { run },
         [program, verb, first, rest @ ..]
             if Path::new(program).ends_with("bonfire") && verb == "serve" =>
         {
@@ -35,8 +46,7 @@ pub(crate) fn party(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> Optio
                 deployment: sweep.spec.tracking.tags.get(JOB_TAG)?.clone(),
             }
         }
-        _ => Party::Trial {
-            run: run_id(&sweep.label_of(trial.number)),
-        },
-    })
+        _ => Party::Trial { run },
+    };
+    Some((party, submitter))
 }

@@ -4,6 +4,7 @@
 use bonfire_domain::spec::{
     hidden_address, is_hidden_address, notify_address, with_notify_address,
 };
+use bonfire_domain::view;
 use bonfire_records::Deployment;
 use serde_json::Value;
 
@@ -19,6 +20,28 @@ pub(crate) struct UnknownAddress(String);
 /// Replaces the addresses in a deployment by placeholders.
 pub(crate) fn hide(deployment: &mut Deployment) {
     replace(deployment, hidden_address);
+}
+
+/// Hides the values in the `env` of a deployment's servers, and of the specs with which it retrains.
+pub(crate) fn hide_env(deployment: &mut Deployment) {
+    let mut spec = serde_json::json!(deployment.spec);
+    if view::hide_env(&mut spec) {
+        deployment.spec = spec.into();
+    }
+    let records = deployment
+        .retrain
+        .iter_mut()
+        .chain(&mut deployment.retrainings);
+    records.for_each(hide_env_of_specs);
+}
+
+fn hide_env_of_specs(record: &mut Value) {
+    match record {
+        Value::String(text) => *text = view::without_env(text),
+        Value::Array(items) => items.iter_mut().for_each(hide_env_of_specs),
+        Value::Object(fields) => fields.values_mut().for_each(hide_env_of_specs),
+        _ => {}
+    }
 }
 
 /// Replaces the placeholders in a deployment by their addresses.

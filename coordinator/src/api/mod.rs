@@ -11,4 +11,5 @@ pub(crate) mod grpc;
 pub(crate) mod hidden_addresses;
 pub(crate) mod http;
 pub(crate) mod needed;
+pub(crate) mod owners;
 pub(crate) mod stacks;

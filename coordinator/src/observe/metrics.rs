@@ -1,7 +1,9 @@
 //! Counters and gauges for Prometheus. Labels only have few different values.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bonfire_domain::cluster::UserGpus;
 use bonfire_proto::prometheus::escape_label;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -36,6 +38,9 @@ pub(crate) struct Metrics {
     workers_connected: Gauge<i64>,
     sweeps: Family<State, Gauge<i64>>,
     trials: Family<State, Gauge<i64>>,
+    sweeps_waiting: Gauge<i64>,
+    gpus_used: Family<User, Gauge<f64, AtomicU64>>,
+    gpu_hours: Family<User, Counter<f64, AtomicU64>>,
     ready: Gauge<i64>,
     store_failing: Gauge<i64>,
     store_failures: Counter,
@@ -64,6 +69,12 @@ struct State {
     state: &'static str,
 }
 
+/// The name of a token; empty for the fleet's own.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct User {
+    user: String,
+}
+
 /// Values that are computed when Prometheus asks for the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Levels {
@@ -78,6 +89,8 @@ pub(crate) struct Levels {
     pub(crate) workers_connected: usize,
     pub(crate) sweeps: Vec<(&'static str, u64)>,
     pub(crate) trials: Vec<(&'static str, u64)>,
+    pub(crate) sweeps_waiting: usize,
+    pub(crate) gpus: BTreeMap<Option<String>, UserGpus>,
     pub(crate) ready: bool,
     pub(crate) store_failing: bool,
     pub(crate) store_failures: u64,
@@ -162,6 +175,17 @@ impl Metrics {
             ),
             sweeps: add(to, "sweeps", "Sweeps by state"),
             trials: add(to, "trials", "Trials by state"),
+            sweeps_waiting: add(
+                to,
+                "sweeps_waiting",
+                "Running sweeps of which no trial has a worker",
+            ),
+            gpus_used: add(to, "gpus_used", "GPUs that the trials of a user have"),
+            gpu_hours: add(
+                to,
+                "gpu_hours",
+                "Hours for which the trials of a user have had a GPU",
+            ),
             drift: add(
                 to,
                 "model_drift",
@@ -198,6 +222,15 @@ impl Metrics {
             self.trials
                 .get_or_create(&State { state })
                 .set(n.cast_signed());
+        }
+        self.sweeps_waiting.set(to_i64(levels.sweeps_waiting));
+        for (user, gpus) in levels.gpus {
+            let user = User {
+                user: escape_label(&user.unwrap_or_default()),
+            };
+            self.gpus_used.get_or_create(&user).set(gpus.now);
+            let hours = self.gpu_hours.get_or_create(&user);
+            hours.inner().store(gpus.hours.to_bits(), Ordering::Relaxed);
         }
         self.ready.set(i64::from(levels.ready));
         self.store_failing.set(i64::from(levels.store_failing));
@@ -245,9 +278,10 @@ mod tests {
         let text = Metrics::new().render(Levels {
             drift: vec![(name(), 1, name(), 0.5)],
             failed_checks: vec![(name(), name(), 2)],
+            gpus: [(Some(name()), UserGpus::default())].into(),
             ..Levels::default()
         });
-        for label in ["model", "column", "dataset", "check"] {
+        for label in ["model", "column", "dataset", "check", "user"] {
             let expected = format!(r#"{label}="\"a\\b\"\nc""#);
             assert!(text.contains(&expected), "{text}");
         }
@@ -260,6 +294,7 @@ mod tests {
         let trials = vec![("running", 2)];
         let text = metrics.render(Levels {
             trials,
+            gpus: [(None, UserGpus::default())].into(),
             ..Levels::default()
         });
         assert!(text.contains("bonfire_blob_sent_bytes_total 3"), "{text}");
@@ -272,7 +307,8 @@ mod tests {
             .filter(|l| l.starts_with("# TYPE") && l.ends_with("counter"))
         {
             let name = line.split(' ').nth(2).unwrap_or_default();
-            assert!(text.contains(&format!("{name}_total ")), "{name}");
+            let has_sample = |end| text.contains(&format!("{name}_total{end}"));
+            assert!(has_sample(' ') || has_sample('{'), "{name}");
         }
     }
 }

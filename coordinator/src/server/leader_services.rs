@@ -152,6 +152,7 @@ impl LeaderServices {
             http: http::serving::client(),
             is_full: Arc::default(),
             app: parts.app,
+            tokens: disk.tokens.clone(),
             tracker,
             blobs,
             janitor,
@@ -170,6 +171,8 @@ impl LeaderServices {
             instance,
             stop: stop.clone(),
         };
+        // Before any worker can connect. If the main loop has ended, `run` reports that.
+        let _ = context.app.send(context.gpu_limits()).await;
         let (grpc, readiness) = grpc::routes(&context).await;
         let router = Router::new()
             .merge(http::routes(context.blobs.store.as_ref()).with_state(context.clone()))
@@ -346,6 +349,7 @@ async fn tick(context: Context, mut readiness: Readiness) {
         if until_tracker_tick.is_zero() {
             until_tracker_tick = TRACKER_TICK;
             context.tracker.tick();
+            let _ = context.app.try_send(context.gpu_limits());
         }
     }
 }

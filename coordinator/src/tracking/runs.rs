@@ -15,6 +15,8 @@ use rusqlite::Connection;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 
+use super::owners;
+use crate::access::caller::{calling_run, submitter};
 use crate::app::App;
 use crate::config::data_dir::io_error;
 use crate::config::error::StartError;
@@ -206,7 +208,12 @@ impl Runs {
     }
 
     /// Makes a change. It is stored when this returns.
-    pub(crate) async fn write(&self, write: Write) -> Result<WriteResult, RunsError> {
+    pub(crate) async fn write(&self, mut write: Write) -> Result<WriteResult, RunsError> {
+        if let Some(who) = submitter() {
+            let run = calling_run();
+            let admit = move |db: &Connection| owners::admit(db, &who, run.as_deref(), write);
+            write = self.read(admit).await?;
+        }
         let (reply, answer) = oneshot::channel();
         let (is_on, app) = {
             let replication = self.replication();

@@ -172,6 +172,7 @@ fn trial_run(sweep: &Sweep, trial: &Trial, mut last_values: Vec<(String, f64)>) 
             name => name.to_owned(),
         },
         sweep: sweep.name.clone(),
+        owner: sweep.owner().map(str::to_owned),
         trial: label,
         status: match trial.state {
             TrialState::Pending | TrialState::Paused => "SCHEDULED",

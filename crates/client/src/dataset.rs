@@ -51,6 +51,19 @@ pub async fn store_source(
     stored.map(drop)
 }
 
+/// The name under which this token stores files that are called `name`. It differs if a submitter may not add to that dataset.
+///
+/// # Errors
+/// The fleet does not answer.
+pub async fn usable_name(client: &Client, name: String) -> Result<String, Error> {
+    let path = format!("{}/{}/usable", documents::DATASETS, api::escape(&name));
+    match documents::get(&client.fleet, &path).await {
+        // Earlier coordinators have no submitters.
+        Err(failure) if failure.kind == ErrorKind::NotFound => Ok(name),
+        found => found,
+    }
+}
+
 /// The dataset with exactly this name, if there is one.
 pub(crate) async fn find(client: &Client, name: &str) -> Result<Option<DatasetDocument>, Error> {
     let all = documents::get::<Vec<DatasetDocument>>(&client.fleet, documents::DATASETS).await?;

@@ -9,6 +9,7 @@ pub mod follow;
 mod left_out;
 pub mod old_rows;
 pub mod origin;
+pub mod own;
 pub mod program;
 pub mod progress;
 pub mod space;

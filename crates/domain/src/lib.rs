@@ -18,6 +18,7 @@ pub mod invariant;
 pub mod job;
 pub mod leader;
 pub mod lease;
+pub mod limits;
 pub mod metric;
 pub mod order;
 pub mod origin;

@@ -1,11 +1,15 @@
 //! Resolves names on the command line: a full name, a unique prefix or `last`.
 
+mod own;
+
 use std::collections::BTreeSet;
 
 use crate::cluster::{Cluster, DROPPED, Sweep};
 use crate::id::{SweepId, TrialId, WorkerId};
 use crate::placement::is_server;
 use crate::retraining::is_job;
+
+pub use own::{Asker, depends_on_user};
 
 /// Why a name matches nothing, or more than one.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -27,6 +31,10 @@ pub enum SelectError {
         first: WorkerId,
         second: WorkerId,
     },
+    #[error(
+        "last and best mean your own newest sweep, and this token has submitted none: name the sweep, such as {newest}"
+    )]
+    NoneOwn { newest: String },
     #[error("{sweep} has no trials yet: bonfire sweep show {sweep} says why")]
     NoTrials { sweep: String },
     #[error("the newest sweep has no best trial: bonfire sweep show last says why")]
@@ -63,6 +71,7 @@ impl SelectError {
         !matches!(
             self,
             SelectError::None { .. }
+                | SelectError::NoneOwn { .. }
                 | SelectError::NoTrials { .. }
                 | SelectError::NoBest
                 | SelectError::NothingSaved { .. }
@@ -106,13 +115,15 @@ pub fn choose<'a>(
 
 pub use crate::spec::DEPLOYMENT_TAG as DEPLOYMENT;
 
-/// Finds a sweep by name, unique prefix or `last`, which is the newest one that is not a deployment or a job of a retraining.
+/// False for the servers of a deployment and the jobs of a retraining.
+fn is_users_work(sweep: &Sweep) -> bool {
+    !is_server(&sweep.spec) && !is_job(&sweep.spec)
+}
+
+/// Finds a sweep by name, unique prefix or `last`, which is the fleet's newest one. [`Asker`] finds that of a user.
 pub fn sweep(cluster: &Cluster, text: &str) -> Result<SweepId, SelectError> {
     if text == "last"
-        && let Some(newest) = cluster
-            .sweeps()
-            .rev()
-            .find(|sweep| !is_server(&sweep.spec) && !is_job(&sweep.spec))
+        && let Some(newest) = cluster.sweeps().rev().find(|sweep| is_users_work(sweep))
     {
         return Ok(newest.id);
     }
@@ -135,31 +146,15 @@ pub fn dataset<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a str, SelectEr
     }
 }
 
+/// The name for a dataset of `user` if `name` belongs to a colleague, such as `train-ann`. It has at most 64 characters.
+pub fn dataset_of_user(name: &str, user: &str) -> String {
+    format!("{name:.39}-{:.24}", user.replace('@', "-"))
+}
+
 /// Finds a trial as `SWEEP/NUMBER`. `last` is the newest trial of the newest sweep, and `best` its best one.
 pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
-    let missing = |id| match cluster.sweep(id).filter(|sweep| sweep.next == 0) {
-        Some(sweep) => SelectError::NoTrials {
-            sweep: sweep.name.clone(),
-        },
-        None => SelectError::None {
-            kind: "trial",
-            text: text.to_owned(),
-        },
-    };
-    if text == "last" {
-        let id = sweep(cluster, text)?;
-        let next = cluster.sweep(id).map_or(0, |s| s.next);
-        let number = next.checked_sub(1).ok_or_else(|| missing(id))?;
-        return Ok(TrialId { sweep: id, number });
-    }
-    if text == "best" {
-        let id = sweep(cluster, "last")?;
-        let number = cluster.sweep(id).and_then(best_trial);
-        let number = number.ok_or_else(|| match missing(id) {
-            SelectError::None { .. } => SelectError::NoBest,
-            error => error,
-        })?;
-        return Ok(TrialId { sweep: id, number });
+    if matches!(text, "last" | "best") {
+        return in_sweep(cluster, sweep(cluster, "last")?, text);
     }
     let not_a_trial = || SelectError::NotATrial {
         text: text.to_owned(),
@@ -171,7 +166,32 @@ pub fn trial(cluster: &Cluster, text: &str) -> Result<TrialId, SelectError> {
         number,
     };
     let found = cluster.trial(id).map(|_| id);
-    found.ok_or_else(|| missing(id.sweep))
+    found.ok_or_else(|| missing_trial(cluster, id.sweep, text))
+}
+
+/// The `last` or the `best` trial of a sweep.
+fn in_sweep(cluster: &Cluster, id: SweepId, word: &str) -> Result<TrialId, SelectError> {
+    let number = cluster.sweep(id).and_then(|sweep| match word {
+        "best" => best_trial(sweep),
+        _ => sweep.next.checked_sub(1),
+    });
+    let number = number.ok_or_else(|| match missing_trial(cluster, id, word) {
+        SelectError::None { .. } if word == "best" => SelectError::NoBest,
+        error => error,
+    })?;
+    Ok(TrialId { sweep: id, number })
+}
+
+fn missing_trial(cluster: &Cluster, id: SweepId, text: &str) -> SelectError {
+    match cluster.sweep(id).filter(|sweep| sweep.next == 0) {
+        Some(sweep) => SelectError::NoTrials {
+            sweep: sweep.name.clone(),
+        },
+        None => SelectError::None {
+            kind: "trial",
+            text: text.to_owned(),
+        },
+    }
 }
 
 /// The number of the best trial. A program without an objective has only one.

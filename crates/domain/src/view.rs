@@ -4,11 +4,14 @@ mod artifacts;
 mod attempts;
 mod confirmation;
 mod datasets;
+mod external;
 mod fleet;
+mod hidden;
 mod loading;
 mod objective;
 mod outline;
 mod pools;
+mod queue;
 mod reported;
 mod row;
 mod space;
@@ -24,8 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::classes::uses_positive;
 use crate::cluster::{Act, Cluster, EarlierSweep, Sweep, Trial, TrialState};
-use crate::id::{AttemptId, Digest, SweepId, TrialId, WallMs};
-use crate::leader::Leader;
+use crate::id::{Digest, SweepId, TrialId, WallMs};
 use crate::origin::Origin;
 use crate::spec::{Objective, TrialValue};
 
@@ -34,11 +36,14 @@ pub use artifacts::ArtifactDocument;
 pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
+pub use external::{AskDocument, TellDocument, ask_document};
 pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, away_workers, lost_workers, workers};
+pub use hidden::{hide_env, hide_env_of_model, without_env};
 pub use loading::LoadingDocument;
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
 pub use pools::{JobDocument, PoolDocument};
+pub use queue::{QueueDocument, RunningEntry, UserEntry, WaitingEntry, queue};
 pub use reported::reported_values;
 pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
@@ -70,6 +75,12 @@ pub struct BestDocument {
 pub struct SweepDocument {
     pub sweep: String,
     pub state: String,
+    /// The name of the token that has submitted it, unless that was the fleet's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Its state is `running`, but none of its trials has a worker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loading: Vec<LoadingDocument>,
@@ -149,6 +160,12 @@ pub struct RungDocument {
 pub struct SweepRow {
     pub sweep: String,
     pub state: String,
+    /// The name of the token that has submitted it, unless that was the fleet's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Its state is `running`, but none of its trials has a worker.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loading: Vec<LoadingDocument>,
@@ -210,6 +227,9 @@ pub struct TrialDocument {
     pub checkpoints: Vec<CheckpointDocument>,
     /// The spec with the trial's parameters filled in.
     pub spec: serde_json::Value,
+    /// Whether the values in its `env`, and its `files`, are kept from this reader.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub env_hidden: bool,
     pub dataset: Option<String>,
     /// Digest of the archive of the files that the trial's program was run with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -220,42 +240,6 @@ pub struct TrialDocument {
     /// Attached files by name.
     #[serde(default)]
     pub artifacts: Vec<ArtifactDocument>,
-}
-
-/// `trial ask SWEEP -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(untagged)]
-pub enum AskDocument {
-    Given {
-        trial: String,
-        number: u32,
-        attempt: u32,
-        parameters: BTreeMap<String, serde_json::Value>,
-        /// After this time, another client may get the trial; `null`: never.
-        deadline: Option<String>,
-    },
-    /// There is no trial now; `trial` is `null`.
-    Nothing {
-        trial: (),
-        state: String,
-        reason: String,
-    },
-}
-
-/// `trial tell ID -o json`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TellDocument {
-    pub trial: String,
-    pub attempt: u32,
-    /// State of the trial after the report.
-    pub state: String,
-    /// Whether the report repeats an earlier one, and changed nothing.
-    pub repeated: bool,
-    /// Whether the trial has the reported value. False if it has another one, or was stopped before.
-    pub kept: bool,
-    /// Whether to continue with the trial. False if it has ended or waits at a rung.
-    #[serde(rename = "continue")]
-    pub proceed: bool,
 }
 
 fn objective(sweep: &Sweep, objective: &Objective) -> ObjectiveDocument {
@@ -334,6 +318,8 @@ fn rungs(sweep: &Sweep) -> Vec<RungDocument> {
 pub fn sweep(cluster: &Cluster, id: SweepId, wall: WallMs) -> Option<SweepDocument> {
     let sweep = cluster.sweep(id)?;
     Some(SweepDocument {
+        owner: sweep.owner().map(str::to_owned),
+        waiting: sweep.is_waiting(),
         sweep: sweep.name.clone(),
         state: sweep.state.name().to_owned(),
         reason: sweep.reason.clone(),
@@ -387,6 +373,8 @@ fn source(source: &EarlierSweep) -> SourceDocument {
 /// A sweep without its trials.
 pub fn sweep_row(sweep: &Sweep, wall: WallMs) -> SweepRow {
     SweepRow {
+        owner: sweep.owner().map(str::to_owned),
+        waiting: sweep.is_waiting(),
         sweep: sweep.name.clone(),
         state: sweep.state.name().to_owned(),
         reason: sweep.reason.clone(),
@@ -456,6 +444,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
     Some(TrialDocument {
         row: trial_row(sweep, &trial),
         exact: trial.exact,
+        env_hidden: false,
         attempt_history: attempts::attempts(&trial),
         checkpoints: checkpoints(sweep, &trial),
         spec: spec.map_or(serde_json::Value::Null, |mut spec| {
@@ -466,18 +455,5 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         files: archive.map(|archive| archive.digest.hex()),
         image: program.and_then(|program| program.image_digest.clone()),
         artifacts: artifacts::of_trial(cluster, id),
-    })
-}
-
-/// The answer to a client that has asked for a trial and got this one; `None` if another attempt is current.
-pub fn ask_document(cluster: &Cluster, leader: &Leader, id: AttemptId) -> Option<AskDocument> {
-    let sweep = cluster.sweep(id.trial.sweep)?;
-    let trial = cluster.current(id)?;
-    Some(AskDocument::Given {
-        trial: sweep.label_of(trial.number),
-        number: trial.number,
-        attempt: cluster.restore_mark().for_client(id.attempt),
-        parameters: parameters_json(&trial.parameters),
-        deadline: leader.deadline(sweep, trial).map(time_text),
     })
 }

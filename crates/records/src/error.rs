@@ -6,6 +6,8 @@ pub enum Code {
     NotFound,
     Exists,
     Invalid,
+    /// It belongs to somebody else.
+    Forbidden,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -13,6 +13,7 @@ mod garbage;
 mod logged;
 mod model_files;
 mod monitor;
+mod owners;
 mod points;
 mod read;
 mod registry;
@@ -35,6 +36,7 @@ pub use garbage::{Garbage, garbage};
 pub use logged::{LoggedModel, LoggedWrite, logged_model};
 pub use model_files::{descriptions, is_model_file, unused_model_files};
 pub use monitor::{ColumnDrift, MonitorReport, Quality, Report, drifts, monitor_report};
+pub use owners::{OWNER_TAG, Owned, Ownership, model_names};
 pub use read::{
     Experiment, FileEntry, LoggedFile, Metric, Page, Pair, Run, RunData, RunInfo, all_values,
     digests, experiment, experiment_by_name, file, files, files_in, files_of_run, history, run,

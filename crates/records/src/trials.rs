@@ -20,6 +20,9 @@ pub struct TrialRun {
     /// The state of the trial, which says more than MLflow's status.
     #[serde(default)]
     pub state: String,
+    /// The owner of its sweep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     pub started: Option<i64>,
     pub ended: Option<i64>,
     pub parameters: Vec<Pair>,
@@ -71,7 +74,8 @@ pub(crate) fn put(
             (STATE, &trial.state),
             (RUN_NAME, &trial.trial),
         ];
-        for (key, value) in texts {
+        let owner = trial.owner.as_ref().map(|owner| (crate::OWNER_TAG, owner));
+        for (key, value) in texts.into_iter().chain(owner) {
             tags.execute((number, key, value))?;
         }
         for Pair { key, value } in &trial.parameters {

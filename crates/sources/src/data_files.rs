@@ -31,7 +31,10 @@ pub async fn upload(client: &Client, file: &SpecFile) -> Result<BTreeMap<String,
             .iter()
             .filter(|other| name_of(other) == name_of(source));
         let shared = name_of(source).filter(|_| namesakes.count() > 1);
-        let name = shared.map(|name| derived_name(source.folder, &format!("-{name:.32}")));
+        let name = match shared.map(|name| derived_name(source.folder, &format!("-{name:.32}"))) {
+            Some(name) => Some(bonfire_client::dataset::usable_name(client, name).await?),
+            None => None,
+        };
         let imported = tree::import(client, source.text, file.folder(), name.as_deref()).await;
         let (name, manifest) = imported.map_err(|error| error.context(source.key()))?;
         let version = format!("{name}@{}", manifest.version.hex());

@@ -38,10 +38,11 @@ pub async fn import(
         Some(name) => name.to_owned(),
         None => {
             let name = name_of(text, base).unwrap_or_else(|| "files".to_owned());
-            match tree::has_rows(client, &name).await? {
+            let name = match tree::has_rows(client, &name).await? {
                 true => derived_name(&name, "-files"),
                 false => name,
-            }
+            };
+            bonfire_client::dataset::usable_name(client, name).await?
         }
     };
     let imported = tree::import(client, &name, source).await?;

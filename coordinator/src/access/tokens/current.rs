@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use bonfire_domain::limits::UserLimits;
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::Token;
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
 use super::{FILE, NamedToken, Role, all};
+use crate::access::caller::Submitter;
 use crate::config::data_dir::{TOKEN, read_token};
 
 /// Time between two checks whether the files have changed or a token has expired.
@@ -51,6 +53,8 @@ struct Valid {
     fleet: Token,
     /// By the digest of the secret.
     named: BTreeMap<Digest, Holder>,
+    /// By name. Also those whose tokens have ended, because their sweeps go on.
+    submitters: BTreeMap<String, UserLimits>,
 }
 
 impl Valid {
@@ -80,11 +84,15 @@ impl Tokens {
     }
 
     pub(super) fn read(data: &Path, fleet: Token) -> Tokens {
-        let named = BTreeMap::new();
+        let (named, submitters) = (BTreeMap::new(), BTreeMap::new());
         let tokens = Tokens(Arc::new(Inner {
             data: data.to_owned(),
             files: Mutex::default(),
-            valid: watch::Sender::new(Valid { fleet, named }),
+            valid: watch::Sender::new(Valid {
+                fleet,
+                named,
+                submitters,
+            }),
         }));
         tokens.update(system_time());
         tokens
@@ -108,6 +116,21 @@ impl Tokens {
             self.update(system_time());
             find()
         })
+    }
+
+    /// `None` if the token with this name has another role.
+    pub(crate) fn submitter(&self, name: &str) -> Option<Submitter> {
+        let limits = *self.0.valid.borrow().submitters.get(name)?;
+        let name = name.to_owned();
+        Some(Submitter { name, limits })
+    }
+
+    /// The limit of GPUs of each user who has one.
+    pub(crate) fn gpu_limits(&self) -> BTreeMap<String, u32> {
+        let valid = self.0.valid.borrow();
+        let all = valid.submitters.iter();
+        all.filter_map(|(name, limits)| Some((name.clone(), limits.gpus_max?)))
+            .collect()
     }
 
     /// Waits until the token with this secret is revoked, has expired or is replaced.
@@ -151,7 +174,15 @@ impl Tokens {
         let named = files.named.iter().filter(|token| token.is_valid(now));
         let named = named.map(|t| (t.digest, Holder::Named(t.name.clone(), t.role)));
         let named = named.collect();
-        let found = Valid { fleet, named };
+        let submitters = files.named.iter().filter(|t| t.role == Role::Submitter);
+        let submitters = submitters
+            .map(|t| (t.name.clone(), t.limits.unwrap_or_default()))
+            .collect();
+        let found = Valid {
+            fleet,
+            named,
+            submitters,
+        };
         // Each open stream waits for changes, so they are only sent if there are any.
         if *valid.borrow() != found {
             valid.send_replace(found);

@@ -85,6 +85,7 @@ pub(crate) fn store(
     for job in &changes.created {
         let token = random_token(&data.join(FILE))?;
         let named = NamedToken {
+            limits: None,
             name: format!("{PREFIX}{job}"),
             role: Role::Worker,
             digest: digest(&token),

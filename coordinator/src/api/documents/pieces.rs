@@ -76,7 +76,9 @@ impl Pieces {
     /// # Errors
     /// [`DocumentError`] if the path is invalid or names nothing that exists. For lists, some errors only appear with the first piece.
     pub(crate) async fn open(context: &Context, path: &str) -> Result<Pieces, DocumentError> {
-        let (rest, revision) = match parse(path)? {
+        let mut request = parse(path)?;
+        super::selectors::resolve(context, &mut request, !path.ends_with("?own")).await?;
+        let (rest, revision) = match request {
             Request::TrialMetrics { trial, keys } => trial_metrics(context, trial, keys).await?,
             Request::SweepMetrics(name) => {
                 let cluster = context.app.snapshot_of(&name).await?;

@@ -124,6 +124,7 @@ pub(crate) async fn of_trial(
     trial: String,
     wanted: Wanted,
 ) -> Result<Curves, DocumentError> {
+    let trial = super::selectors::trial(context, trial, true).await?;
     let cluster = context.app.snapshot_of(sweep_of_trial(&trial)).await?;
     let id = select::trial(&cluster, &trial)?;
     if is_external(&cluster, id.sweep) {

@@ -6,16 +6,22 @@ use bonfire_proto::wire::Document;
 use bonfire_records::{RunsError, files_of_run};
 
 use super::{DocumentError, encode, failed, on_blocking_thread, sweep_of_trial};
+use crate::access::caller::submitter;
 use crate::api::context::Context;
 
 /// Creates the document of a trial. Its artifacts include the files that the trial has logged through MLflow's client.
 pub(super) async fn trial(context: &Context, text: String) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(sweep_of_trial(&text)).await?;
-    let revision = cluster.applied().0;
+    let (revision, submitter) = (cluster.applied().0, submitter());
     let document = on_blocking_thread(move || {
         let id = select::trial(&cluster, &text)?;
         let deleted = || DocumentError::NotFound(format!("{text} was deleted"));
-        view::trial(&cluster, id).ok_or_else(deleted)
+        let mut document = view::trial(&cluster, id).ok_or_else(deleted)?;
+        let owner = cluster.sweep(id.sweep).and_then(|sweep| sweep.owner());
+        if submitter.is_some_and(|who| !who.is(owner)) {
+            document.hide_env();
+        }
+        Ok(document)
     });
     let mut document = document.await?;
     let run = view::run_id(&document.row.trial);

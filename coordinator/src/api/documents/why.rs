@@ -17,7 +17,7 @@ use crate::app::View;
 /// What only the leader knows about sweeps.
 #[derive(Default)]
 pub(super) struct WaitingReasons {
-    reasons: BTreeMap<SweepId, String>,
+    pub(super) reasons: BTreeMap<SweepId, String>,
     loading: BTreeMap<SweepId, Vec<LoadingDocument>>,
 }
 

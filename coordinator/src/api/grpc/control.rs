@@ -12,6 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
+use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, Pieces};
 use crate::api::{asks, changes, commands};
@@ -191,7 +192,9 @@ impl Control for ControlService {
         let path = request.into_inner().path;
         let first = documents::get(&self.context, &path).await?;
         let (documents, stream) = mpsc::channel(1);
-        tokio::spawn(send_changes(self.context.clone(), path, first, documents));
+        let changes = send_changes(self.context.clone(), path, first, documents);
+        // What a document shows depends on who reads it.
+        tokio::spawn(CALLER.scope(current(), changes));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }

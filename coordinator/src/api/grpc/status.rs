@@ -59,6 +59,7 @@ impl From<CommandError> for Status {
             | CommandError::InvalidRequest(_)
             | CommandError::Problems(_)
             | CommandError::EditRefused(_) => Status::invalid_argument(text),
+            CommandError::Forbidden(_) => Status::permission_denied(text),
             CommandError::MissingBlobs { .. } => Status::failed_precondition(text),
             CommandError::Store(_) => Status::resource_exhausted(text),
         }

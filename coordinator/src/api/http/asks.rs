@@ -149,6 +149,7 @@ pub(super) fn status_code(error: &CommandError) -> StatusCode {
         CommandError::InvalidRequest(_) | CommandError::Problems(_) => StatusCode::BAD_REQUEST,
         CommandError::Select(select) if select.is_wrong_request() => StatusCode::BAD_REQUEST,
         CommandError::Select(_) => StatusCode::NOT_FOUND,
+        CommandError::Forbidden(_) => StatusCode::FORBIDDEN,
         CommandError::MissingBlobs { .. } | CommandError::EditRefused(_) => StatusCode::CONFLICT,
         CommandError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
         CommandError::App(error) => match error {

@@ -18,6 +18,7 @@ use super::asks::status_code;
 use super::{HttpError, document, error_response};
 use crate::api::commands::CommandError;
 use crate::api::context::Context;
+use crate::api::owners::Claim;
 use crate::app::AppError;
 use crate::config::store::{FaultKind, StoreFault};
 use users::{Deletion, User};
@@ -41,6 +42,8 @@ pub(super) enum DeleteError {
     Runs(#[from] RunsError),
     #[error(transparent)]
     Store(#[from] StoreFault),
+    #[error("{0}")]
+    Forbidden(String),
     #[error("{selector} is not deleted, because it is used by {}", describe(users))]
     InUse { selector: String, users: Vec<User> },
 }
@@ -61,6 +64,7 @@ impl IntoResponse for DeleteError {
             DeleteError::App(error) => error.into(),
             DeleteError::Select(error) => error.into(),
             DeleteError::Store(error) => error.into(),
+            DeleteError::Forbidden(text) => CommandError::Forbidden(text),
             DeleteError::Runs(error) => return HttpError(error).into_response(),
             DeleteError::InUse { users, .. } => {
                 let used_by = users.iter().map(|user| json!(user)).collect();
@@ -100,7 +104,12 @@ async fn delete_dataset(
     let sources = context.runs.read(runs::sources).await?;
     let all = cluster.library().datasets().get(name);
     // An interrupted import or deletion may have left only the source.
-    if all.is_none() && !sources.contains_key(name) {
+    // Such a source has no owner, so a submitter does not get to see it.
+    let claim = Claim::of(&context, name).await?;
+    if let Claim::Taken(refusal) = claim {
+        return Err(DeleteError::Forbidden(refusal));
+    }
+    if all.is_none() && (!sources.contains_key(name) || claim == Claim::Free) {
         let (kind, text) = ("dataset", name.to_owned());
         return Err(SelectError::None { kind, text }.into());
     }

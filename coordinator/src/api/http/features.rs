@@ -1,6 +1,7 @@
 //! `/v1/features`: the feature views, and the newest feature values of entities.
 
 use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 use axum::{Json, Router};
 use bonfire_proto::bodies::{FeatureQuery, FeatureRows};
@@ -9,7 +10,9 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::HttpError;
+use super::asks::command_error;
 use crate::api::context::Context;
+use crate::api::owners::check_dataset;
 
 const BODY_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of entities in a request, multiplied by the number of views.
@@ -54,8 +57,11 @@ async fn publish(
     State(context): State<Context>,
     Path(view): Path<String>,
     Json(write): Json<FeaturesWrite>,
-) -> Result<Json<Value>, HttpError> {
+) -> Result<Response, HttpError> {
+    if let Err(error) = check_dataset(&context, &view).await {
+        return Ok(command_error(&error));
+    }
     let write = Write::Data(DataWrite::Features(FeaturesWrite { view, ..write }));
     context.runs.write(write).await?;
-    Ok(Json(json!({})))
+    Ok(Json(json!({})).into_response())
 }

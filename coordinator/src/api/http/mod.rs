@@ -108,6 +108,7 @@ impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let code = match &self.0 {
             RunsError::Refused(refusal) if refusal.code == Code::NotFound => StatusCode::NOT_FOUND,
+            RunsError::Refused(refusal) if refusal.code == Code::Forbidden => StatusCode::FORBIDDEN,
             RunsError::Refused(_) => StatusCode::BAD_REQUEST,
             RunsError::Database(_) => StatusCode::SERVICE_UNAVAILABLE,
         };

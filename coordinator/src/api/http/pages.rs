@@ -38,6 +38,7 @@ const FILES: &[(&str, &str)] = &files![
     "parallel.js",
     "parts.js",
     "plot.js",
+    "queue.js",
     "requests.js",
     "run.js",
     "runs.js",

@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{HttpError, error_response};
+use crate::access::caller::submitter;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
@@ -85,6 +86,9 @@ async fn document(context: &Context, mut deployment: Deployment) -> DeploymentDo
     // Whoever has the fleet's own token can also read the data directory.
     if require(Group::Administer, "reading addresses").is_err() {
         hidden_addresses::hide(&mut deployment);
+    }
+    if submitter().is_some() {
+        hidden_addresses::hide_env(&mut deployment);
     }
     if let Some(sweep) = retrain::current_sweep(&deployment) {
         deployment.retraining = sweep;

@@ -6,12 +6,15 @@ use axum::routing::get;
 use axum::{Json, Router};
 use bonfire_proto::bodies::SourceConsent;
 use bonfire_records::{self as runs, DataWrite, Write};
+use http::StatusCode;
 use serde_json::Value;
 
-use super::HttpError;
+use super::asks::command_error;
+use super::{HttpError, error_response};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
+use crate::api::owners::{Claim, check_dataset};
 
 pub(super) fn routes() -> Router<Context> {
     Router::new()
@@ -20,16 +23,24 @@ pub(super) fn routes() -> Router<Context> {
 }
 
 async fn show(State(context): State<Context>, Path(dataset): Path<String>) -> Response {
-    match context
-        .runs
-        .read(move |db| runs::source(db, &dataset))
-        .await
-    {
-        Ok(found) => match require(Group::Control, "reading a source") {
-            Err(error) if !runs::is_view(&found) => error.response(false),
-            _ => Json(found).into_response(),
-        },
-        Err(error) => HttpError::from(error).into_response(),
+    let name = dataset.clone();
+    let found = match context.runs.read(move |db| runs::source(db, &name)).await {
+        Ok(found) if runs::is_view(&found) => return Json(found).into_response(),
+        Ok(found) => found,
+        Err(error) => return HttpError::from(error).into_response(),
+    };
+    if let Err(error) = require(Group::Change, "reading a source") {
+        return error.response(false);
+    }
+    match Claim::of(&context, &dataset).await {
+        Ok(Claim::Allowed) => Json(found).into_response(),
+        // An interrupted import of anybody may have left it.
+        Ok(Claim::Free) => error_response(
+            StatusCode::NOT_FOUND,
+            format!("no dataset is named {dataset}"),
+        ),
+        Ok(Claim::Taken(refusal)) => error_response(StatusCode::FORBIDDEN, refusal),
+        Err(error) => command_error(&error.into()),
     }
 }
 
@@ -38,7 +49,10 @@ async fn put(
     Path(dataset): Path<String>,
     Json(source): Json<Value>,
 ) -> Result<Response, HttpError> {
-    if let Err(error) = require(Group::Control, "changing a source") {
+    if let Err(error) = check_dataset(&context, &dataset).await {
+        return Ok(command_error(&error));
+    }
+    if let Err(error) = require(Group::Change, "changing a source") {
         let name = dataset.clone();
         let old = context.runs.read(move |db| runs::source(db, &name)).await?;
         if !is_result_of(&source, &old) {
@@ -61,10 +75,11 @@ async fn consent(
     Path(dataset): Path<String>,
 ) -> Result<Json<SourceConsent>, HttpError> {
     let fleet = fleet_id(&context).await?;
+    let may_read = matches!(Claim::of(&context, &dataset).await, Ok(Claim::Allowed));
     let unchanged = context
         .runs
         .read(move |db| runs::unchanged_source(db, &dataset));
-    let unchanged = unchanged.await?;
+    let unchanged = unchanged.await?.filter(|_| may_read);
     Ok(Json(SourceConsent { fleet, unchanged }))
 }
 

@@ -7,6 +7,7 @@ import { experimentPage, experimentsPage } from "./experiment.js";
 import { modelPage, modelsPage } from "./models.js";
 import { overviewPage, sweepsPage } from "./overview.js";
 import { button, card, code, heading, problem } from "./parts.js";
+import { queuePage } from "./queue.js";
 import { LoggedOut, Missing } from "./requests.js";
 import { runPage } from "./run.js";
 import { clearSidebar, loadSidebar, sidebar } from "./sidebar.js";
@@ -21,6 +22,7 @@ import { trialPage } from "./trial.js";
  */
 const PAGES = [
   [/^\/$/, overviewPage],
+  [/^\/queue$/, queuePage],
   [/^\/sweeps$/, sweepsPage],
   [/^\/sweeps\/([^/]+)$/, sweepPage],
   [/^\/trials\/([^/]+)\/([^/]+)$/, trialPage],

@@ -17,6 +17,7 @@ import {
   link,
   modelLink,
   quiet,
+  stateOf,
   sweepLink,
   tiles,
   trialLink,
@@ -42,10 +43,11 @@ export const progress = (sweep) => (sweep.limit ? `${finished(sweep)} of ${sweep
 const noSweeps = () => empty("There are no sweeps yet. To start one:", "bonfire init --example digits\nbonfire run digits.yaml");
 
 /** `curves`: by sweep, the values of the objective of its best trial. */
-function sweepColumns(curves) {
+function sweepColumns(sweeps, curves) {
   return [
     { name: "Sweep", class: "name", get: (sweep) => sweep.sweep, show: (sweep) => sweepLink(sweep.sweep) },
-    { name: "State", get: (sweep) => sweep.state, show: (sweep) => badge(sweep.state) },
+    sweeps.some((sweep) => sweep.owner) && { name: "User", get: (sweep) => sweep.owner },
+    { name: "State", get: stateOf, show: (sweep) => badge(stateOf(sweep)) },
     { name: "Trials", class: "number minor", get: finished, show: progress, descends: true },
     { name: "Objective", class: "minor", get: (sweep) => objectiveTitle(sweep.objective) },
     { name: "Best", get: (sweep) => sweep.best?.value, descends: true },
@@ -67,7 +69,7 @@ export function sweepsPage() {
     title: () => "Sweeps",
     load: async () => (sweeps = await call("/v1/sweeps")),
     isLive: () => true,
-    view: () => [heading("Sweeps"), h("div", { class: "card" }, table("Sweeps", sweepColumns(), sweeps, options()))],
+    view: () => [heading("Sweeps"), h("div", { class: "card" }, table("Sweeps", sweepColumns(sweeps), sweeps, options()))],
   };
 }
 
@@ -79,7 +81,7 @@ function sweepCard(sweep, curves) {
   return h(
     "article",
     { key: sweep.sweep, class: "card sweep" },
-    h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), badge(sweep.state)),
+    h("div", { class: "head" }, h("h3", {}, sweepLink(sweep.sweep)), badge(stateOf(sweep))),
     h("div", { class: "best" }, h("div", {}, value || quiet("No value yet")), bestCurve(sweep, curves)),
     sweep.limit && bar(finished(sweep) / sweep.limit, `Progress of ${sweep.sweep}`),
     h(
@@ -88,6 +90,7 @@ function sweepCard(sweep, curves) {
       h("span", {}, `${progress(sweep)} trials`, running > 0 && `, ${running} running`),
       quiet(duration(sweep.seconds)),
     ),
+    sweep.reason && quiet(sweep.reason),
     running > 0 && h("ul", {}, sweep.running.slice(0, 3).map(trial)),
   );
 }
@@ -109,10 +112,7 @@ function problems({ sweeps, fleet, failedRuns, deployments }, drifts) {
   const ofSweep = (sweep) => {
     const [subject, failed] = [sweepLink(sweep.sweep), sweep.counts.failed ?? 0];
     if (sweep.state === "failed") return [{ state: "failed", subject, text: sweep.reason }];
-    return [
-      failed > 0 && { state: "failed", subject, text: `${count(failed, "trial")} failed` },
-      sweep.state === "running" && sweep.reason && { state: "waiting", subject, text: sweep.reason },
-    ];
+    return [failed > 0 && { state: "failed", subject, text: `${count(failed, "trial")} failed` }];
   };
   const ofDeployment = ({ name, model, spec, replicas }) => {
     const changed = drifts.get(model)?.columns.filter((column) => column.psi > (spec.monitor?.drift ?? PSI_CHANGED)) ?? [];
@@ -205,21 +205,23 @@ export function overviewPage() {
   let driftTime = 0;
   const [curves, drifts] = [new Map(), new Map()];
   const serving = () => data.deployments.filter((one) => one.sweep);
-  const running = () => data.sweeps.filter((sweep) => sweep.state === "running" && !sweep.tags?.["bonfire.deployment"]);
+  const isActive = (sweep) => sweep.state === "running" && !sweep.tags?.["bonfire.deployment"];
+  const running = () => data.sweeps.filter(isActive).sort((a, b) => Boolean(a.waiting) - Boolean(b.waiting));
   const others = () => data.sweeps.filter((sweep) => sweep.state !== "running").slice(0, SHOWN);
 
   async function load() {
     // Failed trials are counted with their sweep.
     const failed = `status = 'FAILED' and end_time > ${Date.now() - DAY_MS} and tags.bonfire.trial IS NULL`;
-    const [sweeps, fleet, experiments, newest, failedRuns, deployments] = await Promise.all([
+    const [sweeps, fleet, experiments, newest, failedRuns, deployments, queue] = await Promise.all([
       call("/v1/sweeps"),
       call("/v1/fleet"),
       call("/v1/experiments"),
       readRuns({ limit: SHOWN }),
       readRuns({ filter: failed, limit: 3 }),
       call("/v1/deployments"),
+      call("/v1/queue"),
     ]);
-    data = { sweeps: sweeps.reverse(), fleet, experiments, newest, failedRuns, deployments };
+    data = { sweeps: sweeps.reverse(), fleet, experiments, newest, failedRuns, deployments, queue };
   }
 
   async function loadMore() {
@@ -237,19 +239,22 @@ export function overviewPage() {
   }
 
   function view() {
-    const { sweeps, fleet, experiments, newest } = data;
+    const { sweeps, fleet, experiments, newest, queue } = data;
+    const [waiting, workers] = [running().filter((sweep) => sweep.waiting).length, count(fleet.workers.length, "worker")];
     const found = problems(data, drifts);
     const sum = (list, field) => list.reduce((total, one) => total + one[field], 0);
     const [cards, moreCards] = firstOf("cards", running(), SHOWN);
     const active = [...cards.map((sweep) => sweepCard(sweep, curves)), ...serving().map(deploymentCard)];
     const none = empty("No worker is connected. To start one:", "bonfire worker --coordinator HOST:PORT");
-    const ended = others().length > 0 && grid("Other sweeps", sweepColumns(curves), others(), { key: (sweep) => sweep.sweep });
+    const ended = others().length > 0 && grid("Other sweeps", sweepColumns(others(), curves), others(), { key: (sweep) => sweep.sweep });
     return [
       heading("Overview"),
       tiles([
-        ["Running sweeps", running().length, `${sweeps.length} in all`],
+        ["Running sweeps", running().length - waiting, [waiting > 0 && [link("/queue", `${waiting} waiting`), ", "], `${sweeps.length} in all`]],
         ["Running runs and trials", sum(experiments, "running"), `${sum(experiments, "runs").toLocaleString("en")} in all`],
-        ["Slots in use", `${sum(fleet.workers, "used")} / ${sum(fleet.workers, "slots")}`, count(fleet.workers.length, "worker")],
+        queue.gpus > 0
+          ? ["GPUs in use", `${queue.gpus_used} / ${queue.gpus}`, workers]
+          : ["Slots in use", `${sum(fleet.workers, "used")} / ${sum(fleet.workers, "slots")}`, workers],
         ["Problems", h("span", { class: found.length > 0 && "bad" }, found.length), "in the last 24 hours"],
       ]),
       active.length > 0 && h("section", { class: "cards", "aria-label": "Running now" }, active),

@@ -53,6 +53,9 @@ export function badge(state) {
   return h("span", { class: `badge ${Object.keys(TONES).find((tone) => TONES[tone].includes(word)) ?? ""}` }, word);
 }
 
+/** The state of a sweep for people. In documents, one that waits is running. */
+export const stateOf = (sweep) => (sweep.waiting ? "waiting" : sweep.state);
+
 /** How long ago something was, with the exact time as a tooltip. */
 export function when(time) {
   const date = new Date(time || NaN);

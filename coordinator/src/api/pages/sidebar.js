@@ -1,11 +1,13 @@
 // The side bar: links to the main pages, and to the newest experiments and sweeps.
 
 import { h } from "./dom.js";
+import { stateOf } from "./parts.js";
 import { call, escaped } from "./requests.js";
 
 const SHOWN = 8;
 const PAGES = {
   "/": "Overview",
+  "/queue": "Queue",
   "/experiments": "Experiments",
   "/sweeps": "Sweeps",
   "/models": "Models",
@@ -24,7 +26,7 @@ export async function loadSidebar() {
     Experiments: used.slice(0, SHOWN).map((one) => [`/experiments/${one.id}`, one.name, one.runs.toLocaleString("en")]),
     Sweeps: newest
       .slice(0, SHOWN)
-      .map((one) => [`/sweeps/${escaped(one.sweep)}`, one.sweep, ["running", "paused", "failed"].includes(one.state) && one.state]),
+      .map((one) => [`/sweeps/${escaped(one.sweep)}`, one.sweep, ["running", "paused", "failed"].includes(one.state) && stateOf(one)]),
   };
   sessionStorage.setItem("sidebar", JSON.stringify(entries));
 }

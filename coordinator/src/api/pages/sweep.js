@@ -6,7 +6,7 @@ import { byName, distinct, duration, number, objectiveTitle, percent, text } fro
 import { chartControls, chartSettings, convertTime, line } from "./metrics.js";
 import { progress } from "./overview.js";
 import { isWide, parallel } from "./parallel.js";
-import { badge, bar, button, card, empty, facts, heading, link, select, swatch, tiles, trialLink, trialPath, when } from "./parts.js";
+import { badge, bar, button, card, empty, facts, heading, link, select, stateOf, swatch, tiles, trialLink, trialPath, when } from "./parts.js";
 import { Refused, call, escaped } from "./requests.js";
 import { chosenIds, compareButton, runId, tickColumn } from "./runs.js";
 import { COLOURS, byInterest, colour, extent, isSystem, likelyGoal, stem } from "./series.js";
@@ -216,7 +216,7 @@ export function sweepPage(name) {
     const isSearch = names.length > 0 && done.length > 0;
     const reason = sweep.reason && h("span", { class: sweep.state === "failed" ? "bad" : "quiet" }, sweep.reason);
     return [
-      heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(sweep.state), reason], actions: buttons(sweep) }),
+      heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(sweep) }),
       summaryTiles(sweep, row),
       curves?.keys.length > 0 && [
         h("div", { class: "tools" }, select("Metric", "metric", keys, curves.key), chartControls(settings)),

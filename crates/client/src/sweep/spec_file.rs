@@ -138,13 +138,16 @@ impl SpecFile {
         self.spec.data.as_ref().filter(|data| !data.join.is_empty())
     }
 
-    /// Name of the dataset that is trained on: that of the joined rows, if there are feature views.
-    pub fn training_dataset_name(&self) -> Option<String> {
-        let name = self.dataset_name()?;
-        Some(match self.join_settings() {
+    /// The names that the dataset which is trained on may have in a sweep of `owner`: those of the joined rows, if there are feature views.
+    pub fn training_dataset_names(&self, owner: Option<&str>) -> Vec<String> {
+        let name = self.dataset_name();
+        let own = name.as_deref().zip(owner);
+        let own = own.map(|(name, owner)| bonfire_domain::select::dataset_of_user(name, owner));
+        let trained_on = |name: String| match self.join_settings() {
             Some(_) => feature::joined_name(&name),
             None => name,
-        })
+        };
+        name.into_iter().chain(own).map(trained_on).collect()
     }
 
     /// Name of the dataset in the fleet with the rows of `data.dataset`; `None` if the model needs none.

@@ -17,6 +17,7 @@ use bonfire_proto::wire::Submit;
 
 use crate::dataset::import::Import;
 use crate::dataset::name::{dataset_name, derived_name};
+use crate::dataset::usable_name;
 use crate::dataset::{feature, not_from_files};
 use crate::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
 use crate::sweep::{findings, old_rows, origin, program};
@@ -79,7 +80,7 @@ pub async fn prepare(
             });
         }
         SpecRows::Files(source) => {
-            let name = file.dataset_name().unwrap_or_default();
+            let name = usable_name(client, file.dataset_name().unwrap_or_default()).await?;
             let import = Import {
                 source,
                 display_name: None,
@@ -246,6 +247,7 @@ pub async fn check_names(client: &Client, file: &SpecFile) -> Result<(), Error> 
         names.push((VALID, valid_name(source, &dataset)));
     }
     for (key, name) in names {
+        let name = usable_name(client, name).await?;
         if let Some(problem) = not_from_files(client, &name).await? {
             let message = format!(
                 "{problem}, which the rows of this file would replace; rename the file, or write {name} to use the existing rows"
@@ -279,7 +281,7 @@ async fn prepare_valid(
         SpecRows::Files(source) => {
             let mut options = file.check_valid_data(training)?;
             options.read_as_in(dataset.1);
-            let name = valid_name(source, dataset.0);
+            let name = usable_name(client, valid_name(source, dataset.0)).await?;
             let import = Import {
                 source,
                 display_name: None,

@@ -72,7 +72,16 @@ impl Cluster {
     ) -> Vec<Effect> {
         let act = act_of(&command);
         let next = SweepId(self.sweeps.next);
+        let new_dataset = match &command {
+            Command::AddDataset { name, .. } if !self.library.datasets.contains_key(name) => {
+                Some(name.clone())
+            }
+            _ => None,
+        };
         let effects = self.apply_one(index, command);
+        if let Some(name) = new_dataset.filter(|name| self.library.datasets.contains_key(name)) {
+            self.library.owners.insert(name, by.clone());
+        }
         // A repeated submission creates no sweep, and so changes no owner.
         if let Some(created) = self.sweeps.all.get_mut(&next) {
             created.owner = Some(by.as_str().into());

@@ -61,6 +61,9 @@ impl WorkerState {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fleet {
     pub(super) workers: BTreeMap<WorkerId, WorkerState>,
+    /// Snapshots store it in a section.
+    #[serde(skip)]
+    pub(super) gpu_use: super::gpu_use::GpuUse,
 }
 
 impl Fleet {

@@ -30,6 +30,9 @@ pub struct Library {
     /// Name of the dataset that was added last. Snapshots store it after the state.
     #[serde(skip)]
     pub(super) newest: Option<String>,
+    /// Who has created each dataset, if it was a named token. Snapshots store it in a section.
+    #[serde(skip)]
+    pub(super) owners: BTreeMap<String, String>,
 }
 
 impl Library {
@@ -52,6 +55,11 @@ impl Library {
     /// Dataset names with their versions, oldest first.
     pub fn datasets(&self) -> &BTreeMap<String, Vec<Digest>> {
         &self.datasets
+    }
+
+    /// The name of the token that has created a dataset.
+    pub fn owner(&self, name: &str) -> Option<&str> {
+        self.owners.get(name).map(String::as_str)
     }
 
     /// The dataset that was added last, even if that version was already there.
@@ -149,6 +157,7 @@ impl Library {
         left.retain(|version| !versions.contains(version));
         if left.is_empty() {
             self.datasets.remove(name);
+            self.owners.remove(name);
             self.newest.take_if(|newest| newest == name);
         }
     }

@@ -20,6 +20,7 @@ mod findings;
 mod fleet;
 mod fork;
 mod front;
+mod gpu_use;
 mod group;
 mod history;
 mod kept;
@@ -59,6 +60,7 @@ pub use external::INTERMEDIATE_VALUES_MAX;
 pub use findings::{UNTRAINED_EPOCH, Warning};
 pub use fleet::{Fleet, QUEUE_PER_SLOT, WorkerState};
 pub(crate) use fork::check_program_parameters;
+pub use gpu_use::UserGpus;
 pub use group::MEMBERS_MAX;
 pub use kept::{NOT_KEPT_NOTES_MAX, ONLY_FOR_THE_BEST, not_kept_note};
 pub use library::Library;
@@ -112,6 +114,7 @@ impl Cluster {
     fn apply_one(&mut self, index: LogIndex, command: Command) -> Vec<Effect> {
         debug_assert!(index >= self.applied, "log applied out of order");
         self.applied = index;
+        let metered = gpu_use::workers_of(&command);
         let outcome = match command {
             Command::Join {
                 info,
@@ -182,7 +185,10 @@ impl Cluster {
             Command::Promote { trial, .. } => self.promote(trial),
             Command::PromoteEarly { trial, .. } => self.promote_early(trial),
             Command::Recall { sweep, at } => self.recall(sweep, at),
-            Command::ShiftTimes { by_ms } => Ok(self.shift_times(by_ms)),
+            Command::ShiftTimes { by_ms } => {
+                self.fleet.gpu_use.shift(by_ms);
+                Ok(self.shift_times(by_ms))
+            }
             Command::StartAttempt { id, slot, at } => self.start_adjacent(id, &[slot], at),
             Command::StartGroup { id, slots, at } => self.start_adjacent(id, &slots, at),
             Command::StartScattered { id, places, at } => self.start_scattered(id, &places, at),
@@ -266,6 +272,11 @@ impl Cluster {
             } => self.exploit(trial, number, (parent, step), parameters, at),
         };
         let effects = outcome.unwrap_or_else(|refusal| vec![Effect::Refused(refusal)]);
+        if let Some((workers, at)) = metered {
+            for worker in workers {
+                self.meter(worker, at);
+            }
+        }
         let effects = self.stop_each_member(effects);
         self.record_last_events(&effects);
         self.drop_outranked_checkpoints(&effects);

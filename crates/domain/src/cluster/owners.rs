@@ -11,6 +11,11 @@ impl Sweep {
     pub fn owner(&self) -> Option<&str> {
         self.owner.as_deref()
     }
+
+    /// Whether it should run, but none of its trials has a worker.
+    pub fn is_waiting(&self) -> bool {
+        self.runs_on_workers() && self.running().is_empty()
+    }
 }
 
 impl Cluster {

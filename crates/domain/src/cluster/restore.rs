@@ -25,6 +25,7 @@ impl Cluster {
         for (worker, id) in on_workers.collect::<Vec<(WorkerId, AttemptId)>>() {
             let at = self.not_before_start(id.trial, at);
             effects.extend(self.end_member(worker, id, AttemptEnd::Yielded, at));
+            self.meter(worker, at);
         }
         // What still runs belongs to clients.
         let external = self.sweeps().flat_map(|sweep| {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::findings::Findings;
+use super::gpu_use::GpuUse;
 use super::kept::Kept;
 use super::steering::Steering;
 use super::{Cluster, EarlierSweep, Sweep, TrialMetrics};
@@ -32,6 +33,10 @@ const OUTRANKED: u16 = 4;
 const OWNERS: u16 = 17;
 /// Tag of the section with the slots of members, where these are not adjacent.
 const SCATTERED: u16 = 15;
+/// Tag of the section with the time for which each user has had GPUs.
+const GPU_USE: u16 = 18;
+/// Tag of the section with the owners of datasets.
+const DATASET_OWNERS: u16 = 19;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -95,6 +100,12 @@ impl Cluster {
         newer.extend(mark.map(|mark| (RESTORE, postcard::to_stdvec(&mark).unwrap_or_default())));
         newer.extend(section(OUTRANKED, &self.outranked()));
         newer.extend(section(OWNERS, &self.underivable_owners()));
+        newer.extend(section(
+            DATASET_OWNERS,
+            &Vec::from_iter(&self.library.owners),
+        ));
+        let gpu_use = Some(&self.fleet.gpu_use).filter(|used| **used != GpuUse::default());
+        newer.extend(gpu_use.map(|used| (GPU_USE, postcard::to_stdvec(used).unwrap_or_default())));
         let format = if !kept.is_empty() || !newer.is_empty() {
             WITH_SECTIONS
         } else if steering.is_empty() {
@@ -171,6 +182,8 @@ impl Cluster {
                     RESTORE => cluster.sweeps.restore_mark = decode_whole(bytes)?,
                     OUTRANKED => cluster.set_outranked(decode_whole(bytes)?),
                     OWNERS => cluster.set_owners(decode_whole(bytes)?),
+                    DATASET_OWNERS => cluster.library.owners = decode_whole(bytes)?,
+                    GPU_USE => cluster.fleet.gpu_use = decode_whole(bytes)?,
                     tag => return Err(SnapshotError::Section { tag }),
                 }
             }
@@ -187,6 +200,9 @@ impl Cluster {
                     .promoted_early
                     .retain(|number| scheduler.is_at_rung(*number));
             }
+        }
+        if cluster.fleet.gpu_use == GpuUse::default() {
+            cluster.start_meters();
         }
         Ok(cluster)
     }

@@ -11,6 +11,9 @@ use crate::spec::Task;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatasetDocument {
     pub name: String,
+    /// The name of the token that has created it, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     pub version: String,
     pub versions: Vec<String>,
     pub rows: u64,
@@ -46,6 +49,7 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
     let label = user.and_then(|sweep| sweep.spec.data.as_ref()?.label.clone());
     Some(DatasetDocument {
         name: name.to_owned(),
+        owner: cluster.library().owner(name).map(str::to_owned),
         version: version.hex(),
         versions: versions.iter().map(Digest::hex).collect(),
         rows: manifest.rows,

@@ -351,6 +351,13 @@ async fn fetch(client: &Client, checkpoint: &str, best: bool) -> Result<TrainedM
     let document = documents::checkpoint(&client.fleet, checkpoint, best).await?;
     let manifest = checkpoint_data::manifest(client, &document).await?;
     let trial = documents::trial(&client.fleet, &document.trial).await?;
+    if trial.env_hidden {
+        let text = format!(
+            "{} needs the env of a colleague, which the role submitter may not read",
+            document.trial
+        );
+        return Err(Error::invalid(text));
+    }
     if best {
         client
             .reporter

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::io::ReaderStream;
 
 use super::calls::new_id;
-use super::{Failure, stored_files};
+use super::{Failure, hidden, stored_files};
 use crate::access::caller::calling_run;
 use crate::access::permissions::Group;
 use crate::api::auth::require;
@@ -56,7 +56,7 @@ fn check_path(path: &str) -> Result<(), Failure> {
 }
 
 /// An error after which clients try again. The usual reason is a full disk.
-fn unavailable(error: impl std::fmt::Display) -> Failure {
+pub(super) fn unavailable(error: impl std::fmt::Display) -> Failure {
     Failure {
         status: StatusCode::SERVICE_UNAVAILABLE,
         code: ErrorCode::TemporarilyUnavailable,
@@ -168,6 +168,9 @@ async fn download(
     State(context): State<Context>,
     Path(path): Path<String>,
 ) -> Result<Response, Failure> {
+    if let Some(response) = hidden::replacement(&context, &path).await? {
+        return Ok(response);
+    }
     let name = path.rsplit('/').next().unwrap_or_default().to_owned();
     let (digest, bytes) = context.runs.read(move |db| runs::file(db, &path)).await?;
     let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;

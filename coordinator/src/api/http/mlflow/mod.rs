@@ -5,6 +5,7 @@
 mod arguments;
 mod artifacts;
 mod calls;
+mod hidden;
 mod models;
 mod stored_files;
 
@@ -60,6 +61,7 @@ impl From<RunsError> for Failure {
             RunsError::Refused(refusal) => match refusal.code {
                 Code::NotFound => (StatusCode::NOT_FOUND, ErrorCode::ResourceDoesNotExist),
                 Code::Exists => (StatusCode::BAD_REQUEST, ErrorCode::ResourceAlreadyExists),
+                Code::Forbidden => (StatusCode::FORBIDDEN, ErrorCode::PermissionDenied),
                 Code::Invalid => (StatusCode::BAD_REQUEST, ErrorCode::InvalidParameterValue),
             },
             // Clients repeat the request. The usual reason is a full disk.

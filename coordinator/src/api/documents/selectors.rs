@@ -1,0 +1,99 @@
+//! Resolves the names in the path of a document.
+
+use bonfire_domain::select::{self, Asker, depends_on_user};
+use bonfire_domain::{Cluster, Digest};
+
+use super::{DocumentError, Request};
+use crate::access::caller::user;
+use crate::api::context::Context;
+
+/// Replaces `last` and `best` by what they mean for the caller.
+///
+/// - `only_reads`: false if the caller is about to change what it finds.
+pub(super) async fn resolve(
+    context: &Context,
+    request: &mut Request,
+    only_reads: bool,
+) -> Result<(), DocumentError> {
+    match request {
+        Request::Sweep(name)
+        | Request::SweepSummary(name)
+        | Request::SweepTrials(name)
+        | Request::SweepSpec(name)
+        | Request::SweepNext { name, .. }
+        | Request::SweepMetrics(name)
+        | Request::SweepCurves { name, .. }
+        | Request::SweepImportance(name)
+        | Request::SweepSystem(name) => {
+            if name == "last" {
+                let asker = asker(only_reads);
+                let read = context.app.read(move |v| asker.sweep(v.cluster, "last"));
+                *name = read.await??;
+            }
+        }
+        Request::Trial(text)
+        | Request::TrialMetrics { trial: text, .. }
+        | Request::TrialLogs { trial: text, .. }
+        | Request::TrialWhy(text)
+        | Request::TrialStacks(text)
+        | Request::TrialSystem(text)
+        | Request::TrialCheckpoints(text)
+        | Request::Checkpoint { text, .. } => {
+            *text = trial(context, std::mem::take(text), only_reads).await?;
+        }
+        Request::Sweeps
+        | Request::OwnSweeps
+        | Request::Datasets
+        | Request::Dataset(_)
+        | Request::DatasetManifest(_)
+        | Request::DatasetSweeps(_)
+        | Request::UsableName(_)
+        | Request::Fleet
+        | Request::Queue => {}
+    }
+    Ok(())
+}
+
+/// Like [`resolve`], for the selector of a trial or checkpoint.
+pub(super) async fn trial(
+    context: &Context,
+    text: String,
+    only_reads: bool,
+) -> Result<String, DocumentError> {
+    if !depends_on_user(&text) {
+        return Ok(text);
+    }
+    let asker = asker(only_reads);
+    let read = context.app.read(move |v| asker.trial(v.cluster, &text));
+    Ok(read.await??)
+}
+
+fn asker(only_reads: bool) -> Asker {
+    let user = user();
+    Asker { user, only_reads }
+}
+
+/// Finds a dataset by its name, a unique prefix or `last`. `@` and the first digits of a version select an older version.
+pub(super) fn dataset(cluster: &Cluster, text: &str) -> Result<(String, Digest), DocumentError> {
+    let (name, version) = text
+        .split_once('@')
+        .map_or((text, None), |(n, v)| (n, Some(v)));
+    let name = select::dataset(cluster, name)?;
+    let versions = cluster
+        .library()
+        .datasets()
+        .get(name)
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    let found = match version {
+        None => versions.last().copied(),
+        Some(wanted) => {
+            let hexes: Vec<String> = versions.iter().map(Digest::hex).collect();
+            let hex = select::choose("dataset version", wanted, hexes.iter().map(String::as_str))?;
+            Digest::parse(hex)
+        }
+    };
+    let found =
+        found.ok_or_else(|| DocumentError::NotFound(format!("no dataset is named {text}")))?;
+    Ok((name.to_owned(), found))
+}

@@ -1,0 +1,53 @@
+//! Keeps the `env` in the files of a colleague's registered model from a submitter.
+
+use axum::response::{IntoResponse, Response};
+use bonfire_domain::Digest;
+use bonfire_domain::view::hide_env_of_model;
+use bonfire_records::{self as runs, Code, Refusal, RunsError};
+use serde_json::Value;
+
+use super::Failure;
+use super::artifacts::unavailable;
+use crate::access::caller::submitter;
+use crate::api::context::Context;
+use crate::tracking::owners::check_file;
+
+/// The files that `bonfire model register` writes: the description, and those of the program.
+const DESCRIPTION: &str = "model.json";
+const FILES: &str = "files.tar.zst";
+
+/// What the caller gets in place of a file. `None` if it may have the file itself.
+pub(super) async fn replacement(
+    context: &Context,
+    path: &str,
+) -> Result<Option<Response>, Failure> {
+    let (folder, name) = path.rsplit_once('/').unwrap_or_default();
+    let may_have_env = folder.starts_with("registered/") && [DESCRIPTION, FILES].contains(&name);
+    let Some(who) = submitter().filter(|_| may_have_env) else {
+        return Ok(None);
+    };
+    let described = format!("{folder}/{DESCRIPTION}");
+    let read = context.runs.read(move |db| {
+        let is_own = check_file(db, &who, None, &described).is_ok();
+        Ok((is_own, runs::file(db, &described)?.0))
+    });
+    let (false, digest) = read.await? else {
+        return Ok(None);
+    };
+    let digest = Digest::parse(&digest).ok_or_else(|| unavailable("its digest is damaged"))?;
+    let json = context
+        .blobs
+        .read_run_file(digest)
+        .await
+        .map_err(unavailable)?;
+    let mut description: Value = serde_json::from_slice(&json).unwrap_or_default();
+    if !hide_env_of_model(&mut description) {
+        return Ok(None);
+    }
+    if name == DESCRIPTION {
+        return Ok(Some(axum::Json(description).into_response()));
+    }
+    let message = "this model needs the env of a colleague, which the role submitter may not read: ask a deployment of it instead".to_owned();
+    let code = Code::Forbidden;
+    Err(RunsError::from(Refusal { code, message }).into())
+}

@@ -1,0 +1,122 @@
+//! Finds the sweep that a request changes, and checks that a submitter only changes its own sweeps and datasets, within its limits.
+//! `tracking/owners.rs` does that for runs and models.
+
+use bonfire_domain::select::{self, Asker, SelectError};
+use bonfire_domain::spec::Spec;
+use bonfire_domain::{Cluster, SweepId, TrialId};
+
+use crate::access::caller::{Submitter, submitter, user};
+use crate::api::commands::{CommandError, find};
+use crate::api::context::Context;
+use crate::app::AppError;
+
+/// Finds a sweep that the caller may change.
+pub(crate) async fn find_sweep(context: &Context, name: String) -> Result<SweepId, CommandError> {
+    find_own(context, move |cluster, asker| {
+        let id = select::sweep(cluster, &asker.sweep(cluster, &name)?)?;
+        Ok((id, id))
+    })
+    .await
+}
+
+/// Finds a trial that the caller may change.
+pub(crate) async fn find_trial(context: &Context, name: String) -> Result<TrialId, CommandError> {
+    find_own(context, move |cluster, asker| {
+        let id = select::trial(cluster, &asker.trial(cluster, &name)?)?;
+        Ok((id.sweep, id))
+    })
+    .await
+}
+
+/// Finds a checkpoint that the caller may fork, as its trial and its step.
+pub(crate) async fn find_checkpoint(
+    context: &Context,
+    name: String,
+) -> Result<(TrialId, u64), CommandError> {
+    find_own(context, move |cluster, asker| {
+        let found = select::checkpoint(cluster, &asker.trial(cluster, &name)?, false)?;
+        Ok((found.0.sweep, found))
+    })
+    .await
+}
+
+async fn find_own<T: Send + 'static>(
+    context: &Context,
+    select: impl Fn(&Cluster, &Asker) -> Result<(SweepId, T), SelectError> + Send + Sync + 'static,
+) -> Result<T, CommandError> {
+    let asker = Asker {
+        user: user(),
+        only_reads: false,
+    };
+    let submitter = submitter();
+    let found = find(context, move |cluster| {
+        let (id, found) = select(cluster, &asker)?;
+        let both = submitter.as_ref().zip(cluster.sweep(id));
+        let refusal = both.and_then(|(who, sweep)| who.refusal(&sweep.name, sweep.owner()));
+        Ok(refusal.map_or(Ok(found), Err))
+    });
+    found.await?.map_err(CommandError::Forbidden)
+}
+
+/// Checks that the caller may run a spec.
+pub(crate) async fn check_limits(context: &Context, spec: &Spec) -> Result<(), CommandError> {
+    let Some(Submitter { name, limits }) = submitter() else {
+        return Ok(());
+    };
+    let problems = limits.problems(&name, spec);
+    if !problems.is_empty() {
+        return Err(CommandError::Problems(problems));
+    }
+    // The token may be newer than the last tick.
+    Ok(context.app.send(context.gpu_limits()).await?)
+}
+
+/// How a dataset relates to the caller.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// The caller is no submitter, or has created it.
+    Allowed,
+    /// The caller is a submitter, and no dataset has the name.
+    Free,
+    /// With the reason for a refusal.
+    Taken(String),
+}
+
+impl Claim {
+    pub(crate) async fn of(context: &Context, name: &str) -> Result<Claim, AppError> {
+        let Some(submitter) = submitter() else {
+            return Ok(Claim::Allowed);
+        };
+        let name = name.to_owned();
+        let read = context.app.read(move |view| {
+            let library = view.cluster.library();
+            if !library.datasets().contains_key(&name) {
+                return Claim::Free;
+            }
+            let refusal = submitter.refusal(&format!("the dataset {name}"), library.owner(&name));
+            refusal.map_or(Claim::Allowed, Claim::Taken)
+        });
+        read.await
+    }
+}
+
+/// Checks that the caller may create or change a dataset or feature view.
+pub(crate) async fn check_dataset(context: &Context, name: &str) -> Result<(), CommandError> {
+    match Claim::of(context, name).await? {
+        Claim::Taken(refusal) => Err(CommandError::Forbidden(refusal)),
+        Claim::Allowed | Claim::Free => Ok(()),
+    }
+}
+
+/// The name under which the caller stores files that are called `name`. Many people have a `train.csv`, and a submitter cannot add its
+/// own to the dataset of a colleague.
+pub(crate) async fn usable_name(context: &Context, name: String) -> Result<String, AppError> {
+    let Some(submitter) = submitter() else {
+        return Ok(name);
+    };
+    let other = select::dataset_of_user(&name, &submitter.name);
+    // Once it has the other name, it keeps it.
+    let is_kept = Claim::of(context, &other).await? == Claim::Allowed;
+    let is_taken = matches!(Claim::of(context, &name).await?, Claim::Taken(_));
+    Ok(if is_kept || is_taken { other } else { name })
+}

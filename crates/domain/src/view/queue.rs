@@ -1,0 +1,173 @@
+//! Who runs on which GPU, who waits and why, and how much each user has had.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::time_text;
+use crate::cluster::{Cluster, Sweep, WorkerState};
+use crate::command::Admission;
+use crate::id::{SlotId, SweepId, WallMs};
+use crate::leader::Leader;
+use crate::placement::gpu_share;
+
+/// `queue -o json`. An `owner` or `user` of `null` stands for the fleet's own token.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct QueueDocument {
+    /// Those of all workers that take trials or still run some.
+    pub gpus: u32,
+    pub gpus_used: f64,
+    /// One entry for each process of a trial.
+    pub running: Vec<RunningEntry>,
+    /// The sweep whose trial starts next comes first.
+    pub waiting: Vec<WaitingEntry>,
+    pub users: Vec<UserEntry>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RunningEntry {
+    pub trial: String,
+    pub owner: Option<String>,
+    pub worker: String,
+    /// Such as `cuda:1`, or only `cpu`.
+    pub devices: Vec<String>,
+    pub gpus: f64,
+    pub priority: i16,
+    /// Since the start of the attempt.
+    pub seconds: f64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WaitingEntry {
+    /// From 1.
+    pub position: u32,
+    pub sweep: String,
+    pub owner: Option<String>,
+    /// What a trial needs at least, on all its workers together.
+    pub gpus: f64,
+    pub priority: i16,
+    pub submitted: String,
+    pub reason: String,
+    /// The GPUs that are kept for it, such as `second cuda:1`.
+    pub kept: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct UserEntry {
+    pub user: Option<String>,
+    /// Those that the user has now, and may have at most.
+    pub gpus: f64,
+    pub gpus_max: Option<u32>,
+    pub gpu_hours: f64,
+}
+
+impl QueueDocument {
+    /// Leaves only the entries of one user. The positions and the totals stay those of the fleet.
+    pub fn retain_user(&mut self, user: &str) {
+        self.running
+            .retain(|one| one.owner.as_deref() == Some(user));
+        self.waiting
+            .retain(|one| one.owner.as_deref() == Some(user));
+        self.users.retain(|one| one.user.as_deref() == Some(user));
+    }
+}
+
+/// - `reasons`: why the sweeps wait of which nothing runs.
+pub fn queue(
+    cluster: &Cluster,
+    leader: &Leader,
+    reasons: BTreeMap<SweepId, String>,
+    wall: WallMs,
+) -> QueueDocument {
+    let running = cluster.workers().flat_map(|w| running(cluster, w, wall));
+    let mut running: Vec<RunningEntry> = running.collect();
+    running.sort_by(|a, b| a.worker.cmp(&b.worker));
+    let waiting = waiting(cluster, leader, reasons);
+    let mut users = cluster.gpus_by_user(wall);
+    for entry in waiting.iter().filter(|entry| entry.gpus > 0.0) {
+        users.entry(entry.owner.clone()).or_default();
+    }
+    let gpus_of = |worker: &WorkerState| {
+        let devices = worker.info.slots.iter().map(|slot| slot.device.as_str());
+        BTreeSet::from_iter(devices.filter(|device| *device != "cpu")).len() as u32
+    };
+    let counts = |w: &&WorkerState| w.admission == Admission::Open || w.attempts().next().is_some();
+    let used = users.values().fold(0.0, |sum, gpus| sum + gpus.now);
+    QueueDocument {
+        gpus: cluster.workers().filter(counts).map(gpus_of).sum(),
+        gpus_used: (used * 100.0).round() / 100.0,
+        running,
+        waiting,
+        users: Vec::from_iter(users.into_iter().map(|(user, gpus)| UserEntry {
+            gpus: gpus.now,
+            gpus_max: leader.gpu_limit(user.as_deref()),
+            gpu_hours: gpus.hours,
+            user,
+        })),
+    }
+}
+
+fn gpus(sweep: &Sweep, workers: u16) -> f64 {
+    f64::from(gpu_share(&sweep.spec)) * f64::from(workers) / 100.0
+}
+
+fn running(cluster: &Cluster, worker: &WorkerState, wall: WallMs) -> Vec<RunningEntry> {
+    let entries = cluster.running_on(worker).map(|(id, sweep, place)| {
+        let record = cluster.current(id).and_then(|trial| trial.history.last());
+        let ms = record.map_or(0, |record| wall.0.saturating_sub(record.started.0));
+        RunningEntry {
+            trial: sweep.label_of(id.trial.number),
+            owner: sweep.owner().map(str::to_owned),
+            worker: worker.info.name.clone(),
+            devices: Vec::from_iter(place.devices(&worker.info).into_iter().map(str::to_owned)),
+            gpus: gpus(sweep, 1),
+            priority: sweep.spec.resources.priority,
+            seconds: ms as f64 / 1e3,
+        }
+    });
+    entries.collect()
+}
+
+fn waiting(
+    cluster: &Cluster,
+    leader: &Leader,
+    mut reasons: BTreeMap<SweepId, String>,
+) -> Vec<WaitingEntry> {
+    let mut line = leader.queue(cluster);
+    for (id, reason) in &mut line {
+        let told = reasons.remove(id);
+        if let Some(told) = told.filter(|_| cluster.sweep(*id).is_some_and(Sweep::is_waiting)) {
+            *reason = told;
+        }
+    }
+    // These wait for something else than their turn, such as the pause after a failure.
+    reasons.retain(|id, _| cluster.sweep(*id).is_some_and(Sweep::is_waiting));
+    line.extend(reasons);
+    let mut kept: BTreeMap<SweepId, BTreeSet<String>> = BTreeMap::new();
+    for (slot, sweep) in leader.reserved() {
+        kept.entry(sweep)
+            .or_default()
+            .extend(gpu_name(cluster, slot));
+    }
+    let line = line.into_iter();
+    let line = line.filter_map(|(id, reason)| Some((cluster.sweep(id)?, reason)));
+    let entries = (1..)
+        .zip(line)
+        .map(|(position, (sweep, reason))| WaitingEntry {
+            position,
+            sweep: sweep.name.clone(),
+            owner: sweep.owner().map(str::to_owned),
+            gpus: gpus(sweep, sweep.spec.resources.min_workers()),
+            priority: sweep.spec.resources.priority,
+            submitted: time_text(sweep.started),
+            reason: reason.trim_start_matches("waits: ").to_owned(),
+            kept: Vec::from_iter(kept.remove(&sweep.id).unwrap_or_default()),
+        });
+    entries.collect()
+}
+
+fn gpu_name(cluster: &Cluster, slot: SlotId) -> Option<String> {
+    let info = &cluster.worker(slot.worker)?.info;
+    let device = &info.slots.get(usize::from(slot.slot.0))?.device;
+    (device != "cpu").then(|| format!("{} {device}", info.name))
+}
