@@ -419,3 +419,19 @@ def test_colours_can_be_read_and_told_apart():
             assert (lighter + 0.05) / (darker + 0.05) >= 4.5, pair
         for vision, pair in itertools.product(VISIONS, itertools.combinations(lines, 2)):
             assert math.dist(*(lab(transformed(vision, colours[name])) for name in pair)) >= 20, pair
+
+
+def test_a_sweep_that_waits_is_in_the_queue_and_is_no_problem(server, page, tmp_path):
+    label = "<b>elsewhere</b>"
+    spec = (
+        f"kind: sweep\nversion: 1\nname: patient\nmodel: {{ kind: noop }}\nresources: {{ labels: {{ at: {label} }} }}"
+    )
+    (tmp_path / "patient.yaml").write_text(spec)
+    name = server.run("sweep", "submit", str(tmp_path / "patient.yaml")).strip()
+    page.reload()
+    expect(page.locator("article", has_text=name).locator(".badge")).to_have_text("waiting")
+    expect(page.locator(".problems", has_text=name)).to_have_count(0)
+    page.get_by_role("link", name="Queue", exact=True).click()
+    expect(page.get_by_role("table", name="Waiting").get_by_role("row", name=name)).to_contain_text(label)
+    server.run("sweep", "cancel", name)
+    page.get_by_text("Nothing waits.").wait_for()

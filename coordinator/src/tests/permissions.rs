@@ -92,7 +92,7 @@ async fn requests(coordinator: &TestCoordinator) -> Vec<(&'static str, String)> 
 async fn every_route_has_a_row_and_follows_it() {
     let dir = tempfile::tempdir().unwrap();
     let coordinator = start(&dir).await;
-    let tokens = [Role::Worker, Role::User, Role::Read].map(|role| {
+    let tokens = [Role::Worker, Role::User, Role::Read, Role::Submitter].map(|role| {
         let (data, name) = (dir.path().join("data"), format!("{role:?}"));
         let token = create_token(&data, &name, role, WallMs(1), None).unwrap();
         (role, token.expose().to_owned())
@@ -108,7 +108,10 @@ async fn every_route_has_a_row_and_follows_it() {
         for (role, token) in &tokens {
             let (status, _) = coordinator.http(method, &path, Some(token), b"").await;
             let is_allowed = status != 403;
-            let expected = Party::Token(*role).may(group);
+            // This file is in no folder of the submitter.
+            let is_foreign =
+                *role == Role::Submitter && path.ends_with("/artifacts/path") && method != "GET";
+            let expected = Party::Token(*role).may(group) && !is_foreign;
             assert_eq!(is_allowed, expected, "{role:?} {method} {path}");
             if *role == Role::Worker && group != Group::Public {
                 let needed = [
@@ -130,6 +133,53 @@ async fn every_route_has_a_row_and_follows_it() {
         status == 404 && text.contains("ENDPOINT_NOT_FOUND"),
         "{text}"
     );
+    coordinator.stop().await;
+}
+
+/// All requests with which a submitter can change something. Before you add one, make its handler check the owner, and try that in
+/// `tests/python/test_owners.py`. `~` stands for the path of MLflow's API.
+const OPEN_TO_SUBMITTERS: &str = "
+    PUT /v1/blobs/: digest
+    POST /bonfire.v1.Control/: Submit ControlSweep ControlTrial Fork Change Ask Tell AddDataset AddArtifact DeleteCheckpoint
+    POST /v1/: sweeps sweeps/a/ask sweeps/a/cancel trials/a/0/tell
+    GET /v1/sources/: dataset dataset/consent
+    PUT /v1/: sources/dataset features/view
+    DELETE /v1/: datasets/name features/view
+    POST ~/experiments/: create set-experiment-tag
+    POST ~/runs/: create update delete restore set-tag delete-tag outputs log-batch log-metric log-parameter log-inputs log-model
+    POST ~/: logged-models logged-models/a/params
+    POST ~/registered-models/: create rename set-tag alias
+    POST ~/model-versions/: create set-tag transition-stage
+    PATCH ~/: registered-models/update model-versions/update logged-models/a
+    DELETE ~/registered-models/: delete delete-tag alias
+    DELETE ~/: model-versions/delete model-versions/delete-tag logged-models/a
+    PUT ~-artifacts/artifacts/: path
+    DELETE ~-artifacts/artifacts/: path";
+
+#[tokio::test]
+async fn a_submitter_can_only_make_the_listed_changes() {
+    let dir = tempfile::tempdir().unwrap();
+    let coordinator = start(&dir).await;
+    let mut listed = BTreeSet::new();
+    for line in OPEN_TO_SUBMITTERS.trim().lines() {
+        let (start, ends) = line.trim().split_once(": ").unwrap();
+        listed.extend(ends.split(' ').map(|end| format!("{start}{end}")));
+    }
+    let mut found = BTreeSet::new();
+    for (method, path) in requests(&coordinator).await {
+        let group = group(&method.parse().unwrap(), &path).unwrap();
+        if Party::Token(Role::Submitter).may(group) && !Party::Token(Role::Read).may(group) {
+            let path = path.replace(MLFLOW, "~");
+            // Each word is a possible id of a logged model.
+            let path = match path.strip_prefix("~/logged-models/") {
+                Some(id) if !id.contains('/') => "~/logged-models/a".to_owned(),
+                _ => path,
+            };
+            found.insert(format!("{method} {path}"));
+        }
+    }
+    let different: Vec<_> = found.symmetric_difference(&listed).collect();
+    assert!(different.is_empty(), "{different:?}");
     coordinator.stop().await;
 }
 

@@ -22,7 +22,7 @@ use tokio_util::io::ReaderStream;
 
 use super::calls::new_id;
 use super::{Failure, hidden, stored_files};
-use crate::access::caller::calling_run;
+use crate::access::caller::{calling_run, submitter};
 use crate::access::permissions::Group;
 use crate::api::auth::require;
 use crate::api::context::Context;
@@ -31,6 +31,7 @@ use crate::api::needed;
 use crate::blobs::store::Store;
 use crate::config::store::{FaultKind, StoreFault};
 use crate::replication::replicator::BlobStore;
+use crate::tracking::owners::check_file;
 
 const PATH_BYTES_MAX: usize = 4_096;
 
@@ -81,6 +82,16 @@ async fn upload(
     body: Body,
 ) -> Result<axum::Json<serde_json::Value>, Response> {
     check_path(&path).map_err(IntoResponse::into_response)?;
+    // The write checks this too, but only after the upload.
+    if let Some(who) = submitter() {
+        let (file, run) = (path.clone(), calling_run());
+        let checked = context
+            .runs
+            .read(move |db| check_file(db, &who, run.as_deref(), &file));
+        checked
+            .await
+            .map_err(|e| Failure::from(e).into_response())?;
+    }
     // A trial that continues may log the files of its own run again.
     if calling_run().is_some_and(|run| path.split('/').nth(1) != Some(&run)) {
         let file = path.clone();
