@@ -6,9 +6,11 @@ pub(crate) mod pools;
 pub(crate) mod store;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bonfire_domain::LeaderConfig;
 use bonfire_proto::{Token, address};
 use rustls::pki_types::ServerName;
 use serde::Deserialize;
@@ -53,8 +55,39 @@ pub struct CoordinatorConfig {
     /// The fleet's token. Only needed for a new data directory that joins other coordinators.
     pub token: Option<Token>,
     pub limits: Limits,
+    pub queue: QueueConfig,
     /// Where the leader asks for workers.
     pub pools: Vec<PoolConfig>,
+}
+
+/// How waiting trials get slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct QueueConfig {
+    /// Right after a save, a trial makes way for one that is ahead of it in the order.
+    pub interrupt: bool,
+    /// A job that runs for less is short.
+    pub short_ms: NonZeroU64,
+}
+
+impl Default for QueueConfig {
+    fn default() -> QueueConfig {
+        let leader = LeaderConfig::default();
+        QueueConfig {
+            interrupt: leader.interrupts,
+            short_ms: NonZeroU64::new(leader.short_ms).unwrap_or(NonZeroU64::MIN),
+        }
+    }
+}
+
+impl QueueConfig {
+    pub(crate) fn leader(self) -> LeaderConfig {
+        LeaderConfig {
+            interrupts: self.interrupt,
+            short_ms: self.short_ms.get(),
+            ..LeaderConfig::default()
+        }
+    }
 }
 
 /// Limits on sizes, numbers and times.
@@ -171,6 +204,7 @@ struct ConfigFile {
     certificate_names: Vec<String>,
     join: Vec<String>,
     limits: Limits,
+    queue: QueueConfig,
     pools: Vec<RawPool>,
 }
 
@@ -187,6 +221,7 @@ impl Default for ConfigFile {
             certificate_names: Vec::new(),
             join: Vec::new(),
             limits: Limits::default(),
+            queue: QueueConfig::default(),
             pools: Vec::new(),
         }
     }
@@ -212,6 +247,7 @@ impl CoordinatorConfig {
             token: None,
             pools: Vec::new(),
             limits: file.limits,
+            queue: file.queue,
         }
     }
 
@@ -273,6 +309,7 @@ impl CoordinatorConfig {
             encrypt: file.encrypt,
             certificate: Some(certificate).filter(|(chain, _)| is_set(chain)),
             limits: file.limits,
+            queue: file.queue,
             ..CoordinatorConfig::new(file.data)
         })
     }

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bonfire_consensus::{DiskLog, Recovered};
-use bonfire_domain::{Digest, LeaderConfig};
+use bonfire_domain::Digest;
 use bonfire_proto::Token;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -197,7 +197,7 @@ impl Node {
             log,
             recovered,
             snapshot_log_bytes: self.config.limits.snapshot_log_bytes,
-            leader: LeaderConfig::default(),
+            leader: self.config.queue.leader(),
             clock: clock.clone(),
             health: health.clone(),
             metrics: self.metrics.clone(),

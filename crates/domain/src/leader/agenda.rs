@@ -1,69 +1,97 @@
-//! Which sweeps the leader has to look at, and in which order. It is updated only for sweeps that have changed.
+//! Which sweeps the leader has to look at. It is updated only for sweeps that have changed.
 //!
-//! Sweeps that need slots wait in one queue for each kind of [`Needs`]. The leader goes through a queue only until a sweep gets nothing.
-//! So its work depends on the numbers of slots and queues, and not on the number of sweeps.
+//! Sweeps that need slots wait in one queue for each user and kind of [`Needs`]. The leader goes through a queue only until a sweep gets
+//! nothing. So its work depends on the numbers of slots and queues, and not on the number of sweeps.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
 
+use super::Time;
 use super::asks::may_be_exhausted;
 use super::finish::{decide_ending, time_limit_end};
+use super::line::{Account, Class, Rank, size};
 use super::place::needs_slots;
+use super::usage::Usage;
 use crate::cluster::{Cluster, Revision, Sweep, SweepState};
-use crate::id::{LogIndex, SweepId, WallMs};
-use crate::placement::{Needs, is_server};
+use crate::id::{LogIndex, Now, SweepId, WallMs};
+use crate::placement::Needs;
 use crate::select::DEPLOYMENT;
 
-/// The order in which sweeps get slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    negated_priority: i32,
-    is_no_server: bool,
-    /// The log entry in which an attempt of the sweep started last.
-    last_start: Option<LogIndex>,
-    pub(super) sweep: SweepId,
+/// If a sweep gets no slot, those behind it in its queue get none either.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Queue {
+    account: Account,
+    needs: Needs,
+    /// The logarithm of `limits.time`. Short trials may use slots that long ones may not, and the queues must stay few.
+    time_class: Option<u32>,
 }
 
 /// What is known about a sweep that has not ended.
 #[derive(Clone, Debug, PartialEq)]
 struct Entry {
     rank: Rank,
-    /// Its queue, if it needs slots.
-    needs: Option<Needs>,
+    account: Account,
+    /// `None` unless it needs slots.
+    queue: Option<Arc<Queue>>,
     /// There may be something to decide, even if no slot is free.
     is_active: bool,
     runs_on_workers: bool,
-    /// It has slots or needs some.
-    has_share: bool,
+    /// The size of its running trials.
+    held: u64,
+    /// For how long it has had slots, up to `seen`.
+    ran_ms: u64,
+    seen: Now,
     time_limit_end: Option<WallMs>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug)]
 pub(super) struct Agenda {
     /// Changes up to this one are taken into account.
     seen: Option<Revision>,
+    short_ms: u64,
     entries: BTreeMap<SweepId, Entry>,
     active: BTreeSet<Rank>,
     /// No queue is empty.
-    queues: BTreeMap<Needs, BTreeSet<Rank>>,
+    queues: BTreeMap<Arc<Queue>, BTreeSet<Rank>>,
     queued: usize,
+    queued_by_class: BTreeMap<Class, usize>,
     on_workers: usize,
-    /// The number of sweeps that have a share, by negated priority.
-    shares: BTreeMap<i32, usize>,
     time_limits: BTreeSet<(WallMs, SweepId)>,
+    pub(super) usage: Usage,
     /// The sweeps of servers that are not cancelled, each with the name of its deployment.
     pub(super) deployments: BTreeMap<SweepId, String>,
 }
 
 impl Agenda {
+    pub(super) fn new(short_ms: u64) -> Agenda {
+        Agenda {
+            seen: None,
+            short_ms,
+            entries: BTreeMap::new(),
+            active: BTreeSet::new(),
+            queues: BTreeMap::new(),
+            queued: 0,
+            queued_by_class: BTreeMap::new(),
+            on_workers: 0,
+            time_limits: BTreeSet::new(),
+            usage: Usage::new(short_ms),
+            deployments: BTreeMap::new(),
+        }
+    }
+
     /// Takes in what has changed since the last call. Returns the changed sweeps that have ended or were deleted.
-    pub(super) fn update(&mut self, cluster: &Cluster) -> Vec<SweepId> {
+    pub(super) fn update(&mut self, time: Time, cluster: &Cluster) -> Vec<SweepId> {
+        self.usage.set_time(time.now);
         let mut closed = Vec::new();
         for id in cluster.changed_sweeps(self.seen.replace(cluster.revision())) {
-            let last_start = self.remove(id).and_then(|entry| entry.rank.last_start);
+            let before = self.remove(id);
+            if let Some(before) = before.as_ref().filter(|before| before.held > 0) {
+                self.usage.give_back(&before.account, before.held);
+            }
             let sweep = cluster
                 .sweep(id)
                 .filter(|s| s.state != SweepState::Cancelled);
@@ -71,19 +99,31 @@ impl Agenda {
                 Some(name) => self.deployments.insert(id, name.clone()),
                 None => self.deployments.remove(&id),
             };
-            match sweep.filter(|sweep| !sweep.state.is_terminal()) {
-                Some(sweep) => self.insert(Entry::of(sweep, last_start)),
-                None => closed.push(id),
+            let Some(sweep) = sweep.filter(|sweep| !sweep.state.is_terminal()) else {
+                closed.push(id);
+                continue;
+            };
+            let (turn, ran_ms) = match before {
+                Some(was) if was.held > 0 => (was.rank.turn, was.ran_ms + time.now.since(was.seen)),
+                Some(was) => (was.rank.turn, was.ran_ms),
+                None if sweep.next == 0 => (cluster.applied(), 0),
+                // It has begun under another leader, or continues after its end.
+                None => (cluster.applied(), sweep.running_ms(time.wall)),
+            };
+            let entry = self.entry_of(sweep, turn, ran_ms, time.now);
+            if entry.held > 0 {
+                self.usage.take(&entry.account, entry.held);
             }
+            self.insert(entry);
         }
         closed
     }
 
-    /// An attempt of the sweep has started, so others of the same priority now come first.
-    pub(super) fn record_start(&mut self, cluster: &Cluster, id: SweepId) {
-        self.remove(id);
-        if let Some(sweep) = cluster.sweep(id).filter(|sweep| !sweep.state.is_terminal()) {
-            self.insert(Entry::of(sweep, Some(cluster.applied())));
+    /// A sweep has had its turn, so its user's other sweeps now come first.
+    pub(super) fn record_turn(&mut self, id: SweepId, turn: LogIndex) {
+        if let Some(mut entry) = self.remove(id) {
+            entry.rank.turn = turn;
+            self.insert(entry);
         }
     }
 
@@ -91,10 +131,14 @@ impl Agenda {
         self.entries.get(&id).map(|entry| entry.rank)
     }
 
+    /// `None` unless the sweep needs slots.
+    pub(super) fn queue(&self, id: SweepId) -> Option<&Arc<Queue>> {
+        self.entries.get(&id)?.queue.as_ref()
+    }
+
     /// Whether a sweep needs slots.
     pub(super) fn is_queued(&self, id: SweepId) -> bool {
-        let entry = self.entries.get(&id);
-        entry.is_some_and(|entry| entry.needs.is_some())
+        self.queue(id).is_some()
     }
 
     /// The sweeps that have running trials or may end.
@@ -104,8 +148,7 @@ impl Agenda {
 
     /// The first sweep of each queue.
     pub(super) fn heads(&self) -> impl Iterator<Item = Rank> + '_ {
-        let queues = self.queues.values();
-        queues.filter_map(|queue| queue.first().copied())
+        self.fronts(1)
     }
 
     /// The first sweeps of each queue, up to `count` of each.
@@ -116,9 +159,8 @@ impl Agenda {
 
     /// The next sweep in the queue of this one.
     pub(super) fn behind(&self, rank: Rank) -> Option<Rank> {
-        let needs = self.entries.get(&rank.sweep)?.needs.as_ref()?;
-        let mut later = self.queues.get(needs)?.range((Excluded(rank), Unbounded));
-        later.next().copied()
+        let queue = self.queues.get(self.queue(rank.sweep)?)?;
+        queue.range((Excluded(rank), Unbounded)).next().copied()
     }
 
     /// Whether several sweeps need slots.
@@ -126,14 +168,14 @@ impl Agenda {
         self.queued > 1
     }
 
+    /// The number of sweeps of this class that need slots.
+    pub(super) fn queued_in(&self, class: Class) -> usize {
+        self.queued_by_class.get(&class).copied().unwrap_or(0)
+    }
+
     /// The number of running sweeps whose trials run on workers.
     pub(super) fn on_workers(&self) -> usize {
         self.on_workers
-    }
-
-    /// The number of sweeps with this priority that have slots or need some.
-    pub(super) fn sharing(&self, priority: i16) -> usize {
-        self.shares.get(&-i32::from(priority)).copied().unwrap_or(0)
     }
 
     /// The sweeps whose `search.limit.time` is over, oldest first.
@@ -147,12 +189,13 @@ impl Agenda {
         if entry.is_active {
             self.active.insert(rank);
         }
-        if let Some(needs) = &entry.needs {
-            self.queues.entry(needs.clone()).or_default().insert(rank);
+        if let Some(queue) = &entry.queue {
+            let ranks = self.queues.entry(Arc::clone(queue)).or_default();
+            ranks.insert(rank);
             self.queued += 1;
+            *self.queued_by_class.entry(rank.class).or_default() += 1;
         }
         self.on_workers += usize::from(entry.runs_on_workers);
-        *self.shares.entry(rank.negated_priority).or_insert(0) += usize::from(entry.has_share);
         if let Some(end) = entry.time_limit_end {
             self.time_limits.insert((end, rank.sweep));
         }
@@ -163,44 +206,51 @@ impl Agenda {
         let entry = self.entries.remove(&id)?;
         let rank = entry.rank;
         self.active.remove(&rank);
-        if let Some(needs) = &entry.needs
-            && let Some(queue) = self.queues.get_mut(needs)
+        if let Some(queue) = &entry.queue
+            && let Some(ranks) = self.queues.get_mut(queue)
         {
-            queue.remove(&rank);
+            ranks.remove(&rank);
             self.queued -= 1;
-            if queue.is_empty() {
-                self.queues.remove(needs);
+            *self.queued_by_class.entry(rank.class).or_default() -= 1;
+            if ranks.is_empty() {
+                self.queues.remove(queue);
             }
         }
         self.on_workers -= usize::from(entry.runs_on_workers);
-        *self.shares.entry(rank.negated_priority).or_insert(0) -= usize::from(entry.has_share);
         if let Some(end) = entry.time_limit_end {
             self.time_limits.remove(&(end, id));
         }
         Some(entry)
     }
-}
 
-impl Entry {
-    fn of(sweep: &Sweep, last_start: Option<LogIndex>) -> Entry {
-        let spec = &sweep.spec;
-        let needs = needs_slots(sweep).then(|| Needs::of(spec));
+    fn entry_of(&self, sweep: &Sweep, turn: LogIndex, ran_ms: u64, seen: Now) -> Entry {
+        let (spec, account) = (&sweep.spec, Account::of(sweep));
+        let queue = needs_slots(sweep).then(|| Queue {
+            account: account.clone(),
+            needs: Needs::of(spec),
+            time_class: spec.limits.time.and_then(|limit| limit.0.checked_ilog2()),
+        });
         let has_slots = !spec.is_external() && !sweep.running().is_empty();
         let is_active = has_slots
             || (sweep.runs_on_workers() && !sweep.promoted_early().is_empty())
             || (spec.is_external() && may_be_exhausted(sweep))
             || decide_ending(sweep).is_some();
+        let members = sweep.running().len() * usize::from(spec.resources.min_workers());
         Entry {
             rank: Rank {
-                negated_priority: -i32::from(spec.resources.priority),
-                is_no_server: !is_server(spec),
-                last_start,
+                class: Class::of(spec),
+                has_slots,
+                is_long: ran_ms >= self.short_ms,
+                turn,
                 sweep: sweep.id,
             },
+            account,
+            queue: queue.map(Arc::new),
             is_active,
             runs_on_workers: sweep.runs_on_workers(),
-            has_share: needs.is_some() || (sweep.runs_on_workers() && has_slots),
-            needs,
+            held: if has_slots { size(spec, members) } else { 0 },
+            ran_ms,
+            seen,
             time_limit_end: time_limit_end(sweep),
         }
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Leader;
-use super::agenda::Rank;
 use super::job_time::time_to_save;
+use super::line::{Account, Rank, size};
 use crate::cluster::{Cluster, Sweep, TrialState, WorkerState};
 use crate::command::Admission;
 use crate::id::{SlotId, SweepId};
@@ -27,16 +27,25 @@ impl Leader {
                 *queued.entry(id.trial.sweep).or_default() += 1;
             }
         }
-        let demands = sweeps
-            .filter(|sweep| sweep.runs_on_workers())
-            .flat_map(|sweep| {
-                self.demands(cluster, sweep, queued.get(&sweep.id).copied().unwrap_or(0))
-            });
+        let (mut demands, mut promised) = (Vec::new(), BTreeMap::new());
+        for sweep in sweeps.filter(|sweep| sweep.runs_on_workers()) {
+            let queued = queued.get(&sweep.id).copied().unwrap_or(0);
+            let promised: &mut u64 = promised.entry(Account::of(sweep)).or_default();
+            for mut demand in self.demands(cluster, sweep, queued) {
+                // More workers do not help beyond the owner's limit of GPUs.
+                let allowed = self.members_allowed(cluster, sweep, *promised);
+                if allowed >= demand.group.0 {
+                    demand.members = demand.members.min(allowed);
+                    *promised = promised.saturating_add(size(&sweep.spec, demand.members));
+                    demands.push(demand);
+                }
+            }
+        }
         let load = self.load(cluster);
         let lost = self.lost_workers(cluster);
         let lost = lost.filter_map(|lost| lost.info.labels.get(JOB_LABEL).cloned());
         Situation {
-            demands: demands.collect(),
+            demands,
             machines: cluster
                 .workers()
                 .filter_map(|worker| self.machine(worker, &load))

@@ -90,7 +90,8 @@ impl Leader {
         let trial = sweep.live_trial(next.number)?;
         let mut free = self.free_slots(cluster, sweep, load).ok()?.into_iter();
         let earlier = (&trial.history[..], &Crowding::new());
-        let slots = take_slots(cluster, &sweep.spec, load, &mut free, 0, earlier)?;
+        let slots = take_slots(cluster, &sweep.spec, load, &mut free, earlier);
+        let slots = slots.filter(|slots| slots.len() <= self.members_allowed(cluster, sweep, 0))?;
         let (attempt, at) = (trial.attempt.next(), time.wall);
         let trial = sweep.id_of(next.number);
         let commands = vec![

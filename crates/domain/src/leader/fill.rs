@@ -1,191 +1,232 @@
-//! Fills free slots with the trials of one sweep: waiting trials first, then a promotion or fork, then new trials.
+//! What one sweep does with the slots that it gets: waiting trials first, then a promotion or fork, then new trials.
 
-use std::collections::BTreeSet;
-use std::vec::IntoIter;
+use std::collections::{BTreeSet, btree_set};
+use std::iter::Peekable;
 
 use super::groups::awaits_old_members;
-use super::servers::{crowding, hold_slots, keeps_slot};
-use super::slots::{start_command, take_slots};
+use super::servers::keeps_slot;
+use super::slots::start_command;
 use super::{Action, Leader, Pending, Time};
-use crate::cluster::{AttemptRecord, Cluster, Move, QUEUE_PER_SLOT, Sweep, WorkerState};
+use crate::cluster::{AttemptRecord, Cluster, Move, StopRequest, Sweep, Trial, TrialState};
 use crate::command::Command;
 use crate::id::{Attempt, AttemptId, TrialId};
-use crate::placement::{Load, Place, Skip, decide_starts, is_server, takes_several};
+use crate::placement::Place;
 
-/// Slots are given out in two rounds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Round {
-    /// Each sweep gets up to its fair share, if that limits it. It may also reserve slots, and take some from sweeps with lower priority.
-    First { share: Option<usize> },
-    /// Sweeps get the slots that nobody has taken or reserved.
-    Leftover,
+/// What a sweep wants the slots of one trial for.
+pub(super) enum Need<'a> {
+    Start(&'a Trial),
+    Move(Move),
+    /// A trial that the sampler has to suggest first.
+    New,
+    /// A trial that can start soon. Free slots stay free for it, but nothing is done to get some.
+    Soon(&'a [AttemptRecord]),
 }
 
-/// The attempts of a sweep that are about to be proposed, and the slots that are still free.
-struct Starts<'a> {
-    time: Time,
-    cluster: &'a Cluster,
+/// The needs of a sweep during one decision, and the commands for those that were met.
+pub(super) struct Fill<'a> {
     sweep: &'a Sweep,
-    load: &'a mut Load,
-    /// Groups of slots, each enough for one attempt.
-    free: IntoIter<Vec<Place>>,
-    /// Each trial gets the best of all free groups, but this many are left to other sweeps.
-    kept: usize,
+    /// The need that was looked at and not met yet.
+    next: Option<Need<'a>>,
+    /// How many more needs `search.limit.parallel` allows.
+    left: usize,
+    waiting: Peekable<btree_set::Iter<'a, u32>>,
+    has_regular: bool,
+    /// Trials that are being interrupted, and will wait again.
+    returning: usize,
+    /// Further promotions or forks that may follow; `None` until the first one is looked at.
+    moves: Option<usize>,
+    is_promoting: bool,
+    /// The waiting trials that were looked at, and those of them that must pause after a failure.
+    seen: usize,
+    delayed: usize,
+    /// The new trials for which slots are held.
+    new: usize,
+    /// The most trials for which there were slots.
+    pub(super) capacity: usize,
     commands: Vec<Command>,
-    pending: Pending,
+    pub(super) pending: Pending,
+}
+
+impl<'a> Need<'a> {
+    /// The earlier attempts of the trial, or of that from whose checkpoint it continues.
+    pub(super) fn history(&self, sweep: &'a Sweep) -> &'a [AttemptRecord] {
+        let number = match self {
+            Need::Start(trial) => trial.number,
+            Need::Move(Move::Promote(promotion)) => promotion.number,
+            Need::Move(Move::Exploit { parent, .. }) => *parent,
+            Need::New => return &[],
+            Need::Soon(history) => return history,
+        };
+        let trial = sweep.live_trial(number);
+        trial.map_or(&[], |trial| trial.history.as_slice())
+    }
+}
+
+impl<'a> Fill<'a> {
+    pub(super) fn new(leader: &Leader, sweep: &'a Sweep) -> Fill<'a> {
+        let is_regular = |number: &&u32| !sweep.promoted_early().contains(*number);
+        let is_returning = |number: &&u32| {
+            let trial = sweep.live_trial(**number);
+            trial.is_some_and(|trial| trial.stop_request == Some(StopRequest::Yield))
+        };
+        let running = sweep.running().iter().filter(is_regular);
+        Fill {
+            sweep,
+            next: None,
+            left: leader.starts_max(sweep),
+            waiting: sweep.waiting().iter().peekable(),
+            has_regular: sweep.waiting().iter().any(|number| is_regular(&number)),
+            returning: running.filter(is_returning).count(),
+            moves: None,
+            is_promoting: false,
+            seen: 0,
+            delayed: 0,
+            new: 0,
+            capacity: 0,
+            commands: Vec::new(),
+            pending: Pending::default(),
+        }
+    }
+
+    /// The next need. `proposed`: see [`Leader::proposed_trials`].
+    pub(super) fn peek(
+        &mut self,
+        leader: &Leader,
+        (time, cluster): (Time, &Cluster),
+        proposed: &BTreeSet<TrialId>,
+    ) -> Option<&Need<'a>> {
+        if self.next.is_none() && self.left > 0 {
+            let may_create = |fill: &Fill<'_>| {
+                let left = fill.sweep.trials_left() as usize;
+                left > 0 && fill.new < left.saturating_add(fill.delayed)
+            };
+            self.next = self
+                .next_waiting(leader, (time, cluster), proposed)
+                .or_else(|| self.next_move(leader, proposed))
+                .or_else(|| may_create(self).then_some(Need::New));
+        }
+        self.next.as_ref()
+    }
+
+    /// Removes the need that [`Fill::peek`] has returned.
+    pub(super) fn take(&mut self) -> Option<Need<'a>> {
+        let need = self.next.take()?;
+        self.left -= 1;
+        self.new += usize::from(matches!(need, Need::New));
+        Some(need)
+    }
+
+    /// Forgets that need, so that the next one is looked at.
+    pub(super) fn skip(&mut self) {
+        self.next = None;
+    }
+
+    fn next_waiting(
+        &mut self,
+        leader: &Leader,
+        (time, cluster): (Time, &Cluster),
+        proposed: &BTreeSet<TrialId>,
+    ) -> Option<Need<'a>> {
+        let sweep = self.sweep;
+        loop {
+            let trial = self.waiting.peek().and_then(|n| sweep.live_trial(**n));
+            // New trials never overtake interrupted ones, not even those that are still saving.
+            if self.returning > 0 && trial.is_none_or(|trial| trial.attempt == Attempt::NONE) {
+                self.returning -= 1;
+                return Some(Need::Soon(&[]));
+            }
+            let number = *self.waiting.next()?;
+            let id = sweep.id_of(number);
+            let is_ahead = self.has_regular && sweep.promoted_early().contains(&number);
+            let Some(trial) = trial.filter(|_| !is_ahead && !proposed.contains(&id)) else {
+                continue;
+            };
+            self.seen += 1;
+            match leader.not_before.get(&id).filter(|at| **at > time.now) {
+                Some(at) if !keeps_slot(sweep, time, *at) => self.delayed += 1,
+                None if !awaits_old_members(cluster, sweep, trial) => {
+                    return Some(Need::Start(trial));
+                }
+                _ => return Some(Need::Soon(&trial.history)),
+            }
+        }
+    }
+
+    /// Only one trial is promoted or forked at a time, because the next move depends on it.
+    fn next_move(&mut self, leader: &Leader, proposed: &BTreeSet<TrialId>) -> Option<Need<'a>> {
+        if let Some(moves) = &mut self.moves {
+            *moves = moves.checked_sub(1)?;
+            return Some(Need::Soon(&[]));
+        }
+        let (sweep, pending) = (self.sweep, || leader.pending.values());
+        self.is_promoting = proposed.iter().any(|trial| trial.sweep == sweep.id)
+            && pending().any(|p| !p.promotes.is_empty());
+        self.moves = Some(0);
+        let next = sweep.next_move()?;
+        self.moves = Some((sweep.count(TrialState::Paused) as usize).saturating_sub(1));
+        // A population also compares results that are proposed but not applied yet.
+        let has_population = sweep.scheduler().kind().population().is_some();
+        let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
+        let must_wait = self.is_promoting || (has_population && pending().any(has_end));
+        Some(match must_wait {
+            true => Need::Soon(&[]),
+            false => Need::Move(next),
+        })
+    }
+
+    /// Starts the trial of a need on these slots, if it is ready.
+    pub(super) fn start(&mut self, time: Time, need: Need<'a>, on: &[Place]) {
+        let id = match need {
+            Need::Start(trial) => AttemptId {
+                trial: self.sweep.id_of(trial.number),
+                attempt: trial.attempt.next(),
+            },
+            Need::Move(next) => {
+                let (command, trial, id) = move_command(time, self.sweep, next);
+                self.is_promoting = true;
+                self.pending.promotes.push(trial);
+                self.commands.push(command);
+                id
+            }
+            Need::New | Need::Soon(_) => return,
+        };
+        let starts = on.iter().map(|place| (id.trial, place.clone()));
+        self.pending.starts.extend(starts);
+        let command = start_command(id, on.to_vec(), time);
+        self.commands.push(command);
+    }
+
+    /// Proposes the starts, and asks the sampler for the trials that have slots. If trials may queue, it is asked for more in advance.
+    pub(super) fn finish(self, leader: &mut Leader) -> Vec<Action> {
+        let mut actions = Vec::new();
+        if !self.commands.is_empty() {
+            actions.push(leader.propose(self.commands, self.pending));
+        }
+        let advance = match leader.may_queue(self.sweep) {
+            true => (2 * self.capacity).saturating_sub(self.seen - self.delayed),
+            false => 0,
+        };
+        // Trials that fail at once must not be replaced by ever more new ones.
+        let wanted = (self.new + advance).saturating_sub(self.delayed);
+        if !self.is_promoting {
+            let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
+            actions.extend(leader.request_trials(self.sweep, wanted));
+        }
+        actions
+    }
 }
 
 impl Leader {
-    /// Starts trials of a sweep on free slots, and asks its sampler for more.
-    ///
-    /// # Errors
-    /// Why no slot is free for it.
-    pub(super) fn fill_slots(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        round: Round,
-        load: &mut Load,
-    ) -> Result<Vec<Action>, Skip> {
-        let share = match round {
-            Round::First { share } => share,
-            Round::Leftover => None,
-        };
-        let starts_max = self.starts_max(sweep, share);
-        if starts_max == 0 {
-            return Ok(vec![]);
-        }
-        let free = self.find_slots(cluster, sweep, load)?;
-        let capacity = free.len().min(starts_max);
-        let mut starts = Starts {
-            time,
-            cluster,
-            sweep,
-            load,
-            kept: free.len() - capacity,
-            free: free.into_iter(),
-            commands: Vec::new(),
-            pending: Pending::default(),
-        };
-        let proposed = self.proposed_trials();
-        let waiting = self.start_waiting(&mut starts, &proposed, round);
-        let is_promoting = self.promote_next(&mut starts, &proposed);
-        let left = starts.free.len() - starts.kept;
-        let mut actions = Vec::new();
-        if !starts.commands.is_empty() {
-            actions.push(self.propose(starts.commands, starts.pending));
-        } else if waiting == 0 {
-            actions.extend(self.take_back(time, cluster, sweep, starts.load));
-        }
-        if !is_promoting {
-            actions.extend(self.ask_sampler(sweep, left, capacity, waiting));
-        }
-        if round != Round::Leftover && self.starts_max(sweep, None) > 0 {
-            self.reserve_for_sampler(cluster, sweep, starts.load, starts.free.take(left));
-        }
-        Ok(actions)
-    }
-
-    /// How many attempts of a sweep may start within `search.limit.parallel` and within its share, if it has one. Counts proposed ones.
-    pub(super) fn starts_max(&self, sweep: &Sweep, share: Option<usize>) -> usize {
-        let within_share = share.map_or(usize::MAX, |share| self.starts_left(sweep, share));
+    /// How many attempts of a sweep may start within `search.limit.parallel`. Counts proposed ones.
+    pub(super) fn starts_max(&self, sweep: &Sweep) -> usize {
         if sweep.spec.parallel_max().is_none() {
-            return within_share;
+            return usize::MAX;
         }
         let is_starting =
             |id: &&TrialId| id.sweep == sweep.id && !sweep.running().contains(&id.number);
         let starts = self.pending.values().flat_map(|pending| &pending.starts);
         let starting: BTreeSet<&TrialId> = starts.map(|(id, _)| id).filter(is_starting).collect();
-        within_share.min(sweep.parallel_left().saturating_sub(starting.len()))
-    }
-
-    /// The free slots, grouped by attempt. If trials may queue, an empty slot takes two at once: one to run, and one to queue.
-    fn find_slots(
-        &self,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        load: &Load,
-    ) -> Result<Vec<Vec<Place>>, Skip> {
-        let mut free = self.free_slots(cluster, sweep, load)?;
-        if self.may_queue(sweep) {
-            let empty = free.iter().filter(|slots| load.is_idle(slots));
-            let empty: Vec<Vec<Place>> = empty.cloned().collect();
-            free.extend(empty);
-        }
-        Ok(free)
-    }
-
-    /// The slots that a trial of this sweep would reserve; `None` if it can never start. Waiting for a full disk is useless.
-    pub(super) fn reservation(
-        &self,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        load: &Load,
-    ) -> Option<Vec<Place>> {
-        let usable = |worker: &WorkerState| !self.is_disk_full(worker.id());
-        // The servers of deployed models do not end, so waiting for their slots is useless.
-        let mut servers = Load::new();
-        for (_, other, place) in cluster
-            .workers()
-            .flat_map(|worker| cluster.places_on(worker))
-        {
-            if is_server(&other.spec) {
-                servers.add(&other.spec, &place);
-            }
-        }
-        let all = decide_starts(
-            cluster,
-            self.abilities(),
-            &sweep.spec,
-            &servers,
-            false,
-            usable,
-        );
-        let attempts = |places: &Vec<Place>| -> usize {
-            let slots = places.iter().flat_map(Place::slot_ids);
-            slots.map(|slot| load.attempts(slot)).sum()
-        };
-        all.ok()?.into_iter().min_by_key(attempts)
-    }
-
-    /// Keeps slots for a trial that needs several: nothing else starts on them. Returns whether this has changed the load; `None` if the
-    /// trial can never start.
-    pub(super) fn reserve(
-        &mut self,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        load: &mut Load,
-    ) -> Option<bool> {
-        let mut has_changed = false;
-        let places = self.reservation(cluster, sweep, load)?;
-        for slot in places.iter().flat_map(Place::slot_ids) {
-            let attempts = load.attempts(slot);
-            if attempts < QUEUE_PER_SLOT {
-                has_changed = true;
-                load.block(slot);
-            }
-            if attempts == 0 {
-                self.reserved.insert(slot, sweep.id);
-            }
-        }
-        Some(has_changed)
-    }
-
-    /// Reserves slots for the next trials of the sampler. `free`: those that are left of the sweep's share.
-    fn reserve_for_sampler(
-        &mut self,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        load: &mut Load,
-        free: impl Iterator<Item = Vec<Place>>,
-    ) {
-        if takes_several(&sweep.spec) && sweep.trials_left() > 0 {
-            self.reserve(cluster, sweep, load);
-        } else {
-            let next = free.take(sweep.trials_left() as usize);
-            next.flatten().for_each(|place| load.block(place.first()));
-        }
+        sweep.parallel_left().saturating_sub(starting.len())
     }
 
     /// The trials whose start or promotion is proposed, but not applied yet.
@@ -197,102 +238,6 @@ impl Leader {
         }
         trials
     }
-
-    /// Starts waiting trials until one finds no slots. Returns the number of trials that it has looked at.
-    fn start_waiting(
-        &self,
-        starts: &mut Starts<'_>,
-        proposed: &BTreeSet<TrialId>,
-        round: Round,
-    ) -> u32 {
-        let (time, sweep) = (starts.time, starts.sweep);
-        let mut waiting = 0;
-        let is_regular = |number: &u32| !sweep.promoted_early().contains(number);
-        let has_regular = sweep.waiting().iter().any(is_regular);
-        for number in sweep.waiting() {
-            let id = sweep.id_of(*number);
-            if proposed.contains(&id) || (has_regular && !is_regular(number)) {
-                continue;
-            }
-            waiting += 1;
-            let later = self.not_before.get(&id).filter(|t| **t > time.now);
-            if later.is_some_and(|at| round == Round::Leftover || !keeps_slot(sweep, time, *at)) {
-                continue;
-            }
-            let Some(trial) = sweep.live_trial(*number) else {
-                continue;
-            };
-            if awaits_old_members(starts.cluster, sweep, trial) {
-                continue;
-            }
-            let Some(slots) = starts.take(self, &trial.history) else {
-                break;
-            };
-            let (trial, attempt) = (id, trial.attempt.next());
-            match later {
-                Some(_) => hold_slots(sweep, starts.load, &slots),
-                None => starts.add(AttemptId { trial, attempt }, slots),
-            }
-        }
-        waiting
-    }
-
-    /// Promotes or forks one trial; the next move depends on it. Returns whether this or an earlier move is not applied yet.
-    fn promote_next(&self, starts: &mut Starts<'_>, proposed: &BTreeSet<TrialId>) -> bool {
-        let sweep = starts.sweep;
-        if proposed.iter().any(|t| t.sweep == sweep.id)
-            && self.pending.values().any(|p| !p.promotes.is_empty())
-        {
-            return true;
-        }
-        // A population also compares results that are proposed but not applied yet.
-        let has_population = sweep.scheduler().kind().population().is_some();
-        let has_end = |p: &Pending| p.ends.iter().any(|(trial, _)| trial.sweep == sweep.id);
-        if has_population && self.pending.values().any(has_end) {
-            return false;
-        }
-        let Some(next) = sweep.next_move() else {
-            return false;
-        };
-        let Some(slots) = starts.take(self, history(sweep, &next)) else {
-            return false;
-        };
-        let (command, trial, attempt) = move_command(starts.time, sweep, next);
-        starts.pending.promotes.push(trial);
-        starts.commands.push(command);
-        starts.add(attempt, slots);
-        true
-    }
-}
-
-impl Starts<'_> {
-    /// Takes the best free slots for a trial with these earlier attempts.
-    fn take(&mut self, leader: &Leader, history: &[AttemptRecord]) -> Option<Vec<Place>> {
-        let (cluster, spec) = (self.cluster, &self.sweep.spec);
-        let proposed = leader.pending.values().chain([&self.pending]);
-        let crowding = crowding(cluster, self.sweep, proposed);
-        let others = (history, &crowding);
-        take_slots(cluster, spec, self.load, &mut self.free, self.kept, others)
-    }
-
-    /// Starts an attempt on these slots, which are added to the load.
-    fn add(&mut self, id: AttemptId, slots: Vec<Place>) {
-        for place in &slots {
-            self.load.add(&self.sweep.spec, place);
-            self.pending.starts.push((id.trial, place.clone()));
-        }
-        self.commands.push(start_command(id, slots, self.time));
-    }
-}
-
-/// The attempts of the trial from whose checkpoint this move continues.
-fn history<'a>(sweep: &'a Sweep, next: &Move) -> &'a [AttemptRecord] {
-    let number = match next {
-        Move::Promote(promotion) => promotion.number,
-        Move::Exploit { parent, .. } => *parent,
-    };
-    let trial = sweep.live_trial(number);
-    trial.map_or(&[], |trial| trial.history.as_slice())
 }
 
 /// The command for a move, the trial that it promotes or replaces, and the attempt that follows.

@@ -119,7 +119,7 @@ impl Leader {
     /// Stops sweeps that have run for longer than `search.limit.time`, and the clocks of those that wait.
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
-        self.update_agenda(cluster);
+        self.update_agenda(time, cluster);
         let overdue = self.agenda.overdue(time.wall).into_iter();
         for sweep in overdue.filter_map(|id| cluster.sweep(id)) {
             let limit = sweep.spec.search.as_ref().and_then(|s| s.limit.time);

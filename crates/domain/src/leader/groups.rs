@@ -85,8 +85,12 @@ impl Leader {
         if !self.pending.is_empty() {
             return None;
         }
-        // Some trials can never start, because the fleet is too small for them.
-        let can_start = |sweep: &Sweep| self.reservation(cluster, sweep, &Load::new()).is_some();
+        // Some trials cannot start, because the fleet or their owner's limit is too small for them.
+        let can_start = |sweep: &Sweep| {
+            self.can_ever_start(cluster, sweep)
+                && self.members_allowed(cluster, sweep, 0)
+                    >= usize::from(sweep.spec.resources.min_workers())
+        };
         let is_needed = |slot: &SlotId| {
             let mut waiting = open.iter().filter(|sweep| needs_slots(sweep));
             waiting.any(|sweep| {
@@ -95,9 +99,12 @@ impl Leader {
         };
         let can_grow = |sweep: &&Sweep| {
             let resources = &sweep.spec.resources;
-            sweep.runs_on_workers() && resources.min_workers() < resources.workers
+            sweep.runs_on_workers()
+                && resources.min_workers() < resources.workers
+                && self.members_allowed(cluster, sweep, 0) > 0
         };
-        for sweep in open.iter().copied().filter(can_grow) {
+        let growing: Vec<&Sweep> = open.iter().copied().filter(can_grow).collect();
+        for sweep in growing {
             let members_max = usize::from(sweep.spec.resources.workers);
             for number in sweep.running() {
                 let trial = sweep.live_trial(*number)?;
@@ -166,6 +173,9 @@ impl Leader {
             .active()
             .filter_map(|rank| cluster.sweep(rank.sweep));
         let mut others: Vec<&Sweep> = active.filter(can_shrink).collect();
+        if others.is_empty() || !self.can_ever_start(cluster, sweep) {
+            return None;
+        }
         others.sort_by_key(|other| other.id);
         for other in others {
             let members_min = usize::from(other.spec.resources.min_workers());

@@ -15,6 +15,7 @@ mod finish;
 mod groups;
 mod input;
 mod job_time;
+mod line;
 mod liveness;
 mod loading;
 mod lost;
@@ -22,10 +23,13 @@ mod member_ends;
 mod orders;
 mod place;
 mod preempt;
+mod room;
+mod round;
 mod servers;
 mod slots;
 mod stalls;
 mod uploads;
+mod usage;
 mod why;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -66,6 +70,10 @@ pub struct LeaderConfig {
     /// Time without a coordinator does not count towards the deadlines of external trials. False if clients need no running coordinator,
     /// because their commands open the data directory themselves.
     pub outages_move_deadlines: bool,
+    /// Right after a save, a trial makes way for one that is ahead of it in the order.
+    pub interrupts: bool,
+    /// A job that runs for less is short. Not 0. The other times of the order and of reservations are multiples of it.
+    pub short_ms: u64,
 }
 
 impl Default for LeaderConfig {
@@ -81,6 +89,8 @@ impl Default for LeaderConfig {
             suggest_max: 256,
             asks_max: 4_096,
             outages_move_deadlines: true,
+            interrupts: false,
+            short_ms: 1_800_000,
         }
     }
 }
@@ -103,7 +113,7 @@ struct Pending {
     /// The worker that this proposal adds, removes or drains.
     worker: Option<WorkerId>,
     condemns: bool,
-    /// It interrupts trials for a sweep with a higher priority.
+    /// It interrupts trials for others.
     preempts: bool,
     /// Blobs that it reports as deleted.
     deleted: Vec<Digest>,
@@ -127,6 +137,12 @@ pub struct Leader {
     agenda: Agenda,
     /// Idle slots that are kept for a trial that needs several, and its sweep.
     reserved: BTreeMap<SlotId, SweepId>,
+    /// By whether they need GPUs.
+    keepers: BTreeMap<bool, round::Keeper>,
+    /// The attempts that have just saved, if trials make way.
+    saves: BTreeMap<AttemptId, preempt::Save>,
+    /// Trials that were told to make way and have not started again, and for which sweep.
+    made_way: BTreeMap<TrialId, SweepId>,
     /// When a trial that failed or was lost may start again, or a running one may get a new member.
     not_before: BTreeMap<TrialId, Now>,
     stalls: BTreeMap<TrialId, stalls::Stall>,
@@ -161,7 +177,10 @@ impl Leader {
             away: VecDeque::new(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
-            agenda: Agenda::default(),
+            agenda: Agenda::new(config.short_ms),
+            keepers: BTreeMap::new(),
+            saves: BTreeMap::new(),
+            made_way: BTreeMap::new(),
             reserved: BTreeMap::new(),
             not_before: BTreeMap::new(),
             finishing: BTreeSet::new(),
@@ -311,7 +330,7 @@ impl Leader {
     fn handle_effect(&mut self, time: Time, cluster: &Cluster, effect: Effect) -> Vec<Action> {
         match effect {
             Effect::Start { slot, id } => {
-                self.agenda.record_start(cluster, id.trial.sweep);
+                self.record_start(cluster, id);
                 let start = orders::start(cluster, slot, id);
                 start.into_iter().collect()
             }
@@ -335,6 +354,8 @@ impl Leader {
                 vec![]
             }
             Effect::TrialEnded { trial } => {
+                self.agenda.usage.record_end(cluster, trial);
+                self.made_way.remove(&trial);
                 self.stalls.remove(&trial);
                 self.not_before.remove(&trial);
                 vec![]

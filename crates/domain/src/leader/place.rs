@@ -1,17 +1,17 @@
-//! Decides which sweep gets free slots, and asks samplers for the trials that can start.
+//! Decides what sweeps do next, and asks samplers for the trials that can start.
 
 use std::collections::BTreeSet;
 
 use bonfire_search::SchedulerKind;
 
-use super::agenda::Rank;
-use super::fill::Round;
-use super::servers::open_servers;
+use super::line::Rank;
+use super::round::Round;
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, Sweep, SweepState, WorkerState};
-use crate::id::{AttemptId, SlotId, SweepId, WallMs};
+use crate::fault::AttemptEnd;
+use crate::id::{AttemptId, SweepId, WallMs};
 use crate::order::Order;
-use crate::placement::{Load, Skip, can_use, is_server, reuses_slots, takes_several};
+use crate::placement::{Load, is_server, reuses_slots, takes_several};
 
 /// Time after which a trial that waits behind another one may move to an idle slot.
 const QUEUED_MS_MAX: u64 = 500;
@@ -22,132 +22,65 @@ impl Leader {
     /// Does everything that is possible now: ends sweeps, starts and promotes trials, and asks for new ones.
     pub(super) fn schedule(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = self.answer_without_trial(cluster);
-        self.update_agenda(cluster);
+        self.update_agenda(time, cluster);
+        self.forget_old_saves(time);
         self.taken_back
             .retain(|id, _| cluster.current(*id).is_some());
         self.moving.retain(|id| cluster.current(*id).is_some());
         self.reserved.clear();
         let asked = self.asks.iter().filter_map(|(id, _)| self.agenda.rank(*id));
-        let mut turns: BTreeSet<Rank> = self.first_turns().chain(asked).collect();
+        let turns: BTreeSet<Rank> = self.first_turns().chain(asked).collect();
         if turns.is_empty() {
             return actions;
         }
-        let mut load = self.load(cluster);
+        let load = self.load(cluster);
         let has_queued = sweeps_with_queued_attempts(cluster);
-        let (mut open, mut sharing) = (Vec::new(), Vec::new());
-        let mut may_reserve = true;
-        while let Some(rank) = turns.pop_first() {
-            let Some(sweep) = cluster.sweep(rank.sweep) else {
-                continue;
-            };
-            open.push(sweep);
-            let uses_results = self.uses_results.entry(sweep.id);
-            uses_results.or_insert_with(|| sampler_uses_results(sweep));
+        let open = turns.iter().filter_map(|rank| cluster.sweep(rank.sweep));
+        let open: Vec<&Sweep> = open.collect();
+        for &sweep in &open {
+            self.note_sampler(sweep);
             actions.extend(self.finish_if_over(time, cluster, sweep));
-            if sweep.state != SweepState::Running {
-                continue;
-            }
-            if sweep.spec.is_external() {
+            if sweep.state == SweepState::Running && sweep.spec.is_external() {
                 actions.extend(self.assign_trials(time, sweep));
-                continue;
-            }
-            let is_waiting = self.agenda.is_queued(sweep.id);
-            if !is_waiting && !has_queued.contains(&sweep.id) {
-                continue;
-            }
-            let share = self.fair_share(cluster, sweep);
-            sharing.extend(share.map(|_| sweep));
-            // If this sweep can neither use nor reserve a slot, those behind it in its queue cannot either.
-            let round = Round::First { share };
-            let has_effect = match self.fill_slots(time, cluster, sweep, round, &mut load) {
-                Ok(filled) => {
-                    actions.extend(filled);
-                    true
-                }
-                Err(Skip::AllBusy { .. } | Skip::TooFew { .. }) if is_waiting => {
-                    let unreserved = sweep.spec.resources.preempt.then(|| load.clone());
-                    let has_reserved = match takes_several(&sweep.spec) {
-                        true => self.reserve(cluster, sweep, &mut load),
-                        false => Some(false),
-                    };
-                    if has_reserved.is_some() {
-                        actions.extend(self.remove_member(time, cluster, sweep));
-                    }
-                    if let Some(before) = unreserved {
-                        actions
-                            .extend(self.preempt(time, cluster, sweep, share, before, &mut load));
-                    }
-                    has_reserved == Some(true) && {
-                        may_reserve = may_reserve && self.can_reserve_idle_slot(cluster, &load);
-                        may_reserve
-                    }
-                }
-                // The trials of the next sweep may need less time.
-                Err(Skip::TooLittleTime) => {
-                    if is_waiting && sweep.spec.resources.preempt {
-                        let before = load.clone();
-                        actions
-                            .extend(self.preempt(time, cluster, sweep, share, before, &mut load));
-                    }
-                    true
-                }
-                Err(_) => false,
-            };
-            if has_effect {
-                turns.extend(self.agenda.behind(rank));
+            } else if sweep.state == SweepState::Running && has_queued.contains(&sweep.id) {
+                actions.extend(self.take_back(time, cluster, sweep, &load));
             }
         }
-        // Slots that are left after the fair shares go to any sweep that can use them.
-        for sweep in sharing {
-            let filled = self.fill_slots(time, cluster, sweep, Round::Leftover, &mut load);
-            actions.extend(filled.unwrap_or_default());
-        }
+        let needs_slots = self.agenda.heads().next().is_some();
+        let (starts, load) = match needs_slots {
+            true => Round::new(self, time, cluster, load).play(&turns),
+            false => (vec![], load),
+        };
+        actions.extend(starts);
         actions.extend(self.move_from_full_disk(time, cluster, &load));
         actions.extend(self.use_idle_slots(time, cluster, &open, &load));
         actions.extend(self.add_member(time, cluster, &open, &load));
         actions
     }
 
-    pub(super) fn update_agenda(&mut self, cluster: &Cluster) {
-        for closed in self.agenda.update(cluster) {
+    pub(super) fn update_agenda(&mut self, time: Time, cluster: &Cluster) {
+        for closed in self.agenda.update(time, cluster) {
             self.uses_results.remove(&closed);
+        }
+    }
+
+    /// Notes that an attempt has started.
+    pub(super) fn record_start(&mut self, cluster: &Cluster, id: AttemptId) {
+        let sweep = id.trial.sweep;
+        self.keepers.retain(|_, keeper| keeper.sweep != sweep);
+        self.made_way.remove(&id.trial);
+        let before = cluster
+            .current(id)
+            .and_then(|t| t.history.iter().nth_back(1));
+        // A trial that continues after an interruption has had its turn already.
+        if !before.is_some_and(|before| matches!(before.ended, Some((_, AttemptEnd::Yielded)))) {
+            self.agenda.record_turn(sweep, cluster.applied());
         }
     }
 
     /// The sweeps that always get a turn: the active ones, and the first one of each queue. A sweep may appear twice.
     pub(super) fn first_turns(&self) -> impl Iterator<Item = Rank> + '_ {
         self.agenda.active().chain(self.agenda.heads())
-    }
-
-    /// Whether any waiting sweep could still reserve an idle slot. If not, further reservations keep no trial from starting.
-    fn can_reserve_idle_slot(&self, cluster: &Cluster, load: &Load) -> bool {
-        let mut heads = self
-            .agenda
-            .heads()
-            .filter_map(|rank| cluster.sweep(rank.sweep));
-        heads.any(|sweep| {
-            takes_several(&sweep.spec)
-                && cluster.workers().any(|state| {
-                    let worker = state.id();
-                    let mut slots = state.slots.keys().map(|&slot| SlotId { worker, slot });
-                    slots.any(|slot| {
-                        load.attempts(slot) == 0
-                            && can_use(cluster, self.abilities(), &sweep.spec, slot)
-                    })
-                })
-        })
-    }
-
-    /// How many members of attempts a sweep may run, if others of the same priority need slots, too.
-    fn fair_share(&self, cluster: &Cluster, sweep: &Sweep) -> Option<usize> {
-        let sharing = self.agenda.sharing(sweep.spec.resources.priority);
-        if sharing <= 1 {
-            return None;
-        }
-        // A member may need several slots, such as all those of a GPU, and some workers may be unsuitable.
-        let members_max = |worker| self.check_fit(sweep, worker).unwrap_or(0);
-        let members: usize = cluster.workers().map(members_max).sum();
-        Some(members.div_ceil(sharing).max(open_servers(sweep)))
     }
 
     /// Whether trials of this sweep may be queued behind running ones. Only if its sampler does not use results, and no scheduler pauses or
@@ -169,15 +102,9 @@ impl Leader {
         self.uses_results.get(&sweep.id).copied().unwrap_or(true)
     }
 
-    /// How many attempts of a sweep may start before it has used its share.
-    pub(super) fn starts_left(&self, sweep: &Sweep, share: usize) -> usize {
-        let starts = self.pending.values().flat_map(|pending| &pending.starts);
-        let starting = starts.filter(|(trial, _)| trial.sweep == sweep.id).count();
-        let members = usize::from(sweep.spec.resources.workers);
-        let used = sweep.running().len() * members + starting;
-        // A trial with more members than the share still starts if the sweep has none.
-        let starts_min = usize::from(used == 0 && members > share);
-        (share.saturating_sub(used) / members).max(starts_min)
+    pub(super) fn note_sampler(&mut self, sweep: &Sweep) {
+        let uses_results = self.uses_results.entry(sweep.id);
+        uses_results.or_insert_with(|| sampler_uses_results(sweep));
     }
 
     /// Whether an attempt or member was recently ordered to give back its slot.
@@ -186,15 +113,15 @@ impl Leader {
         ordered.is_some_and(|at| time.now.since(*at) < REPEAT_ORDER_MS)
     }
 
-    /// Moves trials that wait behind a long one to idle slots that nothing else needs.
-    pub(super) fn take_back(
+    /// Moves trials that wait behind a long one to idle slots.
+    fn take_back(
         &mut self,
         time: Time,
         cluster: &Cluster,
         sweep: &Sweep,
         load: &Load,
     ) -> Vec<Action> {
-        if sweep.trials_left() > 0 {
+        if sweep.trials_left() > 0 || !sweep.waiting().is_empty() {
             return vec![];
         }
         let Ok(free) = self.free_slots(cluster, sweep, load) else {
@@ -227,23 +154,6 @@ impl Leader {
             }
         }
         orders
-    }
-
-    /// Asks the sampler for as many trials as can start now. If trials may queue, it is asked for more in advance.
-    pub(super) fn ask_sampler(
-        &mut self,
-        sweep: &Sweep,
-        free: usize,
-        capacity: usize,
-        waiting: u32,
-    ) -> Vec<Action> {
-        let advance = if self.may_queue(sweep) {
-            capacity.saturating_mul(2)
-        } else {
-            0
-        };
-        let wanted = (free + advance).saturating_sub(waiting as usize) as u32;
-        self.request_trials(sweep, wanted)
     }
 
     /// Asks the sampler for trials, but for no more than the sweep may create. There is one request at a time.

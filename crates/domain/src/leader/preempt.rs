@@ -1,81 +1,180 @@
-//! Makes room for a sweep with `resources.preempt`, by interrupting trials with a lower priority.
+//! Interrupts trials: at once for a sweep with `resources.preempt` and a higher priority, and, if the operator allows it, right after a
+//! save for any trial that is ahead of them in the order.
 //!
 //! Trials are only interrupted for trials that exist and can start, and no more of them than necessary. A trial that was interrupted before
-//! must first get further, so that it ends even if urgent sweeps keep coming.
+//! must first get further, so that it ends even if others keep coming.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
-use super::servers::hold_slots;
-use super::{Action, Leader, Pending, Time};
+use super::fill::{Fill, Need};
+use super::line::{Position, size};
+use super::room::Kept;
+use super::round::Round;
+use super::{Leader, Pending, Time};
+use crate::checkpoint::Checkpoint;
 use crate::cluster::{Cluster, Sweep, Trial};
 use crate::command::Command;
-use crate::id::{AttemptId, WallMs};
-use crate::placement::{Load, is_server};
+use crate::id::{AttemptId, Now, WallMs};
+use crate::placement::is_server;
 
 /// After an interruption, a built-in model trains until its next checkpoint or for this long, before it can be interrupted again.
 const PROTECTED_MS: u64 = 60_000;
+/// A trial makes way within this time after it has reported a checkpoint, or else waits for its next one.
+const JUST_SAVED_MS: u64 = 500;
 
-/// An attempt that may be interrupted.
-struct Victim {
-    id: AttemptId,
-    /// Its part of the load.
-    load: Load,
-    is_queued: bool,
-    lost_ms: u64,
-    priority: i16,
+/// A new checkpoint that a worker has reported.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Save {
+    step: u64,
+    at: Now,
+}
+
+impl<'a> Round<'a> {
+    /// Keeps the slots of attempts that end or may be interrupted for the next trials of a sweep. Returns the size of these trials.
+    ///
+    /// - `allowed`: the number of members that the sweep may get.
+    pub(super) fn make_room(
+        &mut self,
+        sweep: &'a Sweep,
+        position: &Position,
+        fill: &mut Fill<'a>,
+        allowed: usize,
+    ) -> Option<u64> {
+        let preempts = sweep.spec.resources.preempt;
+        let may_ask = self.leader.config.interrupts && self.ways_left > 0;
+        if !preempts && !may_ask {
+            return None;
+        }
+        let load = self.load_with(|kept| self.would_delay(sweep, kept));
+        let load = load.as_ref().unwrap_or(&self.load);
+        let leaving = (0..self.holders.len()).filter(|index| self.holders[*index].is_leaving);
+        let mut candidates: Vec<usize> = leaving.collect();
+        let victims = if preempts {
+            self.victims(sweep)
+        } else {
+            vec![]
+        };
+        candidates.extend(&victims);
+        let fitting = |gone: &[usize]| match gone {
+            [] => 0,
+            _ => self.places_without(sweep, load, gone).len(),
+        };
+        let mut possible = if preempts { fitting(&candidates) } else { 0 };
+        let must_ask = possible == 0 && may_ask;
+        if must_ask {
+            let behind = self.behind(position).into_iter();
+            candidates.extend(behind.filter(|index| !victims.contains(index)));
+            // The next trial of the sweep stands further back, so fewer make way for it.
+            possible = fitting(&candidates).min(1);
+        }
+        if possible == 0 {
+            return None;
+        }
+        let members = usize::from(sweep.spec.resources.workers);
+        let count_max = self.turn_length(position, possible.min(allowed / members));
+        let (mut count, mut is_ready) = (0, None);
+        while count < count_max
+            && let Some(need) = fill.peek(self.leader, (self.time, self.cluster), &self.proposed)
+        {
+            // A turn is either for trials that exist, or for those that the sampler is asked for.
+            let exists = matches!(need, Need::Start(_) | Need::Move(_));
+            if matches!(need, Need::Soon(_)) || *is_ready.get_or_insert(exists) != exists {
+                break;
+            }
+            fill.take();
+            count += 1;
+        }
+        let (chosen, groups) = self.decide_room(sweep, load, candidates, count);
+        let mut places = groups.concat();
+        places.truncate(allowed);
+        let got = size(&sweep.spec, places.len());
+        let wait = None;
+        self.kept.push(Kept {
+            sweep,
+            places,
+            wait,
+        });
+        self.ways_left -= usize::from(must_ask);
+        let may_stop =
+            is_ready == Some(true) && !self.leader.may_get_slots(self.time, self.cluster, sweep);
+        for index in chosen {
+            let holder = &mut self.holders[index];
+            let was_leaving = std::mem::replace(&mut holder.is_leaving, true);
+            let Some((trial, _)) = holder.running.as_ref().filter(|_| may_stop && !was_leaving)
+            else {
+                continue;
+            };
+            let id = holder.sweep.attempt_of(trial);
+            if victims.contains(&index) {
+                self.stops.push(Command::Preempt { id, by: sweep.id });
+            } else if self.leader.has_just_saved(id, trial) {
+                self.leader.made_way.insert(id.trial, sweep.id);
+                self.stops.push(Command::Resize { id });
+            }
+        }
+        Some(got)
+    }
+
+    /// The holders that a sweep with `resources.preempt` may interrupt, in the order of preference.
+    fn victims(&self, urgent: &Sweep) -> Vec<usize> {
+        let mut victims = Vec::new();
+        for (index, holder) in self.holders.iter().enumerate() {
+            let (sweep, priority) = (holder.sweep, holder.sweep.spec.resources.priority);
+            if let Some((trial, _)) = holder.running.as_ref().filter(|_| !holder.is_leaving)
+                && priority < urgent.spec.resources.priority
+                && let is_queued = self.cluster.is_queued(sweep, trial)
+                && let Some(lost_ms) = decide_loss(self.time.wall, sweep, trial, is_queued)
+            {
+                let slots: usize = holder.places.iter().map(|place| place.slots.len()).sum();
+                victims.push((!is_queued, slots, lost_ms, priority, Reverse(index)));
+            }
+        }
+        victims.sort_unstable();
+        victims.into_iter().map(|(.., index)| index.0).collect()
+    }
+
+    /// The holders that make way for a waiting trial, the last in the order first.
+    fn behind(&self, waiting: &Position) -> Vec<usize> {
+        let mut behind = Vec::new();
+        for (index, holder) in self.holders.iter().enumerate() {
+            if let Some((_, position)) = holder.running.as_ref().filter(|_| !holder.is_leaving)
+                && position.yields_to(waiting)
+            {
+                behind.push((position.class(), position.ahead, index));
+            }
+        }
+        behind.sort_unstable();
+        behind.into_iter().rev().map(|(.., index)| index).collect()
+    }
 }
 
 impl Leader {
-    /// Interrupts the trials whose slots a sweep needs, or first asks its sampler for the trials that would get them.
-    ///
-    /// - `future`: the load without this sweep's own reservation.
-    /// - `load`: gets the slots that the sweep waits for, so that others do not take those that are free first.
-    pub(super) fn preempt(
-        &mut self,
-        time: Time,
-        cluster: &Cluster,
-        sweep: &Sweep,
-        share: Option<usize>,
-        mut future: Load,
-        load: &mut Load,
-    ) -> Vec<Action> {
-        let victims = self.find_victims(time, cluster, sweep, &mut future);
-        let places = |load: &Load| self.free_slots(cluster, sweep, load).unwrap_or_default();
-        let possible = places(&without(&future, &victims)).len();
-        let possible = possible.min(self.starts_max(sweep, share));
-        let ready = self.ready_trials(time, sweep);
-        let wanted = ready.min(possible);
-        let chosen = decide_victims(&future, victims, |load| places(load).len() >= wanted);
-        for slots in places(&without(&future, &chosen)).into_iter().take(wanted) {
-            hold_slots(sweep, load, &slots);
-        }
-        if self.may_get_slots(time, cluster, sweep) {
-            return vec![];
-        }
-        if chosen.is_empty() {
-            let more = possible.saturating_sub(ready.max(sweep.waiting().len()));
-            return self.request_trials(sweep, u32::try_from(more).unwrap_or(u32::MAX));
-        }
-        let by = sweep.id;
-        let commands = chosen
-            .iter()
-            .map(|victim| Command::Preempt { id: victim.id, by });
-        let pending = Pending {
-            preempts: true,
-            ..Pending::default()
-        };
-        vec![self.propose(commands.collect(), pending)]
+    /// Whether a running trial may be told to make way after a save. It shows that it saves by its first checkpoint.
+    pub(super) fn can_make_way(&self, sweep: &Sweep, trial: &Trial) -> bool {
+        // One that has saved its last epoch is about to end.
+        let has_more = |saved: &Checkpoint| saved.epoch < trial.target_epoch;
+        self.config.interrupts
+            && sweep.spec.resources.preemptible != Some(false)
+            && !is_server(&sweep.spec)
+            && trial.last_checkpoint().is_some_and(has_more)
     }
 
-    /// The number of trials that only wait for slots.
-    fn ready_trials(&self, time: Time, sweep: &Sweep) -> usize {
-        let is_ready = |number: &&u32| {
-            let start = self.not_before.get(&sweep.id_of(**number));
-            start.is_none_or(|start| *start <= time.now)
-                && !sweep.promoted_early().contains(*number)
-        };
-        sweep.waiting().iter().filter(is_ready).count() + usize::from(sweep.next_move().is_some())
+    /// The checkpoint must be in the log, too: it may have been refused, or still be on its way.
+    fn has_just_saved(&self, id: AttemptId, trial: &Trial) -> bool {
+        let both = self.saves.get(&id).zip(trial.last_checkpoint());
+        both.is_some_and(|(save, last)| save.step == last.step)
+    }
+
+    pub(super) fn record_save(&mut self, time: Time, id: AttemptId, step: u64) {
+        if self.config.interrupts {
+            let at = time.now;
+            self.saves.insert(id.without_member(), Save { step, at });
+        }
+    }
+
+    pub(super) fn forget_old_saves(&mut self, time: Time) {
+        self.saves
+            .retain(|_, save| time.now.since(save.at) < JUST_SAVED_MS);
     }
 
     /// Whether something is under way that changes how many slots the sweep lacks.
@@ -89,63 +188,6 @@ impl Leader {
             self.is_taken_back(time, *id) && cluster.workers().any(|worker| worker.has_attempt(*id))
         };
         self.pending.values().any(changes) || self.taken_back.keys().any(is_leaving)
-    }
-
-    /// The attempts that may be interrupted for a sweep, in the order of preference. Removes those from `future` that end anyway.
-    fn find_victims(
-        &self,
-        time: Time,
-        cluster: &Cluster,
-        urgent: &Sweep,
-        future: &mut Load,
-    ) -> Vec<Victim> {
-        let mut loads: BTreeMap<AttemptId, Load> = BTreeMap::new();
-        for (id, sweep, place) in cluster
-            .workers()
-            .flat_map(|worker| cluster.places_on(worker))
-        {
-            loads
-                .entry(id.without_member())
-                .or_default()
-                .add(&sweep.spec, &place);
-        }
-        let mut victims = Vec::new();
-        for (id, load) in loads {
-            let mut ends = self.pending.values().flat_map(|pending| &pending.ends);
-            let has_ended = ends.any(|(trial, _)| *trial == id.trial);
-            let trial = cluster
-                .current(id)
-                .filter(|trial| trial.stop_request.is_none() && !has_ended);
-            let (Some(sweep), Some(trial)) = (cluster.sweep(id.trial.sweep), trial) else {
-                future.subtract(&load);
-                continue;
-            };
-            let (priority, is_queued) = (
-                sweep.spec.resources.priority,
-                cluster.is_queued(sweep, trial),
-            );
-            if priority < urgent.spec.resources.priority
-                && let Some(lost_ms) = decide_loss(time.wall, sweep, trial, is_queued)
-            {
-                victims.push(Victim {
-                    id,
-                    load,
-                    is_queued,
-                    lost_ms,
-                    priority,
-                });
-            }
-        }
-        victims.sort_by_key(|v| {
-            (
-                !v.is_queued,
-                v.load.slots().len(),
-                v.lost_ms,
-                v.priority,
-                Reverse(v.id),
-            )
-        });
-        victims
     }
 }
 
@@ -174,30 +216,4 @@ fn decide_loss(now: WallMs, sweep: &Sweep, trial: &Trial, is_queued: bool) -> Op
         true => 0,
         false => since(saved.map_or(started, |saved| saved.written.max(started))),
     })
-}
-
-/// Takes victims from the start of the list until the load `is_enough`, and then leaves out those that are not needed for that.
-fn decide_victims(
-    load: &Load,
-    mut victims: Vec<Victim>,
-    is_enough: impl Fn(&Load) -> bool,
-) -> Vec<Victim> {
-    let counts: Vec<usize> = (0..victims.len()).collect();
-    let count = counts.partition_point(|count| !is_enough(&without(load, &victims[..*count])));
-    victims.truncate(count);
-    for index in (0..count).rev() {
-        let victim = victims.remove(index);
-        if !is_enough(&without(load, &victims)) {
-            victims.insert(index, victim);
-        }
-    }
-    victims
-}
-
-fn without(load: &Load, victims: &[Victim]) -> Load {
-    let mut load = load.clone();
-    victims
-        .iter()
-        .for_each(|victim| load.subtract(&victim.load));
-    load
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Pending, Time};
 use crate::cluster::{Cluster, Sweep, TrialState};
 use crate::id::{Now, SlotId, WorkerId};
-use crate::placement::{Load, Place, is_server};
+use crate::placement::is_server;
 
 /// A slot is kept free for a server that starts again within this time.
 const RESTART_MS_MAX: u64 = 5_000;
@@ -47,19 +47,4 @@ pub(super) fn crowding<'a>(
 /// Whether a trial that starts again at `start` is a server, and a slot stays reserved for it.
 pub(super) fn keeps_slot(sweep: &Sweep, time: Time, start: Now) -> bool {
     is_server(&sweep.spec) && start.since(time.now) <= RESTART_MS_MAX
-}
-
-/// Keeps other trials from these slots.
-pub(super) fn hold_slots(sweep: &Sweep, load: &mut Load, places: &[Place]) {
-    for place in places {
-        load.add(&sweep.spec, place);
-    }
-}
-
-/// Number of servers that run or wait for a slot; 0 if the trials are no servers. No fair share is smaller than that.
-pub(super) fn open_servers(sweep: &Sweep) -> usize {
-    match is_server(&sweep.spec) {
-        true => sweep.running().len() + sweep.waiting().len(),
-        false => 0,
-    }
 }

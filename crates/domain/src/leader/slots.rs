@@ -134,19 +134,14 @@ pub(super) fn start_command(id: AttemptId, places: Vec<Place>, time: Time) -> Co
 /// 6. the order of `free`, which begins with the fullest machine.
 ///
 /// - `free`: groups of free slots, each enough for one attempt.
-/// - `kept`: the number of groups that must be left.
 /// - `history`: the earlier attempts of the trial.
 pub(super) fn take_slots(
     cluster: &Cluster,
     spec: &Spec,
     load: &Load,
     free: &mut IntoIter<Vec<Place>>,
-    kept: usize,
     (history, crowding): (&[AttemptRecord], &Crowding),
 ) -> Option<Vec<Place>> {
-    if free.len() <= kept {
-        return None;
-    }
     if history.is_empty() && crowding.is_empty() {
         return free.next();
     }

@@ -31,6 +31,7 @@ impl Leader {
                 let last = cluster.current(*id).map(|trial| trial.last_checkpoint());
                 if last.is_some_and(|last| last.is_none_or(|last| last.step < checkpoint.step)) {
                     self.stalls.remove(&id.trial);
+                    self.record_save(time, *id, checkpoint.step);
                 }
             }
             WorkerEvent::Ended { id, end } if *end == AttemptEnd::Yielded => {

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::line::{Account, size};
 use super::{Leader, Time};
-use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, TrialState};
+use crate::cluster::{Cluster, StopRequest, Sweep, SweepState, Trial, TrialState};
 use crate::id::{SlotId, SweepId, TrialId, WorkerId};
 use crate::order::Unreachable;
-use crate::placement::{Busy, Load, Needs, Place, Skip};
+use crate::placement::{Busy, Load, Place, Skip};
 
 const WHEN_BUSY: &str = "wait, add a worker, or pause another sweep";
+const STARTS_SOON: &str = "a slot is free: it starts soon";
 
 impl Leader {
     /// Why a running sweep does not train: its workers have a problem, it downloads or prepares its data, or it gets no slot.
@@ -16,7 +18,7 @@ impl Leader {
         self.why_sweeps(cluster, [sweep]).remove(&sweep.id)
     }
 
-    /// [`Leader::why_sweep`] for many sweeps. Looks for slots only once for each kind of needs.
+    /// [`Leader::why_sweep`] for many sweeps. Looks for slots only once for each queue.
     pub fn why_sweeps<'a>(
         &self,
         cluster: &Cluster,
@@ -42,7 +44,7 @@ impl Leader {
             if !self.agenda.is_queued(id) || !sweep.running().is_empty() || starting.contains(&id) {
                 return None;
             }
-            let reason = by_needs.entry((Needs::of(&sweep.spec), keepers.get(&id)));
+            let reason = by_needs.entry((self.agenda.queue(id), keepers.get(&id)));
             let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
             Some((id, format!("waits: {}", reason.as_ref()?)))
         };
@@ -50,6 +52,35 @@ impl Leader {
             .into_iter()
             .filter(|sweep| sweep.state == SweepState::Running);
         running.filter_map(reason).collect()
+    }
+
+    /// All sweeps that want more slots, each with the reason why it waits, in the order of their next trials.
+    pub fn queue(&self, cluster: &Cluster) -> Vec<(SweepId, String)> {
+        let (_, mut lines) = self.holders(cluster);
+        for rank in self.agenda.fronts(usize::MAX) {
+            if let Some(account) = cluster.sweep(rank.sweep).map(Account::of) {
+                lines.add(&account, rank, self.agenda.usage.recent_use(&account));
+            }
+        }
+        let keepers: BTreeSet<SweepId> = self.reserved.values().copied().collect();
+        let load = self.load(cluster);
+        let (mut queue, mut by_needs) = (Vec::new(), BTreeMap::new());
+        while let Some(next) = lines.next()
+            && let Some(sweep) = cluster.sweep(next.sweep())
+        {
+            let members = usize::from(sweep.spec.resources.min_workers());
+            lines.serve(&next, size(&sweep.spec, members));
+            let reason = by_needs.entry((self.agenda.queue(sweep.id), keepers.get(&sweep.id)));
+            let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
+            let reason = reason.as_deref().unwrap_or(STARTS_SOON);
+            queue.push((sweep.id, reason.to_owned()));
+        }
+        queue
+    }
+
+    /// The idle slots that are kept, each with the sweep that waits for it.
+    pub fn reserved(&self) -> impl Iterator<Item = (SlotId, SweepId)> + '_ {
+        self.reserved.iter().map(|(slot, sweep)| (*slot, *sweep))
     }
 
     /// The sweeps that have running trials, and of those that wait with the same needs, the first one.
@@ -64,6 +95,14 @@ impl Leader {
         sweep: &Sweep,
         load: &Load,
     ) -> Option<String> {
+        let members = usize::from(sweep.spec.resources.min_workers());
+        if let Some((owner, limit)) = sweep.owner().zip(self.gpu_limit(sweep.owner()))
+            && self.members_allowed(cluster, sweep, 0) < members
+        {
+            return Some(format!(
+                "it would exceed the limit of GPUs of {owner}, which is {limit}; wait, or pause another sweep of {owner}"
+            ));
+        }
         let slots = sweep.spec.resources.slots;
         let full_disk = || {
             let mut workers = cluster
@@ -113,6 +152,14 @@ impl Leader {
                 "the free slots are kept for a larger trial of {name}; wait, add a worker, or let others go first with bonfire sweep pause {name}"
             )
         })
+    }
+
+    /// Names the sweep for which the latest attempt of a trial was interrupted.
+    fn why_interrupted(&self, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> Option<String> {
+        let other = self.made_way.get(&sweep.id_of(trial.number));
+        let other = other.and_then(|id| cluster.sweep(*id));
+        let made_way = |other: &Sweep| format!("made way for {} after a save", other.name);
+        other.map(made_way).or_else(|| sweep.why_preempted(trial))
     }
 
     /// Trials that a problem of their workers holds up, each with the cause and the remedy.
@@ -200,7 +247,7 @@ impl Leader {
                         reasons.push("moves to another worker".to_owned())
                     }
                     Some(StopRequest::Yield) => {
-                        reasons.extend(sweep.why_preempted(&trial));
+                        reasons.extend(self.why_interrupted(cluster, sweep, &trial));
                         reasons.push("saves and yields its slot".to_owned())
                     }
                     None => {}
@@ -210,21 +257,21 @@ impl Leader {
                 reasons.push("its sweep is paused".to_owned());
             }
             TrialState::Pending if sweep.parallel_left() == 0 => {
-                reasons.extend(sweep.why_preempted(&trial));
+                reasons.extend(self.why_interrupted(cluster, sweep, &trial));
                 let max = sweep.spec.parallel_max().unwrap_or(0);
                 reasons.push(format!(
                     "waits for another trial of its sweep to end, because search.limit.parallel is {max}; bonfire sweep edit changes that"
                 ));
             }
             TrialState::Pending => {
-                reasons.extend(sweep.why_preempted(&trial));
+                reasons.extend(self.why_interrupted(cluster, sweep, &trial));
                 if let Some(start) = self.not_before.get(&id).filter(|t| **t > time.now) {
                     let ms = start.since(time.now);
                     let last = trial.reason.as_deref().unwrap_or_default().to_owned();
                     reasons.push(format!("starts again in {ms} ms ({last})"));
                 }
                 let reason = self.why_no_slot(cluster, sweep, &self.load(cluster));
-                reasons.push(reason.unwrap_or_else(|| "a slot is free: it starts soon".to_owned()));
+                reasons.push(reason.unwrap_or_else(|| STARTS_SOON.to_owned()));
             }
             TrialState::Paused if trial.epochs() >= trial.target_epoch => {
                 let target = trial.target_epoch;

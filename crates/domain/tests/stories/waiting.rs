@@ -1,10 +1,13 @@
 //! Why sweeps wait, what happens with full disks, and which workers are listed as lost.
 
+use bonfire_domain::command::Command;
 use bonfire_domain::fault::AttemptEnd;
 use bonfire_domain::leader::Input;
 use bonfire_domain::order::{Unreachable, WorkerEvent, WorkerStatus};
-use bonfire_domain::{AttemptId, SweepId, WorkerId, view};
+use bonfire_domain::placement::PROGRAMS;
+use bonfire_domain::{AttemptId, SweepId, WorkerId, spec, view};
 
+use super::gpus;
 use super::programs::{join, program};
 use super::story::Story;
 use super::{SOBOL, noop};
@@ -65,7 +68,7 @@ fn a_trial_says_for_whom_the_free_slots_are_kept() {
     join(&mut story, 1, 4);
     submit(&mut story, "small", "");
     submit(&mut story, "long", "");
-    submit(&mut story, "big", "slots: 4");
+    submit(&mut story, "big", "slots: 4, priority: 1");
     story.end(1, 0, AttemptEnd::Yielded);
     let kept = "the free slots are kept for a larger trial of big; wait, add a worker, or let others go first with bonfire sweep pause big";
     assert_eq!(why_trial(&story), [kept]);
@@ -252,4 +255,68 @@ fn only_one_queued_trial_moves_for_an_idle_slot() {
     story.pass(600);
     story.pass(100);
     assert_eq!(story.text.matches("TakeBack").count(), 1, "{}", story.text);
+}
+
+/// Four GPUs and one slot for the CPU, of which Ann may have two GPUs.
+fn lab() -> Story {
+    let mut story = Story::new();
+    let mut info = gpus::worker(1, &["A"; 4].map(gpus::usable));
+    info.labels.insert(PROGRAMS.to_owned(), "yes".to_owned());
+    story.join_as(info, None);
+    story.lead(Input::GpuLimits([("ann".to_owned(), 2)].into()));
+    story
+}
+
+fn submit_as(story: &mut Story, who: &str, resources: &str) {
+    let text = program(&format!("resources: {{ {resources} }}"));
+    let command = Box::new(Command::CreateSweep {
+        request: story.index + 1,
+        name: format!("{who}-{}", story.index),
+        spec: spec::check(text.as_bytes(), &[]).unwrap().canonical(),
+        dataset: None,
+        at: story.time().wall,
+    });
+    let who = who.to_owned();
+    story.apply(None, vec![Command::By { who, command }]);
+}
+
+fn running_and_queue(story: &Story) -> (Vec<u32>, Vec<u32>) {
+    let running = story.cluster.sweeps().filter(|s| !s.running().is_empty());
+    let queue = story.leader.queue(&story.cluster).into_iter();
+    let queue = queue.map(|(sweep, _)| sweep.0).collect();
+    (running.map(|sweep| sweep.id.0).collect(), queue)
+}
+
+#[test]
+fn a_limit_of_gpus_holds_back_only_its_user_whose_large_job_is_not_overtaken() {
+    let mut story = lab();
+    for resources in ["gpu: 1", "gpu: 2", "gpu: 1", ""] {
+        submit_as(&mut story, "ann", resources);
+    }
+    submit_as(&mut story, "bob", "gpu: 1");
+    assert_eq!(running_and_queue(&story), (vec![0, 3, 4], vec![1, 2]));
+    let reason = "waits: it would exceed the limit of GPUs of ann, which is 2";
+    assert!(why(&story, 1).starts_with(reason), "{}", why(&story, 1));
+    let demands = story.leader.situation(&story.cluster).demands;
+    let members: Vec<usize> = demands.iter().map(|demand| demand.members).collect();
+    assert_eq!(members, [1], "pools are asked for no more than the limit");
+    story.end(1, 0, AttemptEnd::Reached);
+    assert_eq!(running_and_queue(&story), (vec![1, 3, 4], vec![2]));
+}
+
+#[test]
+fn cores_take_nothing_from_a_users_share_of_gpus() {
+    let mut story = lab();
+    submit_as(&mut story, "eve", "gpu: 4");
+    for (who, resources) in [
+        ("bob", ""),
+        ("bob", "gpu: 4"),
+        ("bob", "gpu: 4"),
+        ("cem", "gpu: 4"),
+    ] {
+        submit_as(&mut story, who, resources);
+    }
+    assert_eq!(running_and_queue(&story), (vec![0, 1], vec![2, 4, 3]));
+    story.end(1, 0, AttemptEnd::Reached);
+    assert_eq!(running_and_queue(&story), (vec![1, 2], vec![4, 3]));
 }

@@ -9,8 +9,8 @@ use crate::ability::Abilities;
 use crate::cluster::SWEEPS_READ;
 use crate::command::{Command, SweepAction};
 use crate::fault::{AttemptEnd, Failure, failed};
-use crate::id::{Now, WorkerId};
-use crate::leader::{Action, Input, Leader, LeaderConfig, Time};
+use crate::id::WorkerId;
+use crate::leader::{Action, Input, Leader, LeaderConfig};
 use crate::order::{SlotInfo, WorkerEvent, WorkerInfo, WorkerStatus};
 use crate::placement::PROGRAMS;
 use crate::suggest::Suggester;
@@ -40,6 +40,8 @@ struct Fleet {
     actions: VecDeque<Action>,
     /// Whether each decision is compared with that of a leader who gives all sweeps a turn.
     is_compared: bool,
+    /// Two users submit in turn.
+    submitted: usize,
 }
 
 impl Fleet {
@@ -57,6 +59,7 @@ impl Fleet {
             time,
             actions,
             is_compared,
+            submitted: 0,
         };
         for (number, devices) in (1..).zip(workers) {
             fleet.connect(number, devices, Abilities::ALL);
@@ -91,13 +94,14 @@ impl Fleet {
         let expected = self.is_compared.then(|| {
             let mut thorough = self.leader.clone();
             let agenda = &mut thorough.agenda;
-            agenda.update(cluster);
+            agenda.update(time, cluster);
             let open = cluster.sweeps().filter(|sweep| !sweep.state.is_terminal());
             let open: Vec<&Sweep> = open.collect();
             assert_eq!(agenda.entries.len(), open.len());
             for sweep in open {
                 let entry = agenda.remove(sweep.id).unwrap();
-                assert_eq!(entry, Entry::of(sweep, entry.rank.last_start));
+                let fresh = agenda.entry_of(sweep, entry.rank.turn, entry.ran_ms, entry.seen);
+                assert_eq!(entry, fresh);
                 agenda.insert(Entry {
                     is_active: true,
                     ..entry
@@ -156,7 +160,9 @@ impl Fleet {
             dataset: None,
             at: self.time.wall,
         };
-        self.apply(None, vec![command]);
+        let (who, command) = (format!("user{}", self.submitted % 2), Box::new(command));
+        self.submitted += 1;
+        self.apply(None, vec![Command::By { who, command }]);
     }
 
     /// Ends one of the attempts that have a slot.
@@ -205,6 +211,9 @@ fn work(workers: &[&[&str]], waiting_per_kind: usize) -> [u64; 4] {
             fleet.settle();
         }
     }
+    // The first tick after a submission stops the clock of a sweep that waits.
+    fleet.tick();
+    fleet.settle();
     let steps: [&dyn Fn(&mut Fleet); 4] = [
         &Fleet::tick,
         &|fleet| fleet.submit(&specs[0]),

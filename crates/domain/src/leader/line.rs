@@ -1,0 +1,244 @@
+//! The order in which trials get slots.
+//!
+//! Each user's trials form a line, the running ones too. Of the waiting trials with the highest priority, that with the fewest GPUs ahead
+//! of it in its own line goes next; among equals, that of the user with less recent use. Within a line, sweeps take turns in the same way,
+//! and short ones come first.
+//!
+//! Cores have lines of their own. This module knows nothing of workers or the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::cluster::Sweep;
+use crate::id::{LogIndex, SweepId};
+use crate::placement::{gpu_share, is_server};
+use crate::spec::Spec;
+
+/// Names a line.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Account {
+    owner: Option<Arc<str>>,
+    pub(super) on_gpus: bool,
+    /// Servers take nothing from the share of trials.
+    for_servers: bool,
+}
+
+/// Shares only decide within a class. The smaller one comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Class {
+    negated_priority: i32,
+    is_no_server: bool,
+}
+
+/// What the order uses of a sweep. Sweeps without slots stand in their line in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub(super) class: Class,
+    pub(super) has_slots: bool,
+    /// It has run for longer than a short job does.
+    pub(super) is_long: bool,
+    /// The log entry in which it was submitted, or last started a trial that it had not been forced to interrupt.
+    pub(super) turn: LogIndex,
+    pub(super) sweep: SweepId,
+}
+
+/// The order within a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Spot {
+    class: Class,
+    /// False for running trials that cannot make way.
+    is_movable: bool,
+    /// The size of the trials of its own sweep that are ahead of it.
+    in_sweep: u64,
+    is_long: bool,
+    is_waiting: bool,
+    turn: LogIndex,
+    sweep: SweepId,
+}
+
+/// Where a trial stands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    account: Account,
+    spot: Spot,
+    /// The size of the trials that are ahead of it in its line.
+    pub(super) ahead: u64,
+}
+
+/// A trial that has slots.
+pub(super) struct Running {
+    pub(super) account: Account,
+    pub(super) rank: Rank,
+    pub(super) is_movable: bool,
+    pub(super) size: u64,
+}
+
+#[derive(Debug, Default)]
+struct Line {
+    /// In their order, each with its size and that of those before it.
+    running: Vec<(Spot, u64)>,
+    /// The size of the trials that were given slots since the line was formed.
+    served: u64,
+    recent_use: u64,
+    /// The next trial of each sweep that was added.
+    waiting: BTreeSet<Spot>,
+}
+
+/// The lines of all users, during one decision.
+#[derive(Debug, Default)]
+pub(super) struct Lines {
+    lines: BTreeMap<Account, Line>,
+    /// The size of each sweep's running and served trials.
+    held: BTreeMap<SweepId, u64>,
+}
+
+impl Account {
+    pub(super) fn of(sweep: &Sweep) -> Account {
+        Account {
+            owner: sweep.owner.clone(),
+            on_gpus: gpu_share(&sweep.spec) > 0,
+            for_servers: is_server(&sweep.spec),
+        }
+    }
+}
+
+impl Class {
+    pub(super) fn of(spec: &Spec) -> Class {
+        Class {
+            negated_priority: -i32::from(spec.resources.priority),
+            is_no_server: !is_server(spec),
+        }
+    }
+}
+
+/// What a trial with this many members counts in its line: hundredths of GPUs, or else slots.
+pub(super) fn size(spec: &Spec, members: usize) -> u64 {
+    let each = match gpu_share(spec) {
+        0 => u64::from(spec.resources.slots.max(1)),
+        share => u64::from(share),
+    };
+    each.saturating_mul(members as u64)
+}
+
+impl Spot {
+    fn new(rank: Rank, in_sweep: u64, is_movable: bool, is_waiting: bool) -> Spot {
+        Spot {
+            class: rank.class,
+            is_movable,
+            in_sweep,
+            is_long: rank.is_long,
+            is_waiting,
+            turn: rank.turn,
+            sweep: rank.sweep,
+        }
+    }
+}
+
+impl Position {
+    pub(super) fn sweep(&self) -> SweepId {
+        self.spot.sweep
+    }
+
+    pub(super) fn class(&self) -> Class {
+        self.spot.class
+    }
+
+    /// Whether this running trial should make way for a waiting one. Ties never count, or the two would interrupt each other in turn.
+    pub(super) fn yields_to(&self, waiting: &Position) -> bool {
+        let (own, other) = (self.spot, waiting.spot);
+        if !own.is_movable || own.class != other.class {
+            return own.is_movable && own.class > other.class;
+        }
+        match self.account == waiting.account {
+            // A sweep's waiting trials are behind all its running ones, so it never interrupts itself.
+            true => (own.in_sweep, own.is_long) > (other.in_sweep, other.is_long),
+            false => self.account.on_gpus == waiting.account.on_gpus && self.ahead > waiting.ahead,
+        }
+    }
+}
+
+impl Line {
+    fn ahead_of(&self, spot: &Spot) -> u64 {
+        let count = self.running.partition_point(|(other, _)| other < spot);
+        self.served + self.running[..count].last().map_or(0, |(_, sum)| *sum)
+    }
+}
+
+impl Lines {
+    /// Forms the lines, and returns the position of each running trial. Those of a sweep must be in the order of their numbers.
+    pub(super) fn new(running: &[Running]) -> (Lines, Vec<Position>) {
+        let mut all = Lines::default();
+        let mut spots = Vec::with_capacity(running.len());
+        for is_movable in [false, true] {
+            let group = running.iter().enumerate();
+            for (index, trial) in group.filter(|(_, trial)| trial.is_movable == is_movable) {
+                let held = all.held.entry(trial.rank.sweep).or_default();
+                spots.push((Spot::new(trial.rank, *held, is_movable, false), index));
+                *held += trial.size;
+            }
+        }
+        spots.sort_unstable();
+        let mut positions = Vec::with_capacity(running.len());
+        for (spot, index) in spots {
+            let account = running[index].account.clone();
+            let line = all.lines.entry(account.clone()).or_default();
+            let ahead = line.running.last().map_or(0, |(_, sum)| *sum);
+            line.running.push((spot, ahead + running[index].size));
+            let position = Position {
+                account,
+                spot,
+                ahead,
+            };
+            positions.push((index, position));
+        }
+        positions.sort_unstable_by_key(|(index, _)| *index);
+        (all, positions.into_iter().map(|(_, one)| one).collect())
+    }
+
+    /// Where the next trial of a sweep stands.
+    pub(super) fn position(&self, account: &Account, rank: Rank) -> Position {
+        let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
+        let line = self.lines.get(account);
+        Position {
+            account: account.clone(),
+            spot,
+            ahead: line.map_or(0, |line| line.ahead_of(&spot)),
+        }
+    }
+
+    pub(super) fn held_by(&self, sweep: SweepId) -> u64 {
+        self.held.get(&sweep).copied().unwrap_or(0)
+    }
+
+    /// Lets the next trial of a sweep wait.
+    pub(super) fn add(&mut self, account: &Account, rank: Rank, recent_use: u64) {
+        let spot = Spot::new(rank, self.held_by(rank.sweep), true, true);
+        let line = self.lines.entry(account.clone()).or_default();
+        line.recent_use = recent_use;
+        line.waiting.insert(spot);
+    }
+
+    /// The waiting trial that goes next.
+    pub(super) fn next(&self) -> Option<Position> {
+        let firsts = self.lines.iter().filter_map(|(account, line)| {
+            let spot = *line.waiting.first()?;
+            let (ahead, recent_use) = (line.ahead_of(&spot), line.recent_use);
+            let key = (spot.class, ahead, recent_use, spot.turn, spot.sweep);
+            Some((key, account, spot))
+        });
+        let ((_, ahead, ..), account, spot) = firsts.min_by_key(|(key, ..)| *key)?;
+        Some(Position {
+            account: account.clone(),
+            spot,
+            ahead,
+        })
+    }
+
+    /// Takes a waiting trial out of its line. `size`: what its sweep has got in this turn.
+    pub(super) fn serve(&mut self, position: &Position, size: u64) {
+        let line = self.lines.entry(position.account.clone()).or_default();
+        line.waiting.remove(&position.spot);
+        line.served += size;
+        *self.held.entry(position.sweep()).or_default() += size;
+    }
+}
