@@ -35,7 +35,7 @@ pub use model::{
     RolloutCommand, Serve,
 };
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
-pub use sim::Sim;
+pub use sim::{Sim, Trace};
 pub use spec::SpecArgs;
 pub use sweep::{
     Cancel, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep,
@@ -269,6 +269,9 @@ pub enum Command {
     /// An executor process of a worker, started by it
     #[command(hide = true)]
     Executor,
+    /// Schedule the jobs of a real cluster on a simulated clock, for scripts/trace.sh
+    #[command(hide = true)]
+    Trace(Trace),
 }
 
 #[derive(Clone, Debug, Args)]

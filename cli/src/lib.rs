@@ -134,6 +134,7 @@ async fn dispatch(cli: &Cli) -> Outcome {
         Command::Token(command) => fleet::token::run(global, command).await,
         Command::Init(args) => sweep::init::init(args),
         Command::Sim(args) => sweep::sim::sim(args),
+        Command::Trace(args) => sweep::sim::trace(args),
         Command::Schema(args) => apply::schema(args),
         Command::Completions { shell } => {
             let mut script = Vec::new();

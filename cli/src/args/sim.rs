@@ -38,6 +38,18 @@ pub struct Sim {
     pub mtbf: Option<Millis>,
 }
 
+#[derive(Clone, Debug, Args)]
+pub struct Trace {
+    /// The jobs (CSV)
+    pub slice: PathBuf,
+    /// Number of machines with 8 GPUs
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=u64::from(WORKERS_MAX)))]
+    pub machines: u64,
+    /// No trial makes way for another one
+    #[arg(long)]
+    pub no_interruptions: bool,
+}
+
 fn parse_mtbf(text: &str) -> Result<Millis, String> {
     let mtbf: Millis = text.parse()?;
     if mtbf.0 < MTBF_MS_MIN {

@@ -4,7 +4,7 @@ use bonfire_client::{Error, text};
 use bonfire_data::read_table;
 use bonfire_sim::{Columns, FleetSetting, SimDocument, TableFleet, TableProblem};
 
-use crate::args::Sim;
+use crate::args::{Sim, Trace};
 use crate::output::errors::{Exit, Outcome};
 use crate::output::leaderboard::{BEST_MAX, leaderboard};
 use crate::output::progress::Transfer;
@@ -25,6 +25,18 @@ pub fn sim(args: &Sim) -> Outcome {
         "completed" => Ok(Exit::Done),
         _ => Ok(Exit::Failed),
     }
+}
+
+/// Prints the schedule of a trace.
+///
+/// # Errors
+/// Exit 2 if the file cannot be read or is invalid.
+pub fn trace(args: &Trace) -> Outcome {
+    let invalid = |problem: String| Error::invalid(format!("{}: {problem}", args.slice.display()));
+    let csv = std::fs::read_to_string(&args.slice).map_err(|error| invalid(error.to_string()))?;
+    let schedule = bonfire_sim::schedule_trace(&csv, args.machines, !args.no_interruptions);
+    crate::output::print(&schedule.map_err(|error| invalid(error.to_string()))?);
+    Ok(Exit::Done)
 }
 
 fn simulate(args: &Sim) -> Result<SimDocument, Error> {

@@ -2,6 +2,7 @@
 
 mod deployments;
 mod fleet;
+mod lab;
 mod limits;
 mod pools;
 mod requirements;
