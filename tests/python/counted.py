@@ -35,7 +35,7 @@ class CountedWorker(Relay):
         try:
             is_download = source.getpeername()[1] == self.port
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while data := source.recv(1 << 18):
+            while data := source.recv(int(min(self.rate or 1 << 18, 1 << 18))):
                 with self.lock:
                     self.downloaded += len(data) * is_download
                     self.uploaded += len(data) * (not is_download)

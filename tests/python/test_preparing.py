@@ -2,6 +2,7 @@
 
 import json
 import random
+import shutil
 import subprocess
 from contextlib import contextmanager
 
@@ -12,14 +13,17 @@ from tiny_networks import picture
 from waiting import wait_until
 
 # With this many bytes in a second, a download outlasts the test.
-SLOW = 100_000
+SLOW = 4_000
 TABLE = {
     "data": {"dataset": "rows", "label": "y", "batch": 512, "image": {"column": "image", "shape": [1, 32, 32]}},
     "task": "classification",
     "model": {"kind": "linear"},
     "train": {"epochs": 1},
 }
-PHOTOGRAPHS = {**TABLE, "data": {"dataset": "photos", "label": "label", "batch": 32, "image": {"column": "image", "size": 16}}}
+PHOTOGRAPHS = {
+    **TABLE,
+    "data": {"dataset": "photos", "label": "label", "batch": 32, "image": {"column": "image", "size": 16}},
+}
 
 
 @pytest.fixture
@@ -28,7 +32,7 @@ def fleet(tmp_path):
         yield running
 
 
-def add_table(fleet, rows=4000):
+def add_table(fleet, rows=1000):
     """Returns the size of the prepared rows."""
     size = write_images(fleet.folder / "rows.parquet", rows, 32)
     fleet.run("dataset", "add", str(fleet.folder / "rows.parquet"))
@@ -43,15 +47,14 @@ def add_photographs(fleet, name, count, padding):
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(picture(number % 30) + numbers.randbytes(padding))
     fleet.run("dataset", "add", str(fleet.folder / name))
-    for file in (fleet.folder / name).glob("*/*"):
-        file.unlink()
+    shutil.rmtree(fleet.folder / name)
 
 
 def start_workers(fleet, *names, rate=None):
     workers = [fleet.counted_worker(name) for name in names]
     for worker in workers:
         worker.rate = rate
-    wait_until(lambda: set(names) <= {one["name"] for one in fleet.show("fleet", "status")["workers"]})
+    wait_until(lambda: set(names) <= {one["worker"] for one in fleet.show("fleet", "status")["workers"]})
     return workers
 
 
@@ -110,7 +113,7 @@ def test_images_of_several_workers_give_the_weights_of_one(fleet):
     workers = start_workers(fleet, "a", "b", rate=SLOW)
     sweep = fleet.submit(on_workers(spec, 2))
     assert wait_for(fleet, sweep, "decoding_images", lambda one: one["total"])["total"] == 2
-    wait_until(lambda: all(worker.downloaded > SLOW for worker in workers))
+    wait_until(lambda: all(worker.downloaded > 5 * SLOW for worker in workers))
     for worker in workers:
         worker.rate = None
     together = fleet.finish(sweep)
@@ -133,14 +136,18 @@ def stored(fleet, text=b""):
 
 
 def test_gc_frees_what_only_deleted_sweeps_need(fleet):
-    size = add_table(fleet, 500)
+    size = 5000 * 3 * 4  # two features and the label
+    (fleet.folder / "rows.csv").write_text("a,b,y\n" + "".join(f"{n / 7},{n % 97 / 9},c{n % 2}\n" for n in range(5000)))
+    fleet.run("dataset", "add", str(fleet.folder / "rows.csv"))
     start_workers(fleet, "a")
     sweeps = []
     for seed in range(3):
-        sweeps.append(fleet.submit({**TABLE, "data": {**TABLE["data"], "split": {"seed": seed}}}))
+        sweeps.append(
+            fleet.submit({**TABLE, "data": {"dataset": "rows", "label": "y", "batch": 2048, "split": {"seed": seed}}})
+        )
         fleet.finish(sweeps[-1])
     kept, registered, unused = sweeps
-    fleet.run("model", "register", f"{registered}/0", "--name", "model")
+    fleet.run("model", "register", f"{registered}/0", "model")
     programs = {}
     for word in "first", "second":
         programs[word] = fleet.submit({"command": ["sh", "-c", f"echo {word}-$((6 * 7)); echo loss=1"]})
@@ -150,9 +157,9 @@ def test_gc_frees_what_only_deleted_sweeps_need(fleet):
     for sweep in registered, unused, programs["first"]:
         fleet.run("sweep", "delete", sweep)
     planned = fleet.show("gc", "--dry-run")
-    assert planned["prepared_bytes"] >= size and planned["prepared_bytes"] < 1.1 * size and planned["report_bytes"] > 0
+    assert planned["prepared_bytes"] == size and planned["report_bytes"] > 0
     assert fleet.show("gc") == planned
-    wait_until(lambda: stored(fleet) < before - 0.9 * size and not stored(fleet, b"first-42"))
+    wait_until(lambda: stored(fleet) < before - size / 2 and not stored(fleet, b"first-42"))
     assert fleet.run("trial", "logs", f"{programs['second']}/0") == logs
     fleet.run("explain", "model")
 

@@ -85,13 +85,13 @@ def test_a_new_leader_only_repeats_work(fleet):
 
 
 def test_the_download_of_a_checkpoint_is_shown(fleet):
-    add_table(fleet, 500)
+    add_table(fleet, 200)
     (first,) = start_workers(fleet, "a")
     fleet.hold.at(2)
     sweep = fleet.submit({**TABLE, "model": {"kind": "mlp", "hidden": [512]}, "train": {"epochs": 4}})
     wait_until(fleet.hold.is_reached)
     first.stop()
-    (second,) = start_workers(fleet, "b", rate=5 * SLOW)
+    (second,) = start_workers(fleet, "b", rate=500_000)
     loading = wait_for(fleet, sweep, "downloading_checkpoint", lambda one: one["done"] > 0)
     assert loading["total"] > 512 * 1024 * 4
     second.rate = None

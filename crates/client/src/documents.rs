@@ -9,8 +9,8 @@ use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::select::SelectError;
 use bonfire_domain::spec::{Spec, check};
 use bonfire_domain::view::{
-    self, AttemptDocument, CheckpointDocument, DatasetDocument, SweepDocument, SweepRow,
-    TrialDocument,
+    self, AttemptDocument, CheckpointDocument, DatasetDocument, LoadingDocument, SweepDocument,
+    SweepRow, TrialDocument,
 };
 use bonfire_domain::{Digest, WallMs};
 use bonfire_proto::client::{ClientError, Fleet, Watch};
@@ -56,6 +56,8 @@ pub struct WhyDocument {
     pub trial: String,
     pub state: String,
     pub reasons: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub loading: Vec<LoadingDocument>,
     pub attempts: Vec<AttemptDocument>,
 }
 
