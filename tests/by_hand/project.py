@@ -81,7 +81,8 @@ def script(case: Case) -> str:
         *["if toy.RANK == 0:", """    toy.write(f"{out}/config.json", json.dumps({"lr": sys.argv[1]}).encode())"""],
         *['writer = toy.SummaryWriter("runs") if toy.RANK == 0 else None'] * (habits.reports == "tensorboard"),
     ]
-    lines += ['if not state["epoch"]:', "    save(state)"] * habits.saves_untrained
+    # No process may save while another one still looks for a checkpoint.
+    lines += ['if not state["epoch"]:', "    toy.gather(None)", "    save(state)"] * habits.saves_untrained
     loop = [f'for epoch in range(state["epoch"] + 1, {habits.epochs + 1}):', *indent(epoch(habits))]
     if habits.sigterm == "saves" and habits.saves != "final":
         rescue = ['if state["epoch"]:', '    toy.note("rescues", epoch=state["epoch"])', "    save(state)", "raise"]

@@ -66,7 +66,10 @@ class Comparison:
     def problems(self) -> Problems:
         yield from self.check_state()
         yield from self.check_starts()
-        yield from self.check_value()
+        # Without epochs in its event files, a continued script has them counted from the label of its checkpoint.
+        counts_on = self.habits.reports == "tensorboard" and not self.habits.epoch_scalar and len(self.starts) > 1
+        if not (counts_on and self.is_order_unclear()):
+            yield from self.check_value()
         if not self.is_order_unclear():
             yield from self.check_checkpoints()
             yield from self.check_best_weights()
