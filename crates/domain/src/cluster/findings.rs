@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Sweep, Trial};
+use crate::checkpoint::Checkpoint;
 use crate::id::AttemptId;
 use crate::order::FirstEpoch;
 
@@ -57,7 +58,9 @@ impl Sweep {
         if self.spec.program.is_none() {
             return FirstEpoch::One;
         }
-        if let Some(from) = trial.last_checkpoint() {
+        // A checkpoint from before the first report does not show how its program counts.
+        let is_trained = |from: &&Checkpoint| from.epoch > 0 || from.value.is_some();
+        if let Some(from) = trial.last_checkpoint().filter(is_trained) {
             let author = parent_at(trial, from.step).unwrap_or(trial.number);
             return match from_zero.contains(&author) {
                 true => FirstEpoch::Zero,

@@ -23,6 +23,8 @@ pub struct ReportedPosition {
     offset: u64,
     /// The step and the epoch of the last value of the objective.
     evaluated: Option<(u64, f64)>,
+    /// The step of a checkpoint without a value. The value of the next epoch needs a later one, for its own checkpoint.
+    pub taken: Option<u64>,
 }
 
 impl ReportedPosition {
@@ -48,6 +50,13 @@ impl ReportedPosition {
             && line.epoch.is_some_and(|epoch| epoch >= last_epoch + 1.0)
         {
             self.offset = last_step + u64::from(*step == 0);
+        }
+        let last_epoch = self.evaluated.map_or(0.0, |(_, epoch)| epoch);
+        if has_value
+            && line.epoch.is_some_and(|epoch| epoch >= last_epoch + 1.0)
+            && let Some(taken) = self.taken.take()
+        {
+            self.offset = self.offset.max((taken + 1).saturating_sub(*step));
         }
         *step = step.saturating_add(self.offset);
         if has_value {
@@ -182,6 +191,25 @@ mod tests {
             line.step.unwrap()
         });
         assert_eq!(steps, [50, 99, 149, 198, 297, 297]);
+    }
+
+    #[test]
+    fn a_checkpoint_without_a_value_does_not_take_the_step_of_the_next_one() {
+        let mut position = ReportedPosition {
+            taken: Some(1),
+            ..ReportedPosition::default()
+        };
+        let steps = [0, 1, 2].map(|step| {
+            let mut line = MetricsLine {
+                epoch: Some(step as f64 + 1.0),
+                step: Some(step),
+                metrics: vec![("loss".to_owned(), 0.5)],
+                ..MetricsLine::default()
+            };
+            position.continue_steps(&mut line, "loss");
+            line.step.unwrap()
+        });
+        assert_eq!(steps, [2, 3, 4]);
     }
 
     #[test]

@@ -185,7 +185,7 @@ impl Run<'_> {
                     && !self.position.has_step_zero
                     && watched.evaluated.is_none_or(|at| at.step > 0) =>
             {
-                watched.saved_step = Some(0);
+                (watched.saved_step, self.position.taken) = (Some(0), Some(0));
                 let at = Position {
                     step: 0,
                     epoch: 0,
@@ -213,6 +213,7 @@ impl Run<'_> {
             self.position.step = self.position.step.max(used + 1);
         }
         watched.saved_step = Some(self.position.step);
+        self.position.taken = watched.saved_step;
         Some((self.current_position(), None))
     }
 
