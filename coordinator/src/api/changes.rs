@@ -131,8 +131,14 @@ async fn take_all(
             }
             for (stored, spec) in plan.specs {
                 let fleet = (&context.app, &context.pools);
+                let limits = spec.limits;
+                let kept = context
+                    .app
+                    .read_local(move |view| view.leader?.why_limits_stay(view.cluster, id, limits));
+                let kept = kept.await?;
                 let admitted = admit(fleet, spec, Stage::Changed(stored), dataset).await?;
                 let mut warnings = admitted.map_err(CommandError::Problems)?.notices.warnings;
+                warnings.extend(kept);
                 warnings.retain(|warning| !changed.warnings.contains(warning));
                 changed.warnings.extend(warnings);
             }

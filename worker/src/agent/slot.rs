@@ -122,6 +122,8 @@ struct CurrentAttempt {
     id: AttemptId,
     limits: Limits,
     started: Instant,
+    /// Set while it waits for other members, which may still be downloading. That does not count towards its time limit.
+    waits_since: Option<Instant>,
     last_progress: Instant,
     /// Set if the attempt was told to end: whether it may write a checkpoint first.
     requested_end: Option<bool>,
@@ -321,6 +323,7 @@ impl SlotState {
                     id: begin.order.id,
                     limits,
                     started: now,
+                    waits_since: None,
                     last_progress: now,
                     requested_end: None,
                     last_busy: now,
@@ -354,6 +357,7 @@ impl SlotState {
                 self.select_gpu(job.gpu.as_ref());
                 self.preparing = Some(job.key);
             }
+            (ExecutorOrder::Meet(_), Some(current)) => current.stop_waiting(),
             (ExecutorOrder::End { save }, Some(current)) => {
                 current.requested_end = Some(current.requested_end.unwrap_or(true) && *save);
             }

@@ -6,9 +6,9 @@ use super::{Action, Leader};
 use crate::ability::RAISED_LIMITS;
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, WorkerState};
 use crate::command::Admission;
-use crate::id::{AttemptId, SlotId, WorkerId};
+use crate::id::{AttemptId, SlotId, SweepId, WorkerId};
 use crate::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
-use crate::spec::{hidden_address, with_notify_address};
+use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
 
 /// The order to start an attempt; `None` if the attempt is outdated.
 pub(super) fn start(cluster: &Cluster, slot: SlotId, id: AttemptId) -> Option<Action> {
@@ -54,6 +54,33 @@ pub(super) fn stop(cluster: &Cluster, id: AttemptId, save: bool) -> Order {
 }
 
 impl Leader {
+    /// Warns if running trials of a sweep would not take these limits from an edit.
+    pub fn why_limits_stay(
+        &self,
+        cluster: &Cluster,
+        id: SweepId,
+        new: AttemptLimits,
+    ) -> Option<String> {
+        let old = cluster.sweep(id)?.spec.limits;
+        let runs_it =
+            |worker: &&WorkerState| worker.attempts().any(|(_, one)| one.trial.sweep == id);
+        let mut workers = cluster.workers().filter(runs_it).peekable();
+        workers.peek().filter(|_| new != old)?;
+        let ms = |limit: Option<Millis>| limit.map_or(u64::MAX, |limit| limit.0);
+        if ms(new.time) < ms(old.time) || ms(new.no_progress) < ms(old.no_progress) {
+            return Some(
+                "a lower limit applies from the next start of a trial; running trials keep theirs"
+                    .to_owned(),
+            );
+        }
+        let older = workers.find(|worker| !self.abilities()(worker.id()).has(RAISED_LIMITS))?;
+        Some(format!(
+            "running trials on {} keep their old limits, because that worker is an older version of bonfire; \
+             to apply the new ones, pause the sweep and resume it",
+            older.info.name
+        ))
+    }
+
     /// Tells the attempts on a worker the limits of their sweeps, if those were edited. A worker does not say which limits it has, so each
     /// heartbeat is answered with these orders.
     pub(super) fn raise_limits(&self, cluster: &Cluster, worker: &WorkerState) -> Vec<Action> {

@@ -6,7 +6,8 @@ use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{Failure, failed};
 use bonfire_domain::order::WorkerEvent;
-use bonfire_domain::{Attempt, AttemptId, Digest, SweepId, TrialId, WallMs, WorkerId};
+use bonfire_domain::placement::Place;
+use bonfire_domain::{Attempt, AttemptId, Digest, Slot, SweepId, TrialId, WallMs, WorkerId};
 
 pub fn examples() -> Vec<(&'static str, Command)> {
     let at = WallMs(1_700_000_000_123);
@@ -51,6 +52,10 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         epoch,
         value,
     };
+    let places = vec![Place {
+        worker: WorkerId(0xfeed),
+        slots: vec![Slot(4), Slot(12)],
+    }];
     let end = failed(Failure::Command, "exit code 1");
     vec![
         ("postpone-event", postponed),
@@ -74,5 +79,10 @@ pub fn examples() -> Vec<(&'static str, Command)> {
             },
         ),
         ("fail-member", Command::FailMember { id, end, at }),
+        (
+            "start-scattered",
+            Command::StartScattered { id, places, at },
+        ),
+        ("stop-clock", Command::StopClock { sweep, at }),
     ]
 }

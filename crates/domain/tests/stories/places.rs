@@ -192,9 +192,14 @@ fn edited_limits_are_sent_again_with_each_heartbeat() {
     for (number, orders) in [(1, 2), (OLD, 0)] {
         let mut story = Story::new();
         join(&mut story, number, "");
-        submit(&mut story, "slots: 1");
+        story.submit(&(job(0, "slots: 1") + "limits: { time: 1m }"));
         let set = [("limits.time".to_owned(), "1h".to_owned())];
         let edit = plan_edit(story.cluster.sweep(SweepId(0)).unwrap(), &set).unwrap();
+        let limits = Spec::from_canonical(&edit.spec).unwrap().limits;
+        let warning = story
+            .leader
+            .why_limits_stay(&story.cluster, SweepId(0), limits);
+        assert_eq!(warning.is_some(), number == OLD, "{warning:?}");
         let command = edit.command(SweepId(0), String::new(), story.time().wall);
         story.apply(None, vec![command]);
         let (worker, status) = (WorkerId(number), WorkerStatus::default());

@@ -113,6 +113,7 @@ impl SlotState {
         let ending = &mut current.ending;
         match message {
             ExecutorMessage::Started { .. } => ending.has_started = true,
+            ExecutorMessage::Listening { .. } => current.waits_since = Some(Instant::now()),
             ExecutorMessage::Storing(true) => ending.storing += 1,
             ExecutorMessage::Storing(false) => ending.storing = ending.storing.saturating_sub(1),
             // To wait for space is no progress.

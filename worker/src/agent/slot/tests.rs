@@ -42,6 +42,7 @@ fn process_that_was_killed_gets_no_further_attempt() {
         limits: Limits::default(),
         ending: super::force::Ending::default(),
         started: Instant::now(),
+        waits_since: None,
         last_progress: Instant::now(),
         requested_end: None,
         last_busy: Instant::now(),

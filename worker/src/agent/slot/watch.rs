@@ -8,7 +8,7 @@ use bonfire_domain::spec::{AttemptLimits, Millis};
 use bonfire_domain::stacks::{ProcessStack, describe};
 
 use super::cause::KillReason;
-use super::{Limits, SlotEvent, SlotOrder, SlotState};
+use super::{CurrentAttempt, Limits, SlotEvent, SlotOrder, SlotState};
 use crate::agent::python::stacks::collect_stacks;
 use crate::machine::clock;
 use crate::machine::process::memory;
@@ -64,6 +64,15 @@ impl Limits {
     }
 }
 
+impl CurrentAttempt {
+    /// All members are ready, so the time counts again.
+    pub(super) fn stop_waiting(&mut self) {
+        if let Some(since) = self.waits_since.take() {
+            self.started += since.elapsed();
+        }
+    }
+}
+
 impl SlotState {
     /// Measures what the attempt uses, and ends it if it has reached a limit.
     pub(super) async fn check_limits(&mut self, is_agent_busy: bool) {
@@ -114,7 +123,7 @@ impl SlotState {
             .is_some_and(|limit| self.memory > limit)
         {
             KillReason::Memory
-        } else if is_over(current.limits.time, current.started) {
+        } else if current.waits_since.is_none() && is_over(current.limits.time, current.started) {
             KillReason::TimeLimit
         } else if is_over(
             current.limits.no_progress,
