@@ -4,7 +4,7 @@ import json
 import random
 import shutil
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -128,10 +128,8 @@ def stored(fleet, text=b""):
     data = fleet.folder / str(fleet.running.ports[0])
     size = 0
     for file in [*data.glob("blobs/*"), *data.glob("tracker/*")]:
-        try:
+        with suppress(FileNotFoundError):
             size += len(content) if text in (content := file.read_bytes()) else 0
-        except OSError:
-            pass  # just deleted
     return size
 
 

@@ -4,7 +4,6 @@ import os
 import signal
 
 import pytest
-
 import tiny_networks
 from counted import counted_fleet
 from test_preparing import PHOTOGRAPHS, SLOW, TABLE, add_photographs, add_table, on_workers, start_workers, wait_for
@@ -97,3 +96,13 @@ def test_the_download_of_a_checkpoint_is_shown(fleet):
     second.rate = None
     fleet.hold.release()
     fleet.finish(sweep)
+
+
+def test_workers_of_a_released_coordinator_prepare_without_leases(tmp_path, monkeypatch):
+    if not (released := os.environ.get("BONFIRE_RELEASED")):
+        pytest.skip("BONFIRE_RELEASED names no binary")
+    monkeypatch.setattr("coordinators.BONFIRE", released)
+    with counted_fleet(tmp_path) as fleet:
+        add_photographs(fleet, "photos", 80, 0)
+        start_workers(fleet, "a", "b")
+        fleet.finish(fleet.submit(on_workers(PHOTOGRAPHS, 2)))
