@@ -228,7 +228,7 @@ def _walk(
         entry = entries.pop(path)  # it grows by what `stat` finds
         if not path.endswith(b"/"):
             yield path, entry
-        elif entry.name != b".bonfire" and path[: len(fixed)] == fixed[: len(path)]:
+        elif entry.name != b"bonfire-data" and path[: len(fixed)] == fixed[: len(path)]:
             yield from _walk(entry.path, path, fixed)
 
 

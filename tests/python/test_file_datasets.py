@@ -47,6 +47,7 @@ def test_files_come_back_unchanged_and_only_changes_are_read(server, tmp_path):
     files = {"cat/1.jpg": b"one", "cat.txt": b"two", ".hidden/_a": b"", "ü \n*\\<b>": b"odd", "gone": b"old"}
     files["large.bin"] = os.urandom(17 << 20)
     write(folder, files)
+    write(folder, {"bonfire-data/token": b"secret"})
     (folder / "kitten").symlink_to("cat")
     os.mkfifo(folder / "pipe")
     files["kitten/1.jpg"] = b"one"

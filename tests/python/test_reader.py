@@ -138,7 +138,7 @@ def test_parquet_gives_the_rows_of_pyarrow_and_decodes_a_group_about_once(tmp_pa
 
 def test_files_are_sorted_by_path_and_labelled_by_folder(tmp_path, capsys):
     paths = ["t/a-b/1.jpg", "t/a/.2.jpg", "t/a/deep/c/3.jpg", "v/c/4.jpg"]
-    for path in [*paths, "t/a/5.txt", "t/.bonfire/6.jpg"]:
+    for path in [*paths, "t/a/5.txt", "t/bonfire-data/6.jpg"]:
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(path * (path != paths[1]))
     train = bonfire.Dataset("t/*.jpg", local=tmp_path)

@@ -156,6 +156,9 @@ def test_files_of_azure(server, monkeypatch):
             monkeypatch.setenv("AZURE_STORAGE_USE_EMULATOR", "true")
             monkeypatch.setenv("AZURITE_BLOB_STORAGE_URL", url)
             server.run("dataset", "add", "az://shop/sales/**/*.csv", "--name", "azure")
+            monkeypatch.setenv("XDG_CACHE_HOME", str(server.folder))
+            unchanged = ["dataset", "add", "--as-files", "az://shop/sales", "--name", "azure-files", "-o", "json"]
+            assert [json.loads(server.run(*unchanged))["read"]["files"] for _ in range(2)] == [2, 0]
         finally:
             process.kill()
     shutil.rmtree(folder)

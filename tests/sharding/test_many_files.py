@@ -67,7 +67,7 @@ def test_many_small_files(images, tmp_path):
 
         for label in 1, 500:
             (images / f"n{label:08}" / "new.png").write_bytes(png(CLASSES + label))
-        # A new file under the old name. That changes the status of the other links of this class, so they are read, too.
+        # This changes the status of the other links to the old file, so they are read, too.
         changed = images / "n00000900" / "first.png"
         changed.unlink()
         changed.write_bytes(png(2 * CLASSES))

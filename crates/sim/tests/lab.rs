@@ -175,8 +175,8 @@ fn jobs_that_seem_short_use_kept_gpus_only_beside_a_long_one() {
 
 #[test]
 fn a_large_job_does_not_starve_although_its_user_has_had_more_than_the_others() {
-    // One user leaves the machine empty for a moment now and then, and two never do.
-    for (others, waits_max_s) in [(1, 6 * HOUR), (2, DAY + 4 * HOUR)] {
+    // One other user leaves the machine empty for a moment now and then, and two never do.
+    for others in [1, 2] {
         let tune = search("none", 1_000);
         let mut jobs = vec![
             job("ann", 0, 5 * DAY, "gpu: 8", ""),
@@ -185,8 +185,13 @@ fn a_large_job_does_not_starve_although_its_user_has_had_more_than_the_others() 
             job("cem", DAY, HOUR + 1, "gpu: 1", &tune),
         ];
         jobs.truncate(2 + others);
-        let start = first_start(&run_lab(&jobs, 1, false, 7 * DAY), 1);
-        assert!(start <= 5 * DAY + waits_max_s, "{others}: {start}");
+        let runs = run_lab(&jobs, 1, false, 6 * DAY + 6 * HOUR);
+        let start = first_start(&runs, 1);
+        assert!(start <= 6 * DAY + 3 * HOUR, "{others}: {start}");
+        if others == 1 {
+            let used = gpus(&runs, &(0..3), &(5 * DAY..6 * DAY));
+            assert!(used > 7.5, "{used}");
+        }
     }
 }
 

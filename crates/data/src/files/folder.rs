@@ -10,8 +10,8 @@ use super::{Listed, Source, stamp};
 use crate::error::DataError;
 use crate::source::counted;
 
-/// The default data directory, which changes during an import.
-pub const OWN_FOLDER: &str = ".bonfire";
+/// The default data directory, which has the token of a fleet, and changes during an import.
+pub const OWN_FOLDER: &str = "bonfire-data";
 /// The steps of the times of files: usually, and on file systems that store only seconds.
 const TICK: Duration = Duration::from_millis(20);
 const COARSE_TICK: Duration = Duration::from_secs(2);

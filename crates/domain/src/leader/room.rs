@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::line::{Account, Lines, Position, Running, size};
+use super::line::{Account, Class, Lines, Position, Running, size};
 use super::round::Round;
 use super::{Leader, Pending};
 use crate::cluster::{Cluster, Sweep, Trial, WorkerState};
@@ -128,10 +128,19 @@ impl<'a> Round<'a> {
         let Some(wait) = kept.wait else {
             return true;
         };
+        // It has lost its slots to a user with less recent use. Such users get all of them: with one at a time they would never catch up.
+        let usage = &self.leader.agenda.usage;
+        let recent_use = |sweep: &Sweep| usage.recent_use(&Account::of(sweep));
+        if self.could_start.contains(&kept.sweep.id)
+            && Class::of(&sweep.spec) == Class::of(&kept.sweep.spec)
+            && recent_use(sweep) < recent_use(kept.sweep)
+        {
+            return false;
+        }
         let (now, limit) = (self.time.wall.0, sweep.spec.limits.time);
         let ends_in_time = limit.is_some_and(|limit| now.saturating_add(limit.0) <= wait.until.0);
         // Most jobs have no useful limit. The guess is only trusted beside a long job, so short ones alone cannot keep the slots busy.
-        let seems_to = wait.seems_long && self.leader.agenda.usage.seems_short(sweep);
+        let seems_to = wait.seems_long && usage.seems_short(sweep);
         is_server(&sweep.spec) || !(ends_in_time || seems_to)
     }
 

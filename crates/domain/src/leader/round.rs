@@ -22,16 +22,12 @@ use crate::placement::{Load, Place, Skip};
 const WAYS_MAX: usize = 32;
 /// Trials that are ahead in the order may take reserved slots, but only for this many lengths of a short job: by default a day.
 const PATIENCE: u64 = 48;
-/// And only this many times when all of them were free.
-const PASSED_MAX: u32 = 3;
 
 /// The sweep with the first reservation of GPUs, or of cores.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Keeper {
     pub(super) sweep: SweepId,
     since: Now,
-    /// How often it could have started, and others did instead.
-    passed: u32,
 }
 
 /// How the turn of a sweep has ended.
@@ -55,6 +51,8 @@ pub(super) struct Round<'a> {
     pub(super) ways_left: usize,
     /// The commands that interrupt trials.
     pub(super) stops: Vec<Command>,
+    /// The keepers that could start if nobody were ahead of them.
+    pub(super) could_start: BTreeSet<SweepId>,
     /// A single sweep needs no order, and nobody is in its way.
     is_alone: bool,
     lines: Lines,
@@ -89,6 +87,7 @@ impl<'a> Round<'a> {
             kept: Vec::new(),
             ways_left: WAYS_MAX,
             stops: Vec::new(),
+            could_start: BTreeSet::new(),
             is_alone,
             lines,
             offered: BTreeSet::new(),
@@ -104,7 +103,7 @@ impl<'a> Round<'a> {
         for rank in first {
             self.offer(*rank);
         }
-        let (mut overdue, mut could_start) = self.look_at_keepers();
+        let mut overdue = self.look_at_keepers();
         while let Some(next) = self.lines.next() {
             // A keeper that has waited long enough goes before all others of its class.
             let due = overdue
@@ -114,11 +113,9 @@ impl<'a> Round<'a> {
                 Some((rank, account)) => self.lines.position(&account, rank),
                 None => next,
             };
-            if self.take_turn(&position).is_some_and(|size| size > 0) {
-                could_start.remove(&position.sweep());
-            }
+            self.take_turn(&position);
         }
-        self.update_keepers(&could_start);
+        self.update_keepers();
         self.finish()
     }
 
@@ -142,8 +139,7 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Returns the size of the trials that the sweep has got slots for.
-    fn take_turn(&mut self, position: &Position) -> Option<u64> {
+    fn take_turn(&mut self, position: &Position) -> Option<()> {
         // The position leaves its line, whatever follows.
         self.lines.serve(position, 0);
         let (id, agenda) = (position.sweep(), &self.leader.agenda);
@@ -169,10 +165,8 @@ impl<'a> Round<'a> {
             *self.promised.entry(Account::of(sweep)).or_default() += size;
             self.add_to_line(rank);
         }
-        if let Some(behind) = behind {
-            self.offer(behind);
-        }
-        Some(size)
+        self.offer(behind?);
+        Some(())
     }
 
     fn serve(&mut self, sweep: &'a Sweep, position: &Position, fill: &mut Fill<'a>) -> Turn {
@@ -284,9 +278,9 @@ impl<'a> Round<'a> {
         Turn::Served(got)
     }
 
-    /// The keepers that others may no longer overtake, and all that could start now.
-    fn look_at_keepers(&mut self) -> (Vec<(Rank, Account)>, BTreeSet<SweepId>) {
-        let (mut overdue, mut could_start) = (Vec::new(), BTreeSet::new());
+    /// Returns the keepers that others may no longer overtake.
+    fn look_at_keepers(&mut self) -> Vec<(Rank, Account)> {
+        let mut overdue = Vec::new();
         let (leader, cluster) = (&mut *self.leader, self.cluster);
         let agenda = &leader.agenda;
         leader.keepers.retain(|_, one| agenda.is_queued(one.sweep));
@@ -296,25 +290,19 @@ impl<'a> Round<'a> {
             let Some((sweep, rank)) = cluster.sweep(id).zip(leader.agenda.rank(id)) else {
                 continue;
             };
-            let fits = leader.free_slots(cluster, sweep, &self.load).is_ok();
-            could_start.extend(fits.then_some(id));
-            let has_waited = self.time.now.since(keeper.since) >= patience_ms;
-            if has_waited || (fits && keeper.passed >= PASSED_MAX) {
+            if self.time.now.since(keeper.since) >= patience_ms {
                 overdue.push((rank, Account::of(sweep)));
+            } else if leader.free_slots(cluster, sweep, &self.load).is_ok() {
+                self.could_start.insert(id);
             }
         }
         for (rank, _) in &overdue {
             self.offer(*rank);
         }
-        (overdue, could_start)
+        overdue
     }
 
-    /// `passed`: the keepers that could have started, and have got nothing.
-    fn update_keepers(&mut self, passed: &BTreeSet<SweepId>) {
-        let has_started = self.fills.values().any(|f| !f.pending.starts.is_empty());
-        for keeper in self.leader.keepers.values_mut() {
-            keeper.passed += u32::from(has_started && passed.contains(&keeper.sweep));
-        }
+    fn update_keepers(&mut self) {
         for on_gpus in [false, true] {
             let reservations = self.kept.iter().filter(|kept| kept.wait.is_some());
             let mut sweeps = reservations.map(|kept| kept.sweep);
@@ -324,7 +312,6 @@ impl<'a> Round<'a> {
                 let keeper = Keeper {
                     sweep,
                     since: self.time.now,
-                    passed: 0,
                 };
                 self.leader.keepers.insert(on_gpus, keeper);
             }
