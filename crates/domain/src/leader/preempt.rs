@@ -19,8 +19,10 @@ use crate::placement::is_server;
 
 /// After an interruption, a built-in model trains until its next checkpoint or for this long, before it can be interrupted again.
 const PROTECTED_MS: u64 = 60_000;
-/// A trial makes way within this time after it has reported a checkpoint, or else waits for its next one.
-const JUST_SAVED_MS: u64 = 500;
+/// A trial makes way within this part of a short job after it has reported a checkpoint, by default 5 s, or else waits for its next one.
+const JUST_SAVED_PART: u64 = 360;
+/// The log and the sampler need some time.
+const JUST_SAVED_MS_MIN: u64 = 250;
 
 /// A new checkpoint that a worker has reported.
 #[derive(Clone, Copy, Debug)]
@@ -173,8 +175,8 @@ impl Leader {
     }
 
     pub(super) fn forget_old_saves(&mut self, time: Time) {
-        self.saves
-            .retain(|_, save| time.now.since(save.at) < JUST_SAVED_MS);
+        let ms = (self.config.short_ms / JUST_SAVED_PART).max(JUST_SAVED_MS_MIN);
+        self.saves.retain(|_, save| time.now.since(save.at) < ms);
     }
 
     /// Whether something is under way that changes how many slots the sweep lacks.
