@@ -95,6 +95,13 @@ impl Default for LeaderConfig {
     }
 }
 
+impl LeaderConfig {
+    /// For how long a save or a start counts as just now: by default 5 s. The log and the sampler always need some time.
+    fn moment_ms(&self) -> u64 {
+        (self.short_ms / 360).max(250)
+    }
+}
+
 /// What a proposal changes when it is applied. Decisions treat that as done.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Pending {

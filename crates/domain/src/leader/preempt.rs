@@ -19,10 +19,6 @@ use crate::placement::is_server;
 
 /// After an interruption, a built-in model trains until its next checkpoint or for this long, before it can be interrupted again.
 const PROTECTED_MS: u64 = 60_000;
-/// A trial makes way within this part of a short job after it has reported a checkpoint, by default 5 s, or else waits for its next one.
-const JUST_SAVED_PART: u64 = 360;
-/// The log and the sampler need some time.
-const JUST_SAVED_MS_MIN: u64 = 250;
 
 /// A new checkpoint that a worker has reported.
 #[derive(Clone, Copy, Debug)]
@@ -175,7 +171,7 @@ impl Leader {
     }
 
     pub(super) fn forget_old_saves(&mut self, time: Time) {
-        let ms = (self.config.short_ms / JUST_SAVED_PART).max(JUST_SAVED_MS_MIN);
+        let ms = self.config.moment_ms();
         self.saves.retain(|_, save| time.now.since(save.at) < ms);
     }
 

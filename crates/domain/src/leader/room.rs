@@ -41,6 +41,8 @@ pub(super) struct Wait {
     until: WallMs,
     /// One of them is a long job, and its limit is not near.
     seems_long: bool,
+    /// All have only just got their slots, because they were ahead in the order.
+    is_overtaken: bool,
 }
 
 impl Leader {
@@ -128,10 +130,10 @@ impl<'a> Round<'a> {
         let Some(wait) = kept.wait else {
             return true;
         };
-        // It has lost its slots to a user with less recent use. Such users get all of them: with one at a time they would never catch up.
         let usage = &self.leader.agenda.usage;
         let recent_use = |sweep: &Sweep| usage.recent_use(&Account::of(sweep));
-        if self.could_start.contains(&kept.sweep.id)
+        // Users with less recent use then get all the slots. With one at a time, the others would idle, and they would never catch up.
+        if wait.is_overtaken
             && Class::of(&sweep.spec) == Class::of(&kept.sweep.spec)
             && recent_use(sweep) < recent_use(kept.sweep)
         {
@@ -170,9 +172,15 @@ impl<'a> Round<'a> {
             let ran_ms = now.saturating_sub(self.start_of(&self.holders[*index]).0);
             ran_ms >= short_ms && end.0.saturating_sub(now) >= short_ms
         };
+        let staying = chosen.iter().map(|index| &self.holders[*index]);
+        let starts = staying
+            .filter(|h| !h.is_leaving)
+            .map(|h| self.start_of(h).0);
+        let is_recent = |start: u64| now.saturating_sub(start) < self.leader.config.moment_ms();
         let wait = Some(Wait {
             until: ends.last()?.0,
             seems_long: ends.iter().any(is_long),
+            is_overtaken: starts.min().is_some_and(is_recent) && !self.is_overdue(sweep.id),
         });
         self.kept.push(Kept {
             sweep,

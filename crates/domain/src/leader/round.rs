@@ -51,8 +51,6 @@ pub(super) struct Round<'a> {
     pub(super) ways_left: usize,
     /// The commands that interrupt trials.
     pub(super) stops: Vec<Command>,
-    /// The keepers that could start if nobody were ahead of them.
-    pub(super) could_start: BTreeSet<SweepId>,
     /// A single sweep needs no order, and nobody is in its way.
     is_alone: bool,
     lines: Lines,
@@ -87,7 +85,6 @@ impl<'a> Round<'a> {
             kept: Vec::new(),
             ways_left: WAYS_MAX,
             stops: Vec::new(),
-            could_start: BTreeSet::new(),
             is_alone,
             lines,
             offered: BTreeSet::new(),
@@ -100,10 +97,10 @@ impl<'a> Round<'a> {
 
     /// Gives turns to these sweeps, and to those behind them in their queues. Returns the actions, and the load with all kept slots.
     pub(super) fn play(mut self, first: &BTreeSet<Rank>) -> (Vec<Action>, Load) {
-        for rank in first {
+        let mut overdue = self.overdue_keepers();
+        for rank in first.iter().chain(overdue.iter().map(|(rank, _)| rank)) {
             self.offer(*rank);
         }
-        let mut overdue = self.look_at_keepers();
         while let Some(next) = self.lines.next() {
             // A keeper that has waited long enough goes before all others of its class.
             let due = overdue
@@ -279,27 +276,20 @@ impl<'a> Round<'a> {
     }
 
     /// Returns the keepers that others may no longer overtake.
-    fn look_at_keepers(&mut self) -> Vec<(Rank, Account)> {
-        let mut overdue = Vec::new();
-        let (leader, cluster) = (&mut *self.leader, self.cluster);
-        let agenda = &leader.agenda;
-        leader.keepers.retain(|_, one| agenda.is_queued(one.sweep));
-        let patience_ms = leader.config.short_ms.saturating_mul(PATIENCE);
-        for keeper in leader.keepers.values().filter(|_| !self.is_alone) {
-            let id = keeper.sweep;
-            let Some((sweep, rank)) = cluster.sweep(id).zip(leader.agenda.rank(id)) else {
-                continue;
-            };
-            if self.time.now.since(keeper.since) >= patience_ms {
-                overdue.push((rank, Account::of(sweep)));
-            } else if leader.free_slots(cluster, sweep, &self.load).is_ok() {
-                self.could_start.insert(id);
-            }
-        }
-        for (rank, _) in &overdue {
-            self.offer(*rank);
-        }
-        overdue
+    fn overdue_keepers(&mut self) -> Vec<(Rank, Account)> {
+        let agenda = &self.leader.agenda;
+        let keepers = &mut self.leader.keepers;
+        keepers.retain(|_, keeper| agenda.is_queued(keeper.sweep));
+        let ids = self.leader.keepers.values().map(|keeper| keeper.sweep);
+        let entry = |id| Some((agenda.rank(id)?, Account::of(self.cluster.sweep(id)?)));
+        let overdue = ids.filter(|id| self.is_overdue(*id));
+        overdue.filter_map(entry).collect()
+    }
+
+    pub(super) fn is_overdue(&self, sweep: SweepId) -> bool {
+        let patience_ms = self.leader.config.short_ms.saturating_mul(PATIENCE);
+        let mut keepers = self.leader.keepers.values();
+        keepers.any(|one| one.sweep == sweep && self.time.now.since(one.since) >= patience_ms)
     }
 
     fn update_keepers(&mut self) {
