@@ -5,6 +5,7 @@
 //! | `/v1/sweeps` | every sweep without its trials, oldest first; with `?own` those of the caller |
 //! | `/v1/sweeps/NAME` | a sweep with its trials: what `run` and `sweep show` print |
 //! | `/v1/sweeps/NAME/summary` | the same without the trials, for watching a large sweep |
+//! | `/v1/sweeps/NAME/sample`, `/sample/curves` | the sweep and its curves with at most 2,000 of its trials, for its page |
 //! | `/v1/sweeps/NAME/next` | what its sampler would suggest next, and why; `?count=N` for several suggestions |
 //! | `/v1/sweeps/NAME/trials`, `/spec` | only its trials; its canonical spec |
 //! | `/v1/sweeps/NAME/metrics` | a list with the last value of each metric, for each trial |
@@ -22,6 +23,7 @@
 mod curves;
 mod pieces;
 mod queue;
+mod request;
 pub(crate) mod run_curves;
 mod selectors;
 mod system;
@@ -34,20 +36,20 @@ use std::collections::BTreeSet;
 use bonfire_domain::cluster::{Cluster, Sweep};
 use bonfire_domain::select::{self, SelectError};
 use bonfire_domain::spec::{hidden_address, with_notify_address};
-use bonfire_domain::view::{self, FleetDocument, NodeDocument, SUGGESTIONS_MAX};
+use bonfire_domain::view::{self, FleetDocument, NodeDocument};
 use bonfire_domain::{SweepId, WallMs};
-use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document, PATH_BYTES_MAX};
+use bonfire_proto::wire::{DOCUMENT_BYTES_MAX, Document};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::access::caller::{Submitter, submitter, user};
-use crate::access::paths::decode;
 use crate::api::context::Context;
 use crate::api::owners::usable_name;
 use crate::app::AppError;
 use crate::tracking::tracker::LogEntry;
+use request::{Request, parse, sweep_of_trial};
 use selectors::dataset;
 use why::{Conditions, WaitingReasons, waiting_reasons};
 
@@ -79,148 +81,6 @@ impl From<SelectError> for DocumentError {
             DocumentError::NotFound(error.to_string())
         }
     }
-}
-
-/// The document that a path names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Request {
-    Sweeps,
-    OwnSweeps,
-    Sweep(String),
-    SweepSummary(String),
-    SweepTrials(String),
-    SweepSpec(String),
-    SweepNext { name: String, count: u32 },
-    SweepMetrics(String),
-    SweepCurves { name: String, key: Option<String> },
-    SweepImportance(String),
-    SweepSystem(String),
-    Trial(String),
-    TrialMetrics { trial: String, keys: Vec<String> },
-    TrialLogs { trial: String, from: usize },
-    TrialWhy(String),
-    TrialStacks(String),
-    TrialSystem(String),
-    TrialCheckpoints(String),
-    Checkpoint { text: String, best: bool },
-    Datasets,
-    Dataset(String),
-    DatasetManifest(String),
-    DatasetSweeps(String),
-    UsableName(String),
-    Fleet,
-    Queue,
-}
-
-impl Request {
-    /// The selector of the only sweep that a document from the state needs.
-    fn sweep(&self) -> Option<&str> {
-        match self {
-            Request::Sweep(name)
-            | Request::SweepSummary(name)
-            | Request::SweepTrials(name)
-            | Request::SweepSpec(name)
-            | Request::SweepNext { name, .. } => Some(name),
-            Request::TrialCheckpoints(text) | Request::Checkpoint { text, .. } => {
-                Some(sweep_of_trial(text))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// The selector of the sweep in that of a trial or checkpoint.
-fn sweep_of_trial(text: &str) -> &str {
-    text.rsplit_once('/').map_or("last", |(name, _)| name)
-}
-
-/// Parses a path with its query.
-fn parse(path: &str) -> Result<Request, DocumentError> {
-    let unknown = || DocumentError::NotFound(format!("no document at {path}"));
-    if path.len() > PATH_BYTES_MAX {
-        return Err(DocumentError::InvalidRequest(format!(
-            "the path has {} bytes, the limit is {PATH_BYTES_MAX}",
-            path.len()
-        )));
-    }
-    let rest = path.strip_prefix("/v1/").ok_or_else(unknown)?;
-    let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let decoded: Vec<String> = rest.split('/').map(decode).collect();
-    let parts: Vec<&str> = decoded.iter().map(String::as_str).collect();
-    let trial = |name: &str, number: &str| format!("{name}/{number}");
-    Ok(match parts.as_slice() {
-        ["sweeps"] if query == "own" => Request::OwnSweeps,
-        ["sweeps"] => Request::Sweeps,
-        ["sweeps", name] => Request::Sweep((*name).to_owned()),
-        ["sweeps", name, "summary"] => Request::SweepSummary((*name).to_owned()),
-        ["sweeps", name, "trials"] => Request::SweepTrials((*name).to_owned()),
-        ["sweeps", name, "next"] => Request::SweepNext {
-            name: (*name).to_owned(),
-            count: parse_count(query)?,
-        },
-        ["sweeps", name, "spec"] => Request::SweepSpec((*name).to_owned()),
-        ["sweeps", name, "metrics"] => Request::SweepMetrics((*name).to_owned()),
-        ["sweeps", name, "curves"] => Request::SweepCurves {
-            name: (*name).to_owned(),
-            key: query.strip_prefix("key=").map(decode),
-        },
-        ["sweeps", name, "importance"] => Request::SweepImportance((*name).to_owned()),
-        ["sweeps", name, "system"] => Request::SweepSystem((*name).to_owned()),
-        ["trials", name @ ("last" | "best")] => Request::Trial((*name).to_owned()),
-        ["trials", name, number] => Request::Trial(trial(name, number)),
-        ["trials", name, number, "metrics"] => {
-            let keys = query
-                .split('&')
-                .filter_map(|part| part.strip_prefix("key="));
-            let keys = keys.map(decode).collect();
-            let trial = trial(name, number);
-            Request::TrialMetrics { trial, keys }
-        }
-        ["trials", name, number, "logs"] => Request::TrialLogs {
-            trial: trial(name, number),
-            from: parse_line(query)?,
-        },
-        ["trials", name, number, "why"] => Request::TrialWhy(trial(name, number)),
-        ["trials", name, number, "stacks"] => Request::TrialStacks(trial(name, number)),
-        ["trials", name, number, "system"] => Request::TrialSystem(trial(name, number)),
-        ["trials", name, number, "checkpoints"] => Request::TrialCheckpoints(trial(name, number)),
-        ["checkpoints", name, number] => Request::Checkpoint {
-            text: trial(name, number),
-            best: query == "best",
-        },
-        ["datasets"] => Request::Datasets,
-        ["datasets", name] => Request::Dataset((*name).to_owned()),
-        ["datasets", name, "manifest"] => Request::DatasetManifest((*name).to_owned()),
-        ["datasets", name, "sweeps"] => Request::DatasetSweeps((*name).to_owned()),
-        ["datasets", name, "usable"] => Request::UsableName((*name).to_owned()),
-        ["fleet"] => Request::Fleet,
-        ["queue"] => Request::Queue,
-        _ => return Err(unknown()),
-    })
-}
-
-/// The number of suggestions in a query.
-fn parse_count(query: &str) -> Result<u32, DocumentError> {
-    let count = match query {
-        "" => Some(1),
-        query => query.strip_prefix("count=").and_then(|n| n.parse().ok()),
-    };
-    let count = count.filter(|count| (1..=SUGGESTIONS_MAX).contains(count));
-    let problem = || format!("count must be from 1 to {SUGGESTIONS_MAX}, found {query:?}");
-    count.ok_or_else(|| DocumentError::InvalidRequest(problem()))
-}
-
-/// The number of the first log line in a query, from 0.
-fn parse_line(query: &str) -> Result<usize, DocumentError> {
-    let from = match query {
-        "" => Some(0),
-        query => query.strip_prefix("from=").and_then(|n| n.parse().ok()),
-    };
-    from.ok_or_else(|| {
-        DocumentError::InvalidRequest(format!(
-            "from must be the number of a line, found {query:?}"
-        ))
-    })
 }
 
 /// The document at a path.
@@ -257,11 +117,18 @@ async fn create_document(context: &Context, request: Request) -> Result<Document
         Request::TrialSystem(text) => system::of_trial(context, text).await,
         Request::SweepSystem(name) => system::of_sweep(context, name).await,
         Request::TrialLogs { trial, from } => logs(context, &trial, from).await,
-        Request::SweepCurves { name, key } => curves::curves(context, name, key).await,
+        Request::SweepCurves {
+            name,
+            key,
+            is_sample,
+        } => curves::curves(context, name, key, is_sample).await,
         Request::SweepImportance(name) => curves::importances(context, name).await,
         request => {
             let waiting_reasons = match &request {
-                Request::Sweeps | Request::Sweep(_) | Request::SweepSummary(_) => {
+                Request::Sweeps
+                | Request::Sweep(_)
+                | Request::SweepSample(_)
+                | Request::SweepSummary(_) => {
                     waiting_reasons(context, request.sweep().map(str::to_owned)).await?
                 }
                 _ => WaitingReasons::default(),
@@ -308,16 +175,20 @@ fn create_from_state(
         row
     };
     let deleted = |what: &str| DocumentError::NotFound(format!("{what} was deleted"));
+    let is_sample = matches!(request, Request::SweepSample(_));
     match request {
         Request::Sweeps => encode(&cluster.sweeps().map(row).collect::<Vec<_>>()),
         Request::OwnSweeps => {
             let own = cluster.sweeps().filter(|s| s.owner() == user.as_deref());
             encode(&own.map(row).collect::<Vec<_>>())
         }
-        Request::Sweep(name) => {
+        Request::Sweep(name) | Request::SweepSample(name) => {
             let id = select::sweep(cluster, &name)?;
             let mut document = view::sweep(cluster, id, wall).ok_or_else(|| deleted(&name))?;
             waiting_reasons.add(id, &mut document.reason, &mut document.loading);
+            if let Some(sweep) = cluster.sweep(id).filter(|_| is_sample) {
+                view::keep_sample(&mut document.trials, sweep.spec.objective.goal);
+            }
             encode(&document)
         }
         Request::SweepSummary(name) => {

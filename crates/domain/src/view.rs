@@ -14,6 +14,7 @@ mod pools;
 mod queue;
 mod reported;
 mod row;
+mod sample;
 mod space;
 mod suggestions;
 mod text;
@@ -47,6 +48,7 @@ pub use queue::{QueueDocument, RunningEntry, UserEntry, WaitingEntry, queue};
 pub use reported::reported_values;
 pub use row::{TrialRow, trial_row};
 use row::{finite, trial_rows};
+pub use sample::keep_sample;
 pub use space::SpaceDocument;
 pub use suggestions::{
     NeighbourDocument, SUGGESTIONS_MAX, SuggestionDocument, SuggestionsDocument, suggestions,

@@ -48,10 +48,12 @@ struct Curve {
 /// The document with the curves of all trials.
 ///
 /// - `key`: the metric; `None` for the objective.
+/// - `is_sample`: whether it has only the trials of [`view::keep_sample`].
 pub(super) async fn curves(
     context: &Context,
     name: String,
     key: Option<String>,
+    is_sample: bool,
 ) -> Result<Document, DocumentError> {
     let cluster = context.app.snapshot_of(&name).await?;
     let revision = cluster.applied().0;
@@ -59,7 +61,20 @@ pub(super) async fn curves(
     let deleted = || DocumentError::NotFound(format!("{name} was deleted"));
     let sweep = cluster.sweep(id).ok_or_else(deleted)?;
     let key = key.unwrap_or_else(|| sweep.spec.objective.metric.clone());
-    let numbers: Vec<u32> = (0..sweep.next).collect();
+    let mut numbers: Vec<u32> = (0..sweep.next).collect();
+    if is_sample {
+        let (cluster, wall, goal) = (
+            cluster.clone(),
+            context.clock.wall(),
+            sweep.spec.objective.goal,
+        );
+        let sample = move || {
+            let mut trials = view::sweep(&cluster, id, wall).map_or_else(Vec::new, |s| s.trials);
+            view::keep_sample(&mut trials, goal);
+            Ok(trials.iter().map(|trial| trial.number).collect())
+        };
+        numbers = on_blocking_thread(sample).await?;
+    }
     let mut result = Curves {
         key,
         keys: BTreeSet::new(),
@@ -68,6 +83,9 @@ pub(super) async fn curves(
     };
     if is_external(&cluster, id) {
         add_reported_values(&cluster, id, &mut result);
+        result
+            .trials
+            .retain(|curve| numbers.binary_search(&curve.number).is_ok());
     } else {
         let points_max = (POINTS_MAX / numbers.len().max(1)).max(2);
         for numbers in numbers.chunks(TRIALS_MAX) {

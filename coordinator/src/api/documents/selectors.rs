@@ -22,6 +22,7 @@ pub(super) async fn resolve(
         | Request::SweepSpec(name)
         | Request::SweepNext { name, .. }
         | Request::SweepMetrics(name)
+        | Request::SweepSample(name)
         | Request::SweepCurves { name, .. }
         | Request::SweepImportance(name)
         | Request::SweepSystem(name) => {

@@ -1,6 +1,8 @@
 //! Tests of parsing paths.
 #![allow(clippy::unwrap_used)]
 
+use bonfire_proto::wire::PATH_BYTES_MAX;
+
 use super::*;
 
 #[track_caller]

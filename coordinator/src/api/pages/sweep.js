@@ -14,6 +14,8 @@ import { grid, table } from "./table.js";
 
 /** Importance takes long to calculate, so it is only updated after this time. */
 const IMPORTANCE_MS = 30_000;
+/** The coordinator sends all trials of a sweep with at most this many. */
+const SAMPLE_MAX = 2000;
 
 const hasValue = (trial) => typeof trial.value === "number";
 const isBetter = (goal, a, b) => (goal === "minimize" ? a < b : a > b);
@@ -168,6 +170,13 @@ function summaryTiles(sweep, row) {
   ]);
 }
 
+/** Says if the page has only some of the trials. */
+function sampleNote({ sweep, trials }, row) {
+  if (row.trials <= SAMPLE_MAX || row.trials <= trials.length) return false;
+  const shown = `This page shows ${trials.length} of ${row.trials} trials: the best, running, failed and newest ones, and a sample of the others.`;
+  return empty(`${shown} To get all:`, `bonfire sweep export ${sweep} trials.csv`);
+}
+
 function aboutCard({ best, experiment, origin, tags }) {
   return card(
     "Best parameters and origin",
@@ -187,13 +196,13 @@ export function sweepPage(name) {
   async function load() {
     // The name in the address may be a prefix or "last", which can later mean another sweep.
     const path = `/v1/sweeps/${escaped(sweep?.sweep ?? name)}`;
-    [sweep, row] = await Promise.all([call(path), call(`${path}/summary`)]);
+    [sweep, row] = await Promise.all([call(`${path}/sample`), call(`${path}/summary`)]);
     for (const trial of sweep.trials) Object.assign(trial, { id: runId(trial.trial), name: trial.trial });
   }
 
   async function loadMore() {
     const path = `/v1/sweeps/${escaped(sweep.sweep)}`;
-    const read = (key) => call(`${path}/curves?key=${escaped(key)}`);
+    const read = (key) => call(`${path}/sample/curves?key=${escaped(key)}`);
     curves = await read(choices.get("metric", sweep.objective.metric || (curves?.key ?? "")));
     // A single program may have no objective. Then its first metric is shown.
     if (curves.key === "" && curves.keys.length > 0) curves = await read(byInterest(curves.keys)[0]);
@@ -218,6 +227,7 @@ export function sweepPage(name) {
     return [
       heading(sweep.sweep, { above: [link("/sweeps", "Sweeps")], beside: [badge(stateOf(sweep)), reason], actions: buttons(sweep) }),
       summaryTiles(sweep, row),
+      sampleNote(sweep, row),
       curves?.keys.length > 0 && [
         h("div", { class: "tools" }, select("Metric", "metric", keys, curves.key), chartControls(settings)),
         h("div", { class: "pair" }, curvesChart(sweep, curves, coloured, settings), isSearch && bestChart(sweep, settings)),

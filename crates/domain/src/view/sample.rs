@@ -1,0 +1,60 @@
+//! Chooses the trials of a large sweep that its page shows.
+
+use std::collections::BTreeSet;
+
+use super::TrialRow;
+use crate::search::Goal;
+
+/// Maximum number of trials of each kind in a sample.
+const KIND_MAX: usize = 400;
+
+/// Up to 2,000 trials stay as they are. Of more, only the best, running, failed and newest ones stay, and others at equal distances.
+pub fn keep_sample(trials: &mut Vec<TrialRow>, goal: Goal) {
+    if trials.len() <= 5 * KIND_MAX {
+        return;
+    }
+    let mut best: Vec<&TrialRow> = trials.iter().collect();
+    best.select_nth_unstable_by(KIND_MAX, |a, b| a.compare(b, goal));
+    let newest = || trials.iter().rev();
+    let in_state = |state: &'static str| newest().filter(move |trial| trial.state == state);
+    let spread = trials.iter().step_by(trials.len().div_ceil(KIND_MAX));
+    let kept: BTreeSet<u32> = (best.into_iter().take(KIND_MAX))
+        .chain(in_state("running").take(KIND_MAX))
+        .chain(in_state("failed").take(KIND_MAX))
+        .chain(newest().take(KIND_MAX))
+        .chain(spread)
+        .map(|trial| trial.number)
+        .collect();
+    trials.retain(|trial| kept.contains(&trial.number));
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_sample_of_many_trials_is_small_and_has_the_best_and_the_failed_ones() {
+        let row = |number: u32| {
+            let state = if number == 12_345 {
+                "failed"
+            } else {
+                "completed"
+            };
+            let row = serde_json::json!({
+                "trial": "", "number": number, "state": state, "attempts": 1, "epochs": 1, "parameters": {},
+                "value": number.abs_diff(7_777),
+            });
+            serde_json::from_value::<TrialRow>(row).unwrap()
+        };
+        let mut trials: Vec<TrialRow> = (0..20_000).map(row).collect();
+        let mut few = trials[..2_000].to_vec();
+        keep_sample(&mut few, Goal::Minimize);
+        assert_eq!(few, trials[..2_000]);
+        keep_sample(&mut trials, Goal::Minimize);
+        let numbers: Vec<u32> = trials.iter().map(|trial| trial.number).collect();
+        assert!(numbers.len() <= 2_000 && numbers.is_sorted());
+        let wanted = [0, 7_601, 7_777, 7_901, 12_345, 19_999];
+        assert!(wanted.iter().all(|number| numbers.contains(number)));
+    }
+}
