@@ -36,7 +36,7 @@ pub use model::{
 };
 pub use serve::{Coordinator, CoordinatorCommand, Slots, Up, Worker, WorkerCommand};
 pub use sim::{Sim, Trace};
-pub use spec::SpecArgs;
+pub use spec::{SpecArgs, WorkArgs};
 pub use sweep::{
     Cancel, EditSweep, ExportFormat, ExportSweep, ImportanceArgs, ListSweeps, PlotSweep,
     RetrySweep, SortSweeps, Submit, Suggest, SweepCommand, Top,
@@ -146,7 +146,7 @@ pub enum Command {
     Init(Init),
     /// Run a sweep and show its progress; trains on this machine, unless a coordinator is given or running
     #[command(
-        after_help = "Examples:\n  bonfire run digits.yaml\n  bonfire run digits.yaml --set optimizer.lr=1e-3 --workers 2\n  bonfire run digits.yaml --resume -o json\n  bonfire run - -o jsonl < digits.yaml"
+        after_help = "Examples:\n  bonfire run digits.yaml\n  bonfire run digits.yaml --set optimizer.lr=1e-3 --workers 2\n  bonfire run digits.yaml --resume -o json\n  bonfire run - -o jsonl < digits.yaml\n  bonfire run --gpu 2 -- python3 train.py --lr 0.1"
     )]
     Run(Run),
     /// Start a coordinator and workers on this machine
@@ -299,7 +299,7 @@ pub enum Example {
 #[derive(Clone, Debug, Args)]
 pub struct Run {
     #[command(flatten)]
-    pub spec: SpecArgs,
+    pub work: WorkArgs,
     #[command(flatten)]
     pub local: LocalArgs,
     /// Continue the newest sweep of this spec. You can raise limits and epochs in the spec first, and after its end also change ranges or add search.confirm

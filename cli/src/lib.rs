@@ -49,11 +49,11 @@ pub fn main() -> ExitCode {
     start_logging(&cli.command);
     let outcome = run_command(&cli).and_then(|exit| output::check_written().map(|()| exit));
     match outcome {
-        Ok(exit) => ExitCode::from(exit as u8),
+        Ok(exit) => ExitCode::from(exit.code()),
         Err(failure) => {
             let exit = Exit::from(failure.kind);
             output::error(&failure.with_flags(&connect::flags(&cli.global)));
-            ExitCode::from(exit as u8)
+            ExitCode::from(exit.code())
         }
     }
 }
@@ -69,7 +69,7 @@ fn report_arguments(error: &clap::Error) -> ExitCode {
     } else {
         let _ = error.print(); // with colours; a closed pipe is no error
     }
-    ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid as u8))
+    ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Invalid.code()))
 }
 
 /// `BONFIRE_LOG` sets the level. By default, servers log what they do. Other commands print their own messages, so the

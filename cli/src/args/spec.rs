@@ -47,3 +47,40 @@ impl SpecArgs {
         Ok(text)
     }
 }
+
+/// A spec, or a command that runs without one.
+#[derive(Clone, Debug, Args)]
+pub struct WorkArgs {
+    /// Spec file (YAML), or - for standard input; its paths are then relative to the current folder
+    #[arg(required_unless_present = "program", conflicts_with = "program")]
+    spec: Option<PathBuf>,
+    /// Override a setting of a sweep, for example --set data.batch=64; may be repeated
+    #[arg(long = "set", value_name = "PATH=VALUE", value_parser = super::parse_override)]
+    overrides: Vec<(String, String)>,
+    /// Number of GPUs for each process; the same as --set resources.gpu=N
+    #[arg(long, value_name = "N")]
+    gpu: Option<String>,
+    /// Instead of a spec: a command that runs once, with the files of the current folder. A single word that names a spec is that spec
+    #[arg(last = true, value_name = "COMMAND")]
+    pub program: Vec<String>,
+}
+
+impl WorkArgs {
+    pub fn overrides(&self) -> Vec<(String, String)> {
+        let gpu = self
+            .gpu
+            .clone()
+            .map(|gpu| ("resources.gpu".to_owned(), gpu));
+        self.overrides.iter().cloned().chain(gpu).collect()
+    }
+
+    /// `None` for a command.
+    pub fn spec(&self) -> Option<SpecArgs> {
+        let spec = match &self.program[..] {
+            [word] if bonfire_client::sweep::job::names_spec(word) => word.into(),
+            _ => self.spec.clone()?,
+        };
+        let overrides = self.overrides();
+        Some(SpecArgs { spec, overrides })
+    }
+}

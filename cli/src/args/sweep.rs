@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{LocalArgs, SpecArgs};
+use super::{LocalArgs, SpecArgs, WorkArgs};
 
 #[derive(Debug, Subcommand)]
 pub enum SweepCommand {
@@ -125,7 +125,7 @@ pub struct Named {
 #[derive(Clone, Debug, Args)]
 pub struct Submit {
     #[command(flatten)]
-    pub spec: SpecArgs,
+    pub work: WorkArgs,
     #[command(flatten)]
     pub local: LocalArgs,
     /// Show progress until the sweep ends

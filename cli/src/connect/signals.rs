@@ -132,7 +132,7 @@ async fn receive(mut interrupt: Signal, mut terminate: Signal, mut hangup: Optio
 /// Ends this process. Executors end when their pipes are closed.
 pub fn stop_now() -> ! {
     output::error(&Error::failed("stopped"));
-    std::process::exit(i32::from(Exit::Failed as u8))
+    std::process::exit(i32::from(Exit::Failed.code()))
 }
 
 /// Whether this process ignores SIGHUP. Also true if the system does not tell.

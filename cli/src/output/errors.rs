@@ -6,11 +6,26 @@ use bonfire_client::{Error, ErrorKind};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    Done = 0,
-    Failed = 1,
-    Invalid = 2,
-    NotFound = 3,
-    Unreachable = 4,
+    Done,
+    Failed,
+    Invalid,
+    NotFound,
+    Unreachable,
+    /// That of a user's command.
+    Program(u8),
+}
+
+impl Exit {
+    pub fn code(self) -> u8 {
+        match self {
+            Exit::Done => 0,
+            Exit::Failed => 1,
+            Exit::Invalid => 2,
+            Exit::NotFound => 3,
+            Exit::Unreachable => 4,
+            Exit::Program(code) => code,
+        }
+    }
 }
 
 /// The result of a command: its exit code, or why it failed.

@@ -90,7 +90,7 @@ impl<'a> From<&'a Error> for Kind<'a> {
     fn from(failure: &'a Error) -> Kind<'a> {
         Kind::Error {
             hint: failure.hint.as_deref(),
-            exit_code: Exit::from(failure.kind) as u8,
+            exit_code: Exit::from(failure.kind).code(),
             cause: (failure.conflict == Some(Conflict::LowerLimits)).then_some("lower_limits"),
             problems: failure.problems.iter().map(SpecProblem::from).collect(),
             details: &failure.details,

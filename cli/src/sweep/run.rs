@@ -20,7 +20,7 @@ use crate::sweep::{has_files, idle_gpus, optimism, refit, resume, spec, unfinish
 /// # Errors
 /// The spec is invalid, the fleet cannot be reached, or there is nothing to resume.
 pub async fn run(global: &Global, args: &Run) -> Outcome {
-    let file = spec::read(&args.spec)?;
+    let file = spec::read_work(&args.work)?;
     spec::warn(&file);
     if !args.resume {
         file.check_data()?; // when resuming, the rows were already uploaded
@@ -43,8 +43,9 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
             let resume = resume_command(args, front, &ending.document);
             let exit = report(front, &ending, &resume).await;
             // A script that calls `run` expects the results, so it must notice if the user has left before the end.
-            Ok(match ending.why {
-                EndReason::Detached => Exit::Failed,
+            Ok(match (ending.why, ending.document.exit_code()) {
+                (EndReason::Detached, _) => Exit::Failed,
+                (EndReason::Ended, Some(code)) if args.work.spec().is_none() => Exit::Program(code),
                 _ => exit,
             })
         },
@@ -59,7 +60,7 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
 pub async fn submit(global: &Global, args: &Submit) -> Outcome {
     if args.follow {
         let run = Run {
-            spec: args.spec.clone(),
+            work: args.work.clone(),
             local: args.local,
             resume: false,
             pool: None,
@@ -67,7 +68,7 @@ pub async fn submit(global: &Global, args: &Submit) -> Outcome {
         };
         return self::run(global, &run).await;
     }
-    submit_file(global, &spec::read(&args.spec)?, args.local).await
+    submit_file(global, &spec::read_work(&args.work)?, args.local).await
 }
 
 /// Submits a spec and prints the name of its sweep, without following it.
@@ -159,11 +160,15 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
     let flags = front.link.flags();
     // The workers of a remote fleet continue the sweep without this command, so the spec is not needed. After an edit the spec no longer
     // matches the sweep, and one from standard input is gone.
-    if front.link.is_remote() || document.was_edited() || args.spec.is_stdin() {
+    let is_needed = !front.link.is_remote() && !document.was_edited();
+    let Some(spec) = args
+        .work
+        .spec()
+        .filter(|spec| is_needed && !spec.is_stdin())
+    else {
         return format!("bonfire sweep resume {}{flags}", document.sweep);
-    }
-    let sets = args
-        .spec
+    };
+    let sets = spec
         .overrides
         .iter()
         .map(|(path, value)| format!(" --set {}", text::quoted(&format!("{path}={value}"))));
@@ -173,7 +178,7 @@ fn resume_command(args: &Run, front: &Foreground, document: &SweepDocument) -> S
         .map(|file| format!(" --pool {}", text::quoted(&file.to_string_lossy())));
     format!(
         "bonfire run {}{} --resume{flags}",
-        text::quoted(&args.spec.spec.to_string_lossy()),
+        text::quoted(&spec.spec.to_string_lossy()),
         sets.chain(pool).collect::<String>()
     )
 }
@@ -208,8 +213,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         print(&format!("\nbaseline: {baseline}"));
     }
     // A program without a search has no objective, and so no table and no best trial.
-    let has_objective = !document.objective.metric.is_empty();
-    let program = document.trials.first().filter(|_| !has_objective);
+    let program = document.only_trial();
     if program.is_some()
         && let Some(metrics) = last_metrics(front, name).await
     {

@@ -5,7 +5,7 @@ use bonfire_client::sweep::spec_file::SpecFile;
 use bonfire_client::sweep::submit::{self, Submission};
 use bonfire_sources::{data_files, pretrained};
 
-use crate::args::SpecArgs;
+use crate::args::{SpecArgs, WorkArgs};
 use crate::connect::Link;
 use crate::output::warn_at;
 
@@ -15,6 +15,17 @@ use crate::output::warn_at;
 /// The file cannot be read, or all problems with their positions.
 pub fn read(args: &SpecArgs) -> Result<SpecFile, Error> {
     SpecFile::of_text(args.path(), read_text(args)?, &args.overrides)
+}
+
+/// Like [`read`], also for a command.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_work(args: &WorkArgs) -> Result<SpecFile, Error> {
+    match args.spec() {
+        Some(spec) => read(&spec),
+        None => bonfire_client::sweep::job::spec(&args.program, &args.overrides()),
+    }
 }
 
 /// The text of a spec, as [`SpecArgs::read`] returns it.

@@ -335,10 +335,9 @@ pub async fn checkpoint(
 ) -> Result<CheckpointDocument, Error> {
     if best && checkpoint != "best" && !checkpoint.contains(['/', '@']) {
         let sweep = sweep(fleet, checkpoint).await?;
-        let trial = match (&sweep.best, sweep.trials.first()) {
+        let trial = match (&sweep.best, sweep.only_trial()) {
             (Some(best), _) => &best.trial,
-            // A program without an objective has a single trial.
-            (None, Some(only)) if sweep.objective.metric.is_empty() => &only.trial,
+            (None, Some(only)) => &only.trial,
             _ => return Err(Error::not_found(without_best(&sweep))),
         };
         return get(fleet, &checkpoint_path(trial, best)?).await;

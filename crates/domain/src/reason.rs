@@ -8,8 +8,9 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::fault::Failure;
 use crate::spec::SearchLimit;
-use crate::view::SweepDocument;
+use crate::view::{SweepDocument, TrialRow};
 
 /// The beginning of the description of an edit in the history of a sweep.
 const EDIT: &str = "changed ";
@@ -73,6 +74,23 @@ pub fn describe_edit(changes: &[String]) -> String {
 }
 
 impl SweepDocument {
+    /// The trial of a program that runs once, without an objective.
+    pub fn only_trial(&self) -> Option<&TrialRow> {
+        let first = self.trials.first();
+        first.filter(|first| self.objective.metric.is_empty() && first.parameters.is_empty())
+    }
+
+    /// The exit code with which the program of that trial has failed.
+    pub fn exit_code(&self) -> Option<u8> {
+        let trial = self.only_trial().filter(|trial| trial.state == "failed")?;
+        let start = format!("{}: exit code ", Failure::Command);
+        let (_, rest) = trial.reason.as_ref()?.split_once(&start)?;
+        rest.split(|c: char| !c.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    }
+
     /// Whether the sweep was edited, so that its file no longer describes it.
     pub fn was_edited(&self) -> bool {
         self.history.iter().any(|act| act.what.starts_with(EDIT))

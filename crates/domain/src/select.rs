@@ -194,9 +194,10 @@ fn missing_trial(cluster: &Cluster, id: SweepId, text: &str) -> SelectError {
     }
 }
 
-/// The number of the best trial. A program without an objective has only one.
+/// The number of the best trial. A program without an objective and a search has only one.
 fn best_trial(sweep: &Sweep) -> Option<u32> {
-    let is_only = sweep.spec.objective.metric.is_empty() && sweep.next > 0;
+    let spec = &sweep.spec;
+    let is_only = spec.objective.metric.is_empty() && spec.search.is_none() && sweep.next > 0;
     let best = sweep.best_trial().map(|(_, number)| number);
     best.or(is_only.then_some(0))
 }

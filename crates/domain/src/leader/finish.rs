@@ -14,8 +14,11 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
     }
     // Programs without an objective report no value.
     let has_objective = !sweep.spec.objective.metric.is_empty();
-    let is_done = !has_objective && sweep.count(TrialState::Completed) > 0;
+    let is_array = !has_objective && sweep.spec.search.is_some();
+    let completed = sweep.count(TrialState::Completed);
     let failed = sweep.count(TrialState::Failed);
+    // Each trial of a job array does a part of the work, so none may be missing.
+    let is_done = !has_objective && completed > 0 && (!is_array || completed == sweep.next);
     let has_winner = failed < sweep.next && sweep.best_of_search().is_some();
     let ending = if has_winner || is_done {
         SweepEnding::Completed
@@ -40,6 +43,10 @@ pub(super) fn decide_ending(sweep: &Sweep) -> Option<(SweepEnding, String)> {
         return None;
     }
     let reason = match sweep.best {
+        None if is_array => match sweep.next - completed {
+            0 => format!("all {completed} trials succeeded"),
+            others => format!("{others} of {} trials did not succeed", sweep.next),
+        },
         None if !has_objective => match is_done {
             true => "one trial".to_owned(),
             false => "its only trial did not succeed".to_owned(),

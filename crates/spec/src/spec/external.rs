@@ -126,7 +126,8 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
         }
         return;
     }
-    if root.find("search.objective").is_none() && !objectives::has_several(root) {
+    let has_objective = root.find("search.objective").is_some() || objectives::has_several(root);
+    if !(has_objective || (is_program && is_job_array(root))) {
         report("search.objective", ": { metric: loss, goal: minimize }");
     }
     let has_rungs = root.find("search.scheduler.kind").is_some_and(|node| {
@@ -142,6 +143,23 @@ pub(super) fn find_missing(root: &Node, sink: &mut Sink) {
         };
         report("search.scheduler.max", hint);
     }
+}
+
+/// Whether the search is a grid in which nothing compares trials, so that it needs no objective.
+fn is_job_array(root: &Node) -> bool {
+    let is = |path: &str, word: &str| {
+        let content = root.find(path).map(|node| &node.content);
+        matches!(content, Some(Content::Scalar(_, raw)) if raw == word)
+    };
+    let comparing = [
+        "search.require",
+        "search.confirm",
+        "search.from",
+        "checkpoint.keep.trials",
+    ];
+    is("search.sampler.kind", "grid")
+        && (root.find("search.scheduler").is_none() || is("search.scheduler.kind", "none"))
+        && comparing.iter().all(|path| root.find(path).is_none())
 }
 
 /// Sets fields that depend on others: the length of a trial is its last rung, and the goal may follow from the metric.

@@ -1,0 +1,69 @@
+"""Commands that run without a spec, and grids without an objective."""
+
+import json
+import random
+import subprocess
+import sys
+
+from fleet import BONFIRE
+from own_checkpoints import commands_in, write_spec
+
+ARGUMENTS = "import json, sys; json.dump(sys.argv[2:], open(sys.argv[1], 'w')); print('has run'); sys.exit(37)"
+
+
+def run(folder, *arguments):
+    return subprocess.run([BONFIRE, *arguments], cwd=folder, capture_output=True, text=True)
+
+
+def test_a_command_gets_its_arguments_and_gives_its_exit_code_as_by_hand(tmp_path):
+    chance = random.Random(1)
+    parts = [
+        "{",
+        "}",
+        "{lr}",
+        "{*}",
+        "{resume}",
+        "{a?--b}",
+        "--gpu",
+        "1e-3",
+        "true",
+        " ",
+        "$HOME",
+        '"',
+        "\\",
+        "é",
+        "\n",
+    ]
+    words = ["", "010", "null", *parts, *("".join(chance.choices(parts, k=4)) for _ in range(200))]
+    (tmp_path / "train.py").write_text(ARGUMENTS)
+    by_hand = subprocess.run([sys.executable, "train.py", "by-hand.json", *words], cwd=tmp_path, capture_output=True)
+    done = run(tmp_path, "run", "--", sys.executable, "train.py", str(tmp_path / "job.json"), *words)
+    assert done.returncode == by_hand.returncode == 37, done.stderr
+    assert (tmp_path / "job.json").read_text() == (tmp_path / "by-hand.json").read_text()
+    assert "has run" in done.stderr and done.stdout.startswith("train-")
+
+
+def test_a_single_word_is_a_spec_or_a_program(tmp_path):
+    bonfire = commands_in(tmp_path)
+    write_spec(tmp_path, command=["true"])
+    (tmp_path / "plain").write_text((tmp_path / "tune.yaml").read_text())
+    (tmp_path / "start.sh").write_text("#!/bin/sh\n")
+    (tmp_path / "start.sh").chmod(0o755)
+    names = [bonfire("sweep", "submit", "--", word) for word in ("tune.yaml", "plain", "./start.sh", "true")]
+    assert [name.split("-")[0] for name in names] == ["test", "test", "start", "true"]
+    assert run(tmp_path, "run", "--", "missing.yaml").returncode == 2
+    done = run(tmp_path, "run", "--gpu", "64", "--", "true")
+    assert done.returncode == 2 and "GPU" in done.stderr, done.stderr
+
+
+def test_a_grid_without_an_objective_runs_each_point_and_fails_if_one_does(tmp_path):
+    search = {"sampler": {"kind": "grid"}, "parameters": {"shard": {"values": [0, 1, 2]}}}
+    script = f'touch {tmp_path}/shard-$0; [ "$0" != "$FAILS" ]'
+    write_spec(tmp_path, command=["sh", "-c", script, "{shard}"], search=search, env={"FAILS": "none"})
+    sweep = json.loads(commands_in(tmp_path)("run", "tune.yaml", "-o", "json"))
+    assert (sweep["state"], [trial["state"] for trial in sweep["trials"]]) == ("completed", ["completed"] * 3)
+    assert sorted(path.name for path in tmp_path.glob("shard-*")) == ["shard-0", "shard-1", "shard-2"]
+    done = run(tmp_path, "run", "tune.yaml", "--set", "env.FAILS=1")
+    assert done.returncode == 1 and "1 of 3 trials did not succeed" in done.stdout, done.stdout + done.stderr
+    done = run(tmp_path, "validate", "tune.yaml", "--set", "search.scheduler.kind=median")
+    assert done.returncode == 2 and "search.objective" in done.stderr
