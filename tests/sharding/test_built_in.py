@@ -60,7 +60,7 @@ def test_in_the_first_trial_only_one_worker_reads_the_dataset(tmp_path):
     with counted_fleet(tmp_path) as fleet:
         size = add_rows(fleet, 16_000)
         workers = [fleet.counted_worker(f"w{number}") for number in range(4)]
-        fleet.finish(fleet.submit(spec(4, virtual_shards=4)))
+        fleet.finish(fleet.submit(spec(4, batch=400, virtual_shards=4)))
         # The dataset has a quarter of the size of its prepared rows, and whoever prepares them need not download them.
         shares = [worker.downloaded / size for worker in workers]
         print("in the first trial, four workers downloaded", [round(share, 3) for share in shares])
@@ -105,13 +105,17 @@ def test_a_trial_continues_within_an_epoch_on_other_workers_and_virtual_shards(t
             fleet.counted_worker(f"w{number}")
         fleet.hold.at(4)
         sweep = fleet.submit(wanted)
-        wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
-        fleet.run("sweep", "edit", sweep, "--set=resources.workers=2")
-        fleet.hold.at(steps + 2)
-        wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
-        fleet.run("sweep", "edit", sweep, "--set=train.virtual_shards=6")
-        wait_until(lambda: f"from step {steps + 2}" in fleet.run("trial", "logs", "last/0"), 120)
-        fleet.hold.release()
+
+        def change_when_held(setting, then):
+            wait_until(fleet.hold.is_reached, 300, details=fleet.running.logs)
+            fleet.run("sweep", "pause", sweep)
+            wait_until(lambda: fleet.show("trial", "show", f"{sweep}/0")["state"] != "running", 300)
+            fleet.run("sweep", "edit", sweep, f"--set={setting}")
+            then()
+            fleet.run("sweep", "resume", sweep)
+
+        change_when_held("resources.workers=2", lambda: fleet.hold.at(steps + 2))
+        change_when_held("train.virtual_shards=6", fleet.hold.release)
         _, metrics = fleet.finish(sweep)
         assert metrics["valid.loss", steps] == expected["valid.loss", steps]
         # Other virtual shards add the gradients of the same batches in another order.
