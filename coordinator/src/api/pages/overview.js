@@ -168,7 +168,7 @@ function runsCard({ runs }, experiments, sweeps) {
 }
 
 /** Of the labels that describe single GPUs, only the problems are shown. */
-const isShown = ([key]) => !/^device\..*:.*\.(numerics|bf16)$/.test(key);
+const isShown = ([key]) => !/^device\..*:.*\.(numerics|bf16|model|memory)$/.test(key);
 
 function gpuLoad({ device, load_percent: load, memory_used_bytes: used, memory_bytes: memory }) {
   const hasLoad = typeof load === "number";

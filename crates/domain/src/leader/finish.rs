@@ -127,6 +127,7 @@ impl Leader {
     pub(super) fn stop_overdue_sweeps(&mut self, time: Time, cluster: &Cluster) -> Vec<Action> {
         let mut actions = Vec::new();
         self.update_agenda(time, cluster);
+        let starting = self.proposed_trials();
         let overdue = self.agenda.overdue(time.wall).into_iter();
         for sweep in overdue.filter_map(|id| cluster.sweep(id)) {
             let limit = sweep.spec.search.as_ref().and_then(|s| s.limit.time);
@@ -139,7 +140,7 @@ impl Leader {
                 let reason = format!("limit.time of {} s is over", limit.0 as f64 / 1e3);
                 let (sweep, action) = (sweep.id, SweepAction::Stop { reason });
                 Command::ControlSweep { sweep, action, at }
-            } else if self.proposed_trials().iter().any(|id| id.sweep == sweep.id) {
+            } else if starting.iter().any(|id| id.sweep == sweep.id) {
                 continue; // it is about to run
             } else {
                 let sweep = sweep.id;
