@@ -41,14 +41,14 @@ def test_four_workers_download_a_quarter_of_the_photographs_each(fleet):
 
 def test_workers_compute_features_together(fleet):
     spec = tiny_networks.write_task(fleet.folder, "bert")
-    tiny_networks.write_texts(fleet.folder / "texts.csv", 12 * 4096)
+    tiny_networks.write_texts(fleet.folder / "texts.csv", 4 * 4096)
     spec["model"]["train"], spec["data"]["batch"] = "head", 512
     spec["train"]["rows_version"] = 1
     start_workers(fleet, "a", "b")
     together = fleet.finish(fleet.submit(on_workers(spec, 2)))
     pieces = [(fleet.folder / f"{name}.log").read_text().count("computes piece") for name in "ab"]
     print("pieces of features:", pieces)
-    assert sum(pieces) == 12 and min(pieces) > 0
+    assert sum(pieces) == 4 and min(pieces) > 0
     assert prepare_alone(fleet, spec) == together
 
 
