@@ -192,7 +192,7 @@ def seconds_of(process: int) -> float:
 def bonfire_workers(folder: Path) -> Iterator[Source]:
     """Each worker runs a member of a trial, which tells the address of its files, and waits."""
     home = folder.parent
-    script = f'echo "$BONFIRE_FILES" > "{home}/url-$RANK"; exec sleep 3600'
+    script = f'echo "$BONFIRE_FILES $PWD" > "{home}/url-$RANK"; exec sleep 3600'
     spec = {"kind": "sweep", "version": 1, "name": "rows", "command": ["sh", "-c", script], "files": ["spec.yaml"]}
     spec |= {"data": {"files": folder.name, "stream": True}, "resources": {"workers": MACHINES}}
     (home / "spec.yaml").write_text(json.dumps(spec))
@@ -206,8 +206,10 @@ def bonfire_workers(folder: Path) -> Iterator[Source]:
         ]
         submit = [os.environ["BONFIRE_BIN"], "sweep", "submit", str(home / "spec.yaml"), "--quiet", *access]
         subprocess.run(submit, check=True, stdout=subprocess.DEVNULL)
-        for url in [wait_for_text(home / f"url-{rank}") for rank in range(MACHINES)]:
-            yield Source(url, lambda: sum(map(seconds_of, workers)))
+        for text in [wait_for_text(home / f"url-{rank}") for rank in range(MACHINES)]:
+            url, work = text.split(" ", 1)
+            number = int(Path(work).relative_to(home.resolve()).parts[0].removeprefix("m"))
+            yield Source(url, partial(seconds_of, workers[number]))
 
 
 def read_epoch(name: str, url: str, rank: int, size: int) -> tuple[list[list[int]], float]:

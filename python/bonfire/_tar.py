@@ -1,6 +1,6 @@
 """Finds the rows of a tar file: runs of members whose names are equal up to the first dot, as in WebDataset.
 
-`tarfile` takes ten times as long for a header, which would limit the reader.
+`tarfile` takes several times as long for a header, which would limit the reader.
 """
 
 from __future__ import annotations
