@@ -163,6 +163,9 @@ pub struct Removed {
     /// Size of the log lines and metrics of deleted sweeps.
     #[serde(default)]
     pub report_bytes: u64,
+    /// A worker of an earlier version, because of which all prepared rows stay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub older_worker: Option<String>,
 }
 
 /// The request of `POST /v1/rollouts/MODEL`.

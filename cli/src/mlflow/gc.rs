@@ -50,6 +50,9 @@ fn summary(found: &Removed, dry_run: bool) -> String {
             "\n{verb} {rows} of prepared rows and {reports} of logs and metrics of deleted sweeps"
         );
     }
+    if let Some(worker) = found.older_worker.as_deref().map(text::visible) {
+        summary += &format!("\nkept all prepared rows until the worker {worker} is upgraded");
+    }
     let space = found.backups.unwrap_or_default();
     if space.freed_bytes > 0 {
         summary += &format!(

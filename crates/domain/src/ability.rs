@@ -53,6 +53,7 @@ const KNOWN: &[Ability] = &[
     },
     Ability::optional(ANY_SLOTS),
     Ability::optional(RAISED_LIMITS),
+    Ability::optional(FRESH_MANIFESTS),
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 
@@ -64,6 +65,9 @@ pub const ANY_SLOTS: &str = "any-slots";
 
 /// It takes higher limits for an attempt that runs.
 pub const RAISED_LIMITS: &str = "raised-limits";
+
+/// It asks for the manifest of prepared rows again for each sweep, and so notices that `gc` has deleted them.
+pub const FRESH_MANIFESTS: &str = "fresh-manifests";
 
 struct Ability {
     name: &'static str,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
+use bonfire_domain::ability::FRESH_MANIFESTS;
 use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::spec::{self, Spec};
@@ -20,6 +21,20 @@ use crate::replication::replicator::BlobStore;
 
 /// Maximum number of keys in a command.
 const KEYS_MAX: usize = 1_000;
+
+/// The name of a connected worker that would not notice the deletion of prepared rows. It would train the next sweep on the copy in its
+/// cache, and the fleet would lack the preprocessing for the models of that sweep.
+pub(super) async fn older_worker(context: &Context) -> Result<Option<String>, DocumentError> {
+    let found = context.app.read(|view| {
+        let leader = view.leader?;
+        view.cluster.workers().find_map(|worker| {
+            let contact = leader.contact(worker.id())?;
+            let is_older = contact.connected && !contact.abilities?.has(FRESH_MANIFESTS);
+            is_older.then(|| worker.info.name.clone())
+        })
+    });
+    Ok(found.await?)
+}
 
 /// Deletes the prepared rows that no sweep or registered model needs. Returns their size.
 pub(super) async fn free_prepared(context: &Context, dry_run: bool) -> Result<u64, Response> {

@@ -178,7 +178,12 @@ async fn remove_garbage(
         let age = context.limits.orphan_age();
         context.runs.delete_unused_files(age).await;
     }
-    let prepared_bytes = deleted_sweeps::free_prepared(&context, query.dry_run).await?;
+    let older_worker = deleted_sweeps::older_worker(&context).await;
+    let older_worker = older_worker.map_err(document_error)?;
+    let prepared_bytes = match older_worker {
+        Some(_) => 0,
+        None => deleted_sweeps::free_prepared(&context, query.dry_run).await?,
+    };
     let report_bytes = deleted_sweeps::free_reports(&context, query.dry_run).await;
     let report_bytes = report_bytes.map_err(document_error)?;
     let mut backups = None;
@@ -207,5 +212,6 @@ async fn remove_garbage(
         backups,
         prepared_bytes,
         report_bytes,
+        older_worker,
     }))
 }
