@@ -253,6 +253,30 @@ def test_a_submitter_changes_only_its_own_datasets(users):
     ann.run("dataset", "delete", "rows-ann")
 
 
+def test_a_submitter_joins_the_view_and_the_rows_of_a_colleague(users):
+    ann, bob = users["ann"], users["bob"]
+    (bob.folder / "orders.csv").write_text("id,at,spent\n" + "".join(f"{n},1704067200,{n / 3}\n" for n in range(40)))
+    (bob.folder / "labels.csv").write_text("id,at,y\n" + "".join(f"{n},1704153600,{n / 7}\n" for n in range(40)))
+    view = "kind: feature_view\nname: {}\nentity: id\ntime: at\ndataset: orders\n"
+    model = "task: regression\nmodel: { kind: linear }\ntrain: { epochs: 1 }\n"
+    model += "data: { dataset: labels, label: y, entity: id, time: at, join: [VIEW] }"
+    for name in ["orders", "labels"]:
+        bob.run("dataset", "add", f"{name}.csv")
+    for name in ["spending", "buying"]:
+        (bob.folder / "view.yaml").write_text(view.format(name))
+        bob.run("apply", "view.yaml")
+    bob.run("run", bob.write("joins", model.replace("VIEW", "spending")))
+    sweep = ann.json("run", ann.write("joins", model.replace("VIEW", "buying")))["sweep"]
+    assert ann.json("run", "joins.yaml", "--resume")["sweep"] == sweep
+    assert [one["name"] for one in ann.json("dataset", "list", "--user", "ann")] == ["labels.joined-ann"]
+    stored = ann.ask("/v1/sources/buying")
+    assert len(stored["joins"]) == 1
+    for change in [{"joins": []}, {"made": "0", "joins": [*stored["joins"], ["a", "b"]]}]:
+        assert ann.http("PUT", "/v1/sources/buying", stored | change)[0] == 403
+    for user in [ann, bob]:
+        user.run("sweep", "delete", "last")
+
+
 def test_a_submitter_does_not_see_the_env_of_others(users):
     ann, bob, cy = users["ann"], users["bob"], users["cy"]
     spec = {"kind": "deployment", "name": "d", "model": "bobs@1", "replicas": 0, "env": {"GREETING": SECRET}}

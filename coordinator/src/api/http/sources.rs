@@ -50,7 +50,11 @@ async fn put(
     Json(source): Json<Value>,
 ) -> Result<Response, HttpError> {
     if let Err(error) = check_dataset(&context, &dataset).await {
-        return Ok(command_error(&error));
+        let name = dataset.clone();
+        let old = context.runs.read(move |db| runs::source(db, &name)).await;
+        if !old.is_ok_and(|old| only_records_join(&source, &old)) {
+            return Ok(command_error(&error));
+        }
     }
     if let Err(error) = require(Group::Change, "changing a source") {
         let name = dataset.clone();
@@ -67,6 +71,23 @@ async fn put(
 /// Whether both are the same feature view, which a retraining may have computed again.
 fn is_result_of(new: &Value, old: &Value) -> bool {
     runs::is_view(old) && runs::is_view(new) && new["view"] == old["view"]
+}
+
+/// Whether a feature view only gets one more entry in its list of joins. Everybody who trains with the view adds one.
+fn only_records_join(new: &Value, old: &Value) -> bool {
+    let split = |view: &Value| {
+        let mut rest = view.as_object().cloned().unwrap_or_default();
+        match rest.remove("joins") {
+            Some(Value::Array(joins)) => (rest, joins),
+            _ => (rest, Vec::new()),
+        }
+    };
+    let ((new_rest, new_joins), (old_rest, old_joins)) = (split(new), split(old));
+    // A full list loses its oldest entry.
+    let keeps_joins = new_joins.split_last().is_some_and(|(_, earlier)| {
+        new_joins.len() >= old_joins.len() && old_joins.ends_with(earlier)
+    });
+    runs::is_view(old) && new_rest == old_rest && keeps_joins
 }
 
 /// This is no field of the source, because an earlier coordinator returns any field that a user has stored.

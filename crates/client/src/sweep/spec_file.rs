@@ -140,14 +140,17 @@ impl SpecFile {
 
     /// The names that the dataset which is trained on may have in a sweep of `owner`: those of the joined rows, if there are feature views.
     pub fn training_dataset_names(&self, owner: Option<&str>) -> Vec<String> {
-        let name = self.dataset_name();
-        let own = name.as_deref().zip(owner);
-        let own = own.map(|(name, owner)| bonfire_domain::select::dataset_of_user(name, owner));
-        let trained_on = |name: String| match self.join_settings() {
-            Some(_) => feature::joined_name(&name),
-            None => name,
+        let with_own = |name: String| {
+            let own = owner.map(|owner| bonfire_domain::select::dataset_of_user(&name, owner));
+            std::iter::once(name).chain(own)
         };
-        name.into_iter().chain(own).map(trained_on).collect()
+        let names = self.dataset_name().into_iter().flat_map(with_own);
+        match self.join_settings() {
+            Some(_) => names
+                .flat_map(|name| with_own(feature::joined_name(&name)))
+                .collect(),
+            None => names.collect(),
+        }
     }
 
     /// Name of the dataset in the fleet with the rows of `data.dataset`; `None` if the model needs none.

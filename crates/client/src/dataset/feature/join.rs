@@ -11,7 +11,7 @@ use super::entity::{entity_column, name_entities};
 use super::{View, all, compute, definition, find, named};
 use crate::dataset::import::{self, Import};
 use crate::dataset::name::{dataset_name, derived_name};
-use crate::dataset::{files, manifest_of};
+use crate::dataset::{files, manifest_of, usable_name};
 use crate::{Client, Error, text};
 
 /// Name of the dataset with the joined rows.
@@ -47,11 +47,12 @@ pub async fn join(
         let rows = manifest_of(client, valid).await?;
         let joined = add(client, &rows, data, &views, folder).await?;
         let name = joined_name(valid.split('@').next().unwrap_or_default());
+        let name = usable_name(client, name).await?;
         import::register(client, &name, &joined, folder).await?;
         data.valid = Some(format!("{name}@{}", joined.version.hex()));
     }
     let joined = add(client, rows, data, &views, folder).await?;
-    let name = joined_name(name);
+    let name = usable_name(client, joined_name(name)).await?;
     import::register(client, &name, &joined, folder).await?;
     definition::record_join(client, &stored, &data.join, joined.version).await?;
     Ok((name, joined))
