@@ -1,4 +1,4 @@
-"""A fleet whose workers have caches of their own and count what they transfer, and a program that reads its share of `data.files`."""
+"""A fleet that counts what each worker transfers, and a program that reads its share of `data.files`."""
 
 import json
 import random
@@ -71,7 +71,11 @@ class Machines(StoreFleet):
         config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
         command = [BONFIRE, "worker", "--config", config, "--gpus", "none"]
         with (self.folder / f"{name}.log").open("a") as log:
-            self.processes[name] = subprocess.Popen(wrap(self.folder / name, command), stderr=log, env=WITHOUT_CREDENTIALS)
+            self.processes[name] = subprocess.Popen(
+                wrap(self.folder / name, command), stderr=log, env=WITHOUT_CREDENTIALS
+            )
+        # Many workers that start at once would be too slow to answer heartbeats.
+        wait_until(lambda: relay.counts, process=self.processes[name], details=self.logs)
         return self.folder / name
 
     def transferred(self):

@@ -5,9 +5,8 @@ import os
 import subprocess
 import sys
 
-import pytest
-
 import needs
+import pytest
 from fleet import BONFIRE
 from stores import moto
 from streamed import MIB, machines, shares_of_an_epoch, write_files
@@ -67,7 +66,11 @@ def test_trials_share_downloads_that_come_straight_from_the_store(tmp_path):
 
         fleet.proxy.fault = count
         fleet.add_worker(slots=4)
-        search = {"objective": {"metric": "loss"}, "limit": {"trials": 6}, "parameters": {"n": {"min": 0.0, "max": 1.0}}}
+        search = {
+            "objective": {"metric": "loss"},
+            "limit": {"trials": 6},
+            "parameters": {"n": {"min": 0.0, "max": 1.0}},
+        }
         fleet.finish(fleet.submit(READS_ALL, STREAM, search=search))
         assert 1 < sum(sent) / sum(SIZES.values()) < 1.02
         assert fleet.transferred()[0] < MIB
