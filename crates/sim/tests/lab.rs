@@ -1,4 +1,5 @@
 //! Users who share GPUs.
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::ops::Range;

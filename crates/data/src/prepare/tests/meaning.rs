@@ -48,7 +48,7 @@ fn read_rows(rows: Value, model: ModelColumns) -> (Vec<f32>, Vec<String>) {
 fn categories_that_are_stored_by_index_give_the_same_batches() {
     let row = |i: u32| {
         // With empty cells, and with towns that only the validation rows have.
-        let town = if i % 7 == 0 {
+        let town = if i.is_multiple_of(7) {
             String::new()
         } else {
             format!("t{}", i * i % 61)
