@@ -123,7 +123,10 @@ impl Leader {
                 if trial.stop_request.is_some() || trial.epochs() >= trial.target_epoch {
                     continue;
                 }
-                if !can_resize(sweep, trial) || self.finishing.contains(&id) || trial.is_failing() {
+                if !can_resize(sweep, trial, members.len())
+                    || self.finishing.contains(&id)
+                    || trial.is_failing()
+                {
                     continue;
                 }
                 let has_time = |id| self.job_time(id).is_none_or(|time| time.is_enough(0));
@@ -193,7 +196,7 @@ impl Leader {
                 if self.is_taken_back(time, *last) || (is_program && trial.stop_request.is_some()) {
                     return None; // a slot will soon be free
                 }
-                if !can_resize(other, trial) {
+                if !can_resize(other, trial, members.len()) {
                     continue;
                 }
                 self.taken_back.insert(*last, time.now);
@@ -212,10 +215,16 @@ impl Leader {
 }
 
 /// Whether the number of members may change now. A program must have saved a checkpoint since its start, so that it gets further between
-/// two restarts, and one that never saves is not restarted.
-fn can_resize(sweep: &Sweep, trial: &Trial) -> bool {
+/// two restarts, and one that never saves is not restarted. Neither is one that is finishing: a program may end before its target, so only
+/// the end of a member shows that.
+///
+/// - `members`: how many still run.
+fn can_resize(sweep: &Sweep, trial: &Trial, members: usize) -> bool {
     let last = trial.last_checkpoint();
-    sweep.spec.program.is_none() || last.is_some_and(|saved| saved.attempt == trial.attempt)
+    let has_saved = last.is_some_and(|saved| saved.attempt == trial.attempt);
+    let record = trial.history.last();
+    let is_finishing = record.is_some_and(|record| members <= usize::from(record.attempt.member()));
+    sweep.spec.program.is_none() || (has_saved && !is_finishing)
 }
 
 /// Whether a program with a variable number of members should wait for the slots of its last attempt. Otherwise it would start with fewer.

@@ -211,6 +211,20 @@ fn a_program_starts_again_with_all_workers_that_are_left() {
 }
 
 #[test]
+fn a_program_is_not_resized_after_a_member_has_finished() {
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        let mut story = start(3, &format!("{ELASTIC}train: {{ epochs: 5 }}\n"));
+        story.save(1, 0, 1, 0.5);
+        for member in order {
+            end_member(&mut story, 1, member, AttemptEnd::Reached);
+            story.pass(1_000);
+        }
+        assert!(!story.text.contains("Stop"), "{}", story.text);
+        check_attempts(&story, "completed", &[1]);
+    }
+}
+
+#[test]
 fn a_program_gives_a_worker_to_a_sweep_with_higher_priority() {
     let mut story = start(2, ELASTIC);
     story.save(1, 0, 1, 0.5);
