@@ -9,7 +9,7 @@ mod tree;
 use std::path::Path;
 
 use bonfire_client::dataset::feature::{is_view, update_readers};
-use bonfire_client::dataset::import::Import;
+use bonfire_client::dataset::import::{Import, show_progress};
 use bonfire_client::dataset::lineage::{self, Job};
 use bonfire_client::dataset::name::{NAME_MAX, dataset_name};
 use bonfire_client::dataset::{
@@ -26,11 +26,11 @@ use bonfire_sources::{DatasetSource, ingest, parse_types};
 use serde_json::json;
 
 use crate::args::{AddFiles, DatasetCommand, Global, UpdateDataset};
-use crate::connect::signals::Signals;
+use crate::connect::signals::{Signals, stop_token};
 use crate::connect::{IfMissing, Link};
 use crate::output::errors::Outcome;
 use crate::output::table::{self, Left, Right};
-use crate::output::{note, print_result, say_whole};
+use crate::output::{REPORTER, note, print_result, say_whole};
 
 /// Maximum number of changes that are shown.
 const CHANGES_MAX: usize = 20;
@@ -83,7 +83,9 @@ async fn add(global: &Global, args: &AddFiles) -> Outcome {
         return Err(Error::invalid(text));
     }
     // Errors in the first rows are reported before anything else is done.
-    bonfire_data::peek(&args.source, &options)?;
+    let mut progress = show_progress(REPORTER, address.to_string(), stop_token());
+    bonfire_data::peek_with_progress(&args.source, &options, &mut progress)?;
+    drop(progress); // removes its bar
     let name = choose_name(args.name.as_deref(), dataset_name(&args.source), &address)?;
     let mut signals = Signals::watch()?;
     let link = signals

@@ -12,9 +12,9 @@ use crate::source::{Format, ImageFiles, ImportLog, find_files};
 /// # Errors
 /// The source does not exist, or a file cannot be read.
 pub fn source_digest(source: &Path) -> Result<Digest, DataError> {
-    let files = find_files(source, false)?;
+    let files = find_files(source, false, &mut |_| true)?;
     if files.format == Format::Images {
-        return Ok(ImageFiles::new(source, files.paths).digest());
+        return ImageFiles::new(source, files.paths).digest(&mut |_| true);
     }
     let log = ImportLog::default();
     for file in &files.paths {

@@ -5,7 +5,7 @@ pub(crate) mod pipeline;
 mod tests;
 mod writer;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bonfire_spec::dataset::{BLOCK_ROWS, Column, DatasetManifest};
 
@@ -16,7 +16,7 @@ use crate::error::{DataError, SkippedRow};
 use crate::notice::Notice;
 use crate::options::ImportOptions;
 use crate::sample::RowSample;
-use crate::source::{Format, RawChunk, SourceReader, find_files};
+use crate::source::{Format, RawChunk, SourceReader, find_files, report_files};
 use crate::stats::DatasetStatistics;
 
 /// Progress of a job. The callback that receives it returns false to cancel the job.
@@ -24,7 +24,8 @@ use crate::stats::DatasetStatistics;
 pub enum Progress {
     /// Bytes of the source.
     Bytes { done: u64, total: Option<u64> },
-    /// Rows read. A job that reads the rows several times counts them each time.
+    /// Rows read. A job that reads the rows several times counts them each time. An import counts files instead: without a total while
+    /// it lists them, and with one while it checks them.
     Rows { done: u64, total: Option<u64> },
 }
 
@@ -49,14 +50,16 @@ pub fn import(
     import_into(source, options, &|| OutputDir::open(out.clone()), progress)
 }
 
-/// The size of the files of a source; 0 if there are none.
-pub fn source_bytes(source: &Path) -> u64 {
-    let files = find_files(source, false).ok().map(|files| files.paths);
-    let sizes = files
-        .into_iter()
-        .flatten()
-        .filter_map(|file| file.metadata().ok());
-    sizes.map(|metadata| metadata.len()).sum()
+/// The size of the files of a source; 0 if there are none, or if `progress` cancels.
+pub fn source_bytes(source: &Path, progress: &mut dyn FnMut(Progress) -> bool) -> u64 {
+    let found = find_files(source, false, progress);
+    let files = found.map(|files| files.paths).unwrap_or_default();
+    let size = |(done, file): (usize, &PathBuf)| {
+        report_files(done, Some(files.len()), progress).ok()?;
+        Some(file.metadata().map_or(0, |metadata| metadata.len()))
+    };
+    let sum: Option<u64> = files.iter().enumerate().map(size).sum();
+    sum.unwrap_or_default()
 }
 
 type Imported = (DatasetManifest, Vec<Notice>, Vec<SkippedRow>);
@@ -71,11 +74,11 @@ fn import_into(
     if let Some(imported) = import_at_once(source, options, out, progress)? {
         return Ok(imported);
     }
-    let mut rows = SourceReader::open(source, options)?;
+    let mut rows = SourceReader::open(source, options, progress)?;
     let schema = infer_from_all(&mut rows, progress)?.finish(&rows, options)?;
     let notices = rows.log().notices();
     drop(rows); // it may have the names of millions of files
-    let mut rows = SourceReader::open(source, options)?;
+    let mut rows = SourceReader::open(source, options, progress)?;
     let block = rows.read_block(schema.block_rows())?;
     let (manifest, _, skipped) = write(rows, &schema, block, true, options, out()?, progress)?;
     Ok((manifest, notices, skipped))
@@ -88,7 +91,7 @@ fn import_at_once(
     out: &dyn Fn() -> Result<OutputDir, DataError>,
     progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<Option<Imported>, DataError> {
-    let mut rows = SourceReader::open(source, options)?;
+    let mut rows = SourceReader::open(source, options, progress)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let inference = infer_from_block(&rows, &mut block)?;
     let is_all = rows.has_ended();
@@ -157,7 +160,7 @@ fn write(
         files: written.files,
         columns: written.columns,
         source: rows.path().display().to_string(),
-        source_digest: rows.digest(),
+        source_digest: rows.digest(progress)?,
         day_first: schema.is_day_first(),
         decimal: schema.decimal.map(|decimal| decimal.setting().to_owned()),
         tree: None,
@@ -251,7 +254,19 @@ pub struct Peek {
 /// # Errors
 /// See [`import`], for the rows read.
 pub fn peek(source: &Path, options: &ImportOptions) -> Result<Peek, DataError> {
-    let mut rows = SourceReader::open(source, options)?;
+    peek_with_progress(source, options, &mut |_| true)
+}
+
+/// Like [`peek`], and reports the search for the files.
+///
+/// # Errors
+/// As [`peek`], or [`DataError::Cancelled`].
+pub fn peek_with_progress(
+    source: &Path,
+    options: &ImportOptions,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<Peek, DataError> {
+    let mut rows = SourceReader::open(source, options, progress)?;
     let mut block = rows.read_block(BLOCK_ROWS as usize)?;
     let mut schema = infer_from_block(&rows, &mut block)?.finish(&rows, options)?;
     schema.images = Images::Unread;

@@ -3,8 +3,6 @@
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bonfire_data::{
@@ -15,6 +13,8 @@ use bonfire_domain::dataset::{Column, DatasetManifest};
 use bonfire_domain::spec::ColumnKind;
 use bonfire_proto::blobs::HttpClient;
 use bonfire_proto::wire::AddDataset;
+use tokio::task::JoinError;
+use tokio_util::sync::CancellationToken;
 
 use crate::dataset::name::derived_name;
 use crate::dataset::upload::Uploads;
@@ -49,7 +49,8 @@ impl Import<'_> {
     ) -> Result<DatasetManifest, Error> {
         let (folder, _lock) = client.scratch()?;
         let uploads = self
-            .may_fill(folder.path())
+            .may_fill(client, folder.path())
+            .await?
             .then(|| Uploads::new(client.fleet.blobs()));
         let (manifest, left_out) = self
             .read_into(client, folder.path(), uploads.as_ref())
@@ -74,9 +75,19 @@ impl Import<'_> {
     }
 
     /// Whether the files of the version may not fit into a folder.
-    fn may_fill(&self, folder: &Path) -> bool {
-        let bytes = bonfire_data::source_bytes(self.source);
-        bytes.saturating_mul(GROWTH_MAX) > bonfire_store::free_bytes(folder)
+    async fn may_fill(&self, client: &Client, folder: &Path) -> Result<bool, Error> {
+        let (source, mut progress) = (self.source.to_owned(), self.progress(client));
+        let task =
+            tokio::task::spawn_blocking(move || bonfire_data::source_bytes(&source, &mut progress));
+        let bytes = task.await.map_err(|e| ended_early(&e))?;
+        Ok(bytes.saturating_mul(GROWTH_MAX) > bonfire_store::free_bytes(folder))
+    }
+
+    /// Shows the progress of a job on the source, and cancels it at Ctrl-C.
+    fn progress(&self, client: &Client) -> impl FnMut(Progress) -> bool + Send + use<> {
+        let name = self.display_name.clone();
+        let name = name.unwrap_or_else(|| self.source.display().to_string());
+        show_progress(client.reporter, name, client.stop.clone())
     }
 
     /// Reads the rows into a folder. Also returns those that were left out.
@@ -165,19 +176,11 @@ impl Import<'_> {
         folder: &Path,
         uploads: Option<&Uploads>,
     ) -> Result<Result<(DatasetManifest, Vec<Notice>, Vec<SkippedRow>), DataError>, Error> {
-        let stop = Arc::new(AtomicBool::new(false));
         let (source, options) = (self.source.to_owned(), self.options.clone());
-        let display_name = self.display_name.clone();
-        let display_name = display_name.unwrap_or_else(|| source.display().to_string());
         let out = uploads.map_or_else(|| folder.into(), Uploads::output);
-        let (stopped, reporter) = (Arc::clone(&stop), client.reporter);
+        let mut progress = self.progress(client);
         let mut task = tokio::task::spawn_blocking(move || {
-            let mut transfer = reporter.transfer(&format!("reading {display_name}"), "bytes");
-            bonfire_data::import(&source, &options, out, &mut |progress| {
-                let (Progress::Bytes { done, total } | Progress::Rows { done, total }) = progress;
-                transfer.update(done, total);
-                !stopped.load(Ordering::Relaxed)
-            })
+            bonfire_data::import(&source, &options, out, &mut progress)
         });
         let keep_uploads = async {
             match uploads {
@@ -185,18 +188,44 @@ impl Import<'_> {
                 None => std::future::pending().await,
             }
         };
-        let result = tokio::select! {
-            result = &mut task => result,
-            never = keep_uploads => match never {},
+        tokio::select! {
             () = client.stop.cancelled() => {
-                stop.store(true, Ordering::Relaxed);
                 uploads.inspect(|uploads| uploads.stop.cancel());
                 // Its files are deleted with the folder.
                 let _ = task.await;
-                return Err(interrupted());
+                Err(interrupted())
             }
+            result = &mut task => match result {
+                Ok(Err(DataError::Cancelled)) => Err(interrupted()),
+                result => result.map_err(|e| ended_early(&e)),
+            },
+            never = keep_uploads => match never {},
+        }
+    }
+}
+
+fn ended_early(error: &JoinError) -> Error {
+    Error::failed(format!("the import ended early: {error}"))
+}
+
+/// A callback for imports that shows how far the source `name` is listed, checked or read. It cancels the import when `stop` is cancelled.
+pub fn show_progress(
+    reporter: Reporter,
+    name: String,
+    stop: CancellationToken,
+) -> impl FnMut(Progress) -> bool + Send {
+    let mut shown: Option<(&str, Box<dyn crate::Progress>)> = None;
+    move |progress| {
+        let (verb, unit, done, total) = match progress {
+            Progress::Rows { done, total: None } => ("listing", "files", done, None),
+            Progress::Rows { done, total } => ("checking", "files", done, total),
+            Progress::Bytes { done, total } => ("reading", "bytes", done, total),
         };
-        result.map_err(|e| Error::failed(format!("the import ended early: {e}")))
+        let begin = || (verb, reporter.transfer(&format!("{verb} {name}"), unit));
+        let same = shown.take().filter(|(other, _)| *other == verb);
+        let (_, transfer) = shown.insert(same.unwrap_or_else(begin));
+        transfer.update(done, total);
+        !stop.is_cancelled()
     }
 }
 

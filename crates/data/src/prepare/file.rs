@@ -193,7 +193,7 @@ impl EncodedRows {
         let row_bytes = encoder.bytes.max(4 * outputs).max(1);
         let rows_max =
             (BATCH_BYTES_MAX / row_bytes).clamp(1, block_rows([model.pixels()].into_iter()));
-        let mut rows = SourceReader::open(source, &options)?;
+        let mut rows = SourceReader::open(source, &options, &mut |_| true)?;
         if rows.format() == Format::Images && !options.needs_images {
             let problem = match options.embedded.is_empty() {
                 true => {
@@ -230,8 +230,11 @@ impl EncodedRows {
             return Err(DataError::source(rows.first_file(), problem));
         }
         if used.any(|name| inference.is_unclear(&rows, name)) {
-            inference = infer_from_all(&mut SourceReader::open(source, &options)?, &mut |_| true)?;
-            rows = SourceReader::open(source, &options)?;
+            inference = infer_from_all(
+                &mut SourceReader::open(source, &options, &mut |_| true)?,
+                &mut |_| true,
+            )?;
+            rows = SourceReader::open(source, &options, &mut |_| true)?;
             block = rows.read_block(rows_max)?;
         }
         let all_names = inference.names().to_vec();

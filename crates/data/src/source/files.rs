@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 use super::images::{DECODED, OTHERS};
 use super::unread::Unread;
 use crate::error::DataError;
+use crate::import::Progress;
 use crate::options::Reading;
 
 /// Maximum depth of nested folders.
@@ -103,8 +104,12 @@ pub(crate) struct Files {
 /// - `needs_images`: whether text and JSON files in a folder that has more images are taken for notes.
 ///
 /// # Errors
-/// Nothing is found, an extension is unknown, there is more than one format, or a folder cannot be listed.
-pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, DataError> {
+/// Nothing is found, an extension is unknown, there is more than one format, a folder cannot be listed, or `progress` cancels.
+pub(crate) fn find_files(
+    source: &Path,
+    needs_images: bool,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<Files, DataError> {
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
     let (mut other_images, mut unread) = (Vec::new(), Unread::default());
     let text = source.to_string_lossy();
@@ -127,7 +132,7 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
         });
     } else if source.is_dir() {
         let mut found;
-        (found, unread) = all_files(source)?;
+        (found, unread) = all_files(source, progress)?;
         unread.retain(
             &mut found,
             "not the extension of a table or an image",
@@ -163,7 +168,7 @@ pub(crate) fn find_files(source: &Path, needs_images: bool) -> Result<Files, Dat
         let problem = "neither a file nor a folder: a pipe or a device cannot be read twice";
         return Err(DataError::source(source, problem));
     } else if is_pattern(&text) {
-        let mut found = expand_pattern(source, &text, &mut unread)?;
+        let mut found = expand_pattern(source, &text, &mut unread, progress)?;
         if most_common(&found) == Some(Format::Images) {
             unread.retain(
                 &mut found,
@@ -264,9 +269,12 @@ fn is_hidden(path: &Path) -> bool {
 }
 
 /// All files in a folder and its subfolders, and apart from them the hidden ones.
-pub(super) fn all_files(folder: &Path) -> Result<(Vec<PathBuf>, Unread), DataError> {
+pub(super) fn all_files(
+    folder: &Path,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<(Vec<PathBuf>, Unread), DataError> {
     let (mut found, mut unread) = (Vec::new(), Unread::default());
-    list_folder(folder, DEPTH_MAX, &mut found, &mut unread)?;
+    list_folder(folder, DEPTH_MAX, &mut found, &mut unread, progress)?;
     check_count(folder, &found)?;
     Ok((found, unread))
 }
@@ -276,11 +284,13 @@ fn list_folder(
     depth: u32,
     found: &mut Vec<PathBuf>,
     unread: &mut Unread,
+    progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<(), DataError> {
     for entry in fs::read_dir(folder).map_err(|e| DataError::read(folder, e))? {
         if found.len() > FILES_MAX {
             break;
         }
+        report_files(found.len(), None, progress)?;
         let entry = entry.map_err(|e| DataError::read(folder, e))?;
         // The copy has no spare capacity.
         let path = entry.path().as_path().to_owned();
@@ -289,12 +299,25 @@ fn list_folder(
         } else if entry.file_type().is_ok_and(|kind| kind.is_file()) || !path.is_dir() {
             found.push(path);
         } else if depth > 0 {
-            list_folder(&path, depth - 1, found, unread)?;
+            list_folder(&path, depth - 1, found, unread, progress)?;
         } else {
             unread.add(path, &format!("more than {DEPTH_MAX} folders deep"));
         }
     }
     Ok(())
+}
+
+/// Reports a pass over the files of a source, which takes minutes if there are millions. While they are listed, there is no total.
+pub(crate) fn report_files(
+    done: usize,
+    total: Option<usize>,
+    progress: &mut dyn FnMut(Progress) -> bool,
+) -> Result<(), DataError> {
+    let (done, total) = (done as u64, total.map(|total| total as u64));
+    match progress(Progress::Rows { done, total }) {
+        true => Ok(()),
+        false => Err(DataError::Cancelled),
+    }
 }
 
 fn check_count(source: &Path, found: &[PathBuf]) -> Result<(), DataError> {
@@ -313,6 +336,7 @@ fn expand_pattern(
     pattern: &Path,
     text: &str,
     unread: &mut Unread,
+    progress: &mut dyn FnMut(Progress) -> bool,
 ) -> Result<Vec<PathBuf>, DataError> {
     let options = glob::MatchOptions {
         require_literal_leading_dot: true,
@@ -335,6 +359,7 @@ fn expand_pattern(
             (false, _) => {}
         }
         check_count(pattern, &found)?;
+        report_files(found.len(), None, progress)?;
     }
     Ok(found)
 }

@@ -13,11 +13,13 @@ use bonfire_spec::spec::ColumnKind;
 
 use self::layout::Layout;
 pub use self::sets::{ImageSets, image_sets};
+use super::files::report_files;
 use super::import_log::ImportLog;
 use super::unread::{counted, listed};
 use super::{Heading, RawChunk, RawColumn, RawRows, RowReader};
 use crate::arrow::array::LargeStringArray;
 use crate::error::DataError;
+use crate::import::Progress;
 use crate::notice::Notice;
 use crate::options::Reading;
 
@@ -149,9 +151,10 @@ impl ImageFiles {
     }
 
     /// The digest of the names and the content. Files that cannot be read count as empty.
-    pub fn digest(&self) -> Digest {
+    pub fn digest(&self, progress: &mut dyn FnMut(Progress) -> bool) -> Result<Digest, DataError> {
         let mut all = blake3::Hasher::new();
-        for name in self.names.iter() {
+        for (done, name) in self.names.iter().enumerate() {
+            report_files(done, Some(self.names.len()), progress)?;
             let (path, mut content) = (self.root.join(name), blake3::Hasher::new());
             if path.is_file() {
                 let _ = File::open(path).and_then(|file| content.update_reader(file).map(drop));
@@ -159,7 +162,7 @@ impl ImageFiles {
             all.update(content.finalize().as_bytes());
             all.update(name.as_os_str().as_encoded_bytes()).update(&[0]);
         }
-        Digest(*all.finalize().as_bytes())
+        Ok(Digest(*all.finalize().as_bytes()))
     }
 }
 

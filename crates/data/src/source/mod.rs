@@ -29,7 +29,7 @@ use serde_json::Value;
 
 pub(crate) use self::chunk::{RawChunk, RawColumn, RawRows};
 pub use self::files::{COMPRESSED, EXTENSIONS, FILES_MAX};
-pub(crate) use self::files::{Files, Format, find_files};
+pub(crate) use self::files::{Files, Format, find_files, report_files};
 use self::headings::{NewColumns, match_headings};
 pub(crate) use self::images::{ImageFiles, is_image_name};
 pub use self::images::{ImageSets, image_sets};
@@ -38,6 +38,7 @@ pub(crate) use self::parquet::run_decoder;
 use self::unread::OtherImages;
 pub(crate) use self::unread::counted;
 use crate::error::DataError;
+use crate::import::Progress;
 use crate::number::Decimal;
 use crate::options::{ImportOptions, Reading};
 
@@ -121,21 +122,26 @@ impl SourceReader {
     /// Finds the files of `source` and opens the first.
     ///
     /// # Errors
-    /// Nothing is found, there is more than one format, or a file cannot be read.
-    pub fn open(source: &Path, options: &ImportOptions) -> Result<SourceReader, DataError> {
+    /// Nothing is found, there is more than one format, a file cannot be read, or `progress` cancels.
+    pub fn open(
+        source: &Path,
+        options: &ImportOptions,
+        progress: &mut dyn FnMut(Progress) -> bool,
+    ) -> Result<SourceReader, DataError> {
         let Files {
             format,
             paths: mut files,
             other_images,
             unread,
-        } = find_files(source, options.needs_images)?;
+        } = find_files(source, options.needs_images, progress)?;
         let log = ImportLog::new(options.unreadable_max.is_some());
         unread.notices().for_each(|notice| log.note(notice));
         let is_filled = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() > 0);
         let first = files.iter().find(is_filled).unwrap_or(&files[0]);
         let format = content::true_format(format, first, options, &log)?;
         let mut bytes_total = 0;
-        for file in &files {
+        for (done, file) in files.iter().enumerate() {
+            report_files(done, Some(files.len()), progress)?;
             bytes_total += match std::fs::metadata(file) {
                 Ok(metadata) => metadata.len(),
                 Err(_) if format == Format::Images => 0, // reported with its row
@@ -208,10 +214,10 @@ impl SourceReader {
     }
 
     /// The digest of the files, once all rows have been read.
-    pub fn digest(&self) -> Digest {
+    pub fn digest(&self, progress: &mut dyn FnMut(Progress) -> bool) -> Result<Digest, DataError> {
         match &self.images {
-            Some(images) => images.digest(),
-            None => self.log.digest(),
+            Some(images) => images.digest(progress),
+            None => Ok(self.log.digest()),
         }
     }
 

@@ -17,7 +17,7 @@ pub struct ImageSets {
 
 /// `None` if the folder should be read as a whole: it has no training set with classes, or no validation set but other labelled data.
 pub fn image_sets(folder: &Path) -> Option<ImageSets> {
-    let (files, mut unread) = all_files(folder).ok()?;
+    let (files, mut unread) = all_files(folder, &mut |_| true).ok()?;
     let is_image = |file: &PathBuf| Format::of(file) == Some(Format::Images);
     let (images, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_image);
     let names = ImageFiles::new(folder, images.clone()).names;

@@ -1,7 +1,7 @@
 //! Tests what an import reports besides the rows.
 
-use crate::error::SkippedRow;
-use crate::import::import;
+use crate::error::{DataError, SkippedRow};
+use crate::import::{Progress, import};
 use crate::notice::Notice;
 use crate::options::ImportOptions;
 
@@ -160,5 +160,38 @@ fn errors_and_notices_quote_only_the_beginning_of_a_value() {
             "{}: {said:.2000}",
             said.len()
         );
+    }
+}
+
+#[test]
+fn each_pass_over_a_folder_of_images_reports_its_progress_and_can_be_cancelled() {
+    let (folder, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for name in ["a.png", "b.png", "c.png"] {
+        image::GrayImage::new(1, 1)
+            .save(folder.path().join(name))
+            .unwrap();
+    }
+    let run = |calls_max: usize| {
+        let mut calls = Vec::new();
+        let result = import(
+            folder.path(),
+            &ImportOptions::default(),
+            out.path(),
+            &mut |progress| {
+                calls.push(progress);
+                calls.len() < calls_max
+            },
+        );
+        (result, calls)
+    };
+    let (result, calls) = run(usize::MAX);
+    assert_eq!(result.unwrap().0.rows, 3);
+    let files = |done, total| Progress::Rows { done, total };
+    assert_eq!(calls[..3], [0, 1, 2].map(|done| files(done, None)));
+    assert_eq!(calls.last(), Some(&files(2, Some(3))));
+    for calls_max in 1..=calls.len() {
+        let (result, calls) = run(calls_max);
+        assert!(matches!(result, Err(DataError::Cancelled)), "{calls:?}");
+        assert_eq!(calls.len(), calls_max);
     }
 }
