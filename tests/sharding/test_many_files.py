@@ -9,7 +9,6 @@ import time
 import zlib
 
 import pytest
-
 from fleet import BONFIRE, fleet
 
 CLASSES = 1_000

@@ -4,7 +4,6 @@ and the fleet would lack the preprocessing of the models."""
 import os
 
 import pytest
-
 from counted import counted_fleet
 
 RELEASED = os.environ.get("BONFIRE_RELEASED")
