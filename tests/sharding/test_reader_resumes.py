@@ -49,7 +49,11 @@ def start_fleet(stack, folder):
     coordinator = stack.enter_context(background("coordinator", "--port=0", "--data", folder / "fleet"))
     wait_until((folder / "fleet/address").exists, process=coordinator)
     running = Fleet(folder / "fleet")
-    access = ["--coordinator", running.url.removeprefix("http://"), "--token-file", running.data / "token"]
+    # With a lower priority, the programs would take too long to import their libraries on a busy machine.
+    settings = ['token_file = "fleet/token"', 'data_dir = "worker"', "executor.nice = 0"]
+    settings.append(f"coordinators = {json.dumps([running.url.removeprefix('http://')])}")
+    (folder / "worker.toml").write_text("\n".join(settings))
+    access = ["--config", folder / "worker.toml"]
     names = [f"worker-{number}" for number in range(3)]
     commands = (["worker", "--slots=1", "--name", name, "--data", folder / name, *access] for name in names)
     workers = [stack.enter_context(background(*command)) for command in commands]
