@@ -197,6 +197,14 @@ fn a_large_job_does_not_starve_although_its_user_has_had_more_than_the_others() 
 }
 
 #[test]
+fn a_users_new_jobs_come_before_their_long_sweep_but_only_for_a_day() {
+    let mut jobs = vec![job("ann", 0, HOUR, "gpu: 8", &search("none", 2))];
+    jobs.extend((0..40).map(|n| job("ann", n * HOUR + 1, HOUR, "gpu: 8", "")));
+    let runs = run_lab(&jobs, 1, false, 2 * DAY);
+    assert_eq!(times(&runs, 0), [(0, HOUR), (25 * HOUR, 26 * HOUR)]);
+}
+
+#[test]
 fn a_trial_makes_way_only_after_a_save_and_if_that_is_allowed() {
     let whole = vec![(0, 5 * HOUR)];
     let parts = vec![(0, 2 * HOUR), (2 * HOUR + MINUTE, 5 * HOUR + 2 * MINUTE)];
@@ -208,7 +216,7 @@ fn a_trial_makes_way_only_after_a_save_and_if_that_is_allowed() {
     ] {
         let resources = format!("gpu: 4, preemptible: {preemptible}");
         let long = saving(save_every_s, job("ann", 0, 5 * HOUR, &resources, ""));
-        let short = job("bob", HOUR + 1, MINUTE, "gpu: 1", "");
+        let short = job("bob", HOUR + MINUTE, MINUTE, "gpu: 1", "");
         let runs = run_lab(&[long.clone(), long, short], 1, interrupts, DAY);
         assert_eq!(times(&runs, 0), whole);
         assert_eq!(&times(&runs, 1), expected, "{resources}");

@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use super::Time;
 use super::asks::may_be_exhausted;
 use super::finish::{decide_ending, time_limit_end};
 use super::line::{Account, Class, Rank, size};
 use super::place::needs_slots;
 use super::usage::Usage;
+use super::{LeaderConfig, Time};
 use crate::cluster::{Cluster, Revision, Sweep, SweepState};
 use crate::id::{LogIndex, Now, SweepId, WallMs};
 use crate::placement::Needs;
@@ -52,13 +52,15 @@ struct Entry {
 pub(super) struct Agenda {
     /// Changes up to this one are taken into account.
     seen: Option<Revision>,
-    short_ms: u64,
+    config: LeaderConfig,
     entries: BTreeMap<SweepId, Entry>,
     active: BTreeSet<Rank>,
     /// No queue is empty.
     queues: BTreeMap<Arc<Queue>, BTreeSet<Rank>>,
     queued: usize,
     queued_by_class: BTreeMap<Class, usize>,
+    /// The long sweeps that need slots and have none, and since when.
+    long_waiting: BTreeSet<(Now, SweepId)>,
     on_workers: usize,
     time_limits: BTreeSet<(WallMs, SweepId)>,
     pub(super) usage: Usage,
@@ -67,10 +69,11 @@ pub(super) struct Agenda {
 }
 
 impl Agenda {
-    pub(super) fn new(short_ms: u64) -> Agenda {
+    pub(super) fn new(config: LeaderConfig) -> Agenda {
         Agenda {
             seen: None,
-            short_ms,
+            config,
+            long_waiting: BTreeSet::new(),
             entries: BTreeMap::new(),
             active: BTreeSet::new(),
             queues: BTreeMap::new(),
@@ -78,7 +81,7 @@ impl Agenda {
             queued_by_class: BTreeMap::new(),
             on_workers: 0,
             time_limits: BTreeSet::new(),
-            usage: Usage::new(short_ms),
+            usage: Usage::new(config.short_ms),
             deployments: BTreeMap::new(),
         }
     }
@@ -114,6 +117,14 @@ impl Agenda {
             if entry.held > 0 {
                 self.usage.take(&entry.account, entry.held);
             }
+            self.insert(entry);
+        }
+        // A long sweep counts as short again after a while, or its user's new ones could keep it waiting for ever.
+        while let Some(&(since, id)) = self.long_waiting.first()
+            && time.now.since(since) >= self.config.patience_ms()
+            && let Some(mut entry) = self.remove(id)
+        {
+            (entry.ran_ms, entry.rank.is_long) = (0, false);
             self.insert(entry);
         }
         closed
@@ -193,6 +204,9 @@ impl Agenda {
             let ranks = self.queues.entry(Arc::clone(queue)).or_default();
             ranks.insert(rank);
             self.queued += 1;
+            if rank.is_long && !rank.has_slots {
+                self.long_waiting.insert((entry.seen, rank.sweep));
+            }
             *self.queued_by_class.entry(rank.class).or_default() += 1;
         }
         self.on_workers += usize::from(entry.runs_on_workers);
@@ -211,6 +225,7 @@ impl Agenda {
         {
             ranks.remove(&rank);
             self.queued -= 1;
+            self.long_waiting.remove(&(entry.seen, id));
             *self.queued_by_class.entry(rank.class).or_default() -= 1;
             if ranks.is_empty() {
                 self.queues.remove(queue);
@@ -240,7 +255,7 @@ impl Agenda {
             rank: Rank {
                 class: Class::of(spec),
                 has_slots,
-                is_long: ran_ms >= self.short_ms,
+                is_long: ran_ms >= self.config.short_ms,
                 turn,
                 sweep: sweep.id,
             },

@@ -96,6 +96,11 @@ impl Default for LeaderConfig {
 }
 
 impl LeaderConfig {
+    /// For how long others may overtake a reservation, or a long sweep of their user: by default a day.
+    fn patience_ms(&self) -> u64 {
+        self.short_ms.saturating_mul(48)
+    }
+
     /// For how long a save or a start counts as just now: by default 5 s. The log and the sampler always need some time.
     fn moment_ms(&self) -> u64 {
         (self.short_ms / 360).max(250)
@@ -184,7 +189,7 @@ impl Leader {
             away: VecDeque::new(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
-            agenda: Agenda::new(config.short_ms),
+            agenda: Agenda::new(config),
             keepers: BTreeMap::new(),
             saves: BTreeMap::new(),
             made_way: BTreeMap::new(),

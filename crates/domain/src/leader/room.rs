@@ -34,7 +34,7 @@ pub(super) struct Kept<'a> {
     pub(super) wait: Option<Wait>,
 }
 
-/// How long a reservation waits for the attempts on its slots.
+/// How long a reservation waits for the attempts on its slots. Once it is overdue, only `until` lets others use them.
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
     /// When the last one reaches its time limit.
@@ -177,10 +177,11 @@ impl<'a> Round<'a> {
             .filter(|h| !h.is_leaving)
             .map(|h| self.start_of(h).0);
         let is_recent = |start: u64| now.saturating_sub(start) < self.leader.config.moment_ms();
+        let is_patient = !self.is_overdue(sweep.id);
         let wait = Some(Wait {
             until: ends.last()?.0,
-            seems_long: ends.iter().any(is_long),
-            is_overtaken: starts.min().is_some_and(is_recent) && !self.is_overdue(sweep.id),
+            seems_long: is_patient && ends.iter().any(is_long),
+            is_overtaken: is_patient && starts.min().is_some_and(is_recent),
         });
         self.kept.push(Kept {
             sweep,

@@ -20,8 +20,6 @@ use crate::placement::{Load, Place, Skip};
 
 /// For so many waiting trials at a time, others make way. Each takes a search, in each decision until they have saved.
 const WAYS_MAX: usize = 32;
-/// Trials that are ahead in the order may take reserved slots, but only for this many lengths of a short job: by default a day.
-const PATIENCE: u64 = 48;
 
 /// The sweep with the first reservation of GPUs, or of cores.
 #[derive(Clone, Copy, Debug)]
@@ -287,7 +285,7 @@ impl<'a> Round<'a> {
     }
 
     pub(super) fn is_overdue(&self, sweep: SweepId) -> bool {
-        let patience_ms = self.leader.config.short_ms.saturating_mul(PATIENCE);
+        let patience_ms = self.leader.config.patience_ms();
         let mut keepers = self.leader.keepers.values();
         keepers.any(|one| one.sweep == sweep && self.time.now.since(one.since) >= patience_ms)
     }
