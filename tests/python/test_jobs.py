@@ -43,6 +43,11 @@ def test_a_command_gets_its_arguments_and_gives_its_exit_code_as_by_hand(tmp_pat
     assert "has run" in done.stderr and done.stdout.startswith("train-")
 
 
+def test_all_of_a_long_output_is_shown(tmp_path):
+    done = run(tmp_path, "run", "--", "seq", "50000")
+    assert [int(line) for line in done.stderr.splitlines() if line.isdigit()] == list(range(1, 50_001))
+
+
 def test_a_single_word_is_a_spec_or_a_program(tmp_path):
     bonfire = commands_in(tmp_path)
     write_spec(tmp_path, command=["true"])

@@ -26,8 +26,8 @@ use crate::sweep::logs;
 
 /// Time between two checks of a sweep that does not change.
 const POLL_EVERY: Duration = Duration::from_secs(5);
-/// How long to wait for the last log lines.
-const LAST_LINES_MAX: Duration = Duration::from_secs(2);
+/// How long to wait for each of the last log lines.
+const LAST_LINES_MAX: Duration = Duration::from_secs(10);
 
 /// A fleet, the local workers, and signals of the user.
 pub struct Foreground {
@@ -241,12 +241,9 @@ impl Foreground {
             if let Some(watch) = following.followed.watch(&self.link.fleet).await?
                 && let Some(why) = self.watch(watch, &mut following, &mut display).await?
             {
-                let rest = async {
-                    while let Some(line) = next_line(&mut self.log).await {
-                        display.log(&line.trial, &line.text);
-                    }
-                };
-                let _ = timeout(LAST_LINES_MAX, rest).await;
+                if why != EndReason::Detached {
+                    self.show_last_lines(sweep, &display).await;
+                }
                 match documents::sweep(&self.link.fleet, sweep).await {
                     // The coordinator may have ended with the sweep. The next one has the document.
                     Err(failure)
@@ -266,6 +263,21 @@ impl Foreground {
             }
             if runs_sweep {
                 self.use_pools_of(sweep).await?;
+            }
+        }
+    }
+
+    /// The end of a program's output has its result or its error, so all of it is shown.
+    async fn show_last_lines(&mut self, sweep: &str, display: &Display) {
+        loop {
+            let next = tokio::select! {
+                () = self.signals.next() => None,
+                next = timeout(LAST_LINES_MAX, next_line(&mut self.log)) => next.ok(),
+            };
+            match next {
+                Some(Some(line)) => display.log(&line.trial, &line.text),
+                Some(None) => return,
+                None => return logs::note_rest(&format!("{sweep}/0")),
             }
         }
     }

@@ -83,6 +83,12 @@ async fn follow(mut link: Link, selector: &str) -> Outcome {
     }
 }
 
+pub fn note_rest(trial: &str) {
+    note(&format!(
+        "the output may be incomplete here; bonfire trial logs {trial} has all"
+    ));
+}
+
 /// Returns a channel with the lines of a trial, until it ends or the receiver is dropped.
 pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
     let (sender, receiver) = mpsc::channel(QUEUE_LINES);
@@ -96,13 +102,13 @@ pub fn stream(fleet: Fleet, trial: String) -> mpsc::Receiver<Line> {
         while !sender.is_closed() {
             let lines = match tail.next().await {
                 Ok(Some(lines)) => lines,
-                // The trial will be created soon.
-                Err(failure) if failure.kind == ErrorKind::NotFound => {
+                // The trial will be created soon, or the coordinator will be back.
+                Err(e) if matches!(e.kind, ErrorKind::NotFound | ErrorKind::Unreachable) => {
                     tokio::time::sleep(POLL_PAUSE).await;
                     continue;
                 }
-                // After an error, the user can still read the other lines with `trial logs`.
-                Ok(None) | Err(_) => return,
+                Ok(None) => return,
+                Err(_) => return note_rest(&tail.trial),
             };
             for line in lines {
                 let (trial, text) = (tail.trial.clone(), text::log_line(&line.text));
