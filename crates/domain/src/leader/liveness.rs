@@ -86,7 +86,7 @@ impl Leader {
             disk_full_since: None,
         };
         self.contacts.insert(worker, contact);
-        self.record_return(&info, status.replaces);
+        self.record_return(time, &info, status.replaces);
         let mut actions = Vec::new();
         if let Some(replaced) = status.replaces {
             self.forget_loss(replaced);

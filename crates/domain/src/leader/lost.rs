@@ -56,7 +56,7 @@ impl Leader {
 
     pub(super) fn record_away(&mut self, time: Time, info: WorkerInfo) {
         if !info.labels.contains_key(JOB_LABEL) {
-            self.record_return(&info, None);
+            self.away.retain(|(away, _)| away.name != info.name);
             self.away.push_back((info, time.now));
         }
         if self.away.len() > REMEMBERED_MAX {
@@ -65,9 +65,19 @@ impl Leader {
     }
 
     /// A worker that is started again has a new id, but its name or its data directory tells which one it was.
-    pub(super) fn record_return(&mut self, info: &WorkerInfo, replaces: Option<WorkerId>) {
+    pub(super) fn record_return(
+        &mut self,
+        time: Time,
+        info: &WorkerInfo,
+        replaces: Option<WorkerId>,
+    ) {
+        let count = self.away.len();
         self.away
             .retain(|(away, _)| away.name != info.name && Some(away.worker) != replaces);
+        // It stays away until the log has it. Otherwise work that waits for it would take GPUs of several models in that moment.
+        if self.away.len() < count || replaces.is_some() {
+            self.record_away(time, info.clone());
+        }
     }
 
     pub(super) fn forget_loss(&mut self, worker: WorkerId) {
