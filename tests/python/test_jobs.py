@@ -70,5 +70,9 @@ def test_a_grid_without_an_objective_runs_each_point_and_fails_if_one_does(tmp_p
     assert sorted(path.name for path in tmp_path.glob("shard-*")) == ["shard-0", "shard-1", "shard-2"]
     done = run(tmp_path, "run", "tune.yaml", "--set", "env.FAILS=1")
     assert done.returncode == 1 and "1 of 3 trials did not succeed" in done.stdout, done.stdout + done.stderr
+    many = {**search, "parameters": {"shard": {"values": list(range(10))}}}
+    write_spec(tmp_path, command=["sh", "-c", "[ $0 = 9 ]", "{shard}"], search=many)
+    states = [trial["state"] for trial in json.loads(run(tmp_path, "run", "tune.yaml", "-o", "json").stdout)["trials"]]
+    assert sorted(states) == ["completed"] + ["failed"] * 9
     done = run(tmp_path, "validate", "tune.yaml", "--set", "search.scheduler.kind=median")
     assert done.returncode == 2 and "search.objective" in done.stderr

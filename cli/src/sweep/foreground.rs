@@ -33,6 +33,8 @@ const LAST_LINES_MAX: Duration = Duration::from_secs(10);
 pub struct Foreground {
     pub link: Link,
     pub signals: Signals,
+    /// Whether the sweep is a command without a spec.
+    pub is_job: bool,
     local: LocalArgs,
     workers: Option<Workers>,
     /// The file with the pools of the coordinator in this process. `workers` then only reserves the data directory.
@@ -138,6 +140,7 @@ impl Foreground {
         let mut front = Foreground {
             link,
             signals,
+            is_job: false,
             local,
             workers: None,
             pools: pools.map(Path::to_owned),

@@ -36,6 +36,7 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
         args.pool.as_deref(),
         args.store.as_deref(),
         async |front| {
+            front.is_job = args.work.spec().is_none();
             let ending = match args.resume {
                 true => resume::resume(front, &file).await?,
                 false => start(front, &file).await?,
@@ -45,7 +46,7 @@ pub async fn run(global: &Global, args: &Run) -> Outcome {
             // A script that calls `run` expects the results, so it must notice if the user has left before the end.
             Ok(match (ending.why, ending.document.exit_code()) {
                 (EndReason::Detached, _) => Exit::Failed,
-                (EndReason::Ended, Some(code)) if args.work.spec().is_none() => Exit::Program(code),
+                (EndReason::Ended, Some(code)) if front.is_job => Exit::Program(code),
                 _ => exit,
             })
         },
@@ -244,6 +245,7 @@ pub async fn report(front: &Foreground, ending: &Ending, resume: &str) -> Exit {
         commands.push((what, again));
     }
     if document.trials.iter().any(|trial| trial.state == "failed")
+        && !front.is_job
         && has_files(&front.link, name).await
     {
         let retry = format!("bonfire sweep retry {name}{flags}");

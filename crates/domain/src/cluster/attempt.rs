@@ -340,6 +340,9 @@ impl Cluster {
         let unfinished = sweep.count(TrialState::Pending) + sweep.count(TrialState::Running);
         let finished = sweep.next.saturating_sub(unfinished);
         let limit = sweep.spec.search.as_ref().map(|search| search.limit);
+        // The trials of a job array are separate work, so only a number that the user has set ends it.
+        let limit =
+            limit.filter(|limit| !limit.majority || !sweep.spec.objective.metric.is_empty());
         if sweep.state == SweepState::Running
             && let Some(reason) = sweep
                 .misspelt_objective(id.number)
