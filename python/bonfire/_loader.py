@@ -238,9 +238,9 @@ class Batches:
         if repeats := plan.count_repeats(self.start):
             bonfire._warn(
                 "reader-repeats",
-                f"the last step over {pattern} has fewer rows than the {plan.processes} "
-                f"processes, so {repeats} count twice: use a larger batch size or fewer "
-                "processes, or drop_last=True",
+                f"an epoch over {pattern} ends with fewer rows in a step than the "
+                f"{plan.processes} processes, so {repeats} count twice, unlike on fewer "
+                "processes: use a larger batch size or fewer processes, or drop_last=True",
             )
         if plan.count_steps() == 0:
             raise ValueError(

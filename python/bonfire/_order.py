@@ -75,18 +75,20 @@ class Plan(NamedTuple):
         # With shuffling, their number must not depend on the processes: it is half a batch.
         lent = self.total // 2 if self.shuffle else self.processes
         is_next_short = 0 < left - self.total < lent and not self.drop_last
-        if is_next_short and self.total - lent >= self.processes:
+        # For the same reason, it then also lends if that leaves it fewer rows than processes.
+        if is_next_short and (self.shuffle or self.batch_size > 1):
             return done + self.total - lent
         return done + min(left, self.total)
 
     def count_repeats(self, done: int = 0) -> int:
-        """The rows that come twice, because the last step has fewer rows than there are processes."""
+        """The rows that come twice, because the last steps have fewer rows than there are processes."""
         steps = self.count_steps(done)
         if steps == 0 or self.drop_last:
             return 0
-        if steps > 1:
-            done = self.end_of_step(done + (steps - 2) * self.total)
-        return max(self.processes - (self.layout.rows - done), 0)
+        done += max(steps - 2, 0) * self.total
+        end = self.end_of_step(done)
+        sizes = end - done, self.layout.rows - end
+        return sum(self.processes - size for size in sizes if 0 < size < self.processes)
 
     def batches(self, rank: int, key: str, done: int = 0) -> Iterator[list[int]]:
         """The row numbers of one process for each step. `key` stands for the seed and the epoch."""

@@ -78,6 +78,15 @@ def test_each_row_comes_once_and_a_resume_gives_the_same_batches(seed):
             assert {row for step in rest for row in step} == set(range(layout.rows)) - earlier, plan
 
 
+@pytest.mark.parametrize("rows", range(16, 24))
+def test_batches_of_one_row_for_each_process_are_those_of_fewer_processes(rows):
+    plan = Plan(layout_of([rows], 7), 1, 8, True, False)
+    steps = joined(steps_of(plan))
+    expected = joined(steps_of(plan._replace(batch_size=4, processes=2)))
+    assert [list(dict.fromkeys(step)) for step in steps] == expected
+    assert plan.count_repeats() == sum(map(len, steps)) - rows
+
+
 @pytest.mark.parametrize(
     ("processes", "size", "share_max"), [(2, 2, 1.01), (4, 3, 1.01), (6, 32, 1.2), (64, 4, 1.04), (128, 4, 2.1)]
 )
