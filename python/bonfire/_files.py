@@ -58,7 +58,7 @@ class Files(ABC):
 
     @abstractmethod
     def row_offsets(self, file: int) -> array[int]:
-        """Where each row of a tar file begins, and the last one ends. Empty if it has none."""
+        """Where each row of a tar file begins, and the last one ends. Empty if it cannot be read."""
 
     @abstractmethod
     def row_groups(self) -> Iterator[tuple[int, int, int, int]]:

@@ -85,10 +85,10 @@ class TarRows:
         self._file_of_piece = array("Q")
         for file in range(len(files)):
             offsets, row = files.row_offsets(file), 0
-            if len(offsets) < 2:
+            if not offsets:
                 raise ValueError(
-                    f"{files.path(file)} is empty, damaged or compressed: "
-                    "the reader needs plain tar files"
+                    f"{files.path(file)} is damaged or compressed, or has links: the reader needs "
+                    "plain tar files, as from tar --dereference --hard-dereference"
                 )
             before = len(self._offsets) - file
             self._offsets += offsets

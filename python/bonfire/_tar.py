@@ -12,7 +12,9 @@ from typing import Any
 
 _BLOCK = 512
 _REGULAR, _PAX, _LONG_NAME, _SPARSE = b"0\0", ord("x"), ord("L"), ord("S")
-_LONG_LINK = ord("K")
+_LONG_LINK, _LINKS = ord("K"), b"12"
+# An archive without files has two blocks of zeros, and is padded to twenty blocks.
+_END, _EMPTY_BYTES_MAX = bytes(2 * _BLOCK), 20 * _BLOCK
 
 
 def find_offsets(content: mmap.mmap) -> array[int]:
@@ -22,7 +24,8 @@ def find_offsets(content: mmap.mmap) -> array[int]:
         if (own := _split(name)[0]) != key:
             offsets.append(begin)
         key, end = own, start + size + -size % _BLOCK
-    if end:
+    # A longer file without members is more likely a download that never began.
+    if end or (len(content) <= _EMPTY_BYTES_MAX and content[-len(_END) :] == _END):
         offsets.append(end)
     return offsets
 
@@ -65,6 +68,8 @@ def _members(content: bytes | mmap.mmap) -> Iterator[tuple[int, str, int, int]]:
             extended[b"path"] = content[start : start + size].partition(b"\0")[0]
         elif kind == _SPARSE or b"GNU.sparse.major" in extended:
             raise ValueError("it has a sparse member")
+        elif kind in _LINKS:
+            raise ValueError("it has a link, whose bytes are not in its row")
         elif kind != _LONG_LINK:
             if kind in _REGULAR:
                 name = extended.get(b"path") or _name(content, at)

@@ -169,8 +169,11 @@ def test_files_are_sorted_by_path_and_labelled_by_folder(tmp_path, capsys):
         ("*.png", "matches no file in"),
         ("*.tar.gz", "compressed"),
         ("a*", "and others, such as a.parquet"),
-        ("a.tar", "a.tar is empty, damaged or compressed"),
-        ("cut.tar", "cut.tar is empty, damaged or compressed"),
+        ("a.tar", "a.tar is damaged or compressed"),
+        ("cut.tar", "cut.tar is damaged or compressed"),
+        ("zeros.tar", "zeros.tar is damaged"),
+        ("hard.tar", "hard.tar .* has links"),
+        ("soft.tar", "soft.tar .* has links"),
         ("twice.tar", "twice.tar: it has two members named 1.x"),
         ("a.parquet", "cannot read a.parquet"),
         ("link*", "No such file"),
@@ -182,6 +185,10 @@ def test_files_that_cannot_be_read_are_named(tmp_path, pattern, error):
     write_tar(tmp_path / "twice.tar", [("1.x", bytes(3000))] * 2)
     (tmp_path / "cut.tar").write_bytes((tmp_path / "twice.tar").read_bytes()[:7000])
     (tmp_path / "link").symlink_to("nothing")
+    (tmp_path / "zeros.tar").write_bytes(bytes(50_000))
+    (tmp_path / "same").hardlink_to(tmp_path / "a.tar")
+    for name, second in [("hard.tar", "same"), ("soft.tar", "link")]:
+        subprocess.run(["tar", "cf", name, "a.tar", second], cwd=tmp_path, check=True)
     with pytest.raises((OSError, ValueError), match=error):
         list(bonfire.Dataset(pattern, local=tmp_path))
 
@@ -232,6 +239,7 @@ def test_a_trial_gets_the_rows_of_a_run_by_hand_in_their_order(tmp_path):
     members = [("a", None), (f"a/{'n' * 120}.x", b"1"), ("b", None), (f"a/{'n' * 120}.y.z", b""), ("c", b"2")]
     for form in [tarfile.GNU_FORMAT, tarfile.PAX_FORMAT]:
         write_tar(tmp_path / f"data/odd/{form}.tar", members, form)
+    write_tar(tmp_path / "data/odd/1a.tar", [])
     (tmp_path / "epoch.py").write_text(EPOCH + "bonfire._warn('reader-test', 'this reaches the sweep')")
     expected = subprocess.check_output([sys.executable, "epoch.py"], cwd=tmp_path, env=BY_HAND, text=True)
     assert [line.split()[1] for line in expected.splitlines()] == ["203", "203", "203", "21", "4"]

@@ -46,7 +46,7 @@ pub struct File<'a> {
 }
 
 impl File<'_> {
-    /// Where the rows of a tar file begin, and where the last one ends. Empty if it is damaged, has no rows, or is another file.
+    /// Where the rows of a tar file begin, and where the last one ends. Empty if it is damaged, has links, or is another file.
     pub fn row_offsets(&self) -> Vec<u64> {
         let offsets = self.samples.iter().scan(0, |offset, blocks| {
             *offset += u64::from(*blocks) * TAR_BLOCK_BYTES;

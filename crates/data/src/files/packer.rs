@@ -156,7 +156,7 @@ impl Packer<'_> {
             is_unchanged: Ok(true),
         };
         if is_tar(&file.path) {
-            stored.samples = samples(&mut large).unwrap_or_default();
+            stored.samples = samples(&mut large, file.bytes).unwrap_or_default();
         }
         while large.advance(false) {}
         let entry = Entry {
@@ -233,7 +233,7 @@ fn read_small(source: &dyn Source, file: &Listed) -> Result<Option<(Entry, Vec<u
     }
     let mut stored = Stored::of(file);
     if is_tar(&file.path) {
-        stored.samples = samples(&bytes[..]).unwrap_or_default();
+        stored.samples = samples(&bytes[..], file.bytes).unwrap_or_default();
     } else if is_parquet(&file.path) {
         stored.pieces = row_groups(file.bytes, |at, buffer| {
             buffer.copy_from_slice(&bytes[at as usize..][..buffer.len()]);

@@ -1,6 +1,7 @@
 //! Finds the rows of tar and Parquet files, so that a reader can choose its share without reading the others.
 
 use std::io::Read;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use parquet::file::metadata::{ParquetMetaDataReader, RowGroupMetaData};
@@ -11,6 +12,8 @@ use crate::error::DataError;
 use crate::source::{counted, run_decoder};
 
 pub(super) const TAR_BLOCK_BYTES: u64 = 512;
+/// An archive without files has two blocks of zeros, and is padded to twenty blocks.
+const EMPTY_TAR_BYTES: RangeInclusive<u64> = 2 * TAR_BLOCK_BYTES..=20 * TAR_BLOCK_BYTES;
 /// Maximum size of the footer of a Parquet file.
 const FOOTER_BYTES_MAX: u64 = 256 << 20;
 /// A row group with more rows or bytes is much larger than the window in which a reader shuffles.
@@ -33,11 +36,11 @@ pub(super) fn is_parquet(path: &str) -> bool {
     path.ends_with(".parquet")
 }
 
-/// The value of [`Stored::samples`]; `None` if the archive is damaged.
+/// The value of [`Stored::samples`]; `None` if the archive is damaged, or its rows would lack a member.
 ///
 /// As in WebDataset, a row is a run of regular files whose names are equal up to the first dot after the last slash. It begins where the
 /// entry before it ends, so it includes the entries with its long name.
-pub(super) fn samples(archive: impl Read) -> Option<Vec<u32>> {
+pub(super) fn samples(archive: impl Read, length: u64) -> Option<Vec<u32>> {
     let mut archive = tar::Archive::new(archive);
     let (mut samples, mut key) = (Vec::new(), None::<Vec<u8>>);
     let (mut row_start, mut entry_end, mut file_end) = (0, 0, 0);
@@ -45,8 +48,8 @@ pub(super) fn samples(archive: impl Read) -> Option<Vec<u32>> {
     for entry in archive.entries().ok()? {
         let entry = entry.ok()?;
         let kind = entry.header().entry_type();
-        if kind.is_gnu_sparse() {
-            return None; // its bytes are not in one piece
+        if kind.is_gnu_sparse() || kind.is_hard_link() || kind.is_symlink() {
+            return None; // its bytes are not in one piece, or not in its row
         }
         let end = entry.raw_file_position().checked_add(entry.size())?;
         let start = entry_end;
@@ -60,7 +63,8 @@ pub(super) fn samples(archive: impl Read) -> Option<Vec<u32>> {
             file_end = entry_end;
         }
     }
-    if key.is_some() {
+    // A longer file without members is more likely a download that never began.
+    if key.is_some() || EMPTY_TAR_BYTES.contains(&length) {
         samples.push(blocks(file_end - row_start)?);
     }
     Some(samples)
@@ -151,7 +155,7 @@ impl RowProblems {
         let mut warnings = Vec::new();
         if let (count @ 1.., first) = self.without_rows {
             warnings.push(format!(
-                "no rows are found in {}, such as {first}: empty, cut off, compressed or damaged. The bytes are imported, but bonfire.Dataset gets no rows from them",
+                "no rows are found in {}, such as {first}: empty, cut off, compressed, damaged, or with links as members (tar --dereference --hard-dereference avoids these). The bytes are imported, but bonfire.Dataset fails on such a file, unless it is a valid one without rows",
                 counted(count, "tar or Parquet file")
             ));
         }

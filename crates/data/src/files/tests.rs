@@ -358,6 +358,24 @@ fn rows_of_tar_files_are_found() {
 }
 
 #[test]
+fn a_tar_file_may_have_no_members_but_no_links() {
+    for kind in [tar::EntryType::Link, tar::EntryType::Symlink] {
+        let mut builder = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_size(0);
+        builder.append_data(&mut header, "1.x", &b""[..]).unwrap();
+        header.set_entry_type(kind);
+        builder.append_link(&mut header, "2.x", "1.x").unwrap();
+        let archive = builder.into_inner().unwrap();
+        assert_eq!(rows::samples(&archive[..512], 512), Some(vec![0, 1]));
+        assert_eq!(rows::samples(&archive[..], archive.len() as u64), None);
+    }
+    let of_zeros = |length: usize| rows::samples(&vec![0; length][..], length as u64).unwrap();
+    assert_eq!(of_zeros(10_240), [0]);
+    assert!(of_zeros(0).is_empty() && of_zeros(20_480).is_empty());
+}
+
+#[test]
 fn an_index_cannot_name_files_outside_its_folder() {
     for path in ["../a", "/a", "a//b", "a/.", ""] {
         let file = part::Stored {
