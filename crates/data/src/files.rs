@@ -16,6 +16,7 @@ mod pack;
 mod packer;
 mod part;
 mod rows;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod unpack;

@@ -6,7 +6,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use super::{Listed, Source, stamp};
+use super::stamps::Stamps;
+use super::{Listed, Source};
 use crate::error::DataError;
 use crate::source::counted;
 
@@ -20,9 +21,11 @@ pub struct Folder {
     root: PathBuf,
     /// The name of the file, if the source is a single one.
     only: Option<String>,
+    stamps: Stamps,
 }
 
 struct Walk<'a> {
+    stamps: &'a Stamps,
     add: &'a mut dyn FnMut(Listed) -> Result<(), DataError>,
     /// The devices and inodes of the folders above the current one.
     ancestors: Vec<(u64, u64)>,
@@ -36,9 +39,14 @@ impl Folder {
     pub fn new(path: &Path) -> Result<Folder, DataError> {
         let failed = |e| DataError::read(path, e);
         let metadata = fs::metadata(path).map_err(failed)?;
+        let stamps = Stamps::now();
         if metadata.is_dir() {
             let root = path.canonicalize().map_err(failed)?;
-            return Ok(Folder { root, only: None });
+            return Ok(Folder {
+                root,
+                only: None,
+                stamps,
+            });
         }
         if !metadata.is_file() {
             return Err(DataError::source(path, "neither a file nor a folder"));
@@ -47,7 +55,7 @@ impl Folder {
         let only = Some(name_of(path)?.to_owned());
         let mut root = std::path::absolute(path).map_err(failed)?;
         root.pop();
-        Ok(Folder { root, only })
+        Ok(Folder { root, only, stamps })
     }
 }
 
@@ -73,6 +81,7 @@ impl Source for Folder {
             return Ok(Vec::new());
         }
         let mut walk = Walk {
+            stamps: &self.stamps,
             add,
             ancestors: Vec::new(),
             special: (0, PathBuf::new()),
@@ -92,7 +101,7 @@ impl Source for Folder {
         match fs::metadata(&full) {
             Ok(metadata) => Ok(metadata
                 .is_file()
-                .then(|| listed(path.to_owned(), &metadata))),
+                .then(|| listed(path.to_owned(), &metadata, &self.stamps))),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(DataError::read(&full, error)),
         }
@@ -104,7 +113,7 @@ impl Source for Folder {
             let opened = fs::File::open(&path)?;
             wait_for_next_tick(&opened.metadata()?);
             opened.read_exact_at(buffer, offset)?;
-            Ok(stamp_of(&opened.metadata()?) == file.stamp)
+            Ok(self.stamps.of(&opened.metadata()?) == file.stamp)
         };
         read().or_else(|error| match error.kind() {
             ErrorKind::NotFound | ErrorKind::UnexpectedEof => Ok(false),
@@ -136,7 +145,7 @@ impl Walk<'_> {
             };
             let name = name_of(&path)?;
             if metadata.is_file() {
-                (self.add)(listed([prefix, name].concat(), &metadata))?;
+                (self.add)(listed([prefix, name].concat(), &metadata, self.stamps))?;
             } else if !metadata.is_dir() {
                 self.special.0 += 1;
                 if self.special.0 == 1 {
@@ -156,26 +165,12 @@ fn name_of(path: &Path) -> Result<&str, DataError> {
     name.ok_or_else(|| DataError::source(path, "the name is not UTF-8: rename it"))
 }
 
-fn listed(path: String, metadata: &Metadata) -> Listed {
+fn listed(path: String, metadata: &Metadata, stamps: &Stamps) -> Listed {
     Listed {
         path,
         bytes: metadata.len(),
-        stamp: stamp_of(metadata),
+        stamp: stamps.of(metadata),
     }
-}
-
-/// Programs such as `rsync` set the time of modification, so this also has the time of the last change, which they cannot set. The inode
-/// shows if a link points elsewhere.
-fn stamp_of(metadata: &Metadata) -> u64 {
-    let facts = [
-        metadata.len().to_le_bytes(),
-        metadata.ino().to_le_bytes(),
-        metadata.mtime().to_le_bytes(),
-        metadata.mtime_nsec().to_le_bytes(),
-        metadata.ctime().to_le_bytes(),
-        metadata.ctime_nsec().to_le_bytes(),
-    ];
-    stamp(facts.as_flattened())
 }
 
 /// Waits if a file has just been changed. Otherwise it could change again after it is read, and keep its stamp.
