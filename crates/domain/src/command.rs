@@ -243,7 +243,7 @@ pub enum Command {
         end: AttemptEnd,
         at: WallMs,
     },
-    /// Deletes prepared data that no sweep up to `newest` needs. That of a dataset which a later sweep uses stays.
+    /// Deletes prepared data that no sweep up to `newest` needs. That of a dataset which a later sweep or a running search uses stays.
     DeletePrepared {
         keys: Vec<Digest>,
         newest: Option<SweepId>,

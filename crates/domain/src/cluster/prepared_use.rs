@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, Sweep};
+use super::{Cluster, Sweep, SweepState};
 use crate::dataset::{Preparation, PreparedManifest, parse_version};
 use crate::id::{Digest, SweepId};
 use crate::spec::Spec;
@@ -20,7 +20,7 @@ pub struct UnusedPrepared {
 #[derive(Default)]
 struct Needed {
     keys: BTreeSet<Digest>,
-    /// The dataset versions of specs that cannot be read. All their prepared data stays.
+    /// The dataset versions of running searches, and of specs that cannot be read. All their prepared data stays.
     versions: BTreeSet<Digest>,
 }
 
@@ -41,6 +41,9 @@ impl Needed {
         let Some(version) = sweep.dataset.filter(|_| sweep.spec.program.is_none()) else {
             return;
         };
+        if may_choose_rows(sweep) {
+            self.versions.extend(versions_of(sweep));
+        }
         // For trials that do not exist yet.
         self.add(Some(&sweep.spec), version);
         // Parameters may choose columns or a model, and with them other rows.
@@ -101,7 +104,9 @@ impl Cluster {
     }
 
     pub(super) fn delete_prepared(&mut self, keys: &[Digest], newest: Option<SweepId>) {
-        let later = self.sweeps().filter(|sweep| Some(sweep.id) > newest);
+        // Since the keys were found, a sweep may have been submitted, or a search resumed.
+        let is_later = |sweep: &&Sweep| Some(sweep.id) > newest || may_choose_rows(sweep);
+        let later = self.sweeps().filter(is_later);
         let in_use: BTreeSet<Digest> = later.flat_map(versions_of).collect();
         for key in keys {
             let text = self.library.prepared(*key);
@@ -114,6 +119,12 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Whether a new trial may at any moment need rows that no trial of this sweep has needed so far.
+fn may_choose_rows(sweep: &Sweep) -> bool {
+    let is_search = sweep.spec.search.is_some() && sweep.spec.program.is_none();
+    is_search && matches!(sweep.state, SweepState::Running)
 }
 
 /// The versions with the training and the validation rows of a sweep.
@@ -143,8 +154,12 @@ mod tests {
     }
 
     fn spec(label: &str) -> Spec {
+        spec_with(label, "")
+    }
+
+    fn spec_with(label: &str, more: &str) -> Spec {
         let text = format!(
-            "kind: sweep\nversion: 1\nname: s\ntask: classification\nmodel: {{ kind: linear }}\ndata: {{ dataset: d, label: {label} }}\n"
+            "kind: sweep\nversion: 1\nname: s\ntask: classification\nmodel: {{ kind: linear }}\ndata: {{ dataset: d, label: {label} }}\n{more}"
         );
         crate::spec::check(text.as_bytes(), &[]).unwrap()
     }
@@ -172,11 +187,11 @@ mod tests {
         cluster
     }
 
-    fn submit(cluster: &mut Cluster, label: &str) {
+    fn submit(cluster: &mut Cluster, spec: &Spec) {
         let command = Command::CreateSweep {
             request: 1,
             name: "s".to_owned(),
-            spec: spec(label).canonical(),
+            spec: spec.canonical(),
             dataset: Some(version()),
             at: WallMs(0),
         };
@@ -187,7 +202,7 @@ mod tests {
     fn rows_of_sweeps_and_models_stay() {
         let mut cluster = with_rows();
         assert_eq!(cluster.unused_prepared(&[]).bytes, 25);
-        submit(&mut cluster, "a");
+        submit(&mut cluster, &spec("a"));
         let (keys, bytes) = (vec![key("b")], 10);
         assert_eq!(cluster.unused_prepared(&[]), UnusedPrepared { keys, bytes });
         for model in [Some(spec("b")), None] {
@@ -199,9 +214,21 @@ mod tests {
     }
 
     #[test]
+    fn rows_that_a_running_search_may_choose_stay() {
+        let mut cluster = with_rows();
+        let search =
+            "search: { limit: { trials: 2 }, parameters: { data.batch: { values: [8, 16] } } }";
+        submit(&mut cluster, &spec_with("a", search));
+        assert_eq!(cluster.unused_prepared(&[]), UnusedPrepared::default());
+        let newest = cluster.sweeps().map(|sweep| sweep.id).max();
+        cluster.delete_prepared(&[key("b")], newest);
+        assert_eq!(cluster.library.prepared.len(), 2);
+    }
+
+    #[test]
     fn rows_stay_for_a_sweep_that_is_submitted_meanwhile() {
         let mut cluster = with_rows();
-        submit(&mut cluster, "a");
+        submit(&mut cluster, &spec("a"));
         cluster.delete_prepared(&[key("a"), key("b")], None);
         assert_eq!(cluster.library.prepared.len(), 2);
         let newest = cluster.sweeps().map(|sweep| sweep.id).max();
