@@ -87,7 +87,8 @@ def test_damaged_bytes_never_reach_a_program(fleet, streams):
     fleet.add_worker()
     assert "add the dataset again" in failure(fleet, sweep)
     fleet.run("dataset", "add", "--as-files", "project/photos")
-    fleet.run("sweep", "retry", sweep, "project/spec.yaml")
+    retried = fleet.attempt("sweep", "retry", sweep, "project/spec.yaml")
+    assert retried.returncode == 0 and "changed data needs a new sweep" in retried.stderr
     fleet.finish(sweep)
 
 

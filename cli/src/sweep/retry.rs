@@ -109,6 +109,9 @@ async fn corrected_spec(
             [] => format!("the command and the files of {path} have not changed"),
             keys => format!("from {path}: new {}", keys.join(", ")),
         });
+        if !new.data_files.is_empty() {
+            note("data.files stays as it was submitted: changed data needs a new sweep");
+        }
     }
     stored.program = new;
     Ok(Some(stored.canonical()))
