@@ -23,13 +23,9 @@ const SIGNS: [&str; 6] = [
 ];
 /// So it is if a script loads something within a few lines after all have waited.
 const WAITS: [&str; 2] = ["barrier(", "wait_for_everyone("];
-const LOADS: [&str; 5] = [
-    "load(",
-    "load_state(",
-    "load_file(",
-    "from_pretrained(",
-    "open(",
-];
+const LOADS: [&str; 4] = ["load(", "load_state(", "load_file(", "from_pretrained("];
+/// The modes with which `open` writes.
+const WRITES: [&str; 6] = ["'w'", "\"w\"", "'wb'", "\"wb\"", "'a'", "\"a\""];
 const LINES_AFTER_WAIT: usize = 5;
 
 /// Must be called on the first of several members. `is_split`: whether they are on several machines.
@@ -95,9 +91,10 @@ fn reads_files_of_others(text: &str) -> Option<&'static str> {
     let mut signs = SIGNS.into_iter();
     let sign = signs.find(|sign| lines.iter().any(|line| is_on(line, sign)));
     let has = |line: &str, words: &[&str]| words.iter().any(|word| line.contains(word));
+    let loads = |line: &&str| has(line, &LOADS) || (line.contains("open(") && !has(line, &WRITES));
     let loads_after_wait = lines.iter().enumerate().any(|(at, line)| {
         let mut after = lines[at..].iter().take(1 + LINES_AFTER_WAIT);
-        has(line, &WAITS) && after.any(|line| has(line, &LOADS))
+        has(line, &WAITS) && after.any(loads)
     });
     let sign = sign.map(|sign| sign.trim_matches(['.', '(']));
     sign.or(loads_after_wait.then_some("a load after a barrier"))
@@ -124,6 +121,8 @@ mod tests {
             ("# load_best_model_at_end=True", false),
             ("trainer.test(ckpt_path='best')", true),
             ("dist.barrier()\n\nstate = torch.load(path)", true),
+            ("dist.barrier()\njson.dump(s, open(path, 'w'))", false),
+            ("dist.barrier()\nw = json.load(open(path))['w']", true),
             ("state = torch.load(path)\ndist.barrier()", false),
         ] {
             assert_eq!(reads_files_of_others(text).is_some(), expected, "{text}");
