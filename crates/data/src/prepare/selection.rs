@@ -191,7 +191,7 @@ impl Selection {
     }
 }
 
-/// How often the rows are read, for the progress display.
+/// How often the rows are read, for the progress display. A row counts as done in equal parts, so that the total is that of the dataset.
 const PASSES: u64 = 3;
 
 /// Reads all rows once. Calls `act` for each block with the index of its first row, its values and its number of rows.
@@ -207,7 +207,7 @@ pub(super) fn scan(
         let values = selection.values(job, &batch)?;
         act(first, &values, batch.num_rows())?;
         let done = pass * job.dataset.rows + first + batch.num_rows() as u64;
-        report(progress, done, PASSES * job.dataset.rows)?;
+        report(progress, done / PASSES, job.dataset.rows)?;
     }
     Ok(())
 }

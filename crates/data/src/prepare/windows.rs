@@ -138,11 +138,9 @@ fn scan(
             }
             act(text.unwrap_or("").as_bytes())?;
         }
-        report(
-            progress,
-            pass * rows + first + batch.num_rows() as u64,
-            2 * rows,
-        )?;
+        // Each of the two passes is half of the work.
+        let done = pass * rows + first + batch.num_rows() as u64;
+        report(progress, done / 2, rows)?;
     }
     Ok(())
 }
