@@ -316,10 +316,16 @@ mod tests {
     fn labels_name_each_kind_of_gpu_once() {
         let gpu = |name: &str| Gpu {
             name: Some(name.to_owned()),
+            device: name.replace("MIG ", "cuda:"),
             ..Gpu::default()
         };
         let slices = ["MIG 1g", "MIG 2g", "MIG 1g", "MIG 2g"].map(gpu);
-        let expected = [("gpu".to_owned(), "MIG 1g, MIG 2g".to_owned())];
+        let expected = [
+            ("gpu", "MIG 1g, MIG 2g"),
+            ("device.cuda:1g.model", "MIG 1g"),
+            ("device.cuda:2g.model", "MIG 2g"),
+        ];
+        let expected = expected.map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(labels(&slices), BTreeMap::from(expected));
     }
 

@@ -83,9 +83,13 @@ pub async fn diff(link: &Link, args: &DiffDatasets, versions: [&DatasetManifest;
     }
     let difference = tree::compare(link, before, after).await?;
     let mut result = json!(difference);
-    result["before"] =
-        json!({ "name": from, "version": versions[0].version, "files": before.files });
-    result["after"] = json!({ "name": to, "version": versions[1].version, "files": after.files });
+    let sides = json!({
+        "before": { "name": from, "version": versions[0].version, "files": before.files },
+        "after": { "name": to, "version": versions[1].version, "files": after.files },
+    });
+    if let (Some(fields), serde_json::Value::Object(sides)) = (result.as_object_mut(), sides) {
+        fields.extend(sides);
+    }
     print_result(&result, || match &tree::describe(&difference)[..] {
         [] => format!("{from} and {to} have the same files"),
         lines => lines.join("\n"),

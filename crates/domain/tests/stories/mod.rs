@@ -1,5 +1,4 @@
 //! Longer examples with cluster, leader and session, as readable text: `tests/golden/stories/*.txt`.
-//!
 //! `UPDATE_GOLDEN=1` writes them again. Read the difference before you commit it.
 // Golden files are read and written here, which the crate itself may not do.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
