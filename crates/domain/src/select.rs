@@ -32,7 +32,7 @@ pub enum SelectError {
         second: WorkerId,
     },
     #[error(
-        "last and best mean your own newest sweep, and this token has submitted none: name the sweep, such as {newest}"
+        "last and best mean your own newest sweep, and this token has submitted none: name the sweep. The newest one, {newest}, belongs to somebody else"
     )]
     NoneOwn { newest: String },
     #[error("{sweep} has no trials yet: bonfire sweep show {sweep} says why")]
