@@ -38,6 +38,13 @@ if grep -qs "BONFIRE_JOB=$BONFIRE_JOB" /proc/$(cat $BONFIRE_JOB.pid)/environ; th
 """
 
 
+def is_empty_segment(file: Path) -> bool:
+    """What replaces the journals of metrics that `gc` has emptied: a header, an empty index, and a footer."""
+    with suppress(FileNotFoundError):
+        return file.stat().st_size == 25 and file.read_bytes().startswith(b"BFTS")
+    return False
+
+
 class RealFleet:
     def __init__(self, folder: Path, count: int, store_port: int | None, first_binary: str) -> None:
         self.folder, self.binary, self.store_port = folder, first_binary, store_port
@@ -221,7 +228,7 @@ class RealFleet:
 
     def stored(self) -> list[str]:
         folders = [data / folder for data in self.data.values() for folder in ("blobs", "runs/files")]
-        names = [str(file) for folder in folders for file in folder.iterdir()]
+        names = [str(file) for folder in folders for file in folder.iterdir() if not is_empty_segment(file)]
         if self.store_port:
             objects = client(self.store_port).list_objects_v2(Bucket=BUCKET, Prefix=f"{self.prefix}/")
             names += [item["Key"] for item in objects["Contents"] if not item["Key"].endswith("fleet.json")]
