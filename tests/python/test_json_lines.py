@@ -61,7 +61,7 @@ def test_a_run_from_standard_input_says_everything_as_json():
 
     watch = lines("sweep", "watch", "last")
     assert watch["progress"][0]["sweep"] == name and watch["result"] == [result]
-    assert lines("run", "-", "--resume", "--quiet", stdin=spec) == {"result": [result]}
+    assert lines("run", "-", "--resume", "--quiet", stdin=spec) == {"warning": [warning], "result": [result]}
 
     # Results that come in parts, and those that have no document.
     parts = [part["document"] for part in lines("trial", "metrics", "last/0", "--key", "loss")["result"]]
