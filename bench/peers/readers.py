@@ -260,9 +260,10 @@ def measure(name: str, rows: Rows) -> dict[str, Any]:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--readers", nargs="+", choices=READERS, default=list(READERS))
-    parser.add_argument("--scale", type=int, default=1, help="multiplies the number of rows")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies the number of rows; 0.1 is a quick check")
     arguments = parser.parse_args()
-    for rows in [Rows(16_000 * arguments.scale, 10_000), Rows(96_000 * arguments.scale, 200)]:
+    for in_shard, size in [(500, 10_000), (3_000, 200)]:
+        rows = Rows(SHARDS * round(in_shard * arguments.scale), size)
         for name in arguments.readers:
             print(json.dumps(measure(name, rows)), flush=True)
 
