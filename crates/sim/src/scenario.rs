@@ -135,6 +135,8 @@ pub struct Scenario {
     pub bug: Option<PlantedBug>,
     /// Size of the log in bytes after which a snapshot is taken.
     pub snapshot_log_bytes: u64,
+    /// When a worker sends an event again. Even without faults that is frequent, because checkpoints share blobs that are being deleted.
+    pub resend_ms: u64,
     /// The run fails if it has not ended by this time.
     pub horizon_ms: u64,
 }
@@ -155,6 +157,7 @@ impl Scenario {
             pause: seed.is_multiple_of(3),
             bug: None,
             snapshot_log_bytes: 4_096,
+            resend_ms: 1_500,
             horizon_ms: 1_200_000,
         }
     }

@@ -25,10 +25,10 @@ pub struct Executor {
 }
 
 impl Worker {
-    pub fn start(id: WorkerId, slots: u16) -> Worker {
+    pub fn start(id: WorkerId, slots: u16, resend_ms: u64) -> Worker {
         let mut config = SessionConfig::new(id, slots);
         config.heartbeat_ms = 500;
-        config.resend_ms = 1_500;
+        config.resend_ms = resend_ms;
         Worker {
             id,
             session: Session::new(config),

@@ -304,7 +304,10 @@ impl<'a> World<'a> {
 
     fn new_worker(&mut self) -> Worker {
         self.next_worker += 1;
-        Worker::start(WorkerId(self.next_worker), self.scenario.slots)
+        let Scenario {
+            slots, resend_ms, ..
+        } = *self.scenario;
+        Worker::start(WorkerId(self.next_worker), slots, resend_ms)
     }
 
     fn handle_event(&mut self, event: Event) -> Result<(), String> {

@@ -22,11 +22,12 @@ fn a_fleet_without_faults_finishes_quickly() {
     let scenario = Scenario {
         faults: Faults::NONE,
         pause: false,
+        resend_ms: 100,
         ..Scenario::rough(1)
     };
     let report = run(&scenario).unwrap();
     assert_eq!(report.trials, 30);
-    assert!(report.ended_ms < 20_000, "{report:?}");
+    assert!(report.ended_ms < 4_000, "{report:?}");
 }
 
 #[test]
