@@ -132,3 +132,18 @@ kill -CONT $PPID; sleep 0.1
     spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
     write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
     assert "stalled" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-stall"]
+
+
+def test_the_weights_that_may_be_the_best_are_kept_if_the_order_is_unclear(tmp_path):
+    # Its start takes as long as an epoch, so its untrained checkpoint looks like that of the first one.
+    script = """sleep 1; echo 0 > last.pt; epoch=0
+for loss in 2 1 3; do
+  epoch=$((epoch + 1)); sleep 0.5; echo "Epoch $epoch loss $(($1 * loss))"; sleep 1; echo $epoch > last.pt
+done
+"""
+    (tmp_path / "train.sh").write_text(script)
+    spec = {"metrics": PRINTED, "search": grid(lr=[1]), "checkpoint": {"files": "last.pt"}}
+    write_spec(tmp_path, command=["sh", "train.sh", "{lr}"], **spec)
+    assert "possibly-best" in warnings_of(tmp_path, "run", "tune.yaml")["checkpoint-order"]
+    commands_in(tmp_path)("trial", "artifact", "get", "best", "possibly-best/last.pt", "best.pt")
+    assert (tmp_path / "best.pt").read_text() == "2\n"

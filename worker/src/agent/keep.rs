@@ -15,7 +15,7 @@ use super::blobs::fetcher::BlobFetcher;
 use crate::machine::disk::blob_of;
 use crate::protocol::secrets::has_secret;
 use crate::protocol::spool::{
-    Version, checkpoint_names, saved_versions, work_folder, written_files,
+    RIVAL, Version, checkpoint_names, saved_versions, work_folder, written_files,
 };
 
 /// Larger files are not searched for secrets.
@@ -100,6 +100,8 @@ impl FilesToKeep {
         let written = written.map(|(name, (bytes, changed))| {
             let file = name.rsplit('/').next().unwrap_or_default().to_owned();
             let role = match saved.get(&(file, bytes, changed)) {
+                // It is also a checkpoint, but one that the fleet may delete, because it has another value.
+                _ if name.split('/').next() == Some(RIVAL) => Role::PossiblyBest,
                 Some(reason) => Role::Saved(reason),
                 None if !name.split('/').any(|part| names.contains(part)) => Role::Other,
                 None if self.is_discarded => {

@@ -11,6 +11,9 @@ const SENT: &str = "sent-files";
 const NAMES: &str = "checkpoint-names";
 const SAVED: &str = "saved-files";
 
+/// The folder in the working directory with the checkpoint that is the best one if the others have the wrong values.
+pub const RIVAL: &str = "possibly-best";
+
 /// A version of a file: its name without folders, its size, and the time of its last change in nanoseconds. Copies have the same.
 pub type Version = (String, u64, i128);
 

@@ -57,6 +57,8 @@ pub(super) enum Role {
     Saved(&'static str),
     /// It is newer than the last stored checkpoint with its name, and may be incomplete.
     Unsaved,
+    /// It has the best weights if the checkpoints were given the wrong values.
+    PossiblyBest,
     Other,
 }
 
@@ -99,8 +101,10 @@ impl Rules<'_> {
                 None => wanted.push(file),
             }
         }
-        // After an error, such files may be all that is left of the training, so no size is too large.
-        let is_rescued = |file: &mut WrittenFile| self.has_failed && file.role == Role::Unsaved;
+        // These may be the best weights or, after an error, all that is left of the training. So no size is too large.
+        let is_rescued = |file: &mut WrittenFile| {
+            file.role == Role::PossiblyBest || (self.has_failed && file.role == Role::Unsaved)
+        };
         let rescued = wanted
             .extract_if(.., is_rescued)
             .take(ARTIFACTS_MAX - DEFAULT_LIMITS.0);
@@ -135,7 +139,7 @@ impl Rules<'_> {
         };
         let keeps_nothing = self.patterns.is_some_and(<[String]>::is_empty);
         let refusal = match (patterns, file.role) {
-            (_, Role::Unsaved) if !keeps_nothing => None,
+            (_, Role::Unsaved | Role::PossiblyBest) if !keeps_nothing => None,
             (Some(patterns), _) => (!matches(patterns)).then_some("does not match keep"),
             (None, Role::Saved(reason)) => Some(reason),
             (None, _) => name

@@ -34,7 +34,7 @@ use crate::executor::program::team::{Handle, Service};
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
 use crate::protocol::leftovers::marked;
-use crate::protocol::spool::note_checkpoint;
+use crate::protocol::spool::{RIVAL, note_checkpoint};
 
 pub use self::evaluations::{Doubt, Evaluation, Place};
 
@@ -44,8 +44,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 const PAUSE_FACTOR: u32 = 10;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The folder in the working directory that gets the [`Rival`], which is then kept like any other file.
-const RIVAL: &str = "possibly-best";
 const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
 trains, and then after each validation; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
 the epoch in a line of its own when it begins, or call bonfire.save";
