@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from counted import counted_fleet, write_images
+from byte_counts import counted_fleet, write_images
 from tiny_networks import picture
 from waiting import wait_until
 

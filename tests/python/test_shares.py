@@ -5,7 +5,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from counted import counted_fleet, write_images
+from byte_counts import counted_fleet, write_images
 
 SIDE = 32
 

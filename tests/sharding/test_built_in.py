@@ -9,8 +9,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from byte_counts import counted_fleet, write_images
 from coordinators import BONFIRE
-from counted import counted_fleet, write_images
 from waiting import wait_until
 
 WORKERS = int(os.environ.get("BONFIRE_SHARDING_WORKERS", "64"))

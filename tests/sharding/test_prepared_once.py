@@ -5,7 +5,7 @@ import signal
 
 import pytest
 import tiny_networks
-from counted import counted_fleet
+from byte_counts import counted_fleet
 from test_preparing import PHOTOGRAPHS, SLOW, TABLE, add_photographs, add_table, on_workers, start_workers, wait_for
 from waiting import wait_until
 

@@ -4,7 +4,7 @@ and the fleet would lack the preprocessing of the models."""
 import os
 
 import pytest
-from counted import counted_fleet
+from byte_counts import counted_fleet
 
 RELEASED = os.environ.get("BONFIRE_RELEASED")
 
