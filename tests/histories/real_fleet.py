@@ -38,10 +38,10 @@ if grep -qs "BONFIRE_JOB=$BONFIRE_JOB" /proc/$(cat $BONFIRE_JOB.pid)/environ; th
 """
 
 
-def is_empty_segment(file: Path) -> bool:
-    """What replaces the journals of metrics that `gc` has emptied: a header, an empty index, and a footer."""
-    with suppress(FileNotFoundError):
-        return file.stat().st_size == 25 and file.read_bytes().startswith(b"BFTS")
+def is_segment(file: Path) -> bool:
+    """`gc` turns journals of metrics into segments. These stay, with the logs of the fleet's own sweeps or empty."""
+    with suppress(FileNotFoundError, IsADirectoryError), file.open("rb") as content:
+        return content.read(4) == b"BFTS"
     return False
 
 
@@ -228,7 +228,7 @@ class RealFleet:
 
     def stored(self) -> list[str]:
         folders = [data / folder for data in self.data.values() for folder in ("blobs", "runs/files")]
-        names = [str(file) for folder in folders for file in folder.iterdir() if not is_empty_segment(file)]
+        names = [str(file) for folder in folders for file in folder.iterdir() if not is_segment(file)]
         if self.store_port:
             objects = client(self.store_port).list_objects_v2(Bucket=BUCKET, Prefix=f"{self.prefix}/")
             names += [item["Key"] for item in objects["Contents"] if not item["Key"].endswith("fleet.json")]
