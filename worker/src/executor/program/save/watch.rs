@@ -100,8 +100,15 @@ impl Watcher {
         is_detached: bool,
         (team, processes): (Option<Handle>, u32),
     ) -> io::Result<Watcher> {
-        let files = Listing::read(&folder.work, &program.checkpoint_files)?.files;
-        let path = restored.as_ref().map(|origin| origin.path.as_path());
+        let Listing {
+            files, checkpoints, ..
+        } = Listing::read(&folder.work, &program.checkpoint_files)?;
+        let is_part = |other: &PathBuf| {
+            let split = restored.as_ref().filter(|origin| origin.parent.is_some());
+            split.is_some_and(|origin| ranks::compare(&origin.path, other, processes).is_some())
+        };
+        let parts: Vec<PathBuf> = checkpoints.into_iter().filter(is_part).collect();
+        let path = restored.as_ref().map(|origin| (&*origin.path, &*parts));
         let (events, received) = channel();
         let (sender, found) = channel();
         let watch = Watch {

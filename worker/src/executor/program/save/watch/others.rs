@@ -87,6 +87,15 @@ impl Member {
         let mut listing = Listing::read(&self.work, &self.patterns)?;
         let files = &mut listing.files;
         files.retain(|path, stamp| restored.get(path) != Some(&*stamp));
+        // A restored file that is written in place was not created for its save. The first member cannot tell, as its own has another inode.
+        for (path, stamp) in files.iter_mut() {
+            if restored
+                .get(path)
+                .is_some_and(|old| old.inode == stamp.inode)
+            {
+                stamp.age = Duration::ZERO;
+            }
+        }
         if *files == self.listed {
             return Ok(None);
         }
@@ -302,4 +311,31 @@ fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
 
 fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_save_into_a_restored_file_does_not_begin_with_the_restore() {
+        let work = tempfile::tempdir().unwrap();
+        let (path, patterns) = (work.path().join("a.pt"), vec!["a.pt".to_owned()]);
+        std::fs::write(&path, "restored").unwrap();
+        let mut member = Member {
+            rank: 1,
+            spool: work.path().to_owned(),
+            work: work.path().to_owned(),
+            restored: Some(Listing::read(work.path(), &patterns).unwrap().files),
+            patterns,
+            processes: Box::new(Vec::new),
+            listed: Files::new(),
+            noted: BTreeSet::new(),
+        };
+        // The clock of file systems ticks every few milliseconds.
+        std::thread::sleep(Duration::from_millis(20));
+        std::fs::write(&path, "saved").unwrap();
+        let (listing, _) = member.list().unwrap().unwrap();
+        assert_eq!(listing.files[Path::new("a.pt")].age, Duration::ZERO);
+    }
 }

@@ -62,11 +62,15 @@ pub(super) struct Progress {
 
 impl Progress {
     /// - `files`: those that exist before the program starts.
-    /// - `restored`: the checkpoint among them from which it continues.
+    /// - `restored`: the checkpoint among them from which it continues, and all its parts.
     /// - `has_objective`: whether evaluations can be expected.
-    pub fn new(files: Files, restored: Option<&Path>, has_objective: bool) -> Progress {
+    pub fn new(
+        files: Files,
+        restored: Option<(&Path, &[PathBuf])>,
+        has_objective: bool,
+    ) -> Progress {
         Progress {
-            last_sizes: restored.map(|path| written(&Files::new(), &files, path)),
+            last_sizes: restored.map(|(path, parts)| sizes(&Files::new(), &files, path, parts)),
             before: files.clone(),
             current: files,
             evaluations: Evaluations::new(has_objective),
@@ -290,8 +294,12 @@ impl Progress {
                 // A new link or mode changes only the time of the inode.
                 let is_same = (new.bytes, new.modified) == (old.bytes, old.modified);
                 let is_opened = old.bytes == 0 && self.is_emptied(save);
-                !is_written(path)
-                    || (new.inode == old.inode && (is_appended || is_same || is_opened))
+                // A write sets the time before the size, and some formats go back to fill in a header.
+                let is_touched = new.bytes == old.bytes
+                    && save.copy == CopyState::Missing
+                    && !self.evaluations.has_any_after(old.changed);
+                let goes_on = is_appended || is_same || is_opened || is_touched;
+                !is_written(path) || (new.inode == old.inode && goes_on)
             }
         });
         let mut files = self.current.iter().filter(|(path, _)| save.has(path));
@@ -418,16 +426,8 @@ impl Progress {
         LAST_FILES.into_iter().any(has) || self.last_sizes.as_ref().map_or(has(""), is_like)
     }
 
-    /// The files of further parts are below the number of the part, since its name may differ in the next save.
     fn sizes(&self, save: &Save) -> Sizes {
-        let mut sizes = written(&self.before, &self.current, &save.path);
-        let further = save.parts.iter().filter(|part| **part != save.path);
-        for (number, part) in further.enumerate() {
-            for (name, bytes) in written(&self.before, &self.current, part) {
-                sizes.insert(Path::new(&format!("/{number}")).join(name), bytes);
-            }
-        }
-        sizes
+        sizes(&self.before, &self.current, &save.path, &save.parts)
     }
 
     fn complete(&mut self, place: Place) -> Option<Complete> {
@@ -441,6 +441,18 @@ impl Progress {
         self.before.clone_from(&self.current);
         Some(Complete { path, place, start })
     }
+}
+
+/// The files of further parts are below the number of the part, since its name may differ in the next save.
+fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[PathBuf]) -> Sizes {
+    let mut sizes = written(before, after, checkpoint);
+    let further = parts.iter().filter(|part| *part != checkpoint);
+    for (number, part) in further.enumerate() {
+        for (name, bytes) in written(before, after, part) {
+            sizes.insert(Path::new(&format!("/{number}")).join(name), bytes);
+        }
+    }
+    sizes
 }
 
 fn written(before: &Files, after: &Files, checkpoint: &Path) -> Sizes {

@@ -9,13 +9,15 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// `a=5` writes the file `a` anew, `a+5` appends to it, `a!` empties it but leaves its times, `value` is an evaluation, `again` its next running mean,
 /// `epoch` a printed epoch, a number waits for so many milliseconds, `blind` lets a second pass without a look, `signal` is SIGTERM, and `exit` an end with
 /// exit code 0, `crash` another one. `start` is the start of the program, `hurry` the order to stop, and `late` a value from 150 ms ago.
-/// `best` is a further file.
+/// `best` is a further file. `restored` makes the files so far the checkpoint from which the program continues. `open` and `closed` say whether
+/// a file is open for writing.
 #[track_caller]
 fn check(story: &str, expected: &[&str]) -> Progress {
     let mut progress = Progress::new(Files::new(), None, true).with_processes(2);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
     let (mut step, mut epoch, mut appended) = (0, 0, false);
+    let mut is_open = false;
     let (mut copy, mut found) = (Vec::new(), Vec::new());
     let mut held: Option<(String, Range<Duration>)> = None;
     let show = |complete: Complete, copy: &[u64]| {
@@ -78,6 +80,12 @@ fn check(story: &str, expected: &[&str]) -> Progress {
             progress.interrupt();
         } else if word == "start" {
             progress = progress.with_start(now);
+        } else if word == "restored" {
+            let parts: Vec<PathBuf> = files.keys().cloned().collect();
+            progress =
+                Progress::new(files.clone(), Some((&parts[0], &parts)), true).with_processes(2);
+        } else if word == "open" || word == "closed" {
+            is_open = word == "open";
         } else if word == "hurry" {
             progress.hurry();
         } else if word == "exit" || word == "crash" {
@@ -101,7 +109,7 @@ fn check(story: &str, expected: &[&str]) -> Progress {
                 if let Some((complete, times)) = progress.take_doubtful() {
                     held = Some((show(complete, &copy), times));
                 }
-                if let Some(path) = progress.to_copy() {
+                if let Some(path) = progress.to_copy().filter(|_| !is_open) {
                     let files = files.iter().filter(|(file, _)| file.starts_with(path));
                     copy = files.map(|(_, stamp)| stamp.bytes).collect();
                     progress.set_copied();
@@ -265,6 +273,21 @@ fn a_process_that_goes_on_alone_after_a_signal_makes_no_checkpoint() {
         "value rank0=1 rank1=1 6000 signal rank1=1 2000 rank1=1 2000 rank1=1 100 exit",
         &["rank0 [1] at 1"],
     );
+}
+
+#[test]
+fn the_first_save_after_a_restore_needs_the_parts_of_all_processes() {
+    let story = "rank0=5 rank1=5 restored 900 value rank0=5 RANK1 hurry 6000 signal 100 exit";
+    check(&story.replace("RANK1", ""), &[]);
+    check(&story.replace("RANK1", "rank1=5"), &["rank0 [5] at 1"]);
+}
+
+#[test]
+fn an_open_file_whose_size_stays_does_not_split_the_save_of_several_processes() {
+    let first = "open rank1=5 rank0=3 50 rank0+0 50 rank0+2 closed 100 value";
+    let second = "open rank1=5 50 rank0=5 closed 100 value";
+    let story = format!("start 900 {first} 900 {second} 100 exit");
+    check(&story, &["rank0 [5] at 1", "rank0 [5] at 2"]);
 }
 
 #[test]
