@@ -5,8 +5,10 @@ import random
 import subprocess
 import sys
 
+from coordinators import coordinators
 from fleet import BONFIRE
 from own_checkpoints import commands_in, write_spec
+from waiting import wait_until
 
 ARGUMENTS = "import json, sys; json.dump(sys.argv[2:], open(sys.argv[1], 'w')); print('has run'); sys.exit(37)"
 
@@ -46,6 +48,24 @@ def test_a_command_gets_its_arguments_and_gives_its_exit_code_as_by_hand(tmp_pat
 def test_all_of_a_long_output_is_shown(tmp_path):
     done = run(tmp_path, "run", "--", "seq", "50000")
     assert [int(line) for line in done.stderr.splitlines() if line.isdigit()] == list(range(1, 50_001))
+
+
+def test_the_output_goes_on_after_a_restart_of_the_coordinator(tmp_path):
+    (project := tmp_path / "project").mkdir()
+    output, go = tmp_path / "output", tmp_path / "go"
+    script = f"echo 1; until [ -e {go} ]; do sleep 0.1; done; echo 2; exit 5"
+    with coordinators(tmp_path, count=1) as one, output.open("w") as file:
+        one.worker("worker")
+        wait_until(lambda: json.loads(one.run("fleet", "status", "-o", "json"))["workers"])
+        job = subprocess.Popen([*one.command("run"), "--", "sh", "-c", script], cwd=project, stderr=file)
+        one.others.append(job)
+        wait_until(lambda: "1" in output.read_text().splitlines(), process=job)
+        one.kill(one.ports[0])
+        wait_until(lambda: "reconnect" in output.read_text(), process=job)
+        one.start(one.ports[0])
+        go.touch()
+        assert job.wait(120) == 5
+    assert [line for line in output.read_text().splitlines() if line.isdigit()] == ["1", "2"]
 
 
 def test_a_single_word_is_a_spec_or_a_program(tmp_path):

@@ -168,8 +168,18 @@ fn a_trial_waits_for_a_worker_that_is_away_instead_of_mixing_models() {
     story.lead(Input::Disconnected { worker });
     story.pass(6_000);
     check_waits(&submit(&mut story, "gpu: 2"), "w2, which is away");
-    join(&mut story, 2, "LL");
-    assert_eq!(place_of(&story, 0), "2.0 2.1");
+    // It is started again, with a new id. A moment passes before the log has it.
+    let mut info = machine(3, "LL");
+    "w2".clone_into(&mut info.name);
+    let greeting = Input::Connected {
+        info,
+        abilities: Abilities::ALL,
+        status: WorkerStatus::default(),
+    };
+    let delayed = story.leader.step(story.time(), &story.cluster, greeting);
+    check_waits(&submit(&mut story, "gpu: 2"), "w2, which is away");
+    story.act(delayed);
+    assert_eq!(place_of(&story, 0), "3.0 3.1");
 }
 
 #[test]
