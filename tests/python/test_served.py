@@ -108,6 +108,9 @@ def test_the_file_of_a_spec_puts_no_old_rows_back(server, tmp_path):
     for file in [deployment, spec]:
         assert f"bonfire dataset add {days} --name days" in said(server, "apply", file) and newest() == 310
     assert "nothing to do" in server.run("apply", spec)
+    # Nor do more rows from an old copy: the newest version may be a sliding window.
+    os.utime(write(tmp_path / "days.csv", table(350, by_sum)), (0, 0))
+    assert "it was written before the newest version" in said(server, "apply", deployment) and newest() == 310
     # Nobody knows whether rows that the fleet does not have are older than those from elsewhere.
     server.run("dataset", "add", write(tmp_path / "nightly.csv", table(400, by_sum)), "--name", "days")
     write(tmp_path / "days.csv", table(100, by_sum))
@@ -152,8 +155,9 @@ def test_the_file_of_a_followed_dataset_puts_no_old_rows_back(server, tmp_path):
         (tmp_path / "file.yaml").write_text(json.dumps(document))
         return said(server, "apply", str(tmp_path / "file.yaml"))
 
-    def apply_rows(count, amount=1):
+    def apply_rows(count, amount=1, times=None):
         url = write(tmp_path / "sales.csv", [{"who": who, "at": 100, "amount": amount} for who in range(count)])
+        os.utime(url, times)
         return "bonfire dataset update sales" in apply(kind="dataset", name="sales", source={"url": url})
 
     def newest():
@@ -162,6 +166,7 @@ def test_the_file_of_a_followed_dataset_puts_no_old_rows_back(server, tmp_path):
     apply_rows(5)
     apply(kind="feature_view", name="sold", entity="who", time="at", dataset="sales")
     assert not apply_rows(7) and not apply_rows(7, amount=2)
+    assert apply_rows(9, times=(0, 0)) and newest() == 7
     for count in [7, 5, 6]:
         assert apply_rows(count) and newest() == 7
     server.run("dataset", "update", "sales")

@@ -273,7 +273,8 @@ pub async fn ingest(
         && !is_url(&source.remote.url)
         && let Some(newest) = &before
         && newest.source_digest != after.source_digest
-        && let Some(reason) = old_rows::why_held_back(client, name, &after).await?
+        && let Some(reason) =
+            old_rows::why_held_back(client, name, source.remote.url.as_ref(), &after).await?
     {
         client.reporter.alert(&format!(
             "{} is not added, because {reason}. To add it: bonfire dataset update {name}",

@@ -1,10 +1,12 @@
 //! Keeps the files that a spec names from putting old rows back: importing a file makes its rows the newest version of their dataset.
 
+use std::fs::Metadata;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bonfire_data::ImportOptions;
 use bonfire_domain::dataset::DatasetManifest;
-use bonfire_domain::view::DatasetDocument;
+use bonfire_domain::view::{DatasetDocument, time_of};
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 
 use crate::dataset::import::Import;
@@ -12,6 +14,9 @@ use crate::dataset::{feature, find, not_from_files};
 use crate::sweep::spec_file::{SpecFile, SpecRows};
 use crate::sweep::submit::valid_name;
 use crate::{Client, Error, documents, text};
+
+/// How far the clock of a file system may be behind that of the coordinator.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Prepares a spec that is applied. `retrains`: it is that of a deployment, which will follow its datasets.
 ///
@@ -52,8 +57,7 @@ pub async fn for_apply(
     Ok(has_changed)
 }
 
-/// Why a file may be older than the newest version. The stored versions do not tell, because that of the file may have been deleted, and
-/// neither does the time of the file, which a checkout sets.
+/// Why a file may be older than the newest version. The stored versions do not tell, because that of the file may have been deleted.
 async fn why_maybe_older(
     client: &Client,
     path: &Path,
@@ -82,7 +86,7 @@ async fn why_maybe_older(
     let read = import.run_if(client, async |_| Ok(false)).await?;
     // The spec can have the rows of a stored version without making it the newest.
     let is_stored = newest.versions.contains(&read.version.hex());
-    Ok(has_fewer_rows(&read, newest).filter(|_| !is_stored))
+    Ok(why_stale(path, &read, newest).filter(|_| !is_stored))
 }
 
 /// Why the rows in the file of a `kind: dataset` must not become the newest version with `apply`.
@@ -92,6 +96,7 @@ async fn why_maybe_older(
 pub async fn why_held_back(
     client: &Client,
     name: &str,
+    path: &Path,
     rows: &DatasetManifest,
 ) -> Result<Option<String>, Error> {
     let Some(newest) = find(client, name).await? else {
@@ -99,12 +104,25 @@ pub async fn why_held_back(
     };
     let reason = match is_earlier(rows, &newest) {
         true => Some(format!("it has the rows of an earlier version of {name}")),
-        false => has_fewer_rows(rows, &newest),
+        false => why_stale(path, rows, &newest),
     };
     match reason.is_some() && is_followed(client, name).await? {
         true => Ok(reason),
         false => Ok(None),
     }
+}
+
+/// Each sign alone misses a case: a checkout sets the time of a file, and a sliding window may have fewer rows than an old copy.
+fn why_stale(path: &Path, rows: &DatasetManifest, newest: &DatasetDocument) -> Option<String> {
+    has_fewer_rows(rows, newest).or_else(|| {
+        // The time of a folder does not show changes of its files.
+        let file = path.metadata().ok().filter(Metadata::is_file)?;
+        let written = file.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let updated = Duration::from_millis(time_of(newest.updated.as_ref()?)?.0);
+        let is_older = written + CLOCK_SKEW_MAX < updated && rows.version.hex() != newest.version;
+        let name = &newest.name;
+        is_older.then(|| format!("it was written before the newest version of {name} was added"))
+    })
 }
 
 fn has_fewer_rows(rows: &DatasetManifest, newest: &DatasetDocument) -> Option<String> {

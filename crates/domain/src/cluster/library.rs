@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Artifact, Blobs, Outcome};
 use crate::dataset::{BlobRef, DatasetManifest, PreparedManifest};
 use crate::effect::{Effect, Refusal};
-use crate::id::{Digest, SweepId, TrialId};
+use crate::id::{Digest, SweepId, TrialId, WallMs};
 use crate::origin::Origin;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +33,9 @@ pub struct Library {
     /// Who has created each dataset, if it was a named token. Snapshots store it in a section.
     #[serde(skip)]
     pub(super) owners: BTreeMap<String, String>,
+    /// When each dataset has last got another newest version. Snapshots store it in a section.
+    #[serde(skip)]
+    pub(super) updated: BTreeMap<String, WallMs>,
 }
 
 impl Library {
@@ -62,6 +65,11 @@ impl Library {
         self.owners.get(name).map(String::as_str)
     }
 
+    /// When a dataset has last got another newest version. Version 0.2.0 did not record it.
+    pub fn updated(&self, name: &str) -> Option<WallMs> {
+        self.updated.get(name).copied()
+    }
+
     /// The dataset that was added last, even if that version was already there.
     pub fn newest_dataset(&self) -> Option<&str> {
         self.newest.as_deref()
@@ -80,7 +88,7 @@ impl Library {
         &self.segments
     }
 
-    pub(super) fn add_dataset(&mut self, name: String, text: &str) -> Outcome {
+    pub(super) fn add_dataset(&mut self, name: String, text: &str, at: WallMs) -> Outcome {
         let unreadable = |e: serde_json::Error| Refusal::ManifestUnreadable {
             problem: e.to_string(),
         };
@@ -103,6 +111,7 @@ impl Library {
         if changed {
             versions.retain(|v| *v != version);
             versions.push(version);
+            self.updated.insert(name.clone(), at);
         }
         self.newest = Some(name.clone());
         Ok(vec![Effect::DatasetAdded {
@@ -158,6 +167,7 @@ impl Library {
         if left.is_empty() {
             self.datasets.remove(name);
             self.owners.remove(name);
+            self.updated.remove(name);
             self.newest.take_if(|newest| newest == name);
         }
     }

@@ -227,7 +227,9 @@ impl Cluster {
                 reason,
                 at,
             } => self.finish(sweep, ending, reason, at),
-            Command::AddDataset { name, manifest, .. } => self.library.add_dataset(name, &manifest),
+            Command::AddDataset { name, manifest, at } => {
+                self.library.add_dataset(name, &manifest, at)
+            }
             Command::DeleteDataset { name, versions } => self.delete_dataset(&name, &versions),
             Command::DeleteCheckpoint { trial, step, .. } => self.delete_checkpoint(trial, step),
             Command::Condemn { chunks } => Ok(self.library.blobs.condemn(chunks)),

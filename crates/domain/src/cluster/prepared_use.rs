@@ -175,7 +175,7 @@ mod tests {
         let dataset = json!({ "version": version(), "rows": 1, "columns": [], "source": "", "source_digest": version(), "files": [] });
         cluster
             .library
-            .add_dataset("d".to_owned(), &dataset.to_string())
+            .add_dataset("d".to_owned(), &dataset.to_string(), crate::WallMs(0))
             .unwrap();
         for key in ["a", "b"].map(key) {
             let manifest = json!({

@@ -37,6 +37,8 @@ const SCATTERED: u16 = 15;
 const GPU_USE: u16 = 18;
 /// Tag of the section with the owners of datasets.
 const DATASET_OWNERS: u16 = 19;
+/// Tag of the section with the times at which datasets were updated.
+const DATASET_TIMES: u16 = 20;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -104,6 +106,8 @@ impl Cluster {
             DATASET_OWNERS,
             &Vec::from_iter(&self.library.owners),
         ));
+        let updated = Vec::from_iter(&self.library.updated);
+        newer.extend(section(DATASET_TIMES, &updated));
         let gpu_use = Some(&self.fleet.gpu_use).filter(|used| **used != GpuUse::default());
         newer.extend(gpu_use.map(|used| (GPU_USE, postcard::to_stdvec(used).unwrap_or_default())));
         let format = if !kept.is_empty() || !newer.is_empty() {
@@ -183,6 +187,7 @@ impl Cluster {
                     OUTRANKED => cluster.set_outranked(decode_whole(bytes)?),
                     OWNERS => cluster.set_owners(decode_whole(bytes)?),
                     DATASET_OWNERS => cluster.library.owners = decode_whole(bytes)?,
+                    DATASET_TIMES => cluster.library.updated = decode_whole(bytes)?,
                     GPU_USE => cluster.fleet.gpu_use = decode_whole(bytes)?,
                     tag => return Err(SnapshotError::Section { tag }),
                 }

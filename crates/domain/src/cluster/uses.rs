@@ -26,7 +26,7 @@ fn of_library(library: &Library) -> Vec<Digest> {
     let Library {
         segments, artifacts,
         versions: _, prepared: _, // `dataset_files` reads these
-        datasets: _, blobs: _, origins: _, sources: _, newest: _, owners: _,
+        datasets: _, blobs: _, origins: _, sources: _, newest: _, owners: _, updated: _,
     } = library;
     let artifacts = artifacts.values().flat_map(|named| named.values());
     let artifacts = artifacts.map(|Artifact { blob, added: _ }| blob);

@@ -16,6 +16,9 @@ pub struct DatasetDocument {
     pub owner: Option<String>,
     pub version: String,
     pub versions: Vec<String>,
+    /// When the dataset has last got another newest version, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub updated: Option<String>,
     pub rows: u64,
     pub files: u64,
     pub bytes: u64,
@@ -52,6 +55,7 @@ pub fn dataset(cluster: &Cluster, name: &str, version: Option<Digest>) -> Option
         owner: cluster.library().owner(name).map(str::to_owned),
         version: version.hex(),
         versions: versions.iter().map(Digest::hex).collect(),
+        updated: cluster.library().updated(name).map(super::time_text),
         rows: manifest.rows,
         files: manifest.files.len() as u64,
         bytes: manifest.files.iter().map(|f| f.blob.bytes).sum(),
