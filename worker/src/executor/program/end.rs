@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 
 use self::stop::{Action, Facts, Stop, Value};
 use self::writing::Writing;
-use super::save::watch::Exit;
+use super::save::watch::{Activity, Exit};
 use super::start::child::signal_delay;
 use super::team::{CHECK_INTERVAL, Team};
 use super::{READ_INTERVAL, Run};
@@ -183,10 +183,15 @@ impl Run<'_> {
     }
 
     fn facts(&self, stop: &Stop, writing: &mut Writing) -> Facts {
-        let is_pending = self.has_pending_checkpoint();
+        let Activity {
+            is_pending,
+            last_write,
+        } = self.checkpoint_activity();
         let needs_look = stop.save && (is_pending || stop.depends_on_writing());
         Facts {
-            last_write: needs_look.then(|| writing.last_write()).flatten(),
+            last_write: needs_look
+                .then(|| writing.last_write().max(last_write))
+                .flatten(),
             now: Instant::now(),
             epoch: self.current_position().epoch,
             has_saved: self.is_past_rung() || stop.has_checkpoint(&self.saves),

@@ -1,18 +1,21 @@
 //! Notices whether a program is writing something large, such as a checkpoint.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Minimum time between two looks. With many files, the pause is `PAUSE_FACTOR` times as long as a look.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE_FACTOR: u32 = 4;
-/// Logs grow by less between two looks.
+/// Logs grow by less within `CHANGE_TIME`.
 const CHANGE_BYTES_MIN: u64 = 1 << 20;
+const CHANGE_TIME: Duration = Duration::from_secs(4);
 
 pub(super) struct Writing {
     folders: Vec<PathBuf>,
-    /// The size of all files at the last look, and the time of the next one.
-    look: Option<(u64, Instant)>,
+    /// The size of all files and the time, at the last looks.
+    looks: VecDeque<(u64, Instant)>,
+    next_look: Option<Instant>,
     has_compared: bool,
     last_write: Option<Instant>,
 }
@@ -21,7 +24,8 @@ impl Writing {
     pub fn new(folders: Vec<PathBuf>) -> Writing {
         Writing {
             folders,
-            look: None,
+            looks: VecDeque::new(),
+            next_look: None,
             has_compared: false,
             last_write: None,
         }
@@ -30,18 +34,24 @@ impl Writing {
     /// When the size of the files was last seen to change. Until the second look, it is assumed that it does.
     pub fn last_write(&mut self) -> Option<Instant> {
         let now = Instant::now();
-        if self.look.is_none_or(|(_, next)| now >= next) {
+        if self.next_look.is_none_or(|next| now >= next) {
             let bytes = self.size();
-            let next = Instant::now() + LOOK_INTERVAL.max(now.elapsed() * PAUSE_FACTOR);
-            if let Some((before, _)) = self.look.replace((bytes, next)) {
-                self.has_compared = true;
-                if before.abs_diff(bytes) >= CHANGE_BYTES_MIN {
-                    self.last_write = Some(Instant::now());
-                }
-            }
+            self.next_look = Some(Instant::now() + LOOK_INTERVAL.max(now.elapsed() * PAUSE_FACTOR));
+            self.add_look(bytes, Instant::now());
         }
         let assumed = (!self.has_compared).then(Instant::now);
         self.last_write.or(assumed)
+    }
+
+    fn add_look(&mut self, bytes: u64, now: Instant) {
+        self.has_compared = !self.looks.is_empty();
+        let has_changed = |(before, _): &(u64, Instant)| before.abs_diff(bytes) >= CHANGE_BYTES_MIN;
+        if self.looks.iter().any(has_changed) {
+            self.last_write = Some(now);
+            self.looks.clear();
+        }
+        self.looks.retain(|(_, time)| now - *time < CHANGE_TIME);
+        self.looks.push_back((bytes, now));
     }
 
     fn size(&self) -> u64 {
@@ -53,5 +63,27 @@ impl Writing {
         let entries = self.folders.iter().flat_map(walk).flatten();
         let sizes = entries.filter_map(|entry| Some(entry.metadata().ok()?.len()));
         sizes.sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_disk_counts_as_writing_and_a_log_does_not() {
+        for (bytes_per_look, expected) in [(200_000, true), (50_000, false)] {
+            let (mut writing, start) = (Writing::new(Vec::new()), Instant::now());
+            for look in 0..100 {
+                writing.add_look(
+                    u64::from(look) * bytes_per_look,
+                    start + LOOK_INTERVAL * look,
+                );
+            }
+            assert_eq!(
+                writing.last_write > Some(start + LOOK_INTERVAL * 90),
+                expected
+            );
+        }
     }
 }

@@ -13,9 +13,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bonfire_domain::search::Goal;
@@ -77,10 +76,19 @@ enum Event {
     Ended(Exit),
 }
 
+/// What a program is doing with its checkpoint.
+#[derive(Clone, Copy, Default)]
+pub struct Activity {
+    /// Whether it has begun one that is not known to be complete.
+    pub is_pending: bool,
+    /// When it was last seen to write that, or was expected to go on with it.
+    pub last_write: Option<Instant>,
+}
+
 pub struct Watcher {
     events: Sender<Event>,
     found: Receiver<Found>,
-    is_pending: Arc<AtomicBool>,
+    activity: Arc<Mutex<Activity>>,
 }
 
 impl Watcher {
@@ -136,16 +144,16 @@ impl Watcher {
             problem: String::new(),
             found: sender,
             outbox: trial.outbox.clone(),
-            is_pending: Arc::default(),
+            activity: Arc::default(),
         };
-        let is_pending = Arc::clone(&watch.is_pending);
+        let activity = Arc::clone(&watch.activity);
         std::thread::Builder::new()
             .name("watch".to_owned())
             .spawn(move || watch.run(&received))?;
         Ok(Watcher {
             events,
             found,
-            is_pending,
+            activity,
         })
     }
 
@@ -168,9 +176,8 @@ impl Watcher {
         self.send(Event::Signalled);
     }
 
-    /// Whether the program has begun a checkpoint that is not known to be complete.
-    pub fn is_pending(&self) -> bool {
-        self.is_pending.load(Ordering::Relaxed)
+    pub fn activity(&self) -> Activity {
+        *self.activity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn take(&self) -> Vec<Found> {
@@ -249,7 +256,7 @@ struct Watch {
     problem: String,
     found: Sender<Found>,
     outbox: Outbox,
-    is_pending: Arc<AtomicBool>,
+    activity: Arc<Mutex<Activity>>,
 }
 
 impl Watch {
@@ -381,8 +388,7 @@ impl Watch {
         if let Some((complete, times)) = self.progress.take_doubtful() {
             self.hand_over(complete, false, Some(times));
         }
-        self.is_pending
-            .store(self.progress.pending().is_some(), Ordering::Relaxed);
+        self.show_activity(self.progress.expects_more());
         let Some(path) = self.progress.to_copy() else {
             return Ok(pause);
         };
@@ -393,12 +399,19 @@ impl Watch {
         let writers = listing.writers(&self.work, processes(&self.spool, self.is_detached));
         if !writers.is_empty() || self.others.has_writers()? {
             self.writers.extend(writers);
+            self.show_activity(self.progress.has_just_changed());
             return Ok(pause);
         }
         let best = self.best.as_ref().map(|(path, _)| path.as_path());
         self.copies.update(&listing, path, best, &self.others)?;
         self.progress.set_copied();
         Ok(Duration::ZERO)
+    }
+
+    fn show_activity(&self, is_writing: bool) {
+        let mut shown = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
+        shown.is_pending = self.progress.pending().is_some();
+        shown.last_write = is_writing.then(Instant::now).or(shown.last_write);
     }
 
     /// `awaited`: the checkpoint is held back until a value from these times has come.

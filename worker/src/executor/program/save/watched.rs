@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use super::checkpoint::PendingCheckpoint;
 use super::shards::delete;
-use super::watch::{Doubt, Evaluation, Exit, Found, Place, Watcher};
+use super::watch::{Activity, Doubt, Evaluation, Exit, Found, Place, Watcher};
 use crate::executor::program::Run;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
@@ -14,6 +14,9 @@ use crate::executor::trial::Position;
 const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it. That is wrong if \
 the program saves before it validates; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
 the epoch in a line of its own when it begins, or call bonfire.save";
+
+const ASSUMED_EPOCH: &str = "each checkpoint gets the epoch that was reported before it. That is one too few if the program saves before \
+it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
 
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
@@ -99,10 +102,9 @@ impl Run<'_> {
         }
     }
 
-    /// Whether the program has begun a checkpoint that is not known to be complete.
-    pub fn has_pending_checkpoint(&self) -> bool {
+    pub fn checkpoint_activity(&self) -> Activity {
         let watched = self.started.watched.as_ref();
-        watched.is_some_and(|watched| watched.watcher.is_pending())
+        watched.map_or_else(Activity::default, |watched| watched.watcher.activity())
     }
 
     /// Must be called when the program gets SIGTERM, from here or from outside.
@@ -141,8 +143,15 @@ impl Run<'_> {
                     self.warn("checkpoint-order", ASSUMED_ORDER);
                 }
             }
-            if matches!(found.place, Place::At(own) if own.doubt == Some(Doubt::Undecided)) {
-                self.warn("checkpoint-value", UNDECIDED_VALUE);
+            let has_objective = !self.trial.spec.objective.metric.is_empty();
+            match found.place {
+                Place::At(own) if own.doubt == Some(Doubt::Undecided) => {
+                    self.warn("checkpoint-value", UNDECIDED_VALUE);
+                }
+                Place::At(own) if own.doubt.is_some() && !has_objective => {
+                    self.warn("checkpoint-order", ASSUMED_EPOCH);
+                }
+                _ => {}
             }
             self.saves.add_checkpoint(at.step);
             self.evaluations.release_up_to(at.step);

@@ -90,6 +90,12 @@ impl Listing {
         changed.max().map(|(_, checkpoint)| checkpoint)
     }
 
+    /// Whether any file is new or was written since `earlier`.
+    pub fn has_changed(&self, earlier: &Files) -> bool {
+        let mut files = self.files.iter();
+        files.any(|(path, stamp)| earlier.get(path) != Some(stamp))
+    }
+
     /// The checkpoints with any change since `earlier`.
     pub fn all_changed(&self, earlier: &Files) -> BTreeSet<&Path> {
         let files = self.files.iter();

@@ -3,14 +3,17 @@
 //! That its files are closed proves nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
 //! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
+mod further;
 mod save;
+mod sizes;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::further::Further;
 use self::save::{CopyState, Save};
+use self::sizes::{Sizes, look_finished, sizes};
 use super::evaluations::{Doubt, Evaluation, Evaluations, Place};
 use super::listing::{Files, Listing};
 use super::ranks::{self, Ranks};
@@ -24,11 +27,8 @@ const HURRIED_QUIET_MIN: Duration = Duration::from_millis(250);
 const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Processes that save together begin within this time, even if the first one reports a value meanwhile.
 const RANK_DELAY_MAX: Duration = Duration::from_millis(250);
-/// What transformers and `torch.distributed.checkpoint` write last.
-const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
-
-/// The sizes of the files that a save has written, by their paths within the checkpoint.
-type Sizes = BTreeMap<PathBuf, u64>;
+/// How long a checkpoint waits for the part of another process, or for a further file, that has not been begun.
+const LATE_FILE_MAX: Duration = Duration::from_secs(60);
 
 /// The last copy is a complete checkpoint.
 #[derive(Debug, PartialEq)]
@@ -54,6 +54,7 @@ pub(super) struct Progress {
     is_hurried: bool,
     doubtful: Option<(Complete, Range<Duration>)>,
     evaluations: Evaluations,
+    further: Further,
     is_signalled: bool,
     /// The number of ranks, and the parts of the last complete save.
     processes: u32,
@@ -152,6 +153,18 @@ impl Progress {
         self.save.as_ref().map(|save| save.path.as_path())
     }
 
+    /// Whether the last look has found a change of the pending checkpoint.
+    pub fn has_just_changed(&self) -> bool {
+        let save = self.save.as_ref();
+        save.is_some_and(|save| save.seen == self.last_look)
+    }
+
+    /// Whether more files of the pending checkpoint are expected.
+    pub fn expects_more(&self) -> bool {
+        let save = self.save.as_ref().filter(|_| !self.is_signalled);
+        save.is_some_and(|save| self.last_look < save.seen + self.late_files(save))
+    }
+
     /// The checkpoint that must be copied as soon as its files are closed.
     pub fn to_copy(&self) -> Option<&Path> {
         let save = self
@@ -190,6 +203,12 @@ impl Progress {
         let complete = if listing.files == self.current {
             self.unchanged(now, may_wait)
         } else {
+            let has_value_after = |time| self.evaluations.has_any_after(time);
+            match listing.newest_changed(&self.current) {
+                Some(_) => self.further.add_own_change(now, has_value_after),
+                None if listing.has_changed(&self.current) => self.further.add_change(now),
+                None => {}
+            }
             if let Some(save) = &mut self.save {
                 save.check_further_files(&self.current, &listing.files);
             }
@@ -263,6 +282,7 @@ impl Progress {
             Some(last) => (save.start.saturating_sub(last.end) / 2).clamp(HURRIED_QUIET_MIN, QUIET),
             None => QUIET,
         };
+        let needed = needed.max(self.late_files(save));
         let looks_whole = may_wait && !self.is_signalled && self.looks_finished(save);
         let save = self.save.as_mut()?;
         save.is_settled |= looks_whole && quiet >= needed;
@@ -413,17 +433,21 @@ impl Progress {
         });
     }
 
-    /// Whether it has all files of the last save, and about their size. Only some folders show that without one.
     fn looks_finished(&self, save: &Save) -> bool {
-        let sizes = self.sizes(save);
-        let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
-        let total = |sizes: &Sizes| sizes.values().sum::<u64>();
-        let is_like = |last: &Sizes| {
-            last.keys().all(|name| sizes.contains_key(name))
-                && total(&sizes) >= total(last) - total(last) / 100
+        look_finished(&self.sizes(save), self.last_sizes.as_ref())
+    }
+
+    /// For how long after its last change more files are expected.
+    fn late_files(&self, save: &Save) -> Duration {
+        // Until the first checkpoint, only the name shows that each process may write a part.
+        let parts = match self.last_parts.len() {
+            0 if ranks::is_named(&save.path) => self.processes as usize,
+            known => known,
         };
-        // A single file has an empty path within the checkpoint.
-        LAST_FILES.into_iter().any(has) || self.last_sizes.as_ref().map_or(has(""), is_like)
+        match save.parts.len() < parts {
+            true => LATE_FILE_MAX,
+            false => self.further.wait().min(LATE_FILE_MAX),
+        }
     }
 
     fn sizes(&self, save: &Save) -> Sizes {
@@ -441,28 +465,6 @@ impl Progress {
         self.before.clone_from(&self.current);
         Some(Complete { path, place, start })
     }
-}
-
-/// The files of further parts are below the number of the part, since its name may differ in the next save.
-fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[PathBuf]) -> Sizes {
-    let mut sizes = written(before, after, checkpoint);
-    let further = parts.iter().filter(|part| *part != checkpoint);
-    for (number, part) in further.enumerate() {
-        for (name, bytes) in written(before, after, part) {
-            sizes.insert(Path::new(&format!("/{number}")).join(name), bytes);
-        }
-    }
-    sizes
-}
-
-fn written(before: &Files, after: &Files, checkpoint: &Path) -> Sizes {
-    let files = after
-        .iter()
-        .filter(|(path, stamp)| before.get(*path) != Some(*stamp));
-    let sizes = files.filter_map(|(path, stamp)| {
-        Some((path.strip_prefix(checkpoint).ok()?.to_owned(), stamp.bytes))
-    });
-    sizes.collect()
 }
 
 #[cfg(test)]

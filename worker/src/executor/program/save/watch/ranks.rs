@@ -24,7 +24,18 @@ pub(super) fn compare(a: &Path, b: &Path, processes: u32) -> Option<Ranks> {
     if a.len() != b.len() || different.next().is_some() || !is_rank(a[at]) || !is_rank(b[at]) {
         return None;
     }
-    let before = a[..at].last().map_or("", |text| text);
+    meaning(a[..at].last().map_or("", |text| text))
+}
+
+/// Whether a path says that it is the part of one process.
+pub(super) fn is_named(path: &Path) -> bool {
+    let pieces = pieces(path.to_str().unwrap_or_default());
+    let mut pairs = pieces.windows(2);
+    pairs.any(|pair| meaning(pair[0]) == Some(Ranks::Named))
+}
+
+/// What a number after this text counts.
+fn meaning(before: &str) -> Option<Ranks> {
     let before = before.trim_end_matches(['-', '_', '=', '.']);
     let word = before.rsplit(|c: char| !c.is_ascii_alphabetic()).next()?;
     let is_among = |words: &[&str]| words.iter().any(|one| one.eq_ignore_ascii_case(word));

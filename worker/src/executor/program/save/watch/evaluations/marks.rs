@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::order::{Order, may_be_epoch};
-use super::{DELAY_MAX, Evaluation, MOVES_MAX, Place};
+use super::{DELAY_MAX, Doubt, Evaluation, MOVES_MAX, Place};
 
 /// How long a checkpoint waits for a line that may never come.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -86,6 +86,14 @@ impl Marks {
                 Some(at(next))
             }
             None if is_later && !is_within && may_wait => None,
+            // It has saved before its first line, and not right after this one. So the next line may end a long validation.
+            _ if !is_within && gap > DELAY_MAX && order.early_save().is_some() => {
+                Some(Place::At(Evaluation {
+                    value: None,
+                    doubt: Some(Doubt::MayBeLater),
+                    ..*previous
+                }))
+            }
             _ => Some(at(previous)),
         }
     }
@@ -151,6 +159,21 @@ mod tests {
             marks.add(line(end + Duration::from_millis(ms), epoch, has_value));
             assert_eq!(marks.has_gone_on(&own, end), expected, "{ms} {epoch}");
         }
+    }
+
+    #[test]
+    fn an_epoch_is_in_doubt_if_the_validation_may_be_much_longer_than_the_training() {
+        let mut lines = Evaluations::new(false);
+        let [first, value, second, last] = [1, 8, 9, 16].map(Duration::from_secs);
+        lines.add_save(first..first);
+        lines.add(line(value, 1, true));
+        lines.add_save(second..second);
+        lines.add(line(last, 2, true));
+        let place = lines.final_place(second, second, Duration::MAX);
+        assert!(
+            matches!(place, Place::At(at) if at.doubt.is_some()),
+            "{place:?}"
+        );
     }
 
     #[test]

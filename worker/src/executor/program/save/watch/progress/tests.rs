@@ -291,6 +291,25 @@ fn an_open_file_whose_size_stays_does_not_split_the_save_of_several_processes() 
 }
 
 #[test]
+fn the_first_part_of_the_first_save_waits_for_the_other_processes() {
+    assert!(check("value rank0=5 7000", &[]).expects_more());
+    let whole = check("value rank0=5 7000 rank1=5 6000", &["rank0 [5] at 1"]);
+    assert_eq!(whole.last_parts().len(), 2);
+    check("value rank0=5 61000", &["rank0 [5] at 1"]);
+}
+
+#[test]
+fn a_checkpoint_waits_for_a_further_file_that_has_come_late_before() {
+    let first = "value a=5 7000 best=5 1000 value a=5 hurry 7000";
+    assert!(check(first, &["a [5] at 1"]).expects_more());
+    let both = ["a [5] at 1", "a [5] at 2"];
+    check(&format!("{first} 4000"), &both);
+    check(&format!("{first} best=5 5100"), &both);
+    // Here it comes before the checkpoint.
+    check("value a=5 7000 best=5 50 value a=5 5100", &both);
+}
+
+#[test]
 fn writing_a_further_file_is_a_part_of_the_save() {
     let epoch = format!("300 a=5 50 best=1 {}value ", "100 best+1 ".repeat(20));
     let story = format!("start {}100 exit", epoch.repeat(2));

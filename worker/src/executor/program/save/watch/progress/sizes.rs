@@ -1,0 +1,46 @@
+//! The sizes of the files of a save, which show whether it is like the one before.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::super::listing::Files;
+
+/// What transformers and `torch.distributed.checkpoint` write last.
+const LAST_FILES: [&str; 2] = ["trainer_state.json", ".metadata"];
+
+/// The sizes of the files that a save has written, by their paths within the checkpoint.
+pub(super) type Sizes = BTreeMap<PathBuf, u64>;
+
+/// Whether a save has all files of the last one, and about their size. Only some folders show that without one.
+pub(super) fn look_finished(sizes: &Sizes, last: Option<&Sizes>) -> bool {
+    let has = |name: &str| sizes.get(Path::new(name)).is_some_and(|bytes| *bytes > 0);
+    let total = |sizes: &Sizes| sizes.values().sum::<u64>();
+    let is_like = |last: &Sizes| {
+        last.keys().all(|name| sizes.contains_key(name))
+            && total(sizes) >= total(last) - total(last) / 100
+    };
+    // A single file has an empty path within the checkpoint.
+    LAST_FILES.into_iter().any(has) || last.map_or(has(""), is_like)
+}
+
+/// The files of further parts are below the number of the part, since its name may differ in the next save.
+pub(super) fn sizes(before: &Files, after: &Files, checkpoint: &Path, parts: &[PathBuf]) -> Sizes {
+    let mut sizes = written(before, after, checkpoint);
+    let further = parts.iter().filter(|part| *part != checkpoint);
+    for (number, part) in further.enumerate() {
+        for (name, bytes) in written(before, after, part) {
+            sizes.insert(Path::new(&format!("/{number}")).join(name), bytes);
+        }
+    }
+    sizes
+}
+
+fn written(before: &Files, after: &Files, checkpoint: &Path) -> Sizes {
+    let files = after
+        .iter()
+        .filter(|(path, stamp)| before.get(*path) != Some(*stamp));
+    let sizes = files.filter_map(|(path, stamp)| {
+        Some((path.strip_prefix(checkpoint).ok()?.to_owned(), stamp.bytes))
+    });
+    sizes.collect()
+}
