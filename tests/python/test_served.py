@@ -3,10 +3,12 @@
 import json
 import os
 import signal
+import sqlite3
 import subprocess
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -111,6 +113,9 @@ def test_the_file_of_a_spec_puts_no_old_rows_back(server, tmp_path):
     # Nor do more rows from an old copy: the newest version may be a sliding window.
     os.utime(write(tmp_path / "days.csv", table(350, by_sum)), (0, 0))
     assert "it was written before the newest version" in said(server, "apply", deployment) and newest() == 310
+    assert "is stored as the dataset days-old" in said(server, "run", spec) and newest() == 310
+    trained = served.json("sweep", "list")[-1]["dataset"]
+    assert served.json("dataset", "show", f"days-old@{trained}")["rows"] == 350
     # Nobody knows whether rows that the fleet does not have are older than those from elsewhere.
     server.run("dataset", "add", write(tmp_path / "nightly.csv", table(400, by_sum)), "--name", "days")
     write(tmp_path / "days.csv", table(100, by_sum))
@@ -172,6 +177,29 @@ def test_the_file_of_a_followed_dataset_puts_no_old_rows_back(server, tmp_path):
     server.run("dataset", "update", "sales")
     assert newest() == 6
     server.run("feature", "delete", "sold")
+
+
+@pytest.mark.parametrize("source", [{"url": "window.csv"}, {"url": "sqlite:window.db", "table": "t"}])
+def test_a_fresh_copy_of_an_old_window_is_told_by_its_times(server, tmp_path, source):
+    def apply(**document):
+        (tmp_path / "file.yaml").write_text(json.dumps(document))
+        return said(server, "apply", str(tmp_path / "file.yaml"))
+
+    def apply_window(first):
+        rows = [{"who": at % 3, "at": at, "rent": 1} for at in range(first, first + 20)]
+        write(tmp_path / "window.csv", rows)
+        with closing(sqlite3.connect(tmp_path / "window.db")) as database, database:
+            database.executescript("DROP TABLE IF EXISTS t; CREATE TABLE t (who, at, rent)")
+            database.executemany("INSERT INTO t VALUES (:who, :at, :rent)", rows)
+        text = apply(kind="dataset", name="window", source=source)
+        columns = json.loads(server.run("dataset", "show", "window", "-o", "json"))["columns"]
+        return "its column at ends earlier" in text, columns[1]["max"]
+
+    apply_window(200)
+    apply(kind="feature_view", name="rents", entity="who", time="at", dataset="window")
+    assert [apply_window(first) for first in (210, 205, 220)] == [(False, 229), (True, 229), (False, 239)]
+    server.run("feature", "delete", "rents")
+    server.run("dataset", "delete", "window")
 
 
 def test_views_that_a_served_view_reads_are_not_changed(server, tmp_path):

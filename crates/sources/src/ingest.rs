@@ -267,14 +267,14 @@ pub async fn ingest(
     if !source.is_named {
         check_still_stored(client, name, &source, fetched.key.is_empty()).await?;
     }
-    // Other sources have the rows of the moment, but a file may be an old copy. If its bytes are the same, only settings have changed.
+    // A source may be an old copy. If its bytes are the same, only settings have changed.
+    let is_local = source.remote.command.is_empty() && !is_url(&source.remote.url);
+    let path = is_local.then(|| source.remote.url.as_ref());
     if source.is_named
-        && source.remote.command.is_empty()
-        && !is_url(&source.remote.url)
+        && (is_local || fetched.position.is_none())
         && let Some(newest) = &before
         && newest.source_digest != after.source_digest
-        && let Some(reason) =
-            old_rows::why_held_back(client, name, source.remote.url.as_ref(), &after).await?
+        && let Some(reason) = old_rows::why_held_back(client, name, path, &after).await?
     {
         client.reporter.alert(&format!(
             "{} is not added, because {reason}. To add it: bonfire dataset update {name}",

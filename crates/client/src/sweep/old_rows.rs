@@ -5,12 +5,14 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bonfire_data::ImportOptions;
-use bonfire_domain::dataset::DatasetManifest;
+use bonfire_domain::dataset::{Column, DatasetManifest};
+use bonfire_domain::meaning::Accepted;
+use bonfire_domain::spec::{Spec, SplitBy};
 use bonfire_domain::view::{DatasetDocument, time_of};
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
 
 use crate::dataset::import::Import;
-use crate::dataset::{feature, find, not_from_files};
+use crate::dataset::{feature, find, not_from_files, usable_name};
 use crate::sweep::spec_file::{SpecFile, SpecRows};
 use crate::sweep::submit::valid_name;
 use crate::{Client, Error, documents, text};
@@ -40,10 +42,10 @@ pub async fn for_apply(
     for (rows, name) in [(&mut file.source, dataset), (&mut file.valid, valid)] {
         if let SpecRows::Files(path) = rows
             && let Some(newest) = find(client, &name).await?
-            && (retrains || is_followed(client, &name).await?)
+            && let Some(times) = followed_by(client, &name).await?.or(retrains.then(Vec::new))
             // That is refused later.
             && not_from_files(client, &name).await?.is_none()
-            && let Some(reason) = why_maybe_older(client, path, &options, &newest).await?
+            && let Some(reason) = why_maybe_older(client, path, &options, (&newest, &times)).await?
         {
             let path = path.display();
             client.reporter.alert(&format!(
@@ -62,7 +64,7 @@ async fn why_maybe_older(
     client: &Client,
     path: &Path,
     options: &ImportOptions,
-    newest: &DatasetDocument,
+    (newest, times): (&DatasetDocument, &[String]),
 ) -> Result<Option<String>, Error> {
     let (name, source) = (&newest.name, &newest.source);
     if !is_same_file(path, Path::new(source)) {
@@ -86,53 +88,82 @@ async fn why_maybe_older(
     let read = import.run_if(client, async |_| Ok(false)).await?;
     // The spec can have the rows of a stored version without making it the newest.
     let is_stored = newest.versions.contains(&read.version.hex());
-    Ok(why_stale(path, &read, newest).filter(|_| !is_stored))
+    Ok(why_stale(Some(path), &read, newest, times).filter(|_| !is_stored))
 }
 
-/// Why the rows in the file of a `kind: dataset` must not become the newest version with `apply`.
+/// Why the rows of a `kind: dataset` must not become the newest version with `apply`. `path`: their source, if that is on this machine.
 ///
 /// # Errors
 /// The fleet does not answer.
 pub async fn why_held_back(
     client: &Client,
     name: &str,
-    path: &Path,
+    path: Option<&Path>,
     rows: &DatasetManifest,
 ) -> Result<Option<String>, Error> {
     let Some(newest) = find(client, name).await? else {
         return Ok(None);
     };
-    let reason = match is_earlier(rows, &newest) {
-        true => Some(format!("it has the rows of an earlier version of {name}")),
-        false => why_stale(path, rows, &newest),
+    let Some(times) = followed_by(client, name).await? else {
+        return Ok(None);
     };
-    match reason.is_some() && is_followed(client, name).await? {
-        true => Ok(reason),
-        false => Ok(None),
+    Ok(match is_earlier(rows, &newest) {
+        true => Some(format!("it has the rows of an earlier version of {name}")),
+        false => why_stale(path, rows, &newest, &times),
+    })
+}
+
+/// Each sign alone misses a case: a table may have no times, a sliding window may have fewer rows than an old copy, and a checkout sets
+/// the time of a file. Other sources than local files have the rows of the moment, so fewer rows mean nothing there.
+fn why_stale(
+    path: Option<&Path>,
+    rows: &DatasetManifest,
+    newest: &DatasetDocument,
+    times: &[String],
+) -> Option<String> {
+    let name = &newest.name;
+    if rows.version.hex() == newest.version {
+        return None;
     }
+    if path.is_some() && rows.rows < newest.rows {
+        let (count, more) = (text::count(rows.rows, "row"), newest.rows);
+        return Some(format!(
+            "it has {count}, and the newest version of {name} has {more}"
+        ));
+    }
+    if let Some(column) = earlier_time(rows, newest, times) {
+        return Some(format!(
+            "its column {column} ends earlier than in the newest version of {name}"
+        ));
+    }
+    // The time of a folder does not show changes of its files.
+    let file = path?.metadata().ok().filter(Metadata::is_file)?;
+    let written = file.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    let updated = Duration::from_millis(time_of(newest.updated.as_ref()?)?.0);
+    (written + CLOCK_SKEW_MAX < updated)
+        .then(|| format!("it was written before the newest version of {name} was added"))
 }
 
-/// Each sign alone misses a case: a checkout sets the time of a file, and a sliding window may have fewer rows than an old copy.
-fn why_stale(path: &Path, rows: &DatasetManifest, newest: &DatasetDocument) -> Option<String> {
-    has_fewer_rows(rows, newest).or_else(|| {
-        // The time of a folder does not show changes of its files.
-        let file = path.metadata().ok().filter(Metadata::is_file)?;
-        let written = file.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-        let updated = Duration::from_millis(time_of(newest.updated.as_ref()?)?.0);
-        let is_older = written + CLOCK_SKEW_MAX < updated && rows.version.hex() != newest.version;
-        let name = &newest.name;
-        is_older.then(|| format!("it was written before the newest version of {name} was added"))
-    })
-}
-
-fn has_fewer_rows(rows: &DatasetManifest, newest: &DatasetDocument) -> Option<String> {
-    (rows.rows < newest.rows).then(|| {
-        let (count, name) = (text::count(rows.rows, "row"), &newest.name);
-        format!(
-            "it has {count}, and the newest version of {name} has {}",
-            newest.rows
-        )
-    })
+/// A column of times that ends earlier than in the newest version, unless another one ends later: a date of birth may go back by chance.
+/// The columns in `times` count, and without any of these all dates.
+fn earlier_time<'a>(
+    rows: &'a DatasetManifest,
+    newest: &DatasetDocument,
+    times: &[String],
+) -> Option<&'a str> {
+    let has_named = rows.columns.iter().any(|one| times.contains(&one.name));
+    let is_time = |column: &&Column| match has_named {
+        true => times.contains(&column.name),
+        false => Accepted::of(column, rows.rows).dates.is_some(),
+    };
+    let compare = |column: &'a Column| {
+        let other = newest.columns.iter().find(|c| c["name"] == column.name)?;
+        let order = column.max?.total_cmp(&other["max"].as_f64()?);
+        Some((order, column.name.as_str()))
+    };
+    let ends = rows.columns.iter().filter(is_time).filter_map(compare);
+    let (order, name) = ends.filter(|(order, _)| order.is_ne()).max()?;
+    order.is_lt().then_some(name)
 }
 
 fn is_earlier(rows: &DatasetManifest, newest: &DatasetDocument) -> bool {
@@ -140,37 +171,61 @@ fn is_earlier(rows: &DatasetManifest, newest: &DatasetDocument) -> bool {
     newest.version != version && newest.versions.contains(&version)
 }
 
-/// Whether rows that were read for a spec are an earlier version of the dataset `name`, which must not become the newest again: the spec is
-/// applied, or a deployment or a feature view follows the dataset. The sweep gets these rows either way. Also says when `apply` replaces
-/// the newest version.
+/// Imports the file of a spec, and returns its dataset and version. The sweep always gets these rows, but old ones do not become the
+/// newest version if the spec is applied, or if a deployment or a feature view follows the dataset.
 ///
 /// # Errors
-/// The fleet does not answer.
-pub(super) async fn must_stay_behind(
+/// Rows cannot be read, `check` or the fleet refuses them, Ctrl-C.
+pub(super) async fn import(
     client: &Client,
     file: &SpecFile,
-    name: &str,
-    rows: &DatasetManifest,
-) -> Result<bool, Error> {
-    let Some(newest) = find(client, name).await? else {
-        return Ok(false);
+    import: Import<'_>,
+    check: impl Fn(&DatasetManifest) -> Result<(), Error>,
+) -> Result<(String, DatasetManifest), Error> {
+    let (name, source) = (import.name, import.source.display());
+    let remedy = format!("To replace it: bonfire dataset add {source} --name {name}");
+    let mut stale = None;
+    let accept = async |rows: &DatasetManifest| {
+        check(rows)?;
+        let Some(newest) = find(client, name).await? else {
+            return Ok(true);
+        };
+        if newest.version == rows.version.hex() {
+            return Ok(true);
+        }
+        let times = followed_by(client, name).await?;
+        if is_earlier(rows, &newest) && (file.is_applied || times.is_some()) {
+            client.reporter.note(&format!(
+                "{source} has the rows of an earlier version of {name}; the newest one remains {name}@{:.12}. {remedy}",
+                newest.version
+            ));
+            return Ok(false);
+        }
+        stale = times.and_then(|times| why_stale(Some(import.source), rows, &newest, &times));
+        if file.is_applied && stale.is_none() {
+            client.reporter.note(&format!(
+                "{source} becomes the newest version of {name}: {} instead of {}",
+                text::count(rows.rows, "row"),
+                newest.rows
+            ));
+        }
+        Ok(stale.is_none())
     };
-    let source = &rows.source;
-    if is_earlier(rows, &newest) && (file.is_applied || is_followed(client, name).await?) {
-        client.reporter.note(&format!(
-            "{source} has the rows of an earlier version of {name}; the newest one remains {name}@{:.12}. To replace it: bonfire dataset add {source} --name {name}",
-            newest.version
-        ));
-        return Ok(true);
-    }
-    if file.is_applied && newest.version != rows.version.hex() {
-        client.reporter.note(&format!(
-            "{source} becomes the newest version of {name}: {} instead of {}",
-            text::count(rows.rows, "row"),
-            newest.rows
-        ));
-    }
-    Ok(false)
+    let rows = import.run_if(client, accept).await?;
+    let Some(reason) = stale else {
+        return Ok((name.to_owned(), rows));
+    };
+    // A sweep needs a stored version, and each one that is added becomes the newest of its dataset.
+    let other = usable_name(client, format!("{name}-old")).await?;
+    client.reporter.alert(&format!(
+        "{source} is stored as the dataset {other}, because {reason}. That version stays the newest. {remedy}"
+    ));
+    let aside = Import {
+        name: &other,
+        ..import
+    };
+    let rows = aside.run_if(client, async |_| Ok(true)).await?;
+    Ok((other, rows))
 }
 
 /// Only names are compared: a source is stored as it was typed, perhaps in another folder or checkout.
@@ -178,14 +233,24 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     one.file_name() == other.file_name()
 }
 
-async fn is_followed(client: &Client, name: &str) -> Result<bool, Error> {
+/// The columns that the deployments and feature views which follow a dataset take for times. `None` if nothing follows it.
+async fn followed_by(client: &Client, name: &str) -> Result<Option<Vec<String>>, Error> {
     let api = client.api();
     let deployments: Vec<DeploymentDocument> = api.get("/v1/deployments").await?;
-    let retrains_on_it = |document: &DeploymentDocument| {
+    let mut times = Vec::new();
+    for document in deployments {
         let retrain = Retrain::read(document.deployment.retrain.as_ref());
         let mut datasets = retrain.dataset.iter().chain(&retrain.valid);
-        datasets.any(|dataset| dataset.split('@').next() == Some(name))
-    };
-    let views = feature::all(&api).await?;
-    Ok(deployments.iter().any(retrains_on_it) || views.values().any(|v| v.from.contains_key(name)))
+        if datasets.any(|dataset| dataset.split('@').next() == Some(name)) {
+            let spec = retrain
+                .spec
+                .and_then(|text| Spec::from_canonical(&text).ok());
+            let split = spec.and_then(|spec| spec.data).map(|data| data.split);
+            times.push(split.and_then(|split| split.column.filter(|_| split.by == SplitBy::Time)));
+        }
+    }
+    let views = feature::all(&api).await?.into_values();
+    let views = views.filter(|stored| stored.from.contains_key(name));
+    times.extend(views.map(|stored| Some(stored.view.time)));
+    Ok((!times.is_empty()).then(|| times.into_iter().flatten().collect()))
 }

@@ -87,12 +87,8 @@ pub async fn prepare(
                 options: file.import_options(),
                 name: &name,
             };
-            let accept = async |m: &DatasetManifest| {
-                file.check_columns(&m.columns, Rows::All(m.rows))?;
-                Ok(!old_rows::must_stay_behind(client, file, &name, m).await?)
-            };
-            let manifest = import.run_if(client, accept).await?;
-            (name, manifest)
+            let check = |m: &DatasetManifest| file.check_columns(&m.columns, Rows::All(m.rows));
+            old_rows::import(client, file, import, check).await?
         }
         SpecRows::Registered { name, version } => {
             let manifest =
@@ -288,12 +284,7 @@ async fn prepare_valid(
                 options,
                 name: &name,
             };
-            let accept = async |m: &DatasetManifest| {
-                check(m)?;
-                Ok(!old_rows::must_stay_behind(client, file, &name, m).await?)
-            };
-            let manifest = import.run_if(client, accept).await?;
-            (name, manifest)
+            old_rows::import(client, file, import, check).await?
         }
         SpecRows::Registered { name, version } => {
             let manifest =
