@@ -391,8 +391,9 @@ class History(RealFleet):
         # The worker comes back at once, or when the new sweep is there.
         with self.frozen("worker") if survives and number % 3 == 1 else nullcontext():
             self.start_from_backup(number)
+            # The restore has ended the attempts that ran at the backup. The next line may already check them.
+            self.causes.append((self.backup_time, time.time(), None))
             self.run_program(number)
-        self.causes.append((self.backup_time, time.time(), None))
         for sweep in self.run("sweep", "list"):
             if sweep["state"] == "running" and sweep["sweep"] in self.known.sweeps:
                 self.pause_sweep(sweep["sweep"])
