@@ -353,6 +353,20 @@ sys.exit(1)
     assert slow.trial()["checkpoints"] == []
 
 
+def test_a_file_of_an_earlier_start_is_not_taken_for_the_last_weights(slow):
+    slow.worker()
+    script = f"""
+is_first = not os.path.exists({str(slow.folder / "began")!r})
+open({str(slow.folder / "began")!r}, "w"); open("model.pt", "w").write("cut" if is_first else "whole")
+sys.exit(is_first)
+"""
+    slow.submit(script, checkpoint={"files": "model.pt"}, retry={"attempts": 2})
+    assert slow.ended()["state"] == "completed" and slow.exported().read_text() == "whole"
+    command = [BONFIRE, "trial", "artifact", "get", "last/0", "model.pt", "--data", slow.data]
+    done = subprocess.run(command, cwd=slow.folder, capture_output=True, text=True)
+    assert "model.pt is from before the trial's last start" in done.stderr, done.stderr
+
+
 def test_a_validation_that_is_cut_short_does_not_count_and_a_winner_without_weights_is_named(slow):
     slow.worker()
     script = """

@@ -103,12 +103,23 @@ pub fn rows(artifacts: &[ArtifactDocument]) -> String {
 async fn get(global: &Global, args: &GetFile) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document = documents::trial(&link.fleet, &args.trial).await?;
-    let (row, artifacts) = (document.row, document.artifacts);
+    // Times have one format, so they compare as text.
+    let last_start = document.attempt_history.last().map(|last| &last.started);
+    let warn_if_earlier = |artifact: &ArtifactDocument| {
+        if Some(&artifact.added) < last_start && !artifact.name.starts_with("attempt-") {
+            let name = text::visible(&artifact.name);
+            note(&format!(
+                "{name} is from before the trial's last start; if that has saved it as a checkpoint, use bonfire checkpoint export"
+            ));
+        }
+    };
+    let (row, artifacts) = (&document.row, &document.artifacts);
     let name = args.name.trim_start_matches("./").trim_end_matches('/');
     let last = name.rsplit('/').next().unwrap_or(name);
     let to = args.file.clone().unwrap_or_else(|| last.into());
     let file = to.display().to_string();
     if let Some(artifact) = artifacts.iter().find(|a| a.name == name) {
+        warn_if_earlier(artifact);
         download(&link, artifact, &to).await?;
         let document = json!({ "name": name, "bytes": artifact.bytes, "file": file });
         return print_result(&document, || format!("{name} is written to {file}"));
@@ -136,6 +147,7 @@ async fn get(global: &Global, args: &GetFile) -> Outcome {
         let path = to.join(path);
         let folder = path.parent().unwrap_or(&to);
         std::fs::create_dir_all(folder).map_err(cannot_write(folder))?;
+        warn_if_earlier(artifact);
         download(&link, artifact, &path).await?;
     }
     let bytes: u64 = found.iter().map(|(_, artifact)| artifact.bytes).sum();

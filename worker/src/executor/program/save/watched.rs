@@ -11,12 +11,18 @@ use crate::executor::program::Run;
 use crate::executor::program::report::metrics::MetricsLine;
 use crate::executor::trial::Position;
 
+/// Within this time, a program is not taken to have trained on.
+const TRAINING_MIN: Duration = Duration::from_secs(1);
+
 const ASSUMED_ORDER: &str = "each checkpoint gets the value that was reported before it. That is wrong if \
 the program saves before it validates; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
 the epoch in a line of its own when it begins, or call bonfire.save";
 
 const ASSUMED_EPOCH: &str = "each checkpoint gets the epoch that was reported before it. That is one too few if the program saves before \
 it validates. To make it certain, print the epoch in a line of its own when it begins, or call bonfire.save";
+
+const SAVED_AT_SIGNAL: &str = "a checkpoint that was written after SIGTERM has got the last value before it. That is wrong if the program \
+has trained on in between. To make it certain, save after each validation";
 
 const REPLACED_VALUE: &str = "a checkpoint is listed with a running mean, because the validation after it paused for five seconds. Let \
 metrics read only the final value, or call bonfire.save after the validation";
@@ -36,7 +42,8 @@ pub struct Watched {
     /// Whether the last value is that of a checkpoint which was written before it.
     is_value_taken: bool,
     is_hurried: bool,
-    is_interrupted: bool,
+    /// When the program has got SIGTERM, counted from 1970.
+    signalled: Option<Duration>,
 }
 
 impl Watched {
@@ -50,7 +57,7 @@ impl Watched {
             saved_step,
             is_value_taken: false,
             is_hurried: false,
-            is_interrupted: false,
+            signalled: None,
         }
     }
 }
@@ -110,8 +117,9 @@ impl Run<'_> {
     /// Must be called when the program gets SIGTERM, from here or from outside.
     pub fn note_signal(&mut self) {
         if let Some(watched) = &mut self.started.watched
-            && !std::mem::replace(&mut watched.is_interrupted, true)
+            && watched.signalled.is_none()
         {
+            watched.signalled = SystemTime::UNIX_EPOCH.elapsed().ok();
             watched.watcher.interrupt();
         }
     }
@@ -121,7 +129,7 @@ impl Run<'_> {
         let Some(watched) = &mut self.started.watched else {
             return;
         };
-        let watcher = &watched.watcher;
+        let (watcher, signalled) = (&watched.watcher, watched.signalled);
         if !watched.is_hurried && self.trial.requested_end().is_some() {
             watched.is_hurried = true;
             watcher.hurry();
@@ -138,6 +146,12 @@ impl Run<'_> {
                 if let Some(watched) = &mut self.started.watched {
                     let is_newest = watched.evaluated.is_some_and(|last| last.step == at.step);
                     watched.is_value_taken = is_newest && own.time > found.start;
+                }
+                // SIGTERM has waited for a save after that value, and none has come.
+                if signalled.is_some_and(|at| {
+                    own.time + TRAINING_MIN < at.min(found.start) && at < found.start + TRAINING_MIN
+                }) {
+                    self.warn("checkpoint-value", SAVED_AT_SIGNAL);
                 }
                 if own.doubt == Some(Doubt::MayBeLater) {
                     self.warn("checkpoint-order", ASSUMED_ORDER);

@@ -55,6 +55,8 @@ pub(super) struct Progress {
     doubtful: Option<(Complete, Range<Duration>)>,
     evaluations: Evaluations,
     further: Further,
+    /// How long after the last checkpoint its value has come, if it came after it.
+    validation: Option<Duration>,
     is_signalled: bool,
     /// The number of ranks, and the parts of the last complete save.
     processes: u32,
@@ -159,10 +161,17 @@ impl Progress {
         save.is_some_and(|save| save.seen == self.last_look)
     }
 
-    /// Whether more files of the pending checkpoint are expected.
+    /// Whether more files of the pending checkpoint are expected, or its value.
     pub fn expects_more(&self) -> bool {
         let save = self.save.as_ref().filter(|_| !self.is_signalled);
-        save.is_some_and(|save| self.last_look < save.seen + self.late_files(save))
+        let waits = |save: &Save| self.last_look < save.seen + self.late_files(save);
+        save.is_some_and(|save| waits(save) || self.is_validating(save))
+    }
+
+    /// Whether the program seems to validate what it has saved, as it did the last time.
+    fn is_validating(&self, save: &Save) -> bool {
+        let is_due = |usual| self.last_look < save.seen + usual * 2;
+        self.validation.is_some_and(is_due) && !self.evaluations.has_any_after(save.start)
     }
 
     /// The checkpoint that must be copied as soon as its files are closed.
@@ -246,7 +255,8 @@ impl Progress {
         // An error of the program may be what has closed the file. An order to end, as at a limit, has come later.
         // But a trial that continued from it would never report a value that is still to come.
         let may_use = self.is_hurried && !self.evaluations.awaits_value(save.start);
-        let is_whole = save.is_settled || (save.was_whole && may_use);
+        let is_whole =
+            (save.is_settled && !self.is_validating(save)) || (save.was_whole && may_use);
         if may_be_cut && !is_whole {
             return None;
         }
@@ -460,6 +470,10 @@ impl Progress {
         let (path, start) = (save.path, save.start);
         self.last_parts = save.parts;
         self.last_times = Some(start..save.end);
+        self.validation = match place {
+            Place::At(own) => own.time.checked_sub(save.end),
+            Place::After(_) | Place::Start => None,
+        };
         self.has_assumed_order |=
             matches!(place, Place::At(own) if own.doubt == Some(Doubt::MayBeEarlier));
         self.before.clone_from(&self.current);

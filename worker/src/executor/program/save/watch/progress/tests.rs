@@ -310,6 +310,15 @@ fn a_checkpoint_waits_for_a_further_file_that_has_come_late_before() {
 }
 
 #[test]
+fn a_trial_does_not_continue_behind_a_validation_that_was_cut_short() {
+    let story = "epoch 1000 a=5 22000 value epoch 1000 a=5 hurry 20000";
+    assert!(check(story, &["a [5] at 1"]).expects_more());
+    check(&format!("{story} signal 100 crash"), &["a [5] at 1"]);
+    let whole = format!("{story} 2000 value 100 signal 100 crash");
+    assert!(!check(&whole, &["a [5] at 1", "a [5] at 2"]).expects_more());
+}
+
+#[test]
 fn writing_a_further_file_is_a_part_of_the_save() {
     let epoch = format!("300 a=5 50 best=1 {}value ", "100 best+1 ".repeat(20));
     let story = format!("start {}100 exit", epoch.repeat(2));
