@@ -31,7 +31,7 @@ impl Writing {
         }
     }
 
-    /// When the size of the files was last seen to change. Until the second look, it is assumed that it does.
+    /// When the size of the files was last seen to change. Until that is known, it is assumed that it does.
     pub fn last_write(&mut self) -> Option<Instant> {
         let now = Instant::now();
         if self.next_look.is_none_or(|next| now >= next) {
@@ -44,10 +44,13 @@ impl Writing {
     }
 
     fn add_look(&mut self, bytes: u64, now: Instant) {
-        self.has_compared = !self.looks.is_empty();
+        // At first, a small change may be the beginning of a slow write.
+        let is_clear =
+            |(before, time): &(u64, Instant)| *before == bytes || now - *time >= CHANGE_TIME;
+        self.has_compared |= self.looks.iter().any(is_clear);
         let has_changed = |(before, _): &(u64, Instant)| before.abs_diff(bytes) >= CHANGE_BYTES_MIN;
         if self.looks.iter().any(has_changed) {
-            self.last_write = Some(now);
+            (self.last_write, self.has_compared) = (Some(now), true);
             self.looks.clear();
         }
         self.looks.retain(|(_, time)| now - *time < CHANGE_TIME);
@@ -75,11 +78,13 @@ mod tests {
         for (bytes_per_look, expected) in [(200_000, true), (50_000, false)] {
             let (mut writing, start) = (Writing::new(Vec::new()), Instant::now());
             for look in 0..100 {
+                assert!(look > 3 || !writing.has_compared);
                 writing.add_look(
                     u64::from(look) * bytes_per_look,
                     start + LOOK_INTERVAL * look,
                 );
             }
+            assert!(writing.has_compared);
             assert_eq!(
                 writing.last_write > Some(start + LOOK_INTERVAL * 90),
                 expected

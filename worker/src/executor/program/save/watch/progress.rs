@@ -134,6 +134,7 @@ impl Progress {
     }
 
     pub fn add_evaluation(&mut self, evaluation: Evaluation) {
+        self.further.add_value(evaluation.time);
         self.evaluations.add(evaluation);
     }
 
@@ -212,9 +213,8 @@ impl Progress {
         let complete = if listing.files == self.current {
             self.unchanged(now, may_wait)
         } else {
-            let has_value_after = |time| self.evaluations.has_any_after(time);
             match listing.newest_changed(&self.current) {
-                Some(_) => self.further.add_own_change(now, has_value_after),
+                Some(_) => self.further.add_own_change(now),
                 None if listing.has_changed(&self.current) => self.further.add_change(now),
                 None => {}
             }

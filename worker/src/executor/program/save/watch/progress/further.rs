@@ -12,6 +12,9 @@ pub(super) struct Further {
     last_own: Option<Duration>,
     since: Option<Range<Duration>>,
     longest_delay: Duration,
+    /// A delay that only counts if a value from these times shows that the program has trained after the further files.
+    unconfirmed: Option<(Duration, Range<Duration>)>,
+    last_value: Duration,
 }
 
 impl Further {
@@ -19,14 +22,27 @@ impl Further {
         self.since.get_or_insert(now..now).end = now;
     }
 
-    /// A checkpoint has changed. `has_value_after`: whether a value has come after some time.
-    pub fn add_own_change(&mut self, now: Duration, has_value_after: impl Fn(Duration) -> bool) {
+    /// A checkpoint has changed.
+    pub fn add_own_change(&mut self, now: Duration) {
         let (Some(own), Some(further)) = (self.last_own.replace(now), self.since.take()) else {
             return;
         };
         let delay = further.start.saturating_sub(own);
-        // Otherwise the program writes them before its checkpoint, and the delay is an epoch.
-        if delay < now.saturating_sub(further.end) || has_value_after(further.end + SAME_SAVE) {
+        if delay < now.saturating_sub(further.end) {
+            self.longest_delay = self.longest_delay.max(delay);
+            return;
+        }
+        // They are nearer to this checkpoint. If the program writes them before it, the delay is an epoch.
+        if now > further.end + SAME_SAVE {
+            self.unconfirmed = Some((delay, further.end + SAME_SAVE..now + SAME_SAVE));
+            self.add_value(self.last_value);
+        }
+    }
+
+    /// It may arrive after the change of the checkpoint that follows it.
+    pub fn add_value(&mut self, time: Duration) {
+        self.last_value = time;
+        if let Some((delay, _)) = self.unconfirmed.take_if(|(_, times)| times.contains(&time)) {
             self.longest_delay = self.longest_delay.max(delay);
         }
     }

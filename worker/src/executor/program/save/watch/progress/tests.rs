@@ -305,6 +305,8 @@ fn a_checkpoint_waits_for_a_further_file_that_has_come_late_before() {
     let both = ["a [5] at 1", "a [5] at 2"];
     check(&format!("{first} 4000"), &both);
     check(&format!("{first} best=5 5100"), &both);
+    let late_value = "value a=5 7000 best=5 1000 a=5 100 late 7000";
+    assert!(check(late_value, &["a [5] at 1"]).expects_more());
     // Here it comes before the checkpoint.
     check("value a=5 7000 best=5 50 value a=5 5100", &both);
 }
