@@ -22,26 +22,29 @@ use bonfire_domain::spec::Program;
 
 use self::copies::Copies;
 use self::listing::Listing;
-use self::others::{Member, Others};
+use self::others::Others;
 use self::progress::{Complete, Progress};
 use self::rival::Rival;
 use self::stall::Stalls;
 use super::shards::delete;
 use crate::executor::outbox::Outbox;
 use crate::executor::program::folder::{Folder, Origin};
-use crate::executor::program::team::{Handle, Service};
+use crate::executor::program::team::Handle;
 use crate::executor::trial::Trial;
 use crate::machine::process::tree::descendants;
 use crate::protocol::leftovers::marked;
 use crate::protocol::spool::{RIVAL, note_checkpoint};
 
 pub use self::evaluations::{Doubt, Evaluation, Place};
+pub use self::others::serve;
 
 /// Minimum time between two looks at the files.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// With many files, the pause is this many times as long as it takes to list them, up to `LOOK_INTERVAL_MAX`.
 const PAUSE_FACTOR: u32 = 10;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// How long a scalar may take from its event file to this thread.
+const SCALAR_DELAY_MAX: Duration = Duration::from_secs(3);
 
 const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported after it. That is wrong if the program saves once before it \
 trains, and then after each validation; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
@@ -126,6 +129,8 @@ impl Watcher {
             saves: folder.saves.clone(),
             goal: trial.spec.objective.goal,
             is_detached,
+            reads_event_files: program.tensorboard,
+            postponed: None,
             others: Others::new(team, files.clone()),
             progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
                 .with_processes(processes)
@@ -196,34 +201,6 @@ impl Watcher {
     }
 }
 
-/// On the other members, instead of a [`Watcher`]. Must be called before the program starts.
-///
-/// - `owns_folder`: whether this is the first member that has its working directory.
-///
-/// # Errors
-/// Too many files match.
-pub fn serve(
-    trial: &Trial<'_>,
-    program: &Program,
-    folder: &Folder,
-    owns_folder: bool,
-    is_detached: bool,
-) -> io::Result<Service> {
-    let (patterns, spool) = (program.checkpoint_files.clone(), trial.begin.spool.clone());
-    let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
-    let member = Member {
-        rank: trial.id().attempt.member().into(),
-        spool: spool.clone(),
-        work: folder.work.clone(),
-        restored: restored.transpose()?.map(|listing| listing.files),
-        patterns,
-        processes: Box::new(move || processes(&spool, is_detached)),
-        listed: listing::Files::new(),
-        noted: BTreeSet::new(),
-    };
-    Ok(member.serve())
-}
-
 /// Those of the program on this member.
 fn processes(spool: &Path, is_detached: bool) -> Vec<u32> {
     match is_detached {
@@ -239,6 +216,9 @@ struct Watch {
     saves: PathBuf,
     goal: Goal,
     is_detached: bool,
+    reads_event_files: bool,
+    /// The files at a time when the next save had begun, while the value of the last one was still on its way.
+    postponed: Option<(Listing, Duration)>,
     others: Others,
     progress: Progress,
     copies: Copies,
@@ -302,6 +282,9 @@ impl Watch {
     }
 
     fn finish(&mut self, exit: Exit) {
+        if self.postponed.is_some() {
+            self.look(false);
+        }
         // The first look may copy, and the second one checks the copy.
         self.look(false);
         self.look(false);
@@ -371,7 +354,13 @@ impl Watch {
         if !self.progress.is_signalled() && self.others.has_signal() {
             self.progress.interrupt();
         }
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let clock = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (listing, now) = self.postponed.take().unwrap_or((listing, clock));
+        let may_postpone = self.reads_event_files && is_running && clock < now + SCALAR_DELAY_MAX;
+        if may_postpone && self.progress.ends_before_its_value(&listing) {
+            self.postponed = Some((listing, now));
+            return Ok(pause);
+        }
         let is_alive = |pid: &u32| Path::new(&format!("/proc/{pid}")).exists();
         let has_no_failed_writer =
             self.writers.iter().all(is_alive) || self.others.has_first_ended_well();

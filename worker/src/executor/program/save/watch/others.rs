@@ -8,12 +8,16 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use bonfire_domain::spec::Program;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::listing::{Files, Listing, Stamp};
+use super::processes;
+use crate::executor::program::folder::Folder;
 use crate::executor::program::team::link::{decode, encode};
 use crate::executor::program::team::{Handle, Service};
+use crate::executor::trial::Trial;
 use crate::protocol::spool::{note_checkpoint, note_saved};
 
 /// Maximum number of bytes of a file in one answer.
@@ -37,23 +41,51 @@ enum Question {
     },
 }
 
+/// On the other members, instead of a [`Watcher`](super::Watcher). Must be called before the program starts.
+///
+/// - `owns_folder`: whether this is the first member that has its working directory.
+///
+/// # Errors
+/// Too many files match.
+pub fn serve(
+    trial: &Trial<'_>,
+    program: &Program,
+    folder: &Folder,
+    owns_folder: bool,
+    is_detached: bool,
+) -> io::Result<Service> {
+    let (patterns, spool) = (program.checkpoint_files.clone(), trial.begin.spool.clone());
+    let restored = owns_folder.then(|| Listing::read(&folder.work, &patterns));
+    let member = Member {
+        rank: trial.id().attempt.member().into(),
+        spool: spool.clone(),
+        work: folder.work.clone(),
+        restored: restored.transpose()?.map(|listing| listing.files),
+        patterns,
+        processes: Box::new(move || processes(&spool, is_detached)),
+        listed: Files::new(),
+        noted: BTreeSet::new(),
+    };
+    Ok(member.serve())
+}
+
 /// A member other than the first one.
-pub(super) struct Member {
-    pub rank: usize,
-    pub spool: PathBuf,
-    pub work: PathBuf,
-    pub patterns: Vec<String>,
+struct Member {
+    rank: usize,
+    spool: PathBuf,
+    work: PathBuf,
+    patterns: Vec<String>,
     /// The files before the program started. `None` if another member lists this folder.
-    pub restored: Option<Files>,
-    pub processes: Box<dyn Fn() -> Vec<u32> + Send>,
+    restored: Option<Files>,
+    processes: Box<dyn Fn() -> Vec<u32> + Send>,
     /// The files of the last answer.
-    pub listed: Files,
+    listed: Files,
     /// The checkpoints whose names are noted.
-    pub noted: BTreeSet<PathBuf>,
+    noted: BTreeSet<PathBuf>,
 }
 
 impl Member {
-    pub fn serve(mut self) -> Service {
+    fn serve(mut self) -> Service {
         fn answer(result: io::Result<impl Serialize>) -> io::Result<Vec<u8>> {
             encode(&result.map_err(|error| error.to_string()))
         }
@@ -193,7 +225,9 @@ impl Others {
                 Ok((Some((listing, their_time)), _)) => {
                     let (old, old_times) = self.written.remove(&rank).unwrap_or_default();
                     let time = |(path, stamp): (&PathBuf, &Stamp)| {
-                        let is_same = old.files.get(path) == Some(stamp);
+                        // Not the whole stamp: a file that is being emptied has its old time, which must not look like a new one.
+                        let is_same =
+                            old.files.get(path).map(|old| old.changed) == Some(stamp.changed);
                         let known = old_times.get(path).copied().filter(|_| is_same);
                         let age = their_time.saturating_sub(stamp.changed);
                         (path.clone(), known.unwrap_or(now().saturating_sub(age)))

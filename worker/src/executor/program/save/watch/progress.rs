@@ -156,6 +156,16 @@ impl Progress {
         self.save.as_ref().map(|save| save.path.as_path())
     }
 
+    /// Whether these files show the next save, although the pending one usually gets a value first.
+    pub fn ends_before_its_value(&self, listing: &Listing) -> bool {
+        let save = self.save.as_ref();
+        let save = save.filter(|save| self.evaluations.awaits_value(save.start));
+        let is_old = |save: &Save| {
+            save.copy == CopyState::Checked && self.last_look > save.seen + REWRITE_PAUSE_MIN
+        };
+        save.is_some_and(is_old) && listing.newest_changed(&self.current).is_some()
+    }
+
     /// Whether the last look has found a change of the pending checkpoint.
     pub fn has_just_changed(&self) -> bool {
         let save = self.save.as_ref();
@@ -327,7 +337,8 @@ impl Progress {
                 // A write sets the time before the size, and some formats go back to fill in a header.
                 let is_touched = new.bytes == old.bytes
                     && save.copy == CopyState::Missing
-                    && !self.evaluations.has_any_after(old.changed);
+                    && save.intact.is_none()
+                    && self.further.last_value < old.changed;
                 let goes_on = is_appended || is_same || is_opened || is_touched;
                 !is_written(path) || (new.inode == old.inode && goes_on)
             }

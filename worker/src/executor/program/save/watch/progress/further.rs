@@ -14,7 +14,8 @@ pub(super) struct Further {
     longest_delay: Duration,
     /// A delay that only counts if a value from these times shows that the program has trained after the further files.
     unconfirmed: Option<(Duration, Range<Duration>)>,
-    last_value: Duration,
+    /// Without an objective, the time of the last line.
+    pub last_value: Duration,
 }
 
 impl Further {
