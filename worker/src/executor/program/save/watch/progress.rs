@@ -187,20 +187,10 @@ impl Progress {
 
     /// The checkpoint that must be copied as soon as its files are closed.
     pub fn to_copy(&self) -> Option<&Path> {
-        let save = self
-            .save
-            .as_ref()
-            .filter(|save| save.copy == CopyState::Missing && !self.is_emptied(save));
+        let save = self.save.as_ref().filter(|save| {
+            save.copy == CopyState::Missing && !save.is_emptied(&self.before, &self.current)
+        });
         save.map(|save| save.path.as_path())
-    }
-
-    /// Whether it has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
-    /// process is seen to have it open.
-    fn is_emptied(&self, save: &Save) -> bool {
-        let mut files = self.current.iter().filter(|(path, _)| save.has(path));
-        let had_content = |path: &Path| self.before.get(path).is_some_and(|old| old.bytes > 0);
-        files.clone().all(|(_, stamp)| stamp.bytes == 0)
-            || files.any(|(path, stamp)| stamp.bytes == 0 && had_content(path))
     }
 
     pub fn set_copied(&mut self) {
@@ -333,7 +323,7 @@ impl Progress {
                     new.bytes > old.bytes && (save.copy == CopyState::Missing || is_prefix(path));
                 // A new link or mode changes only the time of the inode.
                 let is_same = (new.bytes, new.modified) == (old.bytes, old.modified);
-                let is_opened = old.bytes == 0 && self.is_emptied(save);
+                let is_opened = old.bytes == 0 && save.is_emptied(&self.before, &self.current);
                 // A write sets the time before the size, and some formats go back to fill in a header.
                 let is_touched = new.bytes == old.bytes
                     && save.copy == CopyState::Missing
@@ -364,7 +354,9 @@ impl Progress {
         let seen = save.intact.as_ref().map_or(save.seen, |copy| copy.since);
         let lifetime = self.last_look.saturating_sub(seen);
         // Otherwise the rest of this save may have happened unseen.
-        let was_watched = !is_rewritten || lifetime > now.saturating_sub(self.last_look);
+        let was_watched = !is_rewritten
+            || lifetime > now.saturating_sub(self.last_look)
+            || (self.knows_size() && self.looks_finished(save));
         // It has stayed for much of a short epoch. The next value may still be on its way, as those of event files are.
         let has_lasted =
             |last: &Range<Duration>| lifetime * 2 >= save.start.saturating_sub(last.start);
@@ -377,9 +369,11 @@ impl Progress {
         let lacks_part = self.is_signalled && save.parts.len() < self.last_parts.len();
         let is_copied = save.copy == CopyState::Checked || save.intact.is_some();
         if is_copied && was_watched && !lacks_part {
-            let place = self
-                .evaluations
-                .final_place(save.start, save.end, save.end + lifetime);
+            let place = self.evaluations.final_place(
+                save.start,
+                save.end,
+                self.last_look.max(save.end + lifetime),
+            );
             let end = save.end;
             let complete = self.complete(place)?;
             if is_certain {

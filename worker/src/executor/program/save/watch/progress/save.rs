@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::super::listing::Files;
+use super::super::listing::{Files, Stamp};
 
 /// A further file that is begun within this time after the checkpoint belongs to the same save.
 const FURTHER_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -34,6 +34,20 @@ pub(super) struct Save {
 impl Save {
     pub fn has(&self, file: &Path) -> bool {
         self.parts.iter().any(|part| file.starts_with(part))
+    }
+
+    /// Whether it has no content, or a file that has lost its content. Opening a large file for writing empties it long before the
+    /// process is seen to have it open. `before`: the files after the last save.
+    pub fn is_emptied(&self, before: &Files, current: &Files) -> bool {
+        let mut own = current.iter().filter(|(path, _)| self.has(path));
+        // A further file may stay empty, so it only counts while it still has its old time.
+        let is_opened = |(path, new): (&PathBuf, &Stamp)| {
+            let old = before
+                .get(path)
+                .filter(|old| old.bytes > 0 && new.bytes == 0);
+            old.is_some_and(|old| self.has(path) || old.changed == new.changed)
+        };
+        own.all(|(_, stamp)| stamp.bytes == 0) || current.iter().any(is_opened)
     }
 
     /// The new `end` and `has_paused` after a change. `own` and `any`: the last change of its parts, and of all files.

@@ -321,6 +321,17 @@ fn a_trial_does_not_continue_behind_a_validation_that_was_cut_short() {
 }
 
 #[test]
+fn a_busy_machine_does_not_cost_a_copied_checkpoint() {
+    let (first, all) = ("value best=5 a/x=5 900", ["a [5] at 1", "a [5] at 2"]);
+    let opened = format!("{first} value best=5 a/x=5 900 value best! 50 best=5 a/x=2 50");
+    check(&opened, &all);
+    check(
+        &format!("{first} value a/x=5 100 blind value a/x=2 50"),
+        &all,
+    );
+}
+
+#[test]
 fn writing_a_further_file_is_a_part_of_the_save() {
     let epoch = format!("300 a=5 50 best=1 {}value ", "100 best+1 ".repeat(20));
     let story = format!("start {}100 exit", epoch.repeat(2));
