@@ -1,11 +1,12 @@
 """A fleet whose workers have separate caches, and reach the coordinator through relays that count bytes."""
 
 import json
+import multiprocessing
 import socket
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -29,7 +30,15 @@ class CountedWorker(Relay):
 
     def __init__(self, port: int) -> None:
         super().__init__(port)
-        self.downloaded, self.uploaded, self.lock = 0, 0, threading.Lock()
+        self.totals, self.lock = multiprocessing.RawArray("Q", 2), threading.Lock()
+
+    @property
+    def uploaded(self) -> int:
+        return self.totals[0]
+
+    @property
+    def downloaded(self) -> int:
+        return self.totals[1]
 
     def copy(self, source: socket.socket, target: socket.socket) -> None:
         try:
@@ -37,8 +46,7 @@ class CountedWorker(Relay):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(int(min(self.rate or 1 << 18, 1 << 18))):
                 with self.lock:
-                    self.downloaded += len(data) * is_download
-                    self.uploaded += len(data) * (not is_download)
+                    self.totals[is_download] += len(data)
                 if is_download and (rate := self.rate):
                     time.sleep(len(data) / rate)
                 target.sendall(data)
@@ -56,15 +64,26 @@ class CountedFleet:
         self.running, self.folder, self.run = running, running.folder, running.run
         self.hold = Hold(self.folder)
         self.workers: list[CountedWorker] = []
+        self.ends: list[Callable[[], None]] = []
 
-    def counted_worker(self, name: str, cache: int = 20 << 30, binary: str = BONFIRE) -> CountedWorker:
-        """Starts a worker with one slot. It has the cache of an earlier one with this name."""
+    def counted_worker(
+        self, name: str, cache: int = 20 << 30, binary: str = BONFIRE, is_forked: bool = False
+    ) -> CountedWorker:
+        """Starts a worker with one slot. It has the cache of an earlier one with this name.
+
+        With `is_forked`, its relay has a process of its own, and its trials the lowest priority. Otherwise, many
+        relays and trials on a few cores would delay heartbeats.
+        """
         worker = CountedWorker(self.running.ports[0])
-        threading.Thread(target=worker.serve_forever, args=(0.2,), daemon=True).start()
+        runner = multiprocessing.get_context("fork").Process if is_forked else threading.Thread
+        relay_task = runner(target=worker.serve_forever, args=(0.2,), daemon=True)
+        relay_task.start()
+        self.ends += [relay_task.kill if is_forked else worker.shutdown, worker.server_close]
         config = self.folder / f"{name}.toml"
         token, relay = self.folder / str(worker.port) / "token", f"127.0.0.1:{worker.server_address[1]}"
         settings = {"coordinators": [relay], "token_file": str(token), "data_dir": name, "name": name, "slots": 1}
         settings |= {"address": "127.0.0.1", "cache_bytes_max": cache}
+        settings |= {"executor.nice": 19} if is_forked else {}
         config.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
         command = ["env", f"BONFIRE_HOLD={self.folder}", binary, "worker", "--gpus=none", "--config", str(config)]
         with (self.folder / f"{name}.log").open("a") as log:
@@ -99,9 +118,8 @@ def counted_fleet(folder: Path) -> Iterator[CountedFleet]:
     with coordinators(folder, count=1) as running:
         fleet = CountedFleet(running)
         yield fleet
-    for worker in fleet.workers:
-        worker.shutdown()
-        worker.server_close()
+    for end in fleet.ends:
+        end()
 
 
 def write_images(file: Path, rows: int, side: int, classes: int = 4) -> int:

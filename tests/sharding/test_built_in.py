@@ -44,10 +44,11 @@ def on_one_worker(fleet, spec):
 
 
 def test_many_workers_download_the_rows_about_once(tmp_path):
+    # Orders and heartbeats count, too, so the rows must be large beside them.
     with counted_fleet(tmp_path) as fleet:
-        size, wanted = add_rows(fleet, 50_000), spec(WORKERS, virtual_shards=WORKERS)
+        size, wanted = add_rows(fleet, 100_000), spec(WORKERS, virtual_shards=WORKERS)
         expected = on_one_worker(fleet, wanted)
-        workers = [fleet.counted_worker(f"w{number}") for number in range(WORKERS)]
+        workers = [fleet.counted_worker(f"w{number}", is_forked=True) for number in range(WORKERS)]
         assert fleet.finish(fleet.submit(wanted)) == expected
         shares = [worker.downloaded / size for worker in workers]
         print(

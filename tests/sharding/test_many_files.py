@@ -5,6 +5,7 @@ import os
 import shutil
 import struct
 import subprocess
+import sys
 import time
 import zlib
 
@@ -13,6 +14,13 @@ from fleet import BONFIRE, fleet
 
 CLASSES = 1_000
 FILES = int(os.environ.get("BONFIRE_SHARDING_FILES", "1300000")) // CLASSES * CLASSES
+# The peak memory of a process begins with that of its parent, so the parent must be small.
+MEASURES = """
+import json, resource, subprocess, sys
+output = json.loads(subprocess.check_output(sys.argv[1:]))
+usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+print(json.dumps([output, usage.ru_utime + usage.ru_stime, usage.ru_maxrss >> 10]))
+"""
 
 
 def png(number):
@@ -44,13 +52,11 @@ def measured(server, what, *arguments):
     environment = os.environ | {"XDG_CACHE_HOME": str(server.data.parent / "cache")}
     began = time.monotonic()
     command = [BONFIRE, "dataset", "add", *map(str, arguments), *place, "-o", "json"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as process:
-        output = process.stdout.read()
-        _, status, usage = os.wait4(process.pid, 0)
-    assert status == 0
-    seconds, processor = time.monotonic() - began, usage.ru_utime + usage.ru_stime
-    print(f"{what}: {seconds:.0f} s, {processor:.0f} s of processor time, {usage.ru_maxrss >> 10} MiB")
-    return json.loads(output), usage.ru_maxrss >> 10
+    output, processor, mib = json.loads(
+        subprocess.check_output([sys.executable, "-c", MEASURES, *command], env=environment)
+    )
+    print(f"{what}: {time.monotonic() - began:.0f} s, {processor:.0f} s of processor time, {mib} MiB")
+    return output, mib
 
 
 def stored_bytes(server):

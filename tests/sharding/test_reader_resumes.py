@@ -120,7 +120,7 @@ def test_two_workers_go_on_with_the_batches_of_a_run_by_hand(tmp_path, library):
 
 
 TWO_MILLION = """
-import resource, bonfire
+import bonfire
 from array import array
 from bonfire import _files
 from bonfire._order import Plan
@@ -132,7 +132,8 @@ del paths
 _files.Streamed._get = lambda *_: index
 data = bonfire.Dataset("train/*.JPEG")
 rows = sum(map(len, Plan(data._rows.layout, 128, 8, True, False).batches(3, "17 0")))
-print(len(data), len(data.classes), rows, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10)
+# Not ru_maxrss, which begins with the peak of the parent.
+print(len(data), len(data.classes), rows, int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0]) >> 10)
 """
 
 

@@ -41,7 +41,8 @@ def failure(fleet, sweep):
 
 
 def test_64_workers_download_the_data_about_once(fleet):
-    shares = shares_of_an_epoch(fleet, workers=64, files=4096, size=100_000)
+    # Each worker also transfers about 0.3 MB for any size of the data, which must be little beside its share.
+    shares = shares_of_an_epoch(fleet, workers=64, files=8192, size=100_000)
     print(f"together {sum(shares):.3f}, at most {max(shares):.4f} each")
     assert 1 < sum(shares) <= 1.2
 
