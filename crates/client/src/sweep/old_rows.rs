@@ -10,6 +10,7 @@ use bonfire_domain::meaning::Accepted;
 use bonfire_domain::spec::{Spec, SplitBy};
 use bonfire_domain::view::{DatasetDocument, time_of};
 use bonfire_proto::bodies::{DeploymentDocument, Retrain};
+use serde::Deserialize;
 
 use crate::dataset::import::Import;
 use crate::dataset::{feature, find, not_from_files, usable_name};
@@ -156,9 +157,11 @@ fn earlier_time<'a>(
         true => times.contains(&column.name),
         false => Accepted::of(column, rows.rows).dates.is_some(),
     };
+    let known = newest.columns.iter().map(Column::deserialize);
+    let known: Vec<Column> = known.filter_map(Result::ok).collect();
     let compare = |column: &'a Column| {
-        let other = newest.columns.iter().find(|c| c["name"] == column.name)?;
-        let order = column.max?.total_cmp(&other["max"].as_f64()?);
+        let other = known.iter().find(|other| other.name == column.name)?;
+        let order = column.max?.total_cmp(&other.max?);
         Some((order, column.name.as_str()))
     };
     let ends = rows.columns.iter().filter(is_time).filter_map(compare);
