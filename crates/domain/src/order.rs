@@ -1,6 +1,7 @@
 //! Messages between the leader and workers on the control stream.
 
 mod loading;
+mod trouble;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -17,6 +18,7 @@ use crate::job::JobTime;
 use crate::spec::AttemptLimits;
 
 pub use loading::{Activity, Loading};
+pub use trouble::{Trouble, TroubleKind};
 
 /// How a worker describes itself when it joins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -337,6 +339,7 @@ pub struct WorkerStatus {
     pub job_time: Option<JobTime>,
     /// Attempts that only wait until what they have written is stored.
     pub uploading: Vec<Uploading>,
+    pub troubles: Vec<Trouble>,
 }
 
 /// The last uploads of an attempt.

@@ -81,6 +81,7 @@ impl RestoreMark {
             disk_error: _,
             gpus: _,
             job_time: _,
+            troubles: _,
         } = status;
         let ids = attempts.iter_mut().chain(waiting_for_disk);
         let ids = ids.chain(loading.iter_mut().map(|entry| &mut entry.id));

@@ -12,6 +12,7 @@ mod order;
 mod report;
 mod session;
 mod stacks;
+mod trouble;
 
 pub use ask::{Ask, INTERMEDIATE_AT_MAX, Tell};
 pub use change::{Action, Change, Changed};

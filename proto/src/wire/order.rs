@@ -265,6 +265,7 @@ impl From<WorkerStatus> for pb::WorkerStatus {
             preparing,
             loading,
             uploading: status.uploading.into_iter().map(Into::into).collect(),
+            troubles: status.troubles.into_iter().map(Into::into).collect(),
             disk_full: status.disk_full,
             disk_error: cut(status.disk_error, DETAIL_BYTES_MAX),
             waiting_for_disk: status
@@ -312,6 +313,7 @@ impl TryFrom<pb::WorkerStatus> for WorkerStatus {
                 .job_time
                 .map(|pb::JobTime { left_ms, total_ms }| JobTime { left_ms, total_ms }),
             uploading: uploading.collect::<Result<_, _>>()?,
+            troubles: super::trouble::troubles(m.troubles)?,
             disk_full: m.disk_full,
             disk_error: text("status.disk_error", m.disk_error, DETAIL_BYTES_MAX)?,
             waiting_for_disk: waiting.collect::<Result<_, _>>()?,

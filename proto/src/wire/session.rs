@@ -202,6 +202,11 @@ mod tests {
                     total: 9,
                 },
             )),
+            troubles: vec![bonfire_domain::order::Trouble {
+                device: Some("cuda:0".into()),
+                kind: bonfire_domain::order::TroubleKind::Occupied,
+                text: "70 of 80 GiB are in use".into(),
+            }],
             disk_full: true,
             disk_error: "/data: Read-only file system".into(),
             waiting_for_disk: vec![ID],
