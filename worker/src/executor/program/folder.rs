@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::symlink;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,15 @@ pub(super) struct Origin {
     /// Set if each process has written a file or folder like `path`. The checkpoint is a folder with all of them, from below this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<PathBuf>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delays: Option<Delays>,
+}
+
+/// How long after a checkpoint the program has begun further files, and reported its value if that came later.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Delays {
+    pub further: Duration,
+    pub validation: Option<Duration>,
 }
 
 impl Origin {

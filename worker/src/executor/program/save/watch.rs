@@ -50,6 +50,9 @@ const UNCLEAR_ORDER: &str = "each checkpoint has got the value that was reported
 trains, and then after each validation; the best weights are then among the trial's files, in possibly-best. To make it certain, print \
 the epoch in a line of its own when it begins, or call bonfire.save";
 
+const CUT_VALIDATION: &str = "a program was ended after a checkpoint and before its next value. If it was validating that checkpoint, \
+the trial continues without that value. To avoid that, save after the validation";
+
 /// The copy of a complete checkpoint.
 pub struct Found {
     /// In a folder of its own in `BONFIRE_SAVES`.
@@ -134,6 +137,7 @@ impl Watcher {
             others: Others::new(team, files.clone()),
             progress: Progress::new(files, path, !trial.spec.objective.metric.is_empty())
                 .with_processes(processes)
+                .with_delays(restored.as_ref().and_then(|origin| origin.delays))
                 .with_start(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
             copies: Copies::new(
                 folder.work.clone(),
@@ -292,7 +296,11 @@ impl Watch {
         let may_count =
             exit == Exit::Clean || (exit == Exit::AfterSignal && self.progress.knows_size());
         let lacks_part = self.others.misses_member() && !self.progress.is_signalled();
+        let may_miss_value = self.progress.may_miss_value();
         if let Some(complete) = self.progress.finish(may_count && !lacks_part) {
+            if may_miss_value && complete.place != Place::Start {
+                self.outbox.warn("checkpoint-validation", CUT_VALIDATION);
+            }
             self.hand_over(complete, true, None);
         }
         if self.progress.is_order_unclear(exit == Exit::Clean) {
@@ -434,6 +442,7 @@ impl Watch {
             parent: parent.map(Path::to_owned),
             path,
             best: self.best.clone(),
+            delays: self.progress.delays(),
         };
         let folder = self.saves.join(format!("watched-{}", self.count));
         let spare = self.saves.join(format!("rival-{}", self.count));

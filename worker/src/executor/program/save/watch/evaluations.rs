@@ -83,6 +83,10 @@ impl Evaluations {
         self.order.started = time;
     }
 
+    pub fn started(&self) -> Duration {
+        self.order.started
+    }
+
     pub fn add(&mut self, evaluation: Evaluation) {
         if !self.are_expected {
             // A line of epoch 0 comes before the training.
@@ -152,6 +156,14 @@ impl Evaluations {
     pub fn awaits_value(&self, start: Duration) -> bool {
         let saves_first = self.latest.is_empty() || self.has_saved_first();
         self.are_expected && saves_first && !self.has_any_after(start)
+    }
+
+    /// Whether the first value of the training may still follow a save that ended at this time. A printed epoch shows that it will not.
+    pub fn may_report_first(&self, end: Duration) -> bool {
+        let is_initial = |value: &Evaluation| value.position.epoch == 0 && value.time < end;
+        self.are_expected
+            && self.latest.iter().all(is_initial)
+            && !self.has_move(end + DELAY_MAX, Duration::MAX)
     }
 
     /// Whether the program has not saved again after its last value, as one would that reports first.

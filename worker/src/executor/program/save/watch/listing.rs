@@ -36,6 +36,9 @@ pub(super) struct Listing {
     pub others: BTreeSet<PathBuf>,
     /// All files among and in them.
     pub files: Files,
+    /// Whether one of the other patterns matches nothing.
+    #[serde(default)]
+    pub lacks_further: bool,
 }
 
 impl Stamp {
@@ -66,12 +69,14 @@ impl Listing {
                 .split('/')
                 .filter(|part| !["", "."].contains(part))
                 .collect();
-            let found = if i == 0 {
-                &mut listing.checkpoints
+            let mut found = BTreeSet::new();
+            find(work, PathBuf::new(), &parts, &mut found);
+            if i == 0 {
+                listing.checkpoints = found;
             } else {
-                &mut listing.others
-            };
-            find(work, PathBuf::new(), &parts, found);
+                listing.lacks_further |= found.is_empty();
+                listing.others.extend(found);
+            }
         }
         for path in listing.checkpoints.union(&listing.others) {
             add_files(work, path, &mut listing.files)?;

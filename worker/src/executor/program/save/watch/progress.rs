@@ -3,6 +3,7 @@
 //! That its files are closed proves nothing: a folder is written file by file, and an exception closes a file, too. So a copy only counts
 //! once the program has gone on. See docs/contributing/decisions/0033-checkpoints-count-when-the-program-goes-on.md.
 
+mod delays;
 mod further;
 mod save;
 mod sizes;
@@ -27,8 +28,6 @@ const HURRIED_QUIET_MIN: Duration = Duration::from_millis(250);
 const REWRITE_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Processes that save together begin within this time, even if the first one reports a value meanwhile.
 const RANK_DELAY_MAX: Duration = Duration::from_millis(250);
-/// How long a checkpoint waits for the part of another process, or for a further file, that has not been begun.
-const LATE_FILE_MAX: Duration = Duration::from_secs(60);
 
 /// The last copy is a complete checkpoint.
 #[derive(Debug, PartialEq)]
@@ -55,8 +54,13 @@ pub(super) struct Progress {
     doubtful: Option<(Complete, Range<Duration>)>,
     evaluations: Evaluations,
     further: Further,
-    /// How long after the last checkpoint its value has come, if it came after it.
+    /// Whether a pattern of further files matches nothing.
+    lacks_further: bool,
+    /// How long after the last checkpoint with a value that has come, if it came after it.
     validation: Option<Duration>,
+    /// Whether there has been a checkpoint from after the training began, and one that belongs to an evaluation.
+    has_trained: bool,
+    knows_delays: bool,
     is_signalled: bool,
     /// The number of ranks, and the parts of the last complete save.
     processes: u32,
@@ -172,19 +176,6 @@ impl Progress {
         save.is_some_and(|save| save.seen == self.last_look)
     }
 
-    /// Whether more files of the pending checkpoint are expected, or its value.
-    pub fn expects_more(&self) -> bool {
-        let save = self.save.as_ref().filter(|_| !self.is_signalled);
-        let waits = |save: &Save| self.last_look < save.seen + self.late_files(save);
-        save.is_some_and(|save| waits(save) || self.is_validating(save))
-    }
-
-    /// Whether the program seems to validate what it has saved, as it did the last time.
-    fn is_validating(&self, save: &Save) -> bool {
-        let is_due = |usual| self.last_look < save.seen + usual * 2;
-        self.validation.is_some_and(is_due) && !self.evaluations.has_any_after(save.start)
-    }
-
     /// The checkpoint that must be copied as soon as its files are closed.
     pub fn to_copy(&self) -> Option<&Path> {
         let save = self.save.as_ref().filter(|save| {
@@ -210,11 +201,12 @@ impl Progress {
         is_prefix: impl Fn(&Path) -> bool,
         may_wait: bool,
     ) -> Option<Complete> {
+        self.lacks_further = listing.lacks_further;
         let complete = if listing.files == self.current {
             self.unchanged(now, may_wait)
         } else {
             match listing.newest_changed(&self.current) {
-                Some(_) => self.further.add_own_change(now),
+                Some(_) => self.further.add_own_change(now, listing.lacks_further),
                 None if listing.has_changed(&self.current) => self.further.add_change(now),
                 None => {}
             }
@@ -452,19 +444,6 @@ impl Progress {
         look_finished(&self.sizes(save), self.last_sizes.as_ref())
     }
 
-    /// For how long after its last change more files are expected.
-    fn late_files(&self, save: &Save) -> Duration {
-        // Until the first checkpoint, only the name shows that each process may write a part.
-        let parts = match self.last_parts.len() {
-            0 if ranks::is_named(&save.path) => self.processes as usize,
-            known => known,
-        };
-        match save.parts.len() < parts {
-            true => LATE_FILE_MAX,
-            false => self.further.wait().min(LATE_FILE_MAX),
-        }
-    }
-
     fn sizes(&self, save: &Save) -> Sizes {
         sizes(&self.before, &self.current, &save.path, &save.parts)
     }
@@ -472,13 +451,10 @@ impl Progress {
     fn complete(&mut self, place: Place) -> Option<Complete> {
         let save = self.save.take()?;
         self.last_sizes = Some(self.sizes(&save));
+        self.learn(&save, place);
         let (path, start) = (save.path, save.start);
         self.last_parts = save.parts;
         self.last_times = Some(start..save.end);
-        self.validation = match place {
-            Place::At(own) => own.time.checked_sub(save.end),
-            Place::After(_) | Place::Start => None,
-        };
         self.has_assumed_order |=
             matches!(place, Place::At(own) if own.doubt == Some(Doubt::MayBeEarlier));
         self.before.clone_from(&self.current);

@@ -12,7 +12,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(25);
 /// `best` is a further file. `restored` makes the files so far the checkpoint from which the program continues. `open` and `closed` say whether
 /// a file is open for writing.
 #[track_caller]
-fn check(story: &str, expected: &[&str]) -> Progress {
+pub(super) fn check(story: &str, expected: &[&str]) -> Progress {
     let mut progress = Progress::new(Files::new(), None, true).with_processes(2);
     let mut files = Files::new();
     let mut now = Duration::from_secs(1_000);
@@ -82,8 +82,9 @@ fn check(story: &str, expected: &[&str]) -> Progress {
             progress = progress.with_start(now);
         } else if word == "restored" {
             let parts: Vec<PathBuf> = files.keys().cloned().collect();
-            progress =
-                Progress::new(files.clone(), Some((&parts[0], &parts)), true).with_processes(2);
+            progress = Progress::new(files.clone(), Some((&parts[0], &parts)), true)
+                .with_processes(2)
+                .with_delays(progress.delays());
         } else if word == "open" || word == "closed" {
             is_open = word == "open";
         } else if word == "hurry" {
@@ -100,6 +101,7 @@ fn check(story: &str, expected: &[&str]) -> Progress {
             let listing = Listing {
                 checkpoints: tops.collect(),
                 files: files.clone(),
+                lacks_further: story.contains("best=") && !files.contains_key(Path::new("best")),
                 ..Listing::default()
             };
             let end = now + Duration::from_millis(word.parse().unwrap());
@@ -296,28 +298,6 @@ fn the_first_part_of_the_first_save_waits_for_the_other_processes() {
     let whole = check("value rank0=5 7000 rank1=5 6000", &["rank0 [5] at 1"]);
     assert_eq!(whole.last_parts().len(), 2);
     check("value rank0=5 61000", &["rank0 [5] at 1"]);
-}
-
-#[test]
-fn a_checkpoint_waits_for_a_further_file_that_has_come_late_before() {
-    let first = "value a=5 7000 best=5 1000 value a=5 hurry 7000";
-    assert!(check(first, &["a [5] at 1"]).expects_more());
-    let both = ["a [5] at 1", "a [5] at 2"];
-    check(&format!("{first} 4000"), &both);
-    check(&format!("{first} best=5 5100"), &both);
-    let late_value = "value a=5 7000 best=5 1000 a=5 100 late 7000";
-    assert!(check(late_value, &["a [5] at 1"]).expects_more());
-    // Here it comes before the checkpoint.
-    check("value a=5 7000 best=5 50 value a=5 5100", &both);
-}
-
-#[test]
-fn a_trial_does_not_continue_behind_a_validation_that_was_cut_short() {
-    let story = "epoch 1000 a=5 22000 value epoch 1000 a=5 hurry 20000";
-    assert!(check(story, &["a [5] at 1"]).expects_more());
-    check(&format!("{story} signal 100 crash"), &["a [5] at 1"]);
-    let whole = format!("{story} 2000 value 100 signal 100 crash");
-    assert!(!check(&whole, &["a [5] at 1", "a [5] at 2"]).expects_more());
 }
 
 #[test]
