@@ -1,106 +1,17 @@
 """What a program has written is stored, or the user is told what was not, however its attempt ends."""
 
-import json
 import random
 import signal
-import socket
 import subprocess
-import sys
-import threading
-import time
-from contextlib import suppress
 
 import pytest
 
-from fleet import BONFIRE, Fleet
-from stores import Relay
+from fleet import BONFIRE
+from slow_fleet import SlowFleet
 from waiting import wait_until
 
 MB = 1_000_000
 PRINTED = {"epoch": r"Epoch (\d+)", "loss": r"loss (\S+)"}
-START = """import bonfire, os, random, signal, sys, time
-def weights(path, seed, size):
-    with open(path, "wb") as file: file.write(random.Random(seed).randbytes(size))
-rank = int(os.environ.get("RANK", 0))
-"""
-
-
-class SlowRelay(Relay):
-    """Counts the bytes to the coordinator. `rate`: bytes per second of each connection."""
-
-    rate, sent = None, 0
-
-    def copy(self, source, target):
-        with suppress(OSError):
-            is_upload = target.getpeername()[1] == self.port
-            while data := source.recv(1 << 15):
-                if is_upload:
-                    self.sent += len(data)
-                    time.sleep(len(data) / rate if (rate := self.rate) else 0)
-                target.sendall(data)
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_RDWR)
-
-
-class SlowFleet(Fleet):
-    def __init__(self, folder):
-        self.folder, self.processes, self.relays = folder, [], []
-        self.start("coordinator", "--data", folder / "data", "--port", "0")
-        wait_until((folder / "data/address").exists, process=self.processes[0])
-        super().__init__(folder / "data")
-
-    def start(self, *arguments):
-        with (self.folder / "log").open("a") as log:
-            self.processes.append(subprocess.Popen([BONFIRE, *arguments], stdout=log, stderr=log, cwd=self.folder))
-
-    def worker(self, rate=None):
-        relay = SlowRelay(int(self.url.rsplit(":", 1)[1]))
-        relay.rate = rate
-        self.relays.append(relay)
-        threading.Thread(target=relay.serve_forever, args=(0.05,), daemon=True).start()
-        data = self.folder / f"worker-{len(self.relays)}"
-        config = data.with_suffix(".toml")
-        config.write_text(
-            f'coordinators = ["127.0.0.1:{relay.server_address[1]}"]\ntoken_file = "data/token"\n'
-            f'data_dir = "{data.name}"\naddress = "127.0.0.1"\nslots = 1\ndrain_ms_max = 3000\n'
-        )
-        self.start("worker", "--gpus", "none", "--config", config)
-        return self.processes[-1]
-
-    def submit(self, script, **more):
-        project = self.folder / "project"
-        project.mkdir(exist_ok=True)
-        (project / "train.py").write_text(START + script)
-        spec = {"kind": "sweep", "version": 1, "name": "ends", "command": [sys.executable, "train.py"], **more}
-        (project / "spec.yaml").write_text(json.dumps(spec))
-        self.run("sweep", "submit", str(project / "spec.yaml"))
-
-    def sweep(self):
-        return json.loads(self.run("sweep", "show", "last", "-o", "json"))
-
-    def trial(self, name="last/0"):
-        return json.loads(self.run("trial", "show", name, "-o", "json"))
-
-    def ended(self):
-        wait_until(lambda: self.sweep()["state"] != "running", details=self.sweep)
-        return self.sweep()
-
-    def wait_for_log(self, text, count=1):
-        wait_until(lambda: self.sweep()["trials"])
-        wait_until(lambda: self.run("trial", "logs", "last/0").count(text) >= count, details=self.trial)
-
-    def wait_for_upload(self):
-        wait_until(lambda: "MiB left" in (self.sweep()["reason"] or ""), details=self.sweep)
-
-    def exported(self, *flags):
-        path = self.folder / f"exported-{time.monotonic_ns()}"
-        self.run("checkpoint", "export", "last/0", str(path), *flags)
-        return path
-
-    def files(self, trial="last/0"):
-        path = self.folder / f"files-{time.monotonic_ns()}"
-        self.run("trial", "artifact", "get", trial, ".", str(path))
-        return {str(file.relative_to(path)): file.read_text() for file in path.rglob("*") if file.is_file()}
 
 
 @pytest.fixture
@@ -497,3 +408,20 @@ if rank == 1: weights("rank1.pt", 1, 100)
     folder = slow.exported()
     for rank in (0, 1):
         assert next(folder.rglob(f"rank{rank}.pt")).read_bytes() == weights(rank, 100)
+
+
+# Its best weights come six seconds after the checkpoint, which is longer than any pause that would make that count.
+LATE_BEST = """
+time.sleep(1); print("Epoch 1 loss 0.5", flush=True); weights("last.pt", 1, 100); print("saved", flush=True)
+time.sleep(6); weights("best.pt", 2, 100); time.sleep(600)
+"""
+
+
+def test_a_pause_at_the_first_checkpoint_waits_for_the_best_weights(slow):
+    slow.worker()
+    slow.submit(LATE_BEST, metrics=PRINTED, checkpoint={"files": ["last.pt", "best.pt"]}, search=search())
+    slow.wait_for_log("saved")
+    slow.run("sweep", "pause", "last")
+    wait_until(lambda: slow.trial()["state"] not in ("running", "stopping"), details=slow.trial)
+    found = {file.name: file.read_bytes() for file in slow.exported("--all").rglob("*.pt")}
+    assert found == {"last.pt": weights(1, 100), "best.pt": weights(2, 100)}
