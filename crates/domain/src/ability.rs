@@ -54,6 +54,11 @@ const KNOWN: &[Ability] = &[
     Ability::optional(ANY_SLOTS),
     Ability::optional(RAISED_LIMITS),
     Ability::optional(FRESH_MANIFESTS),
+    Ability {
+        name: "gpu-numbers",
+        is_needed: |spec| spec.resources.gpu_numbers,
+        lack: "give programs the numbers of their GPUs (resources.gpu_numbers): upgrade them",
+    },
 ];
 const _: () = assert!(KNOWN.len() < u64::BITS as usize);
 

@@ -29,6 +29,7 @@ const KNOWN: &[Setting] = &[
     ("resources.gpu_memory", |spec| {
         spec.resources.gpu_memory.is_some()
     }),
+    ("resources.gpu_numbers", |spec| spec.resources.gpu_numbers),
 ];
 
 /// The names of all of them.

@@ -81,6 +81,7 @@ pub(super) fn spec(model: ModelSpec, task: Option<Task>) -> Spec {
             gpu: 0.0,
             gpu_in_percent: false,
             gpu_memory: None,
+            gpu_numbers: false,
             priority: 0,
             preempt: false,
             preemptible: None,

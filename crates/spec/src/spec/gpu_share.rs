@@ -46,6 +46,27 @@ pub(super) fn warning(spec: &Spec) -> Option<Problem> {
     })
 }
 
+/// Warns if the processes of one trial may get the same GPU. That only works for programs that are written for it.
+pub(super) fn group_warning(spec: &Spec) -> Option<Problem> {
+    let resources = &spec.resources;
+    let (gpu, workers) = (resources.gpu, resources.workers);
+    let fit_together = gpu > 0.0 && resources.gpu_percent() <= 50;
+    (workers > 1 && fit_together).then(|| {
+        let message = format!(
+            "with {gpu}, several of the {workers} processes may get the same GPU. NCCL refuses that, and LOCAL_RANK then selects no GPU of \
+             their own: set it to 1, unless the program needs neither"
+        );
+        Problem::at_path("resources.gpu", message)
+    })
+}
+
+pub(super) fn numbers_warning(spec: &Spec) -> Option<Problem> {
+    let has_effect = spec.program.is_some() && spec.resources.gpu > 0.0;
+    let message = "only has an effect on your own programs with resources.gpu";
+    (spec.resources.gpu_numbers && !has_effect)
+        .then(|| Problem::at_path("resources.gpu_numbers", message))
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -72,6 +93,25 @@ mod tests {
             assert_eq!(spec.resources.gpu_percent(), percent, "{gpu}");
             assert_eq!(spec.canonical().contains("gpu_in_percent"), is_newer);
             assert_eq!(warning(&spec).is_some(), warns, "{gpu}");
+        }
+    }
+
+    #[test]
+    fn processes_that_may_share_a_gpu_and_numbers_without_one_get_a_warning() {
+        for (resources, expected) in [
+            ("gpu: 0.5, workers: 2", (true, false)),
+            ("gpu: 0.25, workers: { min: 1, max: 4 }", (true, false)),
+            ("gpu: 0.75, workers: 2", (false, false)),
+            ("gpu: 1, workers: 2, gpu_numbers: true", (false, false)),
+            ("gpu: 0.5", (false, false)),
+            ("workers: 2, gpu_numbers: true", (false, true)),
+        ] {
+            let text = text(0.0).replace("gpu: 0", resources);
+            let spec = check(text.as_bytes(), &[]).unwrap();
+            let (group, numbers) = (group_warning(&spec), numbers_warning(&spec));
+            assert_eq!((group.is_some(), numbers.is_some()), expected, "{text}");
+            let is_stored = spec.canonical().contains("gpu_numbers");
+            assert_eq!(is_stored, resources.contains("gpu_numbers"));
         }
     }
 

@@ -284,6 +284,9 @@ pub struct Resources {
     /// The least memory that each GPU must have, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpu_memory: Option<u64>,
+    /// Whether a program gets numbers instead of UUIDs in `CUDA_VISIBLE_DEVICES`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpu_numbers: bool,
     /// From -100 to 100. Higher ones come first.
     pub priority: i16,
     /// Whether trials with a lower priority are interrupted to make room.

@@ -54,6 +54,8 @@ pub fn warnings(spec: &Spec) -> Vec<Problem> {
         super::confirm::warning(spec),
         super::shards::warning(spec),
         super::gpu_share::warning(spec),
+        super::gpu_share::group_warning(spec),
+        super::gpu_share::numbers_warning(spec),
     ];
     goals.chain(others.into_iter().flatten()).collect()
 }

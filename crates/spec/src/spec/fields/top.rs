@@ -89,6 +89,13 @@ pub(in super::super) const RESOURCES: &[Field] = &[
         |s| get(&s.resources.gpu_memory?),
         accessors!(resources.gpu_memory).1,
     ),
+    Field::custom(
+        "resources.gpu_numbers",
+        FieldType::Bool,
+        "your own program gets numbers instead of UUIDs in CUDA_VISIBLE_DEVICES, which some libraries need; default: false",
+        |s| s.resources.gpu_numbers.then_some(true.into()),
+        accessors!(resources.gpu_numbers).1,
+    ),
     Field::new(
         "resources.priority",
         FieldType::int(-100, 100),
