@@ -4,6 +4,7 @@ pub mod address;
 pub mod cgroup;
 pub mod clock;
 pub mod disk;
+pub mod locked_memory;
 pub mod ports;
 pub mod process;
 pub mod remedy;

@@ -1,4 +1,5 @@
 # The pod of a worker with a GPU. The coordinator adds its command and its token.
+# A pod cannot set its limit of locked memory. For NCCL on InfiniBand, give the nodes' container runtime LimitMEMLOCK=infinity.
 apiVersion: v1
 kind: Pod
 metadata: { labels: { app: bonfire-worker } }

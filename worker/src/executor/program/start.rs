@@ -29,7 +29,7 @@ use self::child::{Child, decide_end};
 use self::container::{Container, ImageSource, Images, named_paths};
 use self::environment::Environment;
 use self::preloader::Preloader;
-use self::variables::Variables;
+use self::variables::{Variables, is_of_network};
 use super::folder::{Folder, Origin};
 use super::report::printed::Printed;
 use super::report::sources::{Sources, first_printed_epoch};
@@ -82,6 +82,8 @@ struct Launch<'a> {
     folder: Folder,
     machine: Machine,
     variables: Variables,
+    /// Those that the spec names, as they were before bonfire added its own.
+    named: Variables,
     secrets: Vec<String>,
 }
 
@@ -122,10 +124,7 @@ pub(super) fn start(
     let (others, launch_variables, port) =
         joined.launch(trial, command, local.threads, &launch.folder.error);
     for (name, value) in launch_variables {
-        // The user's settings take precedence.
-        if !program.env.contains_key(name) {
-            launch.variables.0.insert(name.to_owned(), value);
-        }
+        launch.variables.set_default(program, name, value);
     }
     let all_upload = others.as_ref().is_some_and(|others| others.all_upload);
     let group = others.map(|others| others.group);
@@ -142,6 +141,7 @@ pub(super) fn start(
         .map_err(io_failed("watch checkpoint.files"))?;
     let variables = &mut launch.variables.0;
     let sources = Sources::prepare(trial, program, sweep, &launch.folder, variables);
+    launch.warn_of_overwritten();
     let cores = Cores::claim(local.threads, trial.spec.resources.gpu > 0.0);
     let mut command = match &image {
         Some((runtime, image)) => launch.container(*runtime, image, &cores)?.command(command),
@@ -181,6 +181,7 @@ impl<'a> Launch<'a> {
             let text = format!("the {kind} {name} is not set in the environment of this worker");
             failed(Failure::Unusable, text)
         })?;
+        let named = variables.named(program);
         variables.0.extend(local.gpu_variables.iter().cloned());
         // A program may use its own MLflow server.
         if !variables.0.contains_key(MLFLOW_URI) {
@@ -211,8 +212,21 @@ impl<'a> Launch<'a> {
             folder,
             machine: Machine::alone(),
             variables,
+            named,
             secrets,
         })
+    }
+
+    fn warn_of_overwritten(&self) {
+        let mut given = self.variables.clone();
+        if self.local.runtime == Some(Runtime::Apptainer) {
+            given.0.remove("HOME"); // it only takes its own option for that
+        }
+        if let Some(text) = given.overwritten(&self.named)
+            && self.trial.is_reporter()
+        {
+            self.trial.outbox.warn("env", &text);
+        }
     }
 
     fn failed_step(&self, step: &str, error: &str) -> AttemptEnd {
@@ -338,8 +352,16 @@ impl<'a> Launch<'a> {
         let python = python_dir(&local.worker_dir);
         // The files in `BONFIRE_DATA` are links.
         let cache = local.data.first().and_then(|file| file.path.parent());
+        // Such as the file in `NCCL_TOPO_FILE`.
+        let of_network = self
+            .variables
+            .0
+            .iter()
+            .filter(|(name, _)| is_of_network(name));
+        let of_network = named_paths(of_network.map(|(_, value)| value));
         let mut mounts: BTreeMap<PathBuf, bool> =
-            named.into_iter().map(|path| (path, true)).collect();
+            of_network.into_iter().map(|path| (path, false)).collect();
+        mounts.extend(named.into_iter().map(|path| (path, true)));
         mounts.extend([(trial.begin.spool.clone(), true), (python.clone(), false)]);
         mounts.extend(folder.work.parent().map(|trial| (trial.to_owned(), true)));
         mounts.extend(cache.map(|cache| (cache.to_owned(), false)));
@@ -357,6 +379,7 @@ impl<'a> Launch<'a> {
             cores: cores.numbers(),
             memory_bytes_max: trial.spec.resources.memory,
             user: (owner.uid(), owner.gid()),
+            options: runtime.options_for_nccl(!local.gpus.is_empty()),
         })
     }
 

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::machine::locked_memory;
 use crate::protocol::leftovers::METRICS;
 use crate::protocol::runtime::Runtime;
 
@@ -22,6 +23,7 @@ const SYSTEM_FOLDERS: [&str; 12] = [
     "/bin", "/dev", "/etc", "/lib", "/lib64", "/opt", "/proc", "/run", "/sbin", "/sys", "/usr",
     "/var",
 ];
+const INFINIBAND: &str = "/dev/infiniband";
 /// Variables with these prefixes would also change what Docker and Podman do themselves.
 const READ_BY_RUNTIME: [&str; 7] = [
     "HOME",
@@ -54,12 +56,31 @@ pub struct Container<'a> {
     pub memory_bytes_max: Option<u64>,
     /// The ids of the worker's user and group.
     pub user: (u32, u32),
+    /// Further options for Docker and Podman.
+    pub options: Vec<String>,
 }
 
 impl Runtime {
     /// The runtime gets the worker's environment, which has its settings and the passwords of registries.
     fn command(self) -> Command {
         Command::new(self.program())
+    }
+
+    /// The options with which a container of Docker or Podman may lock memory and use InfiniBand. Apptainer needs none.
+    pub(super) fn options_for_nccl(self, has_gpu: bool) -> Vec<String> {
+        let variable = |name: &str| std::env::var(name).unwrap_or_default();
+        let own_socket = format!("{}/docker.sock", variable("XDG_RUNTIME_DIR"));
+        let is_rootless =
+            variable("DOCKER_HOST").contains("/run/user/") || Path::new(&own_socket).exists();
+        // Only a daemon of root can allow more than the worker has. Other runtimes would refuse to start the container.
+        let has_daemon = self == Runtime::Docker && !is_rootless;
+        let limit = locked_memory::bytes_max().filter(|_| !has_daemon);
+        let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
+        let mut options = vec![format!("--ulimit=memlock={limit}:{limit}")];
+        if has_gpu && Path::new(INFINIBAND).exists() {
+            options.push(format!("--device={INFINIBAND}"));
+        }
+        options
     }
 }
 
@@ -144,6 +165,7 @@ impl Container<'_> {
                 "--group-add=keep-groups",
             ],
         });
+        command.args(&self.options);
         self.add_mounts(command);
         command.arg("--workdir").arg(self.work);
         command.arg(format!("--env=HOME={}", self.home.display()));
@@ -197,6 +219,7 @@ mod tests {
             cores: vec![2, 3],
             memory_bytes_max: Some(1 << 30),
             user: (1_000, 100),
+            options: Vec::new(),
         };
         let command = container.command(&["train".to_owned(), "a b".to_owned()]);
         let found: Vec<&str> = command.get_args().map(|a| a.to_str().unwrap()).collect();
@@ -226,6 +249,15 @@ mod tests {
         check(Runtime::Docker, "cuda:0", &docker, "KEY=hunter2");
         let podman = format!("{start} --device=nvidia.com/gpu=all {end}");
         check(Runtime::Podman, "cuda:0", &podman, "KEY=hunter2");
+    }
+
+    #[test]
+    fn podman_allows_the_locked_memory_that_a_shell_may_have() {
+        let shell = Command::new("sh").args(["-c", "ulimit -H -l"]).output();
+        let kib = String::from_utf8(shell.unwrap().stdout).unwrap();
+        let limit = kib.trim().parse::<i64>().map_or(-1, |kib| kib * 1_024);
+        let expected = format!("--ulimit=memlock={limit}:{limit}");
+        assert_eq!(Runtime::Podman.options_for_nccl(false), [expected]);
     }
 
     #[test]

@@ -9,14 +9,11 @@ use bonfire_domain::spec::Program;
 use crate::protocol::spool::python_dir;
 
 /// Variables of the worker that all programs inherit. Others may contain secrets.
-const INHERITED: [&str; 6] = [
-    "USER",
-    "LOGNAME",
-    "TZ",
-    "TERM",
-    "GLOO_SOCKET_IFNAME",
-    "NCCL_SOCKET_IFNAME",
-];
+const INHERITED: [&str; 4] = ["USER", "LOGNAME", "TZ", "TERM"];
+/// Prefixes of those that describe the machine's network, which containers share: for NCCL, libfabric, UCX and Gloo.
+const OF_NETWORK: [&str; 4] = ["NCCL_", "FI_", "UCX_", "GLOO_SOCKET_IFNAME"];
+/// Lists to which bonfire may add an entry.
+const LISTS: [&str; 3] = ["PATH", "PYTHONPATH", "no_proxy"];
 /// These describe what is installed on the machine, so programs in a container do not inherit them.
 const OF_MACHINE: [&str; 14] = [
     "PATH",
@@ -73,6 +70,16 @@ const OF_SETUP: [&str; 10] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Variables(pub BTreeMap<String, String>);
 
+pub fn is_of_network(name: &str) -> bool {
+    OF_NETWORK.iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn is_named(program: &Program, name: &String) -> bool {
+    program.env.contains_key(name)
+        || program.env_names.contains(name)
+        || program.secrets.contains(name)
+}
+
 impl Variables {
     /// The variables for a program.
     ///
@@ -89,6 +96,7 @@ impl Variables {
             let is_of_machine = OF_MACHINE.contains(&name)
                 || PREFIXES_OF_MACHINE.iter().any(|p| name.starts_with(p));
             INHERITED.contains(&name)
+                || is_of_network(name)
                 || (is_of_machine && program.image.is_none())
                 || PROXIES.contains(&name.to_ascii_lowercase().as_str())
         };
@@ -116,12 +124,46 @@ impl Variables {
     pub fn affecting_setup(&self, program: &Program) -> Variables {
         let mut variables = self.clone();
         variables.0.retain(|name, _| {
-            let is_named = program.env.contains_key(name)
-                || program.env_names.contains(name)
-                || program.secrets.contains(name);
-            is_named || OF_SETUP.iter().any(|prefix| name.starts_with(prefix))
+            is_named(program, name) || OF_SETUP.iter().any(|prefix| name.starts_with(prefix))
         });
         variables
+    }
+
+    /// Those that the spec names.
+    pub fn named(&self, program: &Program) -> Variables {
+        let mut variables = self.clone();
+        variables.0.retain(|name, _| is_named(program, name));
+        variables
+    }
+
+    /// Sets a variable, unless the spec has it, or the worker's operator has chosen it for the network.
+    pub fn set_default(&mut self, program: &Program, name: &str, value: String) {
+        let name = name.to_owned();
+        let is_chosen = is_of_network(&name) && self.0.get(&name).is_some_and(|it| !it.is_empty());
+        if !is_chosen && !is_named(program, &name) {
+            self.0.insert(name, value);
+        }
+    }
+
+    /// A warning if some of the variables `named` have other values here. It shows no values, since they may be secrets.
+    pub fn overwritten(&self, named: &Variables) -> Option<String> {
+        let is_kept = |name: &str, wanted: &str| {
+            let value = self.0.get(name);
+            value.is_some_and(|value| {
+                value == wanted || (LISTS.contains(&name) && value.contains(wanted))
+            })
+        };
+        let lost = named.0.iter().filter(|(name, value)| !is_kept(name, value));
+        let names: Vec<&str> = lost.map(|(name, _)| name.as_str()).collect();
+        let advice = match names.iter().any(|name| name.ends_with("_VISIBLE_DEVICES")) {
+            true => {
+                "; resources.gpu asks for GPUs, and resources.gpu_numbers: true for their numbers instead of UUIDs"
+            }
+            false => "",
+        };
+        (!names.is_empty()).then(|| {
+            format!("the program does not get the spec's value of {}, which bonfire sets itself: remove it from the spec{advice}", names.join(", "))
+        })
     }
 
     /// Lets the program connect to this machine although it uses a proxy for other addresses.
@@ -169,6 +211,21 @@ mod tests {
             let mut variables = Variables(BTreeMap::from([pair]));
             variables.exclude_from_proxy();
             assert_eq!(variables.0["no_proxy"], expected);
+        }
+    }
+
+    #[test]
+    fn a_value_of_the_spec_stays_or_is_warned_of() {
+        for (name, wanted, given, warns) in [
+            ("MODE", "fast", "fast", false),
+            ("PYTHONPATH", "src", "src:/worker/python", false),
+            ("CUDA_VISIBLE_DEVICES", "0", "GPU-0a", true),
+            ("BONFIRE_DATA", "/hunter2", "/spool/data", true),
+        ] {
+            let with = |value: &str| Variables([(name.to_owned(), value.to_owned())].into());
+            let warning = with(given).overwritten(&with(wanted));
+            assert_eq!(warning.is_some(), warns, "{name}");
+            assert!(warning.is_none_or(|text| text.contains(name) && !text.contains(wanted)));
         }
     }
 

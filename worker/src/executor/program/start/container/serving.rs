@@ -121,6 +121,7 @@ impl ServingContainer {
             cores: Vec::new(),
             memory_bytes_max: None,
             user: self.user,
+            options: Vec::new(),
         };
         container.build(program, true)
     }
