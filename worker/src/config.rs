@@ -46,7 +46,49 @@ pub struct WorkerConfig {
     pub idle: Option<Duration>,
     /// When its job is ended. It hands over its trials before.
     pub job_end: Option<Instant>,
+    pub check: CheckConfig,
     pub executor: ExecutorConfig,
+}
+
+/// The operator's check of the machine. While it fails, the worker takes no trials.
+#[derive(Clone, Debug)]
+pub struct CheckConfig {
+    /// For `/bin/sh`; `None`: there is no check.
+    pub command: Option<String>,
+    /// From the end of one check to the start of the next.
+    pub interval: Duration,
+    /// A check that takes longer has failed.
+    pub time_max: Duration,
+}
+
+impl CheckConfig {
+    /// Applies the flags `--check`, `--check-every` and `--check-timeout`.
+    ///
+    /// # Errors
+    /// A time is too short, or there is no command for it.
+    pub fn apply(
+        &mut self,
+        command: Option<&str>,
+        times: [Option<Duration>; 2],
+    ) -> Result<(), String> {
+        self.command = command.map(str::to_owned).or(self.command.take());
+        let settings = [
+            ("--check-every", &mut self.interval),
+            ("--check-timeout", &mut self.time_max),
+        ];
+        for ((flag, setting), time) in settings.into_iter().zip(times) {
+            match time {
+                Some(_) if self.command.is_none() => {
+                    return Err(format!("{flag} needs --check COMMAND"));
+                }
+                Some(time) if time < Duration::from_secs(1) => {
+                    return Err(format!("{flag} must be at least 1s"));
+                }
+                time => set(setting, time),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Limits of executor processes.
@@ -97,6 +139,9 @@ struct RawConfig {
     report_bytes_max: Option<u64>,
     heartbeat_ms: Option<u64>,
     drain_ms_max: Option<u64>,
+    check: Option<String>,
+    check_every_ms: Option<u64>,
+    check_timeout_ms: Option<u64>,
     executor: RawExecutor,
 }
 
@@ -143,6 +188,11 @@ impl WorkerConfig {
             drain_max: Duration::from_secs(120),
             idle: None,
             job_end: None,
+            check: CheckConfig {
+                command: None,
+                interval: Duration::from_secs(300),
+                time_max: Duration::from_secs(60),
+            },
             executor: ExecutorConfig {
                 launch: None,
                 nice: 10,
@@ -221,6 +271,24 @@ impl WorkerConfig {
             &mut config.drain_max,
             raw.drain_ms_max.map(Duration::from_millis),
         );
+        if raw.check.as_ref().is_some_and(|it| it.trim().is_empty()) {
+            return Err(invalid("check", "must be a command"));
+        }
+        let check = &mut config.check;
+        check.command = raw.check;
+        for (key, time, ms) in [
+            ("check_every_ms", &mut check.interval, raw.check_every_ms),
+            (
+                "check_timeout_ms",
+                &mut check.time_max,
+                raw.check_timeout_ms,
+            ),
+        ] {
+            if ms.is_some_and(|ms| ms < 1_000) {
+                return Err(invalid(key, "must be at least 1000"));
+            }
+            set(time, ms.map(Duration::from_millis));
+        }
         set(&mut config.executor.nice, raw.executor.nice);
         set(&mut config.executor.trials_max, raw.executor.trials_max);
         set(
@@ -291,6 +359,9 @@ mod tests {
         check("ports = \"7500-7599\"", Ok(None));
         check("ports = \"7599-7500\"", Err("ports: write FIRST-LAST"));
         check("slotz = 4", Err("slotz"));
+        check("check = \"true\"\ncheck_every_ms = 1000", Ok(None));
+        check("check = \" \"", Err("check: must be a command"));
+        check("check_timeout_ms = 60", Err("check_timeout_ms"));
         check("heartbeat_ms = 5", Err("heartbeat_ms"));
         check("heartbeat_ms = 20000", Err("heartbeat_ms"));
         check("[executor]\nnice = -5", Err("executor.nice"));
@@ -315,6 +386,8 @@ mod tests {
             "report_bytes_max",
             "heartbeat_ms",
             "drain_ms_max",
+            "check_every_ms",
+            "check_timeout_ms",
         ] {
             assert!(text.contains(key), "{key} is not explained");
         }

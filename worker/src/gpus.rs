@@ -3,6 +3,7 @@
 
 mod amd;
 pub mod check;
+mod found;
 mod monitor;
 mod nvidia;
 mod probe;
@@ -21,7 +22,8 @@ use crate::machine::slurm::SlurmJob;
 use crate::protocol::frames::LocalGpu;
 use probe::Probe;
 
-pub use monitor::{GpuMonitor, Reading};
+pub use found::{Found, current_variables};
+pub use monitor::{Answer, GpuMonitor, Reading};
 pub use task::{TASK_ARGUMENT, task_main};
 
 const CUDA_VISIBLE: &str = "CUDA_VISIBLE_DEVICES";
@@ -57,6 +59,10 @@ pub struct Gpu {
     pub support: GpuSupport,
     /// How built-in models use it, if they can.
     pub for_models: Option<LocalGpu>,
+    /// Its number in CUDA when it was listed, if that is certain.
+    pub cuda_number: Option<usize>,
+    /// Whether the driver could not describe it, because it was lost or broken.
+    pub was_lost: bool,
 }
 
 impl Gpu {
@@ -78,6 +84,10 @@ impl Gpu {
             (None, why) if !HAS_GPU => tracing::info!("built-in models cannot use {device}: {why}"),
             (None, why) => tracing::warn!("built-in models cannot use {device}: {why}"),
         }
+    }
+
+    fn is_nvidia(&self) -> bool {
+        self.device.starts_with("cuda:")
     }
 
     /// A GPU that no driver has described.
@@ -105,18 +115,20 @@ impl Gpu {
 ///
 /// # Errors
 /// The configuration names a GPU that the driver does not have.
-pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Vec<Gpu>, String> {
+pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Found, String> {
     let of_job = SlurmJob::current()
         .map(|job| job.gpus)
         .filter(|_| *wanted == Gpus::Auto);
     if *wanted == Gpus::These(Vec::new()) || of_job.as_ref().is_some_and(Vec::is_empty) {
-        return Ok(Vec::new());
+        return Ok(Found::default());
     }
     let probe = Probe::new(folder);
-    let mut all = nvidia::all();
+    let listed = nvidia::list_in_time().await;
+    let mut all = listed.clone().unwrap_or_default();
     if all.is_empty() {
         all = amd::all(Path::new("/"));
     }
+    let driver_error = listed.err().filter(|_| all.is_empty());
     if all.is_empty() {
         let listed = |number| Gpu {
             card: Some((number, String::new())),
@@ -130,7 +142,8 @@ pub async fn find(wanted: &Gpus, folder: &Path) -> Result<Vec<Gpu>, String> {
         (Gpus::Auto, Some(names)) if !has_driver => configured(&[], names)?,
         (Gpus::Auto, _) => visible(all, |name| std::env::var(name).ok()),
     };
-    Ok(probe.test_all(gpus).await)
+    let gpus = probe.test_all(gpus).await;
+    Ok(Found { gpus, driver_error })
 }
 
 /// The GPUs that the environment variables of the worker leave to it.
@@ -171,14 +184,19 @@ fn configured(all: &[Gpu], names: &[String]) -> Result<Vec<Gpu>, String> {
     let mut gpus = Vec::new();
     for name in names {
         let mut named: Vec<Gpu> = all.iter().filter(|g| g.has_name(name)).cloned().collect();
-        if named.is_empty() && has_driver && !name.starts_with("gpu:") {
+        // The driver does not tell the UUID of a lost GPU.
+        let was_lost = name.contains('-') && all.iter().any(|gpu| gpu.was_lost);
+        if named.is_empty() && has_driver && !name.starts_with("gpu:") && !was_lost {
             let devices: Vec<&str> = all.iter().map(|gpu| gpu.device.as_str()).collect();
             let devices = devices.join(", ");
             return Err(format!(
                 "gpus: this machine has no GPU {name}; it has {devices}"
             ));
         }
-        named.extend(named.is_empty().then(|| Gpu::unlisted(name)));
+        named.extend(named.is_empty().then(|| Gpu {
+            was_lost,
+            ..Gpu::unlisted(name)
+        }));
         named.retain(|gpu| !gpus.contains(gpu));
         gpus.append(&mut named);
     }

@@ -124,6 +124,16 @@ pub struct Worker {
     /// Name of the worker [default: the host name and four digits]
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub name: Option<String>,
+    /// Shell command that checks this machine, such as 'mountpoint /data': at the start, from time to time, and after a failure. While it
+    /// fails, the worker takes no trials
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    pub check: Option<String>,
+    /// Time between two checks [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
+    pub check_every: Option<std::time::Duration>,
+    /// A check that takes longer is killed, and has failed [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
+    pub check_timeout: Option<std::time::Duration>,
     /// End after this time without work or without a coordinator, such as 5m [default: never]
     #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
     pub idle: Option<std::time::Duration>,

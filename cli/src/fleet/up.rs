@@ -266,6 +266,9 @@ fn worker_config(global: &Global, args: &Worker) -> Result<WorkerConfig, Error> 
     config.address = address.map(|at| normalize(at));
     config.ports = args.ports.or(config.ports);
     config.idle = args.idle;
+    let times = [args.check_every, args.check_timeout];
+    let changed = config.check.apply(args.check.as_deref(), times);
+    changed.map_err(Error::invalid)?;
     if args.name.is_some() {
         config.name.clone_from(&args.name);
     }

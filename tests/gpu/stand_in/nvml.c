@@ -1,7 +1,24 @@
-/* A stand-in for libnvidia-ml.so.1, with which a worker finds GPUs. Like the real one, it ignores CUDA_VISIBLE_DEVICES. */
+/* A stand-in for libnvidia-ml.so.1, with which a worker finds GPUs. Like the real one, it ignores CUDA_VISIBLE_DEVICES.
+ *
+ * Files in the folder STAND_IN_FAULTS play faults as long as they exist:
+ *
+ *   driver.mismatch  the library does not start
+ *   GPU-1a.lost      this GPU has fallen off the bus
+ *   GPU-1a.damaged   it has damaged memory, and waits for a reset
+ *   GPU-1a.hangs     questions about its memory do not return
+ *   GPU-1a.closed    this process may not open it
+ *   GPU-1a.used      a process fills it. The file may have the id of that process */
+#include <unistd.h>
+
 #include "gpus.h"
 
-enum { SUCCESS = 0, NOT_FOUND = 6 };
+enum { SUCCESS = 0, NO_PERMISSION = 4, NOT_FOUND = 6, TOO_SMALL = 7, GPU_IS_LOST = 15, VERSION_MISMATCH = 18 };
+
+typedef struct {
+  unsigned pid;
+  unsigned long long used;
+  unsigned instance, part;
+} Process;
 
 typedef struct {
   unsigned version;
@@ -11,11 +28,26 @@ typedef struct {
 static Device devices[DEVICES_MAX];
 static int count;
 
+/* The number in the file of a fault, 0 if it has none, and -1 without the file. */
+static int fault(const char *subject, const char *kind) {
+  const char *folder = getenv("STAND_IN_FAULTS");
+  char path[4096];
+  if (!folder || snprintf(path, sizeof path, "%s/%s.%s", folder, subject, kind) < 0) return -1;
+  FILE *file = fopen(path, "r");
+  if (!file) return -1;
+  int number;
+  if (fscanf(file, "%d", &number) != 1) number = 0;
+  fclose(file);
+  return number;
+}
+
+static int has(const Device *device, const char *kind) { return fault(device->uuid, kind) >= 0; }
+
 static int find(int number, int slice, Device **found) {
   for (int i = 0; i < count; i++) {
     if (devices[i].number == number && devices[i].slice == slice) {
       *found = &devices[i];
-      return SUCCESS;
+      return has(*found, "lost") ? GPU_IS_LOST : has(*found, "closed") ? NO_PERMISSION : SUCCESS;
     }
   }
   return NOT_FOUND;
@@ -23,7 +55,7 @@ static int find(int number, int slice, Device **found) {
 
 int nvmlInit_v2(void) {
   count = list_devices(devices);
-  return SUCCESS;
+  return fault("driver", "mismatch") >= 0 ? VERSION_MISMATCH : SUCCESS;
 }
 
 int nvmlShutdown(void) { return SUCCESS; }
@@ -50,8 +82,24 @@ int nvmlDeviceGetUUID(Device *device, char *text, unsigned length) {
   return SUCCESS;
 }
 
-int nvmlDeviceGetMemoryInfo_v2(Device *, Memory *memory) {
+int nvmlDeviceGetMemoryInfo_v2(Device *device, Memory *memory) {
+  while (has(device, "hangs")) usleep(50000);
   memory->total = memory_bytes();
+  memory->used = has(device, "used") ? memory->total / 8 * 7 : 0;
+  return SUCCESS;
+}
+
+int nvmlDeviceGetComputeRunningProcesses_v3(Device *device, unsigned *length, Process *list) {
+  int pid = fault(device->uuid, "used");
+  unsigned room = *length;
+  *length = pid > 0;
+  if (*length > room) return TOO_SMALL;
+  if (*length) list[0] = (Process){(unsigned)pid, memory_bytes() / 8 * 7, ~0u, ~0u};
+  return SUCCESS;
+}
+
+int nvmlDeviceGetRetiredPagesPendingStatus(Device *device, unsigned *is_pending) {
+  *is_pending = (unsigned)has(device, "damaged");
   return SUCCESS;
 }
 

@@ -1,9 +1,20 @@
-//! Why a worker cannot run.
+//! How a worker ends, and why it cannot run.
 
 use std::io;
 use std::path::PathBuf;
 
 use crate::machine::disk;
+
+/// How a worker ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkerEnd {
+    /// Everything was saved, reported and acknowledged.
+    Drained,
+    /// It was told to end, and then made no progress in saving and reporting for `drain_max`.
+    DrainTimeout,
+    /// It has given up on its coordinator: it has never reached it, or has results that it could not report.
+    CoordinatorAway,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {

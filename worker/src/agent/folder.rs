@@ -7,17 +7,56 @@ use std::path::{Path, PathBuf};
 
 use bonfire_domain::WorkerId;
 
+use super::blobs::cache::Cache;
 use super::error::WorkerError;
+use super::python::install_module;
+use crate::config::WorkerConfig;
 use crate::machine::disk::remove_all;
 use crate::protocol::leftovers::kill_leftovers;
 
 /// Name of the lock file in a data folder. It contains the id of the worker that uses the folder.
-pub(super) const LOCK_FILE: &str = "lock";
+const LOCK_FILE: &str = "lock";
 /// The folders with users' data, programs and checkpoints.
 const PRIVATE_FOLDERS: [&str; 3] = ["cache", "spool", "environments"];
 
+/// A data folder that is locked, and ready for a worker.
+pub(super) struct DataFolder {
+    path: PathBuf,
+    lock_file: File,
+    /// For temporary files of attempts.
+    pub spool: PathBuf,
+    pub cache: Cache,
+}
+
+impl DataFolder {
+    pub fn open(config: &WorkerConfig) -> Result<DataFolder, WorkerError> {
+        let path = config.data_dir.clone();
+        let lock_file = lock_folder(&path)?;
+        let spool = clear_spool(&path)?;
+        make_private(&path)?;
+        install_module(&path).map_err(failed_at(path.join("python")))?;
+        let cache = Cache::open(&path.join("cache"), config.cache_bytes_max);
+        let cache = cache.map_err(failed_at(path.join("cache")))?;
+        Ok(DataFolder {
+            path,
+            lock_file,
+            spool,
+            cache,
+        })
+    }
+
+    /// See [`replace_owner`].
+    pub fn replace_owner(&mut self, worker: WorkerId) -> Result<Option<WorkerId>, WorkerError> {
+        replace_owner(&mut self.lock_file, worker).map_err(failed_at(self.path.join(LOCK_FILE)))
+    }
+}
+
+fn failed_at(path: PathBuf) -> impl FnOnce(io::Error) -> WorkerError {
+    |source| WorkerError::Disk { path, source }
+}
+
 /// Locks the data folder, because two workers in one folder would delete each other's files. Returns the lock file.
-pub(super) fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
+fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
     let path = dir.join(LOCK_FILE);
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
@@ -36,11 +75,9 @@ pub(super) fn lock_folder(dir: &Path) -> Result<File, WorkerError> {
 
 /// Writes the id of this worker into the lock file. Returns the id of the worker that used the folder before. That worker has ended,
 /// because the lock was free.
-pub(super) fn replace_owner(
-    lock_file: &mut File,
-    worker: WorkerId,
-) -> io::Result<Option<WorkerId>> {
+fn replace_owner(lock_file: &mut File, worker: WorkerId) -> io::Result<Option<WorkerId>> {
     let mut text = String::new();
+    lock_file.seek(SeekFrom::Start(0))?;
     // Ignores anything that is not an id.
     let read = lock_file.take(64).read_to_string(&mut text);
     let previous = read.ok().and_then(|_| text.trim().parse::<u64>().ok());
@@ -52,7 +89,7 @@ pub(super) fn replace_owner(
 
 /// Empties the folder for temporary files of attempts, and kills programs of earlier attempts that still run. Returns the absolute path of
 /// the folder, because programs have another working directory.
-pub(super) fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
+fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
     let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let path = dir.join("spool");
     kill_leftovers(&path);
@@ -69,7 +106,7 @@ pub(super) fn clear_spool(dir: &Path) -> Result<PathBuf, WorkerError> {
 }
 
 /// Closes the folders with users' files to other accounts. If the data folder existed before, it may have other uses, and stays as it is.
-pub(super) fn make_private(dir: &Path) -> Result<(), WorkerError> {
+fn make_private(dir: &Path) -> Result<(), WorkerError> {
     for path in PRIVATE_FOLDERS.map(|name| dir.join(name)) {
         if let Err(source) = create_private(&path) {
             return Err(WorkerError::Disk { path, source });

@@ -13,11 +13,6 @@ use crate::machine::{cores, host_name, memory};
 
 /// The description with which the worker registers. Reads the running binary, so call it only once.
 pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> WorkerInfo {
-    let name = config.name.clone();
-    let name = name.unwrap_or_else(|| {
-        let host = host_name().unwrap_or_else(|| "worker".to_owned());
-        format!("{host}-{:04}", worker.0 % 10_000)
-    });
     let slot = |device: &str| SlotInfo {
         device: device.to_owned(),
     };
@@ -40,13 +35,20 @@ pub fn worker_info(config: &WorkerConfig, worker: WorkerId, gpus: &[Gpu]) -> Wor
     labels.insert(PROGRAMS.to_owned(), runs_programs.to_owned());
     WorkerInfo {
         worker,
-        name,
+        name: name(config, worker),
         slots,
         labels,
         memory: memory(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         numerics: bonfire_engine::numerics_class(),
     }
+}
+
+pub fn name(config: &WorkerConfig, worker: WorkerId) -> String {
+    config.name.clone().unwrap_or_else(|| {
+        let host = host_name().unwrap_or_else(|| "worker".to_owned());
+        format!("{host}-{:04}", worker.0 % 10_000)
+    })
 }
 
 /// Number of slots without a GPU.

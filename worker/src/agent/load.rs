@@ -169,7 +169,7 @@ impl Loader {
             Some(program) => {
                 let mut local = self.load_program(&order, program, &mut pins).await?;
                 data_files = self.load_data_files(&order, program, &mut local).await?;
-                self.assign_resources(&order, spec, &mut local);
+                self.assign_resources(&order, spec, &mut local).await?;
                 Some(local)
             }
             None => None,

@@ -7,6 +7,7 @@ mod blobs;
 mod error;
 mod folder;
 mod greeting;
+mod health;
 mod keep;
 mod link;
 mod load;
@@ -15,36 +16,36 @@ mod python;
 mod slot;
 mod supervisor;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bonfire_domain::WorkerId;
 use bonfire_domain::job::{Departure, Lifetime};
-use bonfire_domain::order::{Order, SlotInfo, WorkerEvent, WorkerStatus};
+use bonfire_domain::order::{Order, SlotInfo, Trouble, WorkerEvent, WorkerStatus};
 use bonfire_domain::session::{Session, SessionAction, SessionConfig, SessionInput};
 use bonfire_domain::stacks::StacksReply;
-use bonfire_domain::{Slot, WorkerId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use self::blobs::cache::{Cache, Pin};
+use self::blobs::cache::Pin;
 use self::blobs::fetcher::BlobFetcher;
 use self::blobs::watch::watch_disk;
-use self::folder::{LOCK_FILE, clear_spool, lock_folder, make_private, replace_owner};
+use self::folder::DataFolder;
+use self::health::Health;
 use self::link::event_queue::EventQueue;
 use self::link::{Link, LinkEvent, SharedReports};
 use self::load::{Host, Loader, LoaderRequest};
 use self::proxy::Proxy;
 use self::supervisor::{SlotSupervisors, TaskResult};
 use crate::config::WorkerConfig;
-use crate::gpus::{self, Gpu, GpuMonitor};
+use crate::gpus::{self, Gpu};
 use crate::machine;
 use crate::machine::address::AddressFinder;
 use crate::machine::clock::Clock;
 
-pub use self::error::WorkerError;
+pub use self::error::{WorkerEnd, WorkerError};
 pub use self::python::install_module;
 pub use self::slot::{
     Limits, SlotConfig, SlotEvent, SlotEvents, SlotOrder, Spawner, Usage, run_slot,
@@ -54,23 +55,10 @@ pub use self::slot::{
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of messages of each kind that wait for the main loop.
 const QUEUE_MAX: usize = 64;
-/// Maximum number of orders that wait for the task of a slot.
-const SLOT_QUEUE_MAX: usize = 16;
 /// Maximum number of event batches that are handled before anything is sent.
 const BATCHES_MAX: usize = 64;
 /// Maximum time for disconnecting from the coordinator.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How a worker ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WorkerEnd {
-    /// Everything was saved, reported and acknowledged.
-    Drained,
-    /// It was told to end, and then made no progress in saving and reporting for `drain_max`.
-    DrainTimeout,
-    /// It has given up on its coordinator: it has never reached it, or has results that it could not report.
-    CoordinatorAway,
-}
 
 /// Runs a worker until `shutdown` is cancelled and everything is saved, reported and acknowledged.
 ///
@@ -79,40 +67,33 @@ pub enum WorkerEnd {
 /// # Errors
 /// [`WorkerError`] before the first slot is offered.
 pub async fn run(
-    config: WorkerConfig,
+    mut config: WorkerConfig,
     shutdown: CancellationToken,
 ) -> Result<WorkerEnd, WorkerError> {
-    let mut lock_file = lock_folder(&config.data_dir)?;
-    let worker = WorkerId(machine::random().map_err(WorkerError::Start)?);
-    let spool = clear_spool(&config.data_dir)?;
-    make_private(&config.data_dir)?;
-    install_module(&config.data_dir).map_err(|source| WorkerError::Disk {
-        path: config.data_dir.join("python"),
-        source,
-    })?;
-    let dir = config.data_dir.join("cache");
-    let cache = Cache::open(&dir, config.cache_bytes_max);
-    let cache = cache.map_err(|source| WorkerError::Disk { path: dir, source })?;
+    let mut folder = DataFolder::open(&config)?;
+    machine::locked_memory::allow_all();
     let kernels = config.data_dir.join("kernels");
-    let Some(gpus) = shutdown
-        .run_until_cancelled(gpus::find(&config.gpus, &kernels))
-        .await
-    else {
-        return Ok(WorkerEnd::Drained);
-    };
-    let gpus = gpus.map_err(WorkerError::Refused)?;
-    gpus.iter().for_each(Gpu::log);
-    // Only now, so that a start that fails early keeps the id that the coordinator knows.
-    let replaces = replace_owner(&mut lock_file, worker).map_err(|source| WorkerError::Disk {
-        path: config.data_dir.join(LOCK_FILE),
-        source,
-    })?;
-    let (mut agent, mut inputs) = Agent::start(&config, worker, replaces, cache, spool, gpus)?;
-    let end = agent
-        .run(&mut inputs, &shutdown.child_token(), config.drain_max)
-        .await;
-    agent.shut_down().await;
-    end
+    // A worker's slots never change. So for GPUs that come later, it leaves and joins as a new one, under the same name.
+    loop {
+        let worker = WorkerId(machine::random().map_err(WorkerError::Start)?);
+        config.name = Some(greeting::name(&config, worker));
+        let find = gpus::find(&config.gpus, &kernels);
+        let Some(found) = shutdown.run_until_cancelled(find).await else {
+            return Ok(WorkerEnd::Drained);
+        };
+        let found = found.map_err(WorkerError::Refused)?;
+        found.gpus.iter().for_each(Gpu::log);
+        let leave = shutdown.child_token();
+        let health = Health::start(&config, &found, &folder.spool, leave.clone())?;
+        let (mut agent, mut inputs) =
+            Agent::start(&config, worker, &mut folder, found.gpus, health)?;
+        let end = agent.run(&mut inputs, &leave, config.drain_max).await;
+        let joins_again = agent.joins_again && !shutdown.is_cancelled();
+        agent.shut_down().await;
+        if !joins_again {
+            return end;
+        }
+    }
 }
 
 /// What the main loop receives, apart from messages of the coordinator.
@@ -135,22 +116,28 @@ struct Agent {
     slot_tasks: Vec<JoinHandle<()>>,
     /// Why the data folder cannot be written.
     disk_error: watch::Receiver<Option<String>>,
+    health: Arc<Health>,
+    /// What the heartbeats say.
+    troubles: Vec<Trouble>,
     _report_task: AbortOnDropHandle<()>,
     _cleanup_task: AbortOnDropHandle<()>,
     is_connected: bool,
     was_connected: bool,
     must_exit: bool,
+    joins_again: bool,
 }
 
 impl Agent {
     fn start(
         config: &WorkerConfig,
         worker: WorkerId,
-        replaces: Option<WorkerId>,
-        cache: Cache,
-        spool: PathBuf,
+        folder: &mut DataFolder,
         gpus: Vec<Gpu>,
+        health: Health,
     ) -> Result<(Agent, Inputs), WorkerError> {
+        // Only now, so that a start that fails early keeps the id that the coordinator knows.
+        let replaces = folder.replace_owner(worker)?;
+        let (cache, health) = (folder.cache.clone(), Arc::new(health));
         let seed = worker.0;
         let info = greeting::worker_info(config, worker, &gpus);
         let slots: Arc<[SlotInfo]> = info.slots.clone().into();
@@ -171,6 +158,7 @@ impl Agent {
             info,
             WorkerStatus {
                 job_time: lifetime.job_time(clock.now()),
+                troubles: health.troubles(),
                 ..session.status()
             },
             seed,
@@ -189,9 +177,8 @@ impl Agent {
         let fetcher = BlobFetcher::new(cache, link.upstream.clone(), seed.rotate_left(31));
         let cleanup_task = tokio::spawn(fetcher.clone().delete_unused());
         let cores = config.executor.cores.unwrap_or_else(machine::cores);
-        let gpu_monitor = GpuMonitor::start(gpus.clone()).map_err(WorkerError::Start)?;
         let host = Host {
-            spool,
+            spool: folder.spool.clone(),
             slots: Arc::clone(&slots),
             gpus: gpus.into(),
             cores,
@@ -215,19 +202,7 @@ impl Agent {
             Spawner::start(tokio::runtime::Handle::current()).map_err(WorkerError::Start)?;
         let threads = machine::threads(cores, &slots, &slots[..1]);
         let slot_config = SlotConfig::new(&config.executor, threads);
-        let (mut order_senders, mut slot_tasks) = (Vec::new(), Vec::new());
-        for slot in 0..count {
-            let (order_sender, orders) = mpsc::channel(SLOT_QUEUE_MAX);
-            order_senders.push(order_sender);
-            let task = run_slot(
-                Slot(slot),
-                slot_config.clone(),
-                spawner.clone(),
-                orders,
-                event_sender.clone(),
-            );
-            slot_tasks.push(tokio::spawn(task));
-        }
+        let (order_senders, slot_tasks) = spawner.start_slots(count, &slot_config, &event_sender);
         let agent = Agent {
             clock,
             session,
@@ -239,27 +214,29 @@ impl Agent {
                 loader,
                 reports.clone(),
                 result_sender,
-                gpu_monitor,
+                Arc::clone(&health),
                 worker_name,
             ),
             reports,
             event_queue: EventQueue::default(),
             slot_tasks,
             disk_error,
+            troubles: health.troubles(),
+            health,
             _report_task: AbortOnDropHandle::new(report_task),
             _cleanup_task: AbortOnDropHandle::new(cleanup_task),
             is_connected: false,
             was_connected: false,
             must_exit: false,
+            joins_again: false,
         };
-        Ok((
-            agent,
-            Inputs {
-                slot_events,
-                task_results,
-                loader_requests,
-            },
-        ))
+        health::log_changes(&[], &agent.troubles);
+        let inputs = Inputs {
+            slot_events,
+            task_results,
+            loader_requests,
+        };
+        Ok((agent, inputs))
     }
 
     async fn run(
@@ -282,6 +259,11 @@ impl Agent {
                 if departure == Departure::CoordinatorAway && (is_busy || !self.was_connected) {
                     return Ok(WorkerEnd::CoordinatorAway);
                 }
+                shutdown.cancel();
+            }
+            if !is_busy && !shutdown.is_cancelled() && self.health.has_more_gpus() {
+                tracing::info!("the driver has further GPUs now; the worker joins again with them");
+                self.joins_again = true;
                 shutdown.cancel();
             }
             let takes_reports = !self.reports.with(|reports| reports.is_full());
@@ -308,6 +290,8 @@ impl Agent {
                     }
                 }
                 Some(result) = inputs.task_results.recv() => {
+                    // The coordinator must know the trouble before the end of an attempt that it has caused.
+                    self.report_troubles();
                     let session_inputs = self.supervisors.handle_result(result);
                     self.step_all(session_inputs);
                 }
@@ -317,7 +301,10 @@ impl Agent {
                 }
                 Ok(()) = self.disk_error.changed() => self.step(SessionInput::Changed),
                 () = self.reports.wait_stored() => {}
-                _ = tick.tick() => self.step(SessionInput::Tick),
+                _ = tick.tick() => {
+                    self.report_troubles();
+                    self.step(SessionInput::Tick);
+                }
             }
             self.flush();
             // If nothing runs and everything was reported, the worker can exit without a coordinator.
@@ -326,6 +313,16 @@ impl Agent {
             if self.must_exit {
                 return Ok(WorkerEnd::Drained);
             }
+        }
+    }
+
+    /// Sends a heartbeat at once if they have changed.
+    fn report_troubles(&mut self) {
+        let troubles = self.health.troubles();
+        if troubles != self.troubles {
+            health::log_changes(&self.troubles, &troubles);
+            self.troubles = troubles;
+            self.step(SessionInput::Changed);
         }
     }
 
@@ -395,6 +392,7 @@ impl Agent {
                     status.disk_full = disk_error.is_some();
                     status.disk_error = disk_error.unwrap_or_default();
                     status.job_time = self.lifetime.job_time(self.clock.now());
+                    status.troubles.clone_from(&self.troubles);
                     self.supervisors.describe(&mut status);
                     self.link.send_heartbeat(status);
                     vec![]
@@ -448,6 +446,7 @@ impl Agent {
         let job_time = self.lifetime.job_time(self.clock.now());
         self.link.set_status(WorkerStatus {
             job_time,
+            troubles: self.troubles.clone(),
             ..self.session.status()
         });
         let checkpoints = self.session.unacknowledged_checkpoints();
@@ -467,16 +466,11 @@ impl Agent {
 
     /// Disconnects and ends all processes.
     async fn shut_down(self) {
-        let Agent {
-            link,
-            supervisors,
-            slot_tasks,
-            ..
-        } = self;
+        self.health.stop();
         // If this times out, the coordinator sees the stream end.
-        let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, link.leave()).await;
-        drop(supervisors);
-        for task in slot_tasks {
+        let _ = tokio::time::timeout(DISCONNECT_TIMEOUT, self.link.leave()).await;
+        drop(self.supervisors);
+        for task in self.slot_tasks {
             if let Err(error) = task.await {
                 tracing::error!(%error, "the task of a slot failed");
             }

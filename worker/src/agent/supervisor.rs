@@ -3,12 +3,14 @@
 
 mod attempt;
 mod events;
+mod health;
 mod keep;
 mod reupload;
 mod uploads;
 mod usage;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::checkpoint_queue::QueueRetention;
@@ -20,14 +22,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::attempt::{ActiveAttempt, event_input, limits};
+use self::health::{Diagnosis, allow_start};
 use self::uploads::Progress;
 use super::blobs::cache::Pin;
 use super::blobs::fetcher::FetchError;
+use super::health::Health;
 use super::keep::{FilesToKeep, KeptFiles, LargeFiles};
 use super::link::SharedReports;
 use super::load::{LoadProgress, Loaded, Loader, LoaderRequest, Stage};
 use super::slot::{Limits, SlotOrder};
-use crate::gpus::GpuMonitor;
 use crate::protocol::frames::{Begin, ExecutorOrder};
 use crate::protocol::secrets::secrets_of;
 use crate::protocol::specs::SpecCache;
@@ -54,6 +57,8 @@ pub(super) enum TaskResult {
         id: AttemptId,
         kept: KeptFiles,
     },
+    /// The machine was looked at after this attempt had failed.
+    Diagnosed { slot: Slot, id: AttemptId },
     /// Neither this worker nor the coordinator has this blob of a checkpoint any more.
     BlobLost(Digest),
 }
@@ -65,7 +70,7 @@ pub(super) struct SlotSupervisors {
     reports: SharedReports,
     results: mpsc::Sender<TaskResult>,
     specs: SpecCache,
-    pub(super) gpus: GpuMonitor,
+    health: Arc<Health>,
     worker_name: String,
     /// The bytes that were uploaded at the last check for progress.
     sent_bytes: u64,
@@ -90,7 +95,7 @@ impl SlotSupervisors {
         loader: Loader,
         reports: SharedReports,
         results: mpsc::Sender<TaskResult>,
-        gpus: GpuMonitor,
+        health: Arc<Health>,
         worker_name: String,
     ) -> SlotSupervisors {
         let supervisor = |orders| SlotSupervisor {
@@ -104,7 +109,7 @@ impl SlotSupervisors {
             reports,
             results,
             specs: SpecCache::default(),
-            gpus,
+            health,
             worker_name,
             sent_bytes: 0,
         }
@@ -147,6 +152,7 @@ impl SlotSupervisors {
                 false => format!("[{}] ", id.attempt.member()),
             },
             end: None,
+            diagnosis: Diagnosis::default(),
             retention: QueueRetention::default(),
         });
         let spec = match spec {
@@ -183,8 +189,16 @@ impl SlotSupervisors {
         attempt.spool = Some(self.loader.spool_of(&order));
         let (mut loader, results) = (self.loader.clone(), self.results.clone());
         loader.progress = attempt.load_progress.clone();
+        let (health, reports) = (Arc::clone(&self.health), self.reports.clone());
+        let devices = attempt.devices.clone();
         let task = tokio::spawn(async move {
-            let result = loader.load(order, &spec).await;
+            let result = match loader.load(order, &spec).await {
+                Ok(loaded) => {
+                    let allowed = allow_start(&health, &devices, &reports, id).await;
+                    allowed.map(|()| loaded)
+                }
+                failed => failed,
+            };
             // Fails only if the agent has ended.
             let _ = results.send(TaskResult::Loaded { slot, id, result }).await;
         });
@@ -247,7 +261,7 @@ impl SlotSupervisors {
 
     /// Adds to a heartbeat what the attempts wait for, and the load of the GPUs.
     pub(super) fn describe(&self, status: &mut WorkerStatus) {
-        status.gpus = self.gpus.loads();
+        status.gpus = self.health.monitor.loads();
         for attempt in self.attempts() {
             status.loading.extend(attempt.loading());
             status.uploading.extend(attempt.last_uploads());
@@ -275,6 +289,7 @@ impl SlotSupervisors {
                         supervisor.preparing = Some(Preparing { key, stage, result });
                     }
                 }
+                self.note_gpu_use();
                 vec![]
             }
             LoaderRequest::Warn {
@@ -312,6 +327,7 @@ impl SlotSupervisors {
                     }
                     Err(end) => {
                         attempt.loading = None;
+                        attempt.progress.is_handed_back = end == AttemptEnd::Yielded;
                         attempt.end = Some(end.clone());
                         self.make_room_if_write_failed(&end);
                     }
@@ -343,6 +359,12 @@ impl SlotSupervisors {
                 checkpoints.into_iter().map(event).collect()
             }
             TaskResult::Kept { slot, id, kept } => self.report_kept(slot, id, kept),
+            TaskResult::Diagnosed { slot, id } => {
+                if let Some(attempt) = self.attempt(slot, id) {
+                    attempt.diagnosis = Diagnosis::Done;
+                }
+                self.advance(slot)
+            }
             TaskResult::BlobLost(digest) => vec![SessionInput::BlobLost { digest }],
         }
     }

@@ -93,7 +93,11 @@ pub async fn check_gpus(
     progress: impl Fn(&str, &str, &str),
 ) -> Result<CheckReport, String> {
     let mut reports = Vec::new();
-    for gpu in find(wanted, folder).await? {
+    let found = find(wanted, folder).await?;
+    if let Some(error) = found.driver_error.filter(|_| found.gpus.is_empty()) {
+        return Err(error);
+    }
+    for gpu in found.gpus {
         let mut report = GpuReport::new(&gpu);
         if let Some(local) = &gpu.for_models {
             let progress = |model: &str, precision: &str| progress(&gpu.device, model, precision);

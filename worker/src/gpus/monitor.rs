@@ -1,61 +1,96 @@
-//! Measures load, memory and power of this worker's GPUs. A separate thread does it, because a call to a driver may block.
+//! Measures load, memory and power of this worker's GPUs, and notices those that are lost. Each has its own thread, because a call to a
+//! driver may hang.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bonfire_domain::order::GpuLoad;
-use bonfire_domain::placement::is_mig_slice;
-use nvml_wrapper::Nvml;
 
-use super::Gpu;
+use super::{Gpu, nvidia};
 
 /// Drivers report the load of at most the last second, so it is read several times for each point of a metric.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 const READINGS_MAX: usize = 3;
+/// Time between two looks whether an answer has come.
+const WAIT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What a driver reports about a GPU. For a MIG slice, that is only the memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Reading {
     pub load_percent: Option<f64>,
     pub memory_used_bytes: Option<u64>,
+    /// The part of that which processes of this worker use, as far as the driver tells.
+    pub memory_own_bytes: u64,
     pub memory_bytes: Option<u64>,
     pub power_watts: Option<f64>,
 }
 
-/// The latest readings of each GPU, by its name in the fleet.
-type Readings = Mutex<BTreeMap<String, VecDeque<Reading>>>;
+/// The latest answer of the driver about a GPU.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    pub asked: Instant,
+    /// Or why the GPU cannot be used.
+    pub reading: Result<Reading, String>,
+}
 
-/// The thread ends after this was dropped.
 #[derive(Default)]
-pub struct GpuMonitor(Arc<Readings>);
+struct State {
+    readings: VecDeque<Reading>,
+    last: Option<Answer>,
+    asking_since: Option<Instant>,
+}
+
+impl State {
+    fn answer(&self, now: Instant) -> Option<Answer> {
+        match self.asking_since {
+            Some(since) if now >= since + nvidia::ANSWER_MAX => Some(Answer {
+                asked: now,
+                reading: Err(nvidia::no_answer()),
+            }),
+            _ => self.last.clone(),
+        }
+    }
+}
+
+struct Watched {
+    state: Arc<Mutex<State>>,
+    /// Makes the thread read at once. It ends after this was dropped.
+    wake: SyncSender<()>,
+}
+
+/// By the name of the GPU in the fleet.
+pub struct GpuMonitor(BTreeMap<String, Watched>);
 
 impl GpuMonitor {
     /// # Errors
     /// No thread can be started.
-    pub fn start(gpus: Vec<Gpu>) -> std::io::Result<GpuMonitor> {
-        let monitor = GpuMonitor::default();
-        if !gpus.is_empty() {
-            let readings = Arc::downgrade(&monitor.0);
+    pub fn start(gpus: &[Gpu]) -> std::io::Result<GpuMonitor> {
+        let mut all = BTreeMap::new();
+        for gpu in gpus {
+            let (wake, woken) = mpsc::sync_channel(1);
+            let state = Arc::new(Mutex::new(State::default()));
+            let (own, shared) = (gpu.clone(), Arc::clone(&state));
             let thread = std::thread::Builder::new().name("gpus".into());
-            thread.spawn(move || watch(&gpus, &readings))?;
+            thread.spawn(move || watch(&own, &shared, &woken))?;
+            all.insert(gpu.device.clone(), Watched { state, wake });
         }
-        Ok(monitor)
+        Ok(GpuMonitor(all))
     }
 
     /// The mean load and power of the latest readings, and the last memory use.
     pub fn reading(&self, device: &str) -> Reading {
-        let readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        readings.get(device).map(combine).unwrap_or_default()
+        let combined = |gpu: &Watched| combine(&lock(&gpu.state).readings);
+        self.0.get(device).map(combined).unwrap_or_default()
     }
 
     /// The GPUs whose load is known.
     pub fn loads(&self) -> Vec<GpuLoad> {
-        let readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let loads = readings.iter().filter_map(|(device, readings)| {
-            let reading = combine(readings);
+        let loads = self.0.keys().filter_map(|device| {
+            let reading = self.reading(device);
             Some(GpuLoad {
                 device: device.clone(),
                 load_percent: reading.load_percent?.round() as u32,
@@ -65,6 +100,35 @@ impl GpuMonitor {
         });
         loads.collect()
     }
+
+    /// `None` before the first one.
+    pub fn answer(&self, device: &str) -> Option<Answer> {
+        lock(&self.0.get(device)?.state).answer(Instant::now())
+    }
+
+    /// Has a GPU read soon.
+    pub fn ask(&self, device: &str) {
+        if let Some(gpu) = self.0.get(device) {
+            let _ = gpu.wake.try_send(()); // if the channel is full, somebody has already asked
+        }
+    }
+
+    /// Waits until the answers about these GPUs are from after this call, or the driver counts as hanging.
+    pub async fn read_again(&self, devices: &[String]) {
+        let now = Instant::now();
+        devices.iter().for_each(|device| self.ask(device));
+        for device in devices {
+            while self.0.contains_key(device)
+                && self.answer(device).is_none_or(|answer| answer.asked < now)
+            {
+                tokio::time::sleep(WAIT_INTERVAL).await;
+            }
+        }
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn combine(readings: &VecDeque<Reading>) -> Reading {
@@ -79,56 +143,39 @@ fn combine(readings: &VecDeque<Reading>) -> Reading {
     }
 }
 
-fn watch(gpus: &[Gpu], readings: &Weak<Readings>) {
-    let is_nvidia = |gpu: &Gpu| gpu.device.starts_with("cuda:");
-    let nvml = gpus
-        .iter()
-        .any(is_nvidia)
-        .then(|| Nvml::init().ok())
-        .flatten();
+fn watch(gpu: &Gpu, state: &Mutex<State>, woken: &Receiver<()>) {
     loop {
-        for gpu in gpus {
-            let reading = match (&nvml, &gpu.pci_address) {
-                (Some(nvml), _) if is_nvidia(gpu) => read_nvidia(nvml, gpu),
-                (_, Some(address)) => {
-                    Some(read_amd(&Path::new("/sys/bus/pci/devices").join(address)))
-                }
-                _ => None,
-            };
-            let Some(readings) = readings.upgrade() else {
-                return;
-            };
-            let mut readings = readings.lock().unwrap_or_else(PoisonError::into_inner);
-            let latest = readings.entry(gpu.device.clone()).or_default();
-            if latest.len() == READINGS_MAX {
-                latest.pop_front();
-            }
-            latest.push_back(reading.unwrap_or_default());
+        let asked = Instant::now();
+        lock(state).asking_since = Some(asked);
+        let reading = read(gpu);
+        let mut state = lock(state);
+        if state.readings.len() == READINGS_MAX {
+            state.readings.pop_front();
         }
-        std::thread::sleep(READ_INTERVAL);
+        let measured = reading.clone().unwrap_or_default();
+        state.readings.push_back(measured);
+        (state.last, state.asking_since) = (Some(Answer { asked, reading }), None);
+        drop(state);
+        if woken.recv_timeout(READ_INTERVAL) == Err(RecvTimeoutError::Disconnected) {
+            return;
+        }
     }
 }
 
-fn read_nvidia(nvml: &Nvml, gpu: &Gpu) -> Option<Reading> {
-    let device = match is_mig_slice(&gpu.device) {
-        true => nvml.device_by_uuid(gpu.id.as_str()).ok()?,
-        false => nvml
-            .device_by_index(u32::try_from(gpu.card.as_ref()?.0).ok()?)
-            .ok()?,
+fn read(gpu: &Gpu) -> Result<Reading, String> {
+    if gpu.is_nvidia() {
+        return nvidia::read(gpu);
+    }
+    let Some(address) = &gpu.pci_address else {
+        return Ok(Reading::default());
     };
-    let memory = device.memory_info().ok();
-    Some(Reading {
-        load_percent: device
-            .utilization_rates()
-            .ok()
-            .map(|rates| f64::from(rates.gpu)),
-        memory_used_bytes: memory.as_ref().map(|memory| memory.used),
-        memory_bytes: memory.map(|memory| memory.total),
-        power_watts: device
-            .power_usage()
-            .ok()
-            .map(|milliwatts| f64::from(milliwatts) / 1e3),
-    })
+    let devices = Path::new("/sys/bus/pci/devices");
+    // The partitions of a GPU are further functions in its address, and have no folder.
+    let whole = address.rsplit_once('.').map_or("", |(whole, _)| whole);
+    match devices.exists() && !devices.join(format!("{whole}.0")).exists() {
+        true => Err("the kernel no longer lists it".to_owned()),
+        false => Ok(read_amd(&devices.join(address))),
+    }
 }
 
 /// `folder`: where the kernel describes the device.
@@ -150,6 +197,7 @@ fn read_amd(folder: &Path) -> Reading {
     Reading {
         load_percent: number(folder, "gpu_busy_percent").map(|percent| percent as f64),
         memory_used_bytes: number(folder, "mem_info_vram_used"),
+        memory_own_bytes: 0,
         memory_bytes: number(folder, "mem_info_vram_total"),
         power_watts: microwatts.map(|microwatts| microwatts as f64 / 1e6),
     }
@@ -158,6 +206,18 @@ fn read_amd(folder: &Path) -> Reading {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_question_without_an_answer_becomes_one() {
+        let asked = Instant::now();
+        let state = State {
+            asking_since: Some(asked),
+            ..State::default()
+        };
+        assert!(state.answer(asked + nvidia::ANSWER_MAX / 2).is_none());
+        let answer = state.answer(asked + nvidia::ANSWER_MAX).unwrap();
+        assert_eq!(answer.reading, Err(nvidia::no_answer()));
+    }
 
     #[test]
     fn readings_of_amd_are_combined() {
@@ -179,6 +239,7 @@ mod tests {
         let expected = Reading {
             load_percent: Some(45.0),
             memory_used_bytes: Some(7),
+            memory_own_bytes: 0,
             memory_bytes: None,
             power_watts: Some(150.0),
         };

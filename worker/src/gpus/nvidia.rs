@@ -1,27 +1,111 @@
-//! Lists GPUs with NVIDIA's management library, which is part of the driver.
+//! Lists and reads GPUs with NVIDIA's management library, which is part of the driver. Each call may hang.
+//!
+//! The library is loaded anew for each question. An open one would prevent the reset of a GPU, and would go on working after an update of
+//! the driver with which no new process can start.
 
 use std::fs::File;
+use std::time::Duration;
 
+use bonfire_domain::placement::is_mig_slice;
+use nvml_wrapper::enums::device::UsedGpuMemory;
+use nvml_wrapper::error::NvmlError;
 use nvml_wrapper::{Device, Nvml};
+use tokio::sync::oneshot;
 
-use super::Gpu;
+use super::{Gpu, Reading};
+use crate::machine::process::tree::is_descendant;
+
+/// After this time, a driver counts as hanging. One that has to wake eight GPUs first may need several seconds.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(20);
+
+pub(super) fn no_answer() -> String {
+    let seconds = ANSWER_MAX.as_secs();
+    format!("the driver has not answered within {seconds} s")
+}
+
+/// Like [`list`], but gives up on a driver that hangs.
+pub(super) async fn list_in_time() -> Result<Vec<Gpu>, String> {
+    let listed = tokio::time::timeout(ANSWER_MAX, list()).await;
+    listed.unwrap_or_else(|_| Err(no_answer()))
+}
 
 /// The GPUs that this process may open, numbered as by `nvidia-smi`. A GPU in MIG mode can only be used through its slices.
-pub(super) fn all() -> Vec<Gpu> {
-    let Ok(nvml) = Nvml::init() else {
-        return Vec::new(); // no such driver
+///
+/// # Errors
+/// The driver is installed, but does not start.
+pub(super) async fn list() -> Result<Vec<Gpu>, String> {
+    let (sender, listed) = oneshot::channel();
+    // Not one of tokio's threads, for which the process would wait at its end.
+    let thread = std::thread::Builder::new().name("gpus".into());
+    let started = thread.spawn(move || sender.send(all()).is_ok());
+    started.map_err(|error| format!("cannot start a thread that asks the driver: {error}"))?;
+    listed.await.unwrap_or_else(|_| Err(no_answer()))
+}
+
+/// `None` if this machine has no library that can tell anything.
+fn open() -> Result<Option<Nvml>, String> {
+    match Nvml::init() {
+        Ok(nvml) => Ok(Some(nvml)),
+        Err(
+            NvmlError::LibloadingError(_)
+            | NvmlError::FailedToLoadSymbol(_)
+            | NvmlError::NotSupported,
+        ) => Ok(None),
+        Err(error) => Err(not_started(&error)),
+    }
+}
+
+fn not_started(error: &NvmlError) -> String {
+    let why = match error {
+        NvmlError::LibRmVersionMismatch => {
+            "driver/library version mismatch; after an update, restart the machine".to_owned()
+        }
+        error => error.to_string(),
+    };
+    format!("NVIDIA's driver does not start: {why}")
+}
+
+/// Whether an error is about the GPU, and not about the question.
+fn is_broken(error: &NvmlError) -> bool {
+    matches!(
+        error,
+        NvmlError::GpuLost
+            | NvmlError::ResetRequired
+            | NvmlError::IrqIssue
+            | NvmlError::InsufficientPower
+            // Many drivers say this of a GPU that has fallen off the bus.
+            | NvmlError::Unknown
+    )
+}
+
+fn all() -> Result<Vec<Gpu>, String> {
+    let Some(nvml) = open()? else {
+        return Ok(Vec::new());
     };
     let driver = nvml.sys_driver_version().ok();
     let mut found = Vec::new();
-    for index in 0..nvml.device_count().unwrap_or(0) {
-        let Ok(card) = nvml.device_by_index(index) else {
-            continue;
+    // CUDA counts the GPUs that it can open. Whether it counts a lost one or one in MIG mode is not known.
+    let mut next_number = Some(0);
+    for index in 0..nvml.device_count().map_err(|error| not_started(&error))? {
+        let opened = nvml.device_by_index(index);
+        let (uuid, card) = match opened.and_then(|card| Ok((uuid_of(&card, index)?, card))) {
+            Ok(opened) => opened,
+            Err(error) if is_broken(&error) => {
+                next_number = None;
+                found.push(Gpu {
+                    card: Some((index as usize, index.to_string())),
+                    driver: driver.clone(),
+                    was_lost: true,
+                    ..Gpu::unlisted(&index.to_string())
+                });
+                continue;
+            }
+            Err(_) => continue,
         };
         let device_file = card.minor_number().map(|n| format!("/dev/nvidia{n}"));
         if device_file.is_ok_and(|path| File::open(path).is_err()) {
             continue;
         }
-        let uuid = card.uuid().unwrap_or_else(|_| index.to_string());
         let describe = |device: &Device<'_>, name: &str| Gpu {
             card: Some((index as usize, uuid.clone())),
             name: device.name().ok(),
@@ -35,6 +119,7 @@ pub(super) fn all() -> Vec<Gpu> {
             .filter_map(|slice| Some(describe(&slice, &slice.uuid().ok()?)));
         let slices: Vec<Gpu> = slices.collect();
         if !slices.is_empty() || card.mig_mode().is_ok_and(|mode| mode.current != 0) {
+            next_number = None;
             found.extend(slices);
             continue;
         }
@@ -42,8 +127,94 @@ pub(super) fn all() -> Vec<Gpu> {
         found.push(Gpu {
             id: uuid.clone(),
             pci_address: pci.map(|p| format!("{:04x}:{:02x}:{:02x}.0", p.domain, p.bus, p.device)),
+            cuda_number: next_number,
             ..describe(&card, &index.to_string())
         });
+        next_number = next_number.map(|number| number + 1);
     }
-    found
+    Ok(found)
+}
+
+/// The number stands in for a UUID that the driver does not tell.
+fn uuid_of(card: &Device<'_>, index: u32) -> Result<String, NvmlError> {
+    match card.uuid() {
+        Err(error) if !is_broken(&error) => Ok(index.to_string()),
+        uuid => uuid,
+    }
+}
+
+/// What the driver says about a GPU now.
+///
+/// # Errors
+/// Why the GPU cannot be used.
+pub(super) fn read(gpu: &Gpu) -> Result<Reading, String> {
+    // No driver has confirmed the others, which the configuration names.
+    let was_listed = gpu.card.is_some() || gpu.was_lost;
+    let Some(nvml) = open()? else {
+        return match was_listed {
+            true => Err("NVIDIA's library can no longer be loaded".to_owned()),
+            false => Ok(Reading::default()),
+        };
+    };
+    let read = locate(&nvml, gpu).and_then(|device| {
+        let needs_reset = device.are_pages_pending_retired().unwrap_or(false);
+        Ok((measure(&device)?, needs_reset))
+    });
+    match read {
+        Ok((_, true)) => Err("the driver reports damaged memory; reset the GPU".to_owned()),
+        Ok((reading, false)) => Ok(reading),
+        Err(NvmlError::GpuLost) => Err("the driver reports it as lost".to_owned()),
+        Err(error) if is_broken(&error) => Err(format!("the driver reports it as broken: {error}")),
+        Err(NvmlError::NotFound | NvmlError::InvalidArg) if was_listed => {
+            Err("the driver no longer lists it".to_owned())
+        }
+        Err(_) => Ok(Reading::default()),
+    }
+}
+
+fn locate<'a>(nvml: &'a Nvml, gpu: &Gpu) -> Result<Device<'a>, NvmlError> {
+    if is_mig_slice(&gpu.device) {
+        return nvml.device_by_uuid(gpu.id.as_str());
+    }
+    if let Ok(index) = gpu.id.parse() {
+        return nvml.device_by_index(index);
+    }
+    let at = |index: u32| -> Result<Device<'a>, NvmlError> {
+        let device = nvml.device_by_index(index)?;
+        let is_it = device.uuid()?.starts_with(&gpu.id);
+        is_it.then_some(device).ok_or(NvmlError::NotFound)
+    };
+    match gpu.card.as_ref().map(|(index, _)| at(*index as u32)) {
+        // If a GPU is removed, the later ones move up.
+        None | Some(Err(NvmlError::NotFound | NvmlError::InvalidArg)) => {
+            let found = (0..nvml.device_count()?).find_map(|index| at(index).ok());
+            found.ok_or(NvmlError::NotFound)
+        }
+        Some(found) => found,
+    }
+}
+
+fn measure(device: &Device<'_>) -> Result<Reading, NvmlError> {
+    let memory = match device.memory_info() {
+        Err(error) if is_broken(&error) => return Err(error),
+        memory => memory.ok(),
+    };
+    let rates = match device.utilization_rates() {
+        Err(error @ (NvmlError::GpuLost | NvmlError::ResetRequired)) => return Err(error),
+        rates => rates.ok(),
+    };
+    let processes = device.running_compute_processes().unwrap_or_default();
+    let own = processes.iter().filter(|one| is_descendant(one.pid));
+    let own = own.map(|process| match process.used_gpu_memory {
+        UsedGpuMemory::Used(bytes) => bytes,
+        UsedGpuMemory::Unavailable => 0,
+    });
+    let milliwatts = device.power_usage().ok();
+    Ok(Reading {
+        load_percent: rates.map(|rates| f64::from(rates.gpu)),
+        memory_used_bytes: memory.as_ref().map(|memory| memory.used),
+        memory_own_bytes: own.sum(),
+        memory_bytes: memory.map(|memory| memory.total),
+        power_watts: milliwatts.map(|milliwatts| f64::from(milliwatts) / 1e3),
+    })
 }

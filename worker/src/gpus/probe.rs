@@ -60,7 +60,10 @@ impl Probe {
     async fn test(&self, position: usize, mut gpu: Gpu) -> Gpu {
         let (tested, cuda_problem) = if !HAS_GPU {
             (Err(DeviceError::NoGpu.to_string()), None)
-        } else if gpu.device.starts_with("cuda:") {
+        } else if gpu.was_lost {
+            let problem = "it was lost when the worker started, and is tested once it is back and the worker runs no trial";
+            (Err(problem.to_owned()), None)
+        } else if gpu.is_nvidia() {
             match self.with_cuda(position, &gpu).await {
                 Ok(tested) => (Ok(tested), None),
                 Err(problem) => (self.with_vulkan(&gpu).await, Some(problem)),

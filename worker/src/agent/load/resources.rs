@@ -6,7 +6,7 @@ use bonfire_domain::placement::{Skip, is_mig_slice, slots_needed, trains_on_gpu}
 use bonfire_domain::spec::{Spec, Torchrun};
 use bonfire_domain::{Slot, WorkerId};
 
-use super::Loader;
+use super::{Loader, LoaderRequest};
 use crate::protocol::frames::{LocalGpu, LocalProgram, MemberInfo};
 use crate::protocol::launch::THREADS_VARIABLE;
 use crate::{gpus, machine};
@@ -98,19 +98,21 @@ impl Loader {
     }
 
     /// Assigns cores and GPUs to a program.
-    pub(super) fn assign_resources(
+    pub(super) async fn assign_resources(
         &self,
         order: &StartOrder,
         spec: &Spec,
         local: &mut LocalProgram,
-    ) {
+    ) -> Result<(), AttemptEnd> {
         let host = &self.host;
         let slots_from = |slot: Slot| self.slots_from(order, slot, spec);
         local.gpus = self.gpus_of(order, spec);
         local.threads = machine::threads(host.cores, &host.slots, &slots_from(order.slot));
         // Each member sees the GPUs of all members on this machine, and selects its own by its local rank.
-        let members = self.local_members(order).into_iter();
-        let mut slots: Vec<SlotInfo> = members.flat_map(|m| slots_from(m.slot.slot)).collect();
+        let mut slots: Vec<SlotInfo> = Vec::new();
+        for member in self.local_members(order) {
+            slots.extend(slots_from(member.slot.slot));
+        }
         // But each torchrun counts the local ranks of its processes from 0.
         let program = spec.program.as_ref();
         let is_torchrun = program.is_some_and(|program| Torchrun::find(&program.command).is_some());
@@ -119,7 +121,26 @@ impl Loader {
         }
         let mut devices: Vec<&str> = slots.iter().map(|slot| &*slot.device).collect();
         devices.dedup();
-        local.gpu_variables = gpus::variables(&devices, &host.gpus);
+        let wants_numbers = spec.resources.gpu_numbers;
+        let (variables, is_fulfilled) =
+            gpus::current_variables(&devices, &host.gpus, wants_numbers).await;
+        local.gpu_variables = variables;
+        if is_fulfilled {
+            return Ok(());
+        }
+        let text = format!(
+            "resources.gpu_numbers: a trial got UUIDs for {}, because CUDA's numbers are not certain on a machine with MIG or a lost GPU; \
+             choose other workers with resources.labels",
+            devices.join(", ")
+        );
+        let (slot, id, topic) = (order.slot, order.id, "gpu-numbers".to_owned());
+        self.send(LoaderRequest::Warn {
+            slot,
+            id,
+            topic,
+            text,
+        })
+        .await
     }
 
     /// The rank of this member in an attempt on several workers. `None` if the attempt runs on one.

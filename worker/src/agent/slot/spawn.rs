@@ -6,11 +6,18 @@
 use std::io;
 use std::sync::mpsc;
 
+use bonfire_domain::Slot;
 use tokio::process::Child;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
+use super::{SlotConfig, SlotEvents, SlotOrder, run_slot};
 use crate::protocol::launch::Launch;
+
+/// Maximum number of orders that wait for the task of a slot.
+const ORDERS_MAX: usize = 16;
 
 type ChildSender = oneshot::Sender<io::Result<Child>>;
 
@@ -37,6 +44,21 @@ impl Spawner {
                 }
             })?;
         Ok(Spawner { requests })
+    }
+
+    /// Starts the tasks of `count` slots. Returns the channels for their orders, and the tasks.
+    pub(crate) fn start_slots(
+        &self,
+        count: u16,
+        config: &SlotConfig,
+        events: &Sender<SlotEvents>,
+    ) -> (Vec<Sender<SlotOrder>>, Vec<JoinHandle<()>>) {
+        let start = |slot| {
+            let (sender, orders) = channel(ORDERS_MAX);
+            let task = run_slot(slot, config.clone(), self.clone(), orders, events.clone());
+            (sender, tokio::spawn(task))
+        };
+        (0..count).map(Slot).map(start).unzip()
     }
 
     /// Starts a process with its own process group and three pipes.

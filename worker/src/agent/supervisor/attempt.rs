@@ -13,6 +13,7 @@ use bonfire_domain::spec::{Millis, Spec};
 use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::health::Diagnosis;
 use super::uploads::Progress;
 use crate::agent::blobs::cache::Pin;
 use crate::agent::blobs::fetcher::FetchError;
@@ -69,6 +70,7 @@ pub(super) struct ActiveAttempt {
     pub(super) log_prefix: String,
     /// Set when the executor has finished. Reported after the last upload.
     pub(super) end: Option<AttemptEnd>,
+    pub(super) diagnosis: Diagnosis,
     pub(super) retention: QueueRetention,
 }
 

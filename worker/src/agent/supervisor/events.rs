@@ -94,6 +94,7 @@ impl SlotSupervisors {
                     // The attempt may have ended in the meantime.
                     let _ = preparing.result.send(manifest);
                 }
+                self.note_gpu_use();
             }
             (ExecutorMessage::PreparedPiece { key, manifest }, _) => {
                 return vec![event_input(slot, WorkerEvent::Prepared { key, manifest })];

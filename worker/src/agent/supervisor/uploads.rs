@@ -13,6 +13,7 @@ use bonfire_domain::{AttemptId, Slot};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::{ActiveAttempt, event_input};
+use super::health::Diagnosis;
 use super::{SlotSupervisors, TaskResult, send_order};
 use crate::agent::blobs::fetcher::BlobFetcher;
 use crate::agent::blobs::{publish, remove};
@@ -31,6 +32,8 @@ const NOT_KEPT: &str = "checkpoint-not-kept";
 #[derive(Default)]
 pub(super) struct Progress {
     pub is_ordered_to_end: bool,
+    /// Whether trouble has kept it from starting.
+    pub is_handed_back: bool,
     /// Whether the time to obey that order is over.
     is_overdue: bool,
     /// The number of things that its executor is storing.
@@ -80,7 +83,9 @@ impl ActiveAttempt {
         let is_last = self.keep.is_some() || self.progress.is_ordered_to_end;
         let has_ended = self.end.is_some() || (self.progress.storing > 0 && is_last);
         let is_long = self.progress.since?.elapsed() >= SHOWN_AFTER;
-        (has_ended && is_long).then(|| Uploading {
+        let only_waits =
+            matches!(self.diagnosis, Diagnosis::Running { .. }) && self.left_bytes() == 0;
+        (has_ended && is_long && !only_waits).then(|| Uploading {
             id: self.id,
             left_bytes: self.left_bytes(),
         })
@@ -163,11 +168,14 @@ impl SlotSupervisors {
     pub(super) fn advance(&mut self, slot: Slot) -> Vec<SessionInput> {
         let mut inputs = self.upload_next(slot);
         self.keep_files(slot);
+        self.note_gpu_use();
+        self.diagnose(slot);
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return inputs;
         };
         let is_over = |attempt: &mut ActiveAttempt| {
             let is_busy = attempt.uploading.is_some() || attempt.keeping.is_some();
+            let is_busy = is_busy || matches!(attempt.diagnosis, Diagnosis::Running { .. });
             attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
         if let Some(attempt) = supervisor.attempt.take_if(is_over) {
@@ -219,6 +227,7 @@ impl SlotSupervisors {
         let lost_part = progress.lost_part.filter(|_| progress.misses_member);
         let note = progress.lost_checkpoint.or(lost_part);
         let has_yielded = attempt.end == Some(AttemptEnd::Yielded) && id.attempt.member() == 0;
+        let has_yielded = has_yielded && !progress.is_handed_back;
         let result = match attempt.published.is_empty() {
             true => SAVED_NOTHING.to_owned(),
             false => AttemptEnd::Yielded.to_string(),

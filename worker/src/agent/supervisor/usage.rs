@@ -18,7 +18,8 @@ impl SlotSupervisors {
             return;
         };
         let devices = attempt.devices.clone();
-        let gpus: Vec<Reading> = devices.iter().map(|gpu| self.gpus.reading(gpu)).collect();
+        let monitor = &self.health.monitor;
+        let gpus: Vec<Reading> = devices.iter().map(|gpu| monitor.reading(gpu)).collect();
         self.report_system(slot, id, values(id.attempt.member(), usage, &gpus));
     }
 

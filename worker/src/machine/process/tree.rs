@@ -49,6 +49,16 @@ pub fn descendants(pid: u32) -> Vec<u32> {
     found
 }
 
+/// Whether this process has started another one, directly or not.
+pub fn is_descendant(pid: u32) -> bool {
+    let parent = |pid: &u32| -> Option<u32> {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        let line = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+        line.trim().parse().ok()
+    };
+    std::iter::successors(parent(&pid), parent).any(|pid| pid == std::process::id())
+}
+
 /// Sends a signal to all direct children of this process.
 pub fn signal_children(signal: Signal) {
     for pid in children(std::process::id()) {

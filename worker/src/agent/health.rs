@@ -1,0 +1,190 @@
+//! Finds out what keeps trials from this machine or from one of its GPUs. The coordinator learns it from the heartbeats.
+
+mod check;
+mod gpu;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bonfire_domain::order::{Trouble, TroubleKind};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::check::Check;
+use self::gpu::{Usage, decide_trouble, used_percent_max};
+use super::error::WorkerError;
+use crate::config::WorkerConfig;
+use crate::gpus::{Found, GpuMonitor};
+
+/// Time between two readings of a GPU whose memory is being released.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
+const DRIVER_IS_BACK: &str =
+    "the driver works now; the worker offers its GPUs as soon as it runs no trial";
+
+/// No method that is not `async` waits for a driver or a process.
+pub(super) struct Health {
+    pub monitor: GpuMonitor,
+    check: Option<Check>,
+    /// By the name of the GPU in the fleet.
+    usage: Mutex<BTreeMap<String, Usage>>,
+    used_percent_max: u64,
+    driver: Arc<Mutex<Driver>>,
+    shutdown: CancellationToken,
+    _driver_task: AbortOnDropHandle<()>,
+}
+
+struct Driver {
+    error: Option<String>,
+    has_more_gpus: bool,
+}
+
+impl Health {
+    /// `spool`: the folder for temporary files of attempts.
+    pub fn start(
+        config: &WorkerConfig,
+        found: &Found,
+        spool: &Path,
+        shutdown: CancellationToken,
+    ) -> Result<Health, WorkerError> {
+        let driver = Arc::new(Mutex::new(Driver {
+            error: found.driver_error.clone(),
+            has_more_gpus: false,
+        }));
+        let (shared, at_start) = (Arc::clone(&driver), found.clone());
+        let driver_task = AbortOnDropHandle::new(tokio::spawn(async move {
+            let on_error = |error: Option<String>| lock(&shared).error = error;
+            at_start.wait_for_more(on_error).await;
+            *lock(&shared) = Driver {
+                error: at_start.driver_error.map(|_| DRIVER_IS_BACK.to_owned()),
+                has_more_gpus: true,
+            };
+        }));
+        let devices = found.gpus.iter().map(|gpu| gpu.device.clone());
+        Ok(Health {
+            used_percent_max: used_percent_max().map_err(WorkerError::Refused)?,
+            monitor: GpuMonitor::start(&found.gpus).map_err(WorkerError::Start)?,
+            check: Check::start(&config.check, spool),
+            usage: Mutex::new(devices.map(|device| (device, Usage::Unused)).collect()),
+            driver,
+            shutdown,
+            _driver_task: driver_task,
+        })
+    }
+
+    /// Everything that is known now.
+    pub fn troubles(&self) -> Vec<Trouble> {
+        let driver = lock(&self.driver).error.clone();
+        let driver = driver.map(|text| (TroubleKind::NoDriver, text));
+        let check = self.check.as_ref().and_then(Check::trouble);
+        let of_machine = driver.into_iter().chain(check).map(|found| (None, found));
+        let devices: Vec<String> = lock(&self.usage).keys().cloned().collect();
+        let of_gpus = devices.into_iter().filter_map(|device| {
+            let found = self.of_gpu(&device)?;
+            Some((Some(device), found))
+        });
+        let all = of_machine.chain(of_gpus);
+        all.map(|(device, (kind, text))| Trouble { device, kind, text })
+            .collect()
+    }
+
+    /// Whether a new start of the worker would find GPUs, or facts about them, that it lacks.
+    pub fn has_more_gpus(&self) -> bool {
+        lock(&self.driver).has_more_gpus
+    }
+
+    /// Notes on which GPUs something of this worker runs.
+    pub fn note_use(&self, is_used: impl Fn(&String) -> bool) {
+        for (device, usage) in lock(&self.usage).iter_mut() {
+            match (is_used(device), *usage) {
+                (true, _) => *usage = Usage::Running,
+                (false, Usage::Running) => {
+                    *usage = Usage::Freed(Instant::now());
+                    self.monitor.ask(device);
+                }
+                (false, _) => {}
+            }
+        }
+    }
+
+    /// Looks again just before an attempt starts on these GPUs. Returns why it must not.
+    pub async fn before_start(&self, devices: &[String]) -> Option<String> {
+        if let Some(check) = &self.check
+            && let Some(problem) = check.result().await
+        {
+            return Some(problem);
+        }
+        self.look_at(devices).await
+    }
+
+    /// Begins to find out whether the machine or these GPUs are the cause of a failure. When the future ends, [`Health::troubles`] says so.
+    /// `None` if there is nothing to ask.
+    pub fn after_failure(
+        self: &Arc<Self>,
+        devices: Vec<String>,
+    ) -> Option<impl Future<Output = ()> + Send + use<>> {
+        if self.check.is_none() && devices.is_empty() {
+            return None;
+        }
+        // At once, so that the next attempt already waits for it.
+        self.check.iter().for_each(Check::ask);
+        let health = Arc::clone(self);
+        Some(async move {
+            let look = health.before_start(&devices);
+            health.shutdown.run_until_cancelled(look).await;
+        })
+    }
+
+    /// Ends a check that still runs.
+    pub fn stop(&self) {
+        self.check.iter().for_each(Check::stop);
+    }
+
+    async fn look_at(&self, devices: &[String]) -> Option<String> {
+        loop {
+            self.monitor.read_again(devices).await;
+            let mut is_open = false;
+            for device in devices {
+                match self.of_gpu(device) {
+                    Some((TroubleKind::Checking, _)) => is_open = true,
+                    Some((_, text)) => return Some(format!("{device}: {text}")),
+                    None => {}
+                }
+            }
+            if !is_open {
+                return None;
+            }
+            tokio::time::sleep(RELEASE_INTERVAL).await;
+        }
+    }
+
+    fn of_gpu(&self, device: &str) -> Option<(TroubleKind, String)> {
+        let usage = *lock(&self.usage).get(device)?;
+        let answer = self.monitor.answer(device);
+        decide_trouble(answer.as_ref(), usage, self.used_percent_max)
+    }
+}
+
+/// Logs which troubles have begun and ended. Their texts may change more often.
+pub(super) fn log_changes(before: &[Trouble], now: &[Trouble]) {
+    let is_missing = |one: &Trouble, others: &[Trouble]| {
+        let is_same = |other: &Trouble| other.device == one.device && other.kind == one.kind;
+        one.kind != TroubleKind::Checking && !others.iter().any(is_same)
+    };
+    for Trouble { device, kind, text } in now.iter().filter(|one| is_missing(one, before)) {
+        let place = device.as_deref().unwrap_or("this worker");
+        match kind {
+            TroubleKind::NoDriver => tracing::warn!("{text}"),
+            _ => tracing::warn!("{place} takes no trials: {text}"),
+        }
+    }
+    for Trouble { device, text, .. } in before.iter().filter(|one| is_missing(one, now)) {
+        let place = device.as_deref().unwrap_or("this worker");
+        tracing::info!("{place} no longer has this trouble: {text}");
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,222 @@
+//! Runs the operator's command that checks the machine: at the start, from time to time, and after a failure. One runs at a time.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use bonfire_domain::order::TroubleKind;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::io::AsyncReadExt;
+use tokio::process::{ChildStdout, Command};
+use tokio::sync::{oneshot, watch};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::config::CheckConfig;
+use crate::protocol::leftovers::{METRICS, kill_leftovers, marked};
+
+/// Time between two checks while they fail, so that a repair is noticed soon.
+const FAILING_INTERVAL_MAX: Duration = Duration::from_secs(15);
+/// Time for killed processes to end.
+const KILL_MAX: Duration = Duration::from_secs(5);
+/// The end of the output that becomes the reason.
+const OUTPUT_BYTES_MAX: usize = 600;
+
+/// Runs its argument, and kills its process group when its standard input closes. So no check outlives a worker that is killed.
+const GUARD: &str = r#"exec 3<&0 2>&1
+(read -r _ <&3; kill -s KILL 0) >/dev/null 2>&1 &
+guard=$!
+/bin/sh -c "$1" </dev/null 3<&-
+status=$?
+kill "$guard"; wait "$guard" 2>/dev/null
+exit "$status""#;
+
+pub(super) struct Check {
+    state: watch::Sender<State>,
+    /// Its processes are marked like those of a program with this folder, which does not exist.
+    mark: PathBuf,
+    task: AbortOnDropHandle<()>,
+}
+
+#[derive(Clone, Default)]
+struct State {
+    /// Why the last check has failed.
+    problem: Option<String>,
+    /// The numbers of the last request, and of the last one that came before the start of a finished check.
+    asked: u64,
+    answered: u64,
+}
+
+impl Check {
+    /// `None` if no command is configured.
+    pub fn start(config: &CheckConfig, spool: &Path) -> Option<Check> {
+        let command = config.command.clone()?;
+        let state = watch::Sender::new(State {
+            asked: 1,
+            ..State::default()
+        });
+        let mark = spool.join("check");
+        let checks = repeat(command, config.clone(), mark.clone(), state.clone());
+        let task = AbortOnDropHandle::new(tokio::spawn(checks));
+        Some(Check { state, mark, task })
+    }
+
+    pub fn trouble(&self) -> Option<(TroubleKind, String)> {
+        let state = self.state.borrow();
+        match &state.problem {
+            Some(problem) => Some((TroubleKind::Broken, problem.clone())),
+            None => (state.answered < state.asked)
+                .then(|| (TroubleKind::Checking, "its check is running".to_owned())),
+        }
+    }
+
+    /// Asks for a check that starts after now. One that fails is repeated anyway.
+    pub fn ask(&self) {
+        self.state
+            .send_modify(|state| state.asked += u64::from(state.problem.is_none()));
+    }
+
+    /// Waits for the checks that were asked for so far. Returns why the machine fails them.
+    pub async fn result(&self) -> Option<String> {
+        let mut state = self.state.subscribe();
+        let asked = state.borrow().asked;
+        let is_known = |state: &State| state.problem.is_some() || state.answered >= asked;
+        state.wait_for(is_known).await.ok()?.problem.clone()
+    }
+
+    pub fn stop(&self) {
+        self.task.abort();
+        kill_leftovers(&self.mark);
+    }
+}
+
+async fn repeat(command: String, config: CheckConfig, mark: PathBuf, state: watch::Sender<State>) {
+    let mut requests = state.subscribe();
+    let mut is_stuck = false;
+    loop {
+        let asked = state.borrow().asked;
+        // Processes that hang in a driver cannot be killed, and must not pile up.
+        let problem = match is_stuck {
+            true => Some("the processes of its last check cannot be killed".to_owned()),
+            false => run(&command, config.time_max, &mark)
+                .await
+                .unwrap_or_else(|error| Some(format!("its check cannot start: {error}"))),
+        };
+        is_stuck = !kill_all(mark.clone()).await;
+        let pause = match problem {
+            Some(_) => config.interval.min(FAILING_INTERVAL_MAX),
+            None => config.interval,
+        };
+        state.send_modify(|state| (state.problem, state.answered) = (problem, asked));
+        let request = async { requests.wait_for(|state| state.asked > asked).await.is_ok() };
+        let _ = tokio::time::timeout(pause, request).await;
+    }
+}
+
+/// Returns why the command has failed.
+async fn run(command: &str, time_max: Duration, mark: &Path) -> io::Result<Option<String>> {
+    let mut child = Command::new("/bin/sh")
+        .args(["-c", GUARD, "sh", command])
+        .env_remove("BONFIRE_TOKEN")
+        .env(METRICS, mark.join("none"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()?;
+    let (_input, mut stdout) = (child.stdin.take(), child.stdout.take());
+    let group = child.id().and_then(|pid| i32::try_from(pid).ok());
+    let mut output = Vec::new();
+    let end = async {
+        tokio::select! {
+            status = child.wait() => status,
+            () = async {
+                read_end(&mut stdout, &mut output).await;
+                std::future::pending::<()>().await;
+            } => Err(io::ErrorKind::BrokenPipe.into()),
+        }
+    };
+    let status = tokio::time::timeout(time_max, end).await;
+    if let Some(group) = group {
+        let _ = killpg(Pid::from_raw(group), Signal::SIGKILL); // it may be empty
+    }
+    let what = match status {
+        Ok(status) => match status? {
+            status if status.success() => return Ok(None),
+            status => format!("its check has failed ({status})"),
+        },
+        Err(_) => format!("its check has not ended within {time_max:?}"),
+    };
+    // A process in the background would keep the pipe open.
+    kill_all(mark.to_owned()).await;
+    let _ = tokio::time::timeout(KILL_MAX, read_end(&mut stdout, &mut output)).await;
+    Ok(Some(reason(what, &output)))
+}
+
+/// Reads until the pipe closes, and keeps the end.
+async fn read_end(pipe: &mut Option<ChildStdout>, output: &mut Vec<u8>) {
+    let Some(pipe) = pipe else { return };
+    let mut buffer = vec![0; 8_192];
+    while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
+        output.extend_from_slice(&buffer[..count]);
+        output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+    }
+}
+
+/// Kills what a check has started, also in other sessions. Returns whether all of it has ended.
+async fn kill_all(mark: PathBuf) -> bool {
+    let (sender, is_done) = oneshot::channel();
+    // Even reading about a process that hangs may hang, and the worker would wait for one of tokio's threads at its end.
+    let started = std::thread::Builder::new().spawn(move || {
+        kill_leftovers(&mark);
+        sender.send(marked(&mark).is_empty()).is_ok()
+    });
+    started.is_ok() && tokio::time::timeout(KILL_MAX, is_done).await == Ok(Ok(true))
+}
+
+/// One line without control characters.
+fn reason(what: String, output: &[u8]) -> String {
+    let output = String::from_utf8_lossy(output);
+    let words = output.split(|letter: char| letter.is_whitespace() || letter.is_control());
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    match words.is_empty() {
+        true => what,
+        false => format!("{what}: {}", words.join(" ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// The result of the first check. Nothing may be left of it.
+    async fn first(command: &str, time_max: Duration) -> Option<String> {
+        let spool = tempfile::tempdir().unwrap();
+        let config = CheckConfig {
+            command: Some(command.to_owned()),
+            interval: Duration::from_secs(3_600),
+            time_max,
+        };
+        let check = Check::start(&config, spool.path()).unwrap();
+        assert_eq!(check.trouble().unwrap().0, TroubleKind::Checking);
+        let result = check.result().await;
+        assert_eq!(check.trouble().map(|(_, text)| text), result);
+        assert!(marked(&check.mark).is_empty());
+        result
+    }
+
+    #[tokio::test]
+    async fn the_end_of_the_output_is_the_reason_and_nothing_is_left() {
+        let long = Duration::from_secs(600);
+        assert_eq!(first("setsid sleep 900 & cat", long).await, None);
+        let failed = first("sleep 900 & echo no; echo mount >&2; exit 3", long).await;
+        let expected = "its check has failed (exit status: 3): no mount";
+        assert_eq!(failed.unwrap(), expected);
+        let much = first("seq 100000; false", long).await.unwrap();
+        assert!(much.ends_with("99999 100000") && much.len() < 700, "{much}");
+        let hung = first("setsid sleep 900 & sleep 900", Duration::from_millis(200)).await;
+        assert_eq!(hung.unwrap(), "its check has not ended within 200ms");
+    }
+}

@@ -1,0 +1,111 @@
+//! Decides from the driver's answer whether a GPU can take trials.
+
+use std::time::{Duration, Instant};
+
+use bonfire_domain::order::TroubleKind;
+
+use crate::gpus::Answer;
+
+/// The share of a GPU's memory that others may use, and the variable that changes it.
+const USED_PERCENT_MAX: u64 = 25;
+const USED_VARIABLE: &str = "BONFIRE_GPU_USED_PERCENT";
+/// Time for the driver, or the daemon of a container, to release the memory of a trial that has ended.
+const RELEASE_MAX: Duration = Duration::from_secs(10);
+
+/// Whether trials of this worker run on a GPU.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Usage {
+    Unused,
+    Running,
+    /// When the last one ended.
+    Freed(Instant),
+}
+
+/// # Errors
+/// The variable is no percentage.
+pub(super) fn used_percent_max() -> Result<u64, String> {
+    let Ok(text) = std::env::var(USED_VARIABLE) else {
+        return Ok(USED_PERCENT_MAX);
+    };
+    let percent = text.parse::<u64>().ok().filter(|percent| *percent <= 100);
+    percent.ok_or_else(|| format!("{USED_VARIABLE} is {text:?}: write a number from 0 to 100"))
+}
+
+/// `answer`: the latest one; `None` before the first.
+pub(super) fn decide_trouble(
+    answer: Option<&Answer>,
+    usage: Usage,
+    used_percent_max: u64,
+) -> Option<(TroubleKind, String)> {
+    let checking = |text: &str| Some((TroubleKind::Checking, text.to_owned()));
+    let Some(Answer { asked, reading }) = answer else {
+        return checking("the driver is being asked");
+    };
+    let reading = match reading {
+        Ok(reading) => reading,
+        Err(problem) => return Some((TroubleKind::Broken, problem.clone())),
+    };
+    // A process that an executor keeps for its next trial is no stranger.
+    let used = reading.memory_used_bytes?;
+    let used = used.saturating_sub(reading.memory_own_bytes) as f64;
+    let total = reading.memory_bytes.filter(|total| *total > 0)? as f64;
+    if used.min(total) * 100.0 <= total * used_percent_max as f64 {
+        return None;
+    }
+    match usage {
+        Usage::Running => None,
+        // The answer is from when the trial still ran. The next one is on its way, and no trial starts without it.
+        Usage::Freed(at) if *asked < at => None,
+        Usage::Freed(at) if *asked < at + RELEASE_MAX => {
+            checking("the memory of its last trial is being released")
+        }
+        Usage::Freed(_) | Usage::Unused => {
+            let [used, total] = [used, total].map(|bytes| bytes / f64::from(1 << 30));
+            let text = format!(
+                "other processes use {used:.1} of its {total:.1} GiB, more than {used_percent_max} % ({USED_VARIABLE})"
+            );
+            Some((TroubleKind::Occupied, text))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use TroubleKind::{Broken, Checking, Occupied};
+
+    use super::*;
+    use crate::gpus::Reading;
+
+    #[test]
+    fn only_memory_that_no_trial_explains_sets_a_gpu_aside() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let kind = |reading, usage, percent| {
+            let asked = at(20);
+            decide_trouble(Some(&Answer { asked, reading }), usage, percent).map(|(kind, _)| kind)
+        };
+        // Of 100 bytes: used, and used by processes of the worker.
+        for (used, own, usage, percent, expected) in [
+            (25, 0, Usage::Unused, 25, None),
+            (26, 0, Usage::Unused, 25, Some(Occupied)),
+            (100, 0, Usage::Unused, 100, None),
+            (90, 70, Usage::Unused, 25, None),
+            (90, 0, Usage::Running, 25, None),
+            (90, 0, Usage::Freed(at(21)), 25, None),
+            (90, 0, Usage::Freed(at(11)), 25, Some(Checking)),
+            (90, 0, Usage::Freed(at(10)), 25, Some(Occupied)),
+            (1, 0, Usage::Freed(at(19)), 25, None),
+        ] {
+            let reading = Reading {
+                memory_used_bytes: Some(used),
+                memory_own_bytes: own,
+                memory_bytes: Some(100),
+                ..Reading::default()
+            };
+            let found = kind(Ok(reading), usage, percent);
+            assert_eq!(found, expected, "{used} {own} {usage:?}");
+        }
+        assert_eq!(kind(Ok(Reading::default()), Usage::Unused, 25), None);
+        assert_eq!(kind(Err("lost".into()), Usage::Running, 25), Some(Broken));
+    }
+}

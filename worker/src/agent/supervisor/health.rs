@@ -1,0 +1,85 @@
+//! Looks at the machine and the GPUs of an attempt just before it starts, and after it has failed.
+
+use std::time::Duration;
+
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::metric::LogLine;
+use bonfire_domain::{AttemptId, Slot};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{SlotSupervisor, SlotSupervisors, TaskResult};
+use crate::agent::health::Health;
+use crate::agent::link::SharedReports;
+use crate::machine::clock;
+
+/// An earlier coordinator does not know about trouble, and sends the same trial again at once.
+const HAND_BACK_PAUSE: Duration = Duration::from_secs(1);
+
+/// Whether the machine was looked at after an attempt has failed. Its end waits for that, because the coordinator does not count a failure
+/// on a machine with trouble.
+#[derive(Default)]
+pub(super) enum Diagnosis {
+    #[default]
+    NotBegun,
+    Running {
+        _task: AbortOnDropHandle<()>,
+    },
+    Done,
+}
+
+/// # Errors
+/// The end with which the attempt is handed back. It costs the trial nothing.
+pub(super) async fn allow_start(
+    health: &Health,
+    devices: &[String],
+    reports: &SharedReports,
+    id: AttemptId,
+) -> Result<(), AttemptEnd> {
+    let Some(problem) = health.before_start(devices).await else {
+        return Ok(());
+    };
+    let text = format!("not started on this worker: {problem}");
+    let time = clock::wall();
+    reports.with(|reports| reports.add_log(id, LogLine { time, text }));
+    tokio::time::sleep(HAND_BACK_PAUSE).await;
+    Err(AttemptEnd::Yielded)
+}
+
+impl SlotSupervisor {
+    fn runs_on(&self, device: &String) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| {
+            // Features may be computed on the GPU while the attempt loads.
+            let has_begun = attempt.loading.is_none() || self.preparing.is_some();
+            has_begun && attempt.end.is_none() && attempt.devices.contains(device)
+        })
+    }
+}
+
+impl SlotSupervisors {
+    /// Must be called when something begins or ends on a slot.
+    pub(super) fn note_gpu_use(&self) {
+        let is_used = |device: &String| self.supervisors.iter().any(|one| one.runs_on(device));
+        self.health.note_use(is_used);
+    }
+
+    /// Begins the diagnosis if the slot's attempt has failed.
+    pub(super) fn diagnose(&mut self, slot: Slot) {
+        let supervisor = self.supervisors.get_mut(usize::from(slot.0));
+        let Some(attempt) = supervisor.and_then(|supervisor| supervisor.attempt.as_mut()) else {
+            return;
+        };
+        if matches!(attempt.end, Some(AttemptEnd::Failed { .. }))
+            && matches!(attempt.diagnosis, Diagnosis::NotBegun)
+            && let Some(look) = self.health.after_failure(attempt.devices.clone())
+        {
+            let (id, results) = (attempt.id, self.results.clone());
+            let task = tokio::spawn(async move {
+                look.await;
+                // Fails only if the agent has ended.
+                let _ = results.send(TaskResult::Diagnosed { slot, id }).await;
+            });
+            let _task = AbortOnDropHandle::new(task);
+            attempt.diagnosis = Diagnosis::Running { _task };
+        }
+    }
+}
