@@ -26,7 +26,7 @@ pub use checkpoint::{CheckpointCommand, ExportWeights, WeightsFormat};
 pub use dataset::{AddFiles, DatasetCommand, DiffDatasets, ReadingArgs, UpdateDataset};
 pub use deployment::{Apply, DeploymentCommand};
 pub use feature::FeatureCommand;
-pub use fleet::{ByUser, FleetCommand};
+pub use fleet::{ByUser, FleetCommand, SetAside};
 pub use gc::Gc;
 pub use help::{asks_for_json_lines, parse};
 pub use import::{ImportCommand, ImportMlflow};

@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod open;
 pub mod queue;
+mod repair;
 pub mod restore;
 pub mod token;
 pub mod up;
@@ -11,10 +12,10 @@ pub mod worker_check;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bonfire_client::repair::{Target, listed};
 use bonfire_client::{Error, ErrorKind, api, cannot_write, documents, text};
-use bonfire_domain::command::Admission;
-use bonfire_domain::view::{FleetDocument, PoolDocument, WorkerDocument};
-use bonfire_proto::wire::SetAdmission;
+use bonfire_domain::view::{FleetDocument, PoolDocument};
+use bonfire_proto::wire::Admit;
 use http::Method;
 use serde_json::json;
 
@@ -24,8 +25,6 @@ use crate::output::errors::{Exit, Outcome};
 use crate::output::table::{self, Left, Right};
 use crate::output::{is_json, note, print, print_result};
 
-/// Time between two checks whether a drained worker still has trials.
-const DRAIN_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum time for removing a coordinator.
 const LEAVE_MAX: Duration = Duration::from_secs(30);
 /// Time between two requests while the coordinators elect a leader or start without the removed one. There is no event to wait for.
@@ -37,12 +36,13 @@ pub async fn run(global: &Global, command: &FleetCommand) -> Outcome {
         FleetCommand::List => status(global, false).await,
         FleetCommand::Leave { address } => leave(global, address).await,
         FleetCommand::Ca { file } => export_certificate(global, file.as_deref()),
-        FleetCommand::Drain { worker, wait: true } => drain_and_wait(global, worker).await,
-        FleetCommand::Drain { worker, .. } => {
-            admit(global, worker, Admission::Draining, "is draining").await
+        FleetCommand::Close(args) => repair::set_aside(global, args, Admit::Close, false).await,
+        FleetCommand::Drain { what, dry_run } => {
+            repair::set_aside(global, what, Admit::Drain, *dry_run).await
         }
-        FleetCommand::Resume { worker } => {
-            admit(global, worker, Admission::Open, "runs trials again").await
+        FleetCommand::Resume { worker, gpu } => {
+            let gpu = gpu.as_deref();
+            repair::resume(global, Target { worker, gpu }).await
         }
     }
 }
@@ -68,7 +68,7 @@ fn export_certificate(global: &Global, file: Option<&Path>) -> Outcome {
 async fn status(global: &Global, all: bool) -> Outcome {
     let link = Link::open(global, IfMissing::Fail).await?;
     let document: FleetDocument = documents::get(&link.fleet, documents::FLEET).await?;
-    let listed = [&document.workers[..], &document.lost].concat();
+    let listed = listed(&document);
     let workers = || match listed.is_empty() {
         true => format!("no workers\n{}", pools(&document.pools)),
         false => table::workers(&listed) + &pools(&document.pools),
@@ -170,58 +170,4 @@ async fn try_leave(global: &Global, address: &str, was_requested: bool) -> Resul
         // The response may be lost, because the other coordinators restart without this one.
         _ => Ok(false),
     }
-}
-
-async fn admit(global: &Global, worker: &str, admission: Admission, done: &str) -> Outcome {
-    let link = Link::open(global, IfMissing::Fail).await?;
-    let name = set_admission(&link, worker, admission).await?;
-    print_result(&json!({ "worker": name }), || format!("{name} {done}"))
-}
-
-/// Returns the full name of the worker.
-async fn set_admission(link: &Link, worker: &str, admission: Admission) -> Result<String, Error> {
-    let worker = worker.to_owned();
-    let request = SetAdmission { worker, admission };
-    Ok(link.fleet.set_admission(request).await?)
-}
-
-/// Drains a worker, and waits until its trials have saved and left it, or until it is gone.
-async fn drain_and_wait(global: &Global, worker: &str) -> Outcome {
-    let mut link = Link::open(global, IfMissing::Fail).await?;
-    let name = set_admission(&link, worker, Admission::Draining).await?;
-    let mut is_noted = false;
-    loop {
-        let fleet: FleetDocument = match documents::get(&link.fleet, documents::FLEET).await {
-            Err(failure) if failure.kind == ErrorKind::Unreachable => {
-                link.reconnect(false).await?;
-                continue;
-            }
-            fleet => fleet?,
-        };
-        // Several workers may have the same name; one of them is then selected by its id.
-        let by_id = fleet.workers.iter().find(|w| w.id == worker);
-        let is_busy = |w: &&WorkerDocument| !w.running.is_empty();
-        let busy = match by_id {
-            Some(_) => by_id.filter(is_busy),
-            None => fleet
-                .workers
-                .iter()
-                .filter(is_busy)
-                .find(|w| w.worker == name),
-        };
-        let Some(busy) = busy else { break };
-        if busy.state == "ready" {
-            return Err(Error::failed(format!(
-                "{name} was resumed before it was drained"
-            )));
-        }
-        if !is_json() && !std::mem::replace(&mut is_noted, true) {
-            note(&format!(
-                "waiting until {name} has saved {}",
-                busy.running.join(", ")
-            ));
-        }
-        tokio::time::sleep(DRAIN_PAUSE).await;
-    }
-    print_result(&json!({ "worker": name }), || format!("{name} is drained"))
 }

@@ -162,12 +162,13 @@ fn describe(document: &TrialDocument) -> String {
             &document.attempt_history,
             &[
                 ("attempt", Right, &|a| a.attempt.to_string()),
-                ("worker", Left, &|a| a.worker.clone()),
+                ("worker", Left, &|a| a.place()),
                 ("from step", Right, &|a| a.from_step.to_string()),
                 ("started", Left, &|a| table::short_time(&a.started)),
                 ("end", Left, &|a| {
                     let end = a.end.as_deref().unwrap_or("running");
-                    text::cut(&end.replace('\n', " "), 40)
+                    let note = a.not_counted.as_ref().map_or("", |_| "not counted: ");
+                    text::cut(&format!("{note}{}", end.replace('\n', " ")), 40)
                 }),
             ],
         ));

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bonfire_domain::LeaderConfig;
+use bonfire_domain::spec::Notify;
 use bonfire_proto::{Token, address};
 use rustls::pki_types::ServerName;
 use serde::Deserialize;
@@ -20,6 +21,8 @@ use store::parse_store_address;
 
 /// The default port for workers and clients.
 pub const PORT: u16 = address::PORT;
+/// The least `limits.worker_timeout_seconds`. Workers send a heartbeat every two seconds.
+pub const WORKER_TIMEOUT_SECONDS_MIN: u64 = 5;
 /// Maximum number of `certificate_names`.
 const CERTIFICATE_NAMES_MAX: usize = 100;
 
@@ -54,6 +57,8 @@ pub struct CoordinatorConfig {
     pub anew: bool,
     /// The fleet's token. Only needed for a new data directory that joins other coordinators.
     pub token: Option<Token>,
+    /// Where to report that workers and GPUs are set aside.
+    pub notify: Notify,
     pub limits: Limits,
     pub queue: QueueConfig,
     /// Where the leader asks for workers.
@@ -80,16 +85,6 @@ impl Default for QueueConfig {
     }
 }
 
-impl QueueConfig {
-    pub(crate) fn leader(self) -> LeaderConfig {
-        LeaderConfig {
-            interrupts: self.interrupt,
-            short_ms: self.short_ms.get(),
-            ..LeaderConfig::default()
-        }
-    }
-}
-
 /// Limits on sizes, numbers and times.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -110,6 +105,8 @@ pub struct Limits {
     pub first_bytes_ms: u64,
     /// A connection that is silent for this long gets a ping, and is closed if there is no answer in the same time.
     pub ping_ms: u64,
+    /// A worker that is silent for this long is lost, and its trials start elsewhere.
+    pub worker_timeout_seconds: u64,
     /// Maximum time until a gRPC call is answered or, for a stream, until it is open. HTTP requests have no such limit.
     pub call_seconds_max: u64,
     /// Time for open calls to finish at shutdown.
@@ -131,6 +128,7 @@ impl Default for Limits {
             journal_bytes_max: 8 << 20,
             first_bytes_ms: 5_000,
             ping_ms: 5_000,
+            worker_timeout_seconds: LeaderConfig::default().silent_ms_max / 1_000,
             call_seconds_max: 60,
             drain_ms: 1_000,
             orders_max: 1_024,
@@ -176,6 +174,8 @@ pub enum ConfigError {
     TooManyNames(usize),
     #[error("configuration: join: {address:?}: {problem}")]
     Join { address: String, problem: String },
+    #[error("configuration: notify: expected an address that begins with http:// or https://")]
+    Notify,
     #[error("configuration: store: {0}")]
     Store(String),
     #[error("configuration: pool {pool}: {problem}")]
@@ -203,6 +203,9 @@ struct ConfigFile {
     certificate_key: PathBuf,
     certificate_names: Vec<String>,
     join: Vec<String>,
+    /// Empty if there is none.
+    notify: String,
+    notify_secret: String,
     limits: Limits,
     queue: QueueConfig,
     pools: Vec<RawPool>,
@@ -220,6 +223,8 @@ impl Default for ConfigFile {
             certificate_key: PathBuf::new(),
             certificate_names: Vec::new(),
             join: Vec::new(),
+            notify: String::new(),
+            notify_secret: String::new(),
             limits: Limits::default(),
             queue: QueueConfig::default(),
             pools: Vec::new(),
@@ -245,9 +250,25 @@ impl CoordinatorConfig {
             join: Vec::new(),
             anew: false,
             token: None,
+            notify: Notify::default(),
             pools: Vec::new(),
             limits: file.limits,
             queue: file.queue,
+        }
+    }
+
+    pub(crate) fn leader(&self) -> LeaderConfig {
+        let default = LeaderConfig::default();
+        let silent_ms_max = self.limits.worker_timeout_seconds.saturating_mul(1_000);
+        // A broken connection is a further sign. But an outage of the network breaks it, too, so it shortens the wait only a little.
+        let sooner_ms = default.silent_ms_max - default.reconnect_ms_max;
+        let reconnect_ms_max = silent_ms_max.saturating_sub(sooner_ms);
+        LeaderConfig {
+            silent_ms_max,
+            reconnect_ms_max: reconnect_ms_max.max(default.reconnect_ms_max),
+            interrupts: self.queue.interrupt,
+            short_ms: self.queue.short_ms.get(),
+            ..default
         }
     }
 
@@ -270,6 +291,11 @@ impl CoordinatorConfig {
             ("journal_bytes_max", limits.journal_bytes_max, 4 << 10),
             ("first_bytes_ms", limits.first_bytes_ms, 1),
             ("ping_ms", limits.ping_ms, 10),
+            (
+                "worker_timeout_seconds",
+                limits.worker_timeout_seconds,
+                WORKER_TIMEOUT_SECONDS_MIN,
+            ),
             ("call_seconds_max", limits.call_seconds_max, 1),
             ("orders_max", limits.orders_max as u64, 1),
             ("snapshot_log_bytes", limits.snapshot_log_bytes, 4 << 10),
@@ -298,10 +324,19 @@ impl CoordinatorConfig {
         let join = file.join.into_iter().map(|address| {
             parse_join_address(&address).map_err(|problem| ConfigError::Join { address, problem })
         });
+        let has_scheme = |scheme: &&str| file.notify.starts_with(*scheme);
+        if !file.notify.is_empty() && !["http://", "https://"].iter().any(has_scheme) {
+            return Err(ConfigError::Notify);
+        }
         let store = (!file.store.is_empty()).then(|| parse_store_address(&file.store));
         Ok(CoordinatorConfig {
             store: store.transpose().map_err(ConfigError::Store)?,
             certificate_names: names,
+            notify: Notify {
+                url: file.notify,
+                on: Vec::new(),
+                secret: file.notify_secret,
+            },
             pools: check_pools(file.pools, base)?,
             join: join.collect::<Result<_, _>>()?,
             listen: file.listen,
@@ -374,6 +409,8 @@ mod tests {
     #[test]
     fn errors_name_the_invalid_setting() {
         check_error("prot = 1", "prot");
+        check_error(r#"notify = "chat""#, "notify: expected an address");
+        check_error("[limits]\nworker_timeout_seconds = 1", "at least 5");
         check_error(r#"store = "bucket""#, "store: expected s3://");
         check_error(r#"join = ["m1:x"]"#, r#"join: "m1:x": expected HOST:PORT"#);
         check_error(r#"certificate_names = ["m1:7400"]"#, "without a scheme");

@@ -39,7 +39,10 @@ pub use config::data_dir::{ADDRESS, RESTORING, discover};
 pub use config::error::{RunError, StartError};
 pub use config::pools::{PoolConfig, read_pool_file};
 pub use config::store::{StoreFault, parse_store_address};
-pub use config::{ConfigError, CoordinatorConfig, Limits, PORT, QueueConfig, parse_join_address};
+pub use config::{
+    ConfigError, CoordinatorConfig, Limits, PORT, QueueConfig, WORKER_TIMEOUT_SECONDS_MIN,
+    parse_join_address,
+};
 pub use peers::is_silent_member;
 pub use replication::group::node_of;
 pub use server::connections::raise_open_files_limit;
@@ -109,7 +112,7 @@ pub async fn start(
         leader: LeaderConfig {
             workers_gone: config.workers_gone,
             outages_move_deadlines: !config.for_command,
-            ..config.queue.leader()
+            ..config.leader()
         },
         clock: clock.clone(),
         health: health.clone(),

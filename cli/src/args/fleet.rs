@@ -23,21 +23,42 @@ pub enum FleetCommand {
         /// Output file [default: stdout]
         file: Option<std::path::PathBuf>,
     },
-    /// Save the trials of a worker, let other workers continue them, and start no new ones there
+    /// Let the trials of a worker or a GPU finish, and start no new ones there until it is resumed
+    #[command(after_help = "Example:\n  bonfire fleet close node7 --gpu 3 --reason 'ECC errors'")]
+    Close(SetAside),
+    /// Like close, but the running trials save and continue on other workers. Names those that lose work
     #[command(after_help = "Example:\n  bonfire fleet drain node7-0412 --wait")]
     Drain {
-        /// Worker: its name, a unique prefix, or its id
-        worker: String,
-        /// Return only when no trial runs there any more
+        #[command(flatten)]
+        what: SetAside,
+        /// Only show which trials would lose work
         #[arg(long)]
-        wait: bool,
+        dry_run: bool,
     },
-    /// Let a worker run trials again after it was drained, or quarantined because of repeated crashes; or end the pause of a pool
+    /// Let a worker or a GPU run trials again after it was closed, drained or quarantined; or end the pause of a pool
     #[command(after_help = "Example:\n  bonfire fleet resume node7-0412")]
     Resume {
         /// Worker: its name, a unique prefix, or its id. Or the name of a pool
         worker: String,
+        /// Only this GPU. One that was closed by itself is only resumed in this way
+        #[arg(long, value_name = "NUMBER")]
+        gpu: Option<String>,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct SetAside {
+    /// Worker: its name, a unique prefix, or its id
+    pub worker: String,
+    /// Only this GPU, such as 1 or cuda:1
+    #[arg(long, value_name = "NUMBER")]
+    pub gpu: Option<String>,
+    /// Why; everybody sees it in fleet list
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+    /// Return only when no trial runs there any more
+    #[arg(long)]
+    pub wait: bool,
 }
 
 #[derive(Clone, Debug, Default, clap::Args)]

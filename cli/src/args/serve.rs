@@ -63,6 +63,9 @@ pub struct Coordinator {
     /// flag only once
     #[arg(long)]
     pub anew: bool,
+    /// A worker that is silent for this long is lost, and its trials start elsewhere, such as 5m [default: 10s]
+    #[arg(long, value_name = "TIME", value_parser = super::parse_duration)]
+    pub worker_timeout: Option<std::time::Duration>,
 }
 
 pub(super) fn parse_address(text: &str) -> Result<String, String> {

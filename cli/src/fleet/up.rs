@@ -65,6 +65,15 @@ pub async fn coordinator(global: &Global, args: &Coordinator) -> Outcome {
     if !args.join.is_empty() {
         config.join.clone_from(&args.join);
     }
+    if let Some(seconds) = args.worker_timeout.map(|time| time.as_secs()) {
+        let least = bonfire_coordinator::WORKER_TIMEOUT_SECONDS_MIN;
+        if seconds < least {
+            return Err(Error::invalid(format!(
+                "--worker-timeout must be at least {least}s"
+            )));
+        }
+        config.limits.worker_timeout_seconds = seconds;
+    }
     config.anew = args.anew;
     if !config.join.is_empty() {
         config.token = given_token(global)?;

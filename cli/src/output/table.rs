@@ -319,15 +319,22 @@ pub fn workers(rows: &[WorkerDocument]) -> String {
         ],
     );
     for worker in rows {
-        let line = worker.reason.as_ref().map(|reason| match &worker.lost {
-            Some(time) => format!(
-                "{}: lost at {} UTC: {reason}",
-                name(worker),
-                short_time(time)
-            ),
-            None => format!("{}: {reason}", name(worker)),
-        });
+        let holds = worker.set_aside.iter();
+        let is_own = |_: &&String| holds.clone().all(|hold| hold.reason != worker.reason);
+        let line = worker
+            .reason
+            .as_ref()
+            .filter(is_own)
+            .map(|reason| match &worker.lost {
+                Some(time) => format!(
+                    "{}: lost at {} UTC: {reason}",
+                    name(worker),
+                    short_time(time)
+                ),
+                None => format!("{}: {reason}", name(worker)),
+            });
         lines.extend(line.map(|line| text::visible(&line) + "\n"));
+        lines.extend(holds.map(|hold| text::visible(&hold.line(&name(worker))) + "\n"));
         let support = |device: &str| GpuSupport::from_labels(&worker.labels, device);
         for alike in gpus(worker).chunk_by(|a, b| support(a).problem == support(b).problem) {
             let GpuSupport {

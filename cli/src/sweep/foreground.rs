@@ -331,7 +331,7 @@ impl Foreground {
     /// Shows the current state, and checks that there are workers. Returns true if this command only watches the sweep, and it is idle.
     ///
     /// # Errors
-    /// The coordinator does not answer, or all local workers are quarantined.
+    /// The coordinator does not answer, or the pools of this command bring no workers.
     async fn refresh(
         &mut self,
         following: &mut Following<'_>,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bonfire_domain::admit::Stage;
 use bonfire_domain::change::{PlanError, try_command};
 use bonfire_domain::cluster::check_artifact_name;
-use bonfire_domain::command::{Admission, Command};
+use bonfire_domain::command::Command;
 use bonfire_domain::dataset::{BlobRef, DatasetManifest};
 use bonfire_domain::effect::{Effect, Refusal};
-use bonfire_domain::select::{self, SelectError};
+use bonfire_domain::select::SelectError;
 use bonfire_domain::spec::{Problem, Spec};
 use bonfire_domain::{Cluster, Digest, TrialId};
-use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, SetAdmission, Submit};
+use bonfire_proto::wire::{AddArtifact, AddDataset, DeleteCheckpoint, Submit};
 
 use crate::access::caller::user;
 use crate::api::context::Context;
@@ -314,30 +314,6 @@ pub(crate) async fn delete_checkpoint(
         trial_name(context, trial).await?,
         request.step
     ))
-}
-
-pub(crate) async fn set_admission(
-    context: &Context,
-    request: SetAdmission,
-) -> Result<String, CommandError> {
-    if request.admission == Admission::Open && context.pools.resume(&request.worker) {
-        return Ok(request.worker);
-    }
-    let (worker, name) = find(context, move |cluster| {
-        let id = select::worker(cluster, &request.worker)?;
-        let name = cluster.worker(id).map(|worker| worker.info.name.clone());
-        Ok((id, name.unwrap_or_default()))
-    })
-    .await?;
-    context
-        .app
-        .propose(Command::Admit {
-            worker,
-            admission: request.admission,
-            at: context.clock.wall(),
-        })
-        .await?;
-    Ok(name)
 }
 
 /// Finds the object that a request names. If there is none, the state of this coordinator may be outdated, so the search is repeated after

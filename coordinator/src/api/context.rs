@@ -129,7 +129,12 @@ impl Context {
                 (state.name(), counts.sum())
             };
             let connected = cluster.workers().filter(|w| view.is_connected(w.id()));
+            let set_aside = leader::holds(cluster, view.leader).into_iter().map(|hold| {
+                let device = hold.device.unwrap_or_default().to_owned();
+                (hold.name.to_owned(), device, hold.kind.name())
+            });
             Levels {
+                set_aside: set_aside.collect(),
                 disk_free_bytes,
                 term: view.term,
                 coordinators,

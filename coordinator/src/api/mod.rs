@@ -3,6 +3,7 @@
 pub(crate) mod asks;
 pub(crate) mod auth;
 pub(crate) mod changes;
+pub(crate) mod closures;
 pub(crate) mod commands;
 pub(crate) mod context;
 pub(crate) mod documents;

@@ -2,6 +2,7 @@
 
 pub(crate) mod admit;
 pub(crate) mod deployments;
+pub(crate) mod holds;
 pub(crate) mod membership;
 pub(crate) mod notify;
 pub(crate) mod pools;

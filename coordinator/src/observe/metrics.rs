@@ -36,6 +36,7 @@ pub(crate) struct Metrics {
     applied_index: Gauge<i64>,
     workers: Gauge<i64>,
     workers_connected: Gauge<i64>,
+    set_aside: Family<SetAside, Gauge<i64>>,
     sweeps: Family<State, Gauge<i64>>,
     trials: Family<State, Gauge<i64>>,
     sweeps_waiting: Gauge<i64>,
@@ -47,6 +48,15 @@ pub(crate) struct Metrics {
     uptime: Gauge<f64, AtomicU64>,
     drift: Family<ModelColumn, Gauge<f64, AtomicU64>>,
     failed_checks: Family<DatasetCheck, Gauge<i64>>,
+}
+
+/// A worker or one of its GPUs that gets no trials.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SetAside {
+    worker: String,
+    /// Empty for the whole worker.
+    device: String,
+    state: &'static str,
 }
 
 /// A check of a dataset.
@@ -87,6 +97,8 @@ pub(crate) struct Levels {
     pub(crate) applied_index: u64,
     pub(crate) workers: usize,
     pub(crate) workers_connected: usize,
+    /// Worker, device and state of each hold.
+    pub(crate) set_aside: Vec<(String, String, &'static str)>,
     pub(crate) sweeps: Vec<(&'static str, u64)>,
     pub(crate) trials: Vec<(&'static str, u64)>,
     pub(crate) sweeps_waiting: usize,
@@ -162,6 +174,11 @@ impl Metrics {
                 "workers_connected",
                 "Workers with an open control stream",
             ),
+            set_aside: add(
+                to,
+                "set_aside",
+                "Reasons for which a worker or one of its GPUs gets no trials",
+            ),
             ready: add(to, "ready", "1 if the coordinator can do its work"),
             store_failing: add(
                 to,
@@ -213,6 +230,15 @@ impl Metrics {
         self.applied_index.set(levels.applied_index.cast_signed());
         self.workers.set(to_i64(levels.workers));
         self.workers_connected.set(to_i64(levels.workers_connected));
+        self.set_aside.clear();
+        for (worker, device, state) in &levels.set_aside {
+            let labels = SetAside {
+                worker: escape_label(worker),
+                device: escape_label(device),
+                state,
+            };
+            self.set_aside.get_or_create(&labels).inc();
+        }
         for (state, n) in &levels.sweeps {
             self.sweeps
                 .get_or_create(&State { state })

@@ -197,7 +197,7 @@ impl Node {
             log,
             recovered,
             snapshot_log_bytes: self.config.limits.snapshot_log_bytes,
-            leader: self.config.queue.leader(),
+            leader: self.config.leader(),
             clock: clock.clone(),
             health: health.clone(),
             metrics: self.metrics.clone(),

@@ -198,7 +198,10 @@ impl LeaderServices {
         };
         let pools = pools::run(pools, parts.config.pools.clone(), pool_ends, stop.clone());
         let mut background = spawn_duties(&context, parts.messages);
+        let webhook = parts.config.notify.clone();
+        let holds = crate::duties::holds::follow(context.app.clone(), webhook, stop.clone());
         background.extend([
+            tokio::spawn(holds),
             tokio::spawn(tick(context.clone(), readiness)),
             tokio::spawn(log_segments(context.clone(), stored_segments)),
             tokio::spawn(store_time(

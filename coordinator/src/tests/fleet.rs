@@ -1,8 +1,8 @@
 //! Tests of sweeps, workers and requests of clients.
 
-use bonfire_domain::command::{Admission, SweepAction, TrialAction};
+use bonfire_domain::command::{SweepAction, TrialAction};
 use bonfire_proto::client::ClientError;
-use bonfire_proto::wire::{ControlSweep, ControlTrial, SetAdmission};
+use bonfire_proto::wire::{Admit, ControlSweep, ControlTrial, SetAdmission};
 
 use super::*;
 
@@ -174,7 +174,9 @@ async fn invalid_requests_have_different_exit_codes() {
     );
     let admit = SetAdmission {
         worker: "nobody".into(),
-        admission: Admission::Draining,
+        gpu: None,
+        admit: Admit::Drain,
+        reason: String::new(),
     };
     assert_eq!(code(coordinator.fleet.set_admission(admit).await), Err(3));
     for (path, expected) in [

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dataset::BlobRef;
 use crate::fault::AttemptEnd;
+use crate::hold::Closure;
 use crate::id::{AttemptId, Digest, LogIndex, SlotId, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::{WorkerEvent, WorkerInfo};
 use crate::origin::Origin;
@@ -262,6 +263,26 @@ pub enum Command {
     },
     /// No trial of a sweep runs, so the time until the next one starts does not count towards `search.limit.time`.
     StopClock { sweep: SweepId, at: WallMs },
+    /// Closes or drains a worker or a GPU, also one that is away. Replaces its earlier closure.
+    Close(Closure),
+    /// Ends the closure or quarantine of a worker or a GPU. The GPUs of a worker keep closures of their own.
+    Reopen {
+        worker: WorkerId,
+        device: Option<String>,
+    },
+    /// A worker that was started again takes over the closures of its earlier process.
+    KeepClosed {
+        from: WorkerId,
+        to: WorkerId,
+        name: String,
+    },
+    /// The failure of this attempt does not count against `retry.attempts`. Comes before its end, or when a later attempt has run well.
+    Excuse { id: AttemptId, reason: String },
+    /// A lost worker is back, and still runs these members, which are a whole attempt. Refused if the trial has started again.
+    ResumeAttempt {
+        members: Vec<(AttemptId, Place)>,
+        at: WallMs,
+    },
 }
 
 /// A trial that has the parameters of another one, and a new seed.
@@ -283,13 +304,13 @@ pub enum ClientReport {
     Failed { reason: String },
 }
 
-/// Whether a worker gets new work.
+/// Whether the process of a worker gets new work. What users decide is a [`Closure`], except in earlier logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Admission {
     Open,
     /// Finishes or saves what it runs, and gets nothing new.
     Draining,
-    /// Executors of three different trials crashed on it within ten minutes.
+    /// Until it is resumed. The quarantines that the leader decides are not in the log.
     Quarantined {
         reason: String,
     },

@@ -80,7 +80,12 @@ pub enum Effect {
         worker: WorkerId,
         name: String,
     },
-    /// Executors of three different trials crashed on the worker: give it no new work.
+    /// A user wants the worker or this GPU to get trials again.
+    Reopened {
+        worker: WorkerId,
+        device: Option<String>,
+    },
+    /// Executors of three different trials crashed on the worker.
     Suspect {
         worker: WorkerId,
         reason: String,

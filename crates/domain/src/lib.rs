@@ -13,6 +13,7 @@ pub mod confirm;
 pub mod deployment;
 pub mod effect;
 pub mod fault;
+pub mod hold;
 pub mod importance;
 pub mod invariant;
 pub mod job;

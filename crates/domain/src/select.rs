@@ -283,6 +283,14 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
     }
 }
 
+/// Whether a text such as `1` or `cuda:1` means this device.
+pub fn names_gpu(text: &str, device: &str) -> bool {
+    device == text
+        || device
+            .split_once(':')
+            .is_some_and(|(_, number)| number == text)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]

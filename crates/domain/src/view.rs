@@ -7,6 +7,7 @@ mod datasets;
 mod external;
 mod fleet;
 mod hidden;
+mod holds;
 mod loading;
 mod objective;
 mod outline;
@@ -38,8 +39,12 @@ pub use attempts::AttemptDocument;
 pub use confirmation::{CandidateDocument, ConfirmationDocument};
 pub use datasets::{DatasetDocument, TreeDocument, dataset, datasets};
 pub use external::{AskDocument, TellDocument, ask_document};
-pub use fleet::{FleetDocument, NodeDocument, WorkerDocument, away_workers, lost_workers, workers};
+pub use fleet::{
+    FleetDocument, NodeDocument, WorkerDocument, away_workers, closed_workers, lost_workers,
+    workers,
+};
 pub use hidden::{hide_env, hide_env_of_model, without_env};
+pub use holds::{HoldDocument, HoldKey, UnsavedDocument, notable_holds};
 pub use loading::LoadingDocument;
 pub use objective::ObjectiveDocument;
 pub use outline::SpecOutline;
@@ -447,7 +452,7 @@ pub fn trial(cluster: &Cluster, id: TrialId) -> Option<TrialDocument> {
         row: trial_row(sweep, &trial),
         exact: trial.exact,
         env_hidden: false,
-        attempt_history: attempts::attempts(&trial),
+        attempt_history: attempts::attempts(sweep, &trial),
         checkpoints: checkpoints(sweep, &trial),
         spec: spec.map_or(serde_json::Value::Null, |mut spec| {
             spec.tracking.notify.url = crate::spec::hidden_address(&spec.tracking.notify.url);

@@ -153,6 +153,7 @@ impl TableFleet {
         let config = LeaderConfig {
             // Heartbeats are not simulated: a worker is alive as long as its stream is open.
             silent_ms_max: u64::MAX,
+            blames_machines: false,
             ..LeaderConfig::default()
         };
         let cluster = Cluster::new();

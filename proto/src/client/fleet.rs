@@ -218,7 +218,7 @@ impl Fleet {
             .name)
     }
 
-    /// Opens, drains or quarantines a worker, and returns its name.
+    /// Opens, closes or drains a worker or one of its GPUs, and returns the name of the worker.
     pub async fn set_admission(&self, request: SetAdmission) -> Result<String, ClientError> {
         Ok(self
             .call(self.control().admit(with_timeout(request.into())))

@@ -2,7 +2,7 @@
 
 use bonfire_domain::Digest;
 use bonfire_domain::cluster::ARTIFACT_NAME_BYTES_MAX;
-use bonfire_domain::command::{Admission, SweepAction, TrialAction};
+use bonfire_domain::command::{SweepAction, TrialAction};
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::origin::{GitRevision, Origin};
 use bonfire_domain::search::Assignment;
@@ -78,11 +78,21 @@ pub struct DeleteCheckpoint {
     pub step: u64,
 }
 
-/// Opens, drains or quarantines a worker.
+/// Sets whether a worker or one of its GPUs gets new trials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetAdmission {
     pub worker: String,
-    pub admission: Admission,
+    pub gpu: Option<String>,
+    pub admit: Admit,
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admit {
+    Open,
+    Close,
+    Drain,
+    Quarantine,
 }
 
 /// A JSON document.
@@ -320,15 +330,17 @@ impl TryFrom<pb::DeleteCheckpointRequest> for DeleteCheckpoint {
 impl From<SetAdmission> for pb::AdmitRequest {
     fn from(a: SetAdmission) -> pb::AdmitRequest {
         use pb::admit_request::Admission as Wire;
-        let (admission, reason) = match a.admission {
-            Admission::Open => (Wire::Open, String::new()),
-            Admission::Draining => (Wire::Draining, String::new()),
-            Admission::Quarantined { reason } => (Wire::Quarantined, reason),
+        let admission = match a.admit {
+            Admit::Open => Wire::Open,
+            Admit::Close => Wire::Closed,
+            Admit::Drain => Wire::Draining,
+            Admit::Quarantine => Wire::Quarantined,
         };
         pb::AdmitRequest {
             worker: a.worker,
             admission: admission as i32,
-            reason,
+            reason: a.reason,
+            gpu: a.gpu,
         }
     }
 }
@@ -337,17 +349,22 @@ impl TryFrom<pb::AdmitRequest> for SetAdmission {
     type Error = WireError;
     fn try_from(m: pb::AdmitRequest) -> Result<SetAdmission, WireError> {
         use pb::admit_request::Admission as Wire;
-        let admission = match m.admission() {
-            Wire::Open => Admission::Open,
-            Wire::Draining => Admission::Draining,
-            Wire::Quarantined => Admission::Quarantined {
-                reason: text("reason", m.reason, DETAIL_BYTES_MAX)?,
-            },
+        let (admit, reason_bytes_max) = match m.admission() {
+            Wire::Open => (Admit::Open, DETAIL_BYTES_MAX),
+            Wire::Closed => (Admit::Close, super::LABEL_BYTES_MAX),
+            Wire::Draining => (Admit::Drain, super::LABEL_BYTES_MAX),
+            Wire::Quarantined if m.gpu.is_some() => {
+                return Err(WireError::new("gpu", "a GPU can only be closed or drained"));
+            }
+            Wire::Quarantined => (Admit::Quarantine, DETAIL_BYTES_MAX),
             Wire::Unspecified => return Err(WireError::missing("admission")),
         };
+        let gpu = |gpu| non_empty_text("gpu", gpu, SELECTOR_BYTES_MAX);
         Ok(SetAdmission {
             worker: non_empty_text("worker", m.worker, SELECTOR_BYTES_MAX)?,
-            admission,
+            gpu: m.gpu.map(gpu).transpose()?,
+            admit,
+            reason: text("reason", m.reason, reason_bytes_max)?,
         })
     }
 }

@@ -17,7 +17,7 @@ mod trouble;
 pub use ask::{Ask, INTERMEDIATE_AT_MAX, Tell};
 pub use change::{Action, Change, Changed};
 pub use control::{
-    AddArtifact, AddDataset, ControlSweep, ControlTrial, DeleteCheckpoint, Document, Fork,
+    AddArtifact, AddDataset, Admit, ControlSweep, ControlTrial, DeleteCheckpoint, Document, Fork,
     PATH_BYTES_MAX, SELECTOR_BYTES_MAX, SetAdmission, Submit,
 };
 pub use report::{Ack, REPORT_BYTES_MAX};

@@ -113,35 +113,21 @@ impl Foreground {
         }
     }
 
-    /// Returns an error if all local workers are quarantined, or the pools of this command bring no workers for a sweep.
+    /// Returns an error if the pools of this command bring no workers for a sweep.
     ///
     /// # Errors
     /// The reason.
     pub(super) async fn check_workers(&self, sweep: &str) -> Result<(), Error> {
-        if self.workers.is_none() {
+        if self.workers.is_none() || self.pools.is_none() {
             return Ok(());
         }
         let fleet: FleetDocument = documents::get(&self.link.fleet, documents::FLEET).await?;
-        if self.pools.is_some() {
-            return check_pools(&fleet.pools, |pool| match pool.unsuitable.get(sweep) {
-                Some(reason) => Some(reason.clone()),
-                // A cluster that refuses further jobs may take some when these have ended.
-                None if pool.state == "paused" && pool.jobs.is_empty() => pool.reason.clone(),
-                None => None,
-            });
-        }
-        if fleet.workers.iter().any(|w| w.state != "quarantined") {
-            return Ok(());
-        }
-        let first = fleet.workers.first();
-        let Some(reason) = first.and_then(|worker| worker.reason.as_ref()) else {
-            return Ok(());
-        };
-        let text = format!("all local workers are quarantined: {reason}");
-        Err(Error::failed(text).hint(format!(
-            "see bonfire trial list last{0} and bonfire trial why TRIAL{0}; bonfire sweep resume last{0} tries again",
-            self.link.flags()
-        )))
+        check_pools(&fleet.pools, |pool| match pool.unsuitable.get(sweep) {
+            Some(reason) => Some(reason.clone()),
+            // A cluster that refuses further jobs may take some when these have ended.
+            None if pool.state == "paused" && pool.jobs.is_empty() => pool.reason.clone(),
+            None => None,
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use crate::access::caller::{CALLER, current};
 use crate::api::context::Context;
 use crate::api::documents::{self, DocumentError, Pieces};
-use crate::api::{asks, changes, commands};
+use crate::api::{asks, changes, closures, commands};
 
 /// Minimum time between two versions of a watched document.
 const WATCH_PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -154,7 +154,7 @@ impl Control for ControlService {
     ) -> Result<Response<pb::Named>, Status> {
         let request = request.into_inner().try_into()?;
         Ok(name_response(
-            commands::set_admission(&self.context, request).await?,
+            closures::set_admission(&self.context, request).await?,
         ))
     }
 

@@ -106,6 +106,26 @@ function deploymentCard({ name, model, spec, replicas }) {
   );
 }
 
+const allWorkers = (fleet) => [...fleet.workers, ...fleet.lost, ...fleet.closed];
+
+/** Which part of a worker is set aside, by or for whom, until when, and why. */
+function holdText({ device, by, sweep, until, reason }) {
+  const end = until && `until ${new Date(until).toLocaleTimeString()}`;
+  const scope = [device, by && `by ${by}`, sweep && `for ${sweep}`, end].filter(Boolean).join(" ");
+  return [scope, reason].filter(Boolean).join(": ");
+}
+
+function workerProblems({ worker: subject, state, reason, set_aside: holds }) {
+  const isOwn = ["lost", "unreachable", "disk-full"].includes(state);
+  const unplanned = holds.filter((hold) => !["draining", "closed", "checking"].includes(hold.state));
+  return [isOwn && { state, subject, text: reason }, ...unplanned.map((hold) => ({ state: hold.state, subject, text: holdText(hold) }))];
+}
+
+function workerReasons({ reason, set_aside: holds }) {
+  const lines = holds.map((hold) => h("div", {}, badge(hold.state), " ", holdText(hold)));
+  return [holds.every((hold) => hold.reason !== reason) && reason, ...lines];
+}
+
 /** What needs attention: [{ state, subject, text }]. */
 function problems({ sweeps, fleet, failedRuns, deployments }, drifts) {
   const isRecent = (sweep) => sweep.state === "running" || Date.now() - new Date(sweep.started) - sweep.seconds * 1000 < DAY_MS;
@@ -125,9 +145,7 @@ function problems({ sweeps, fleet, failedRuns, deployments }, drifts) {
   const older = failedRuns.total - failedRuns.runs.length;
   return [
     ...fleet.notices.map((text) => ({ state: "waiting", subject: "Fleet", text })),
-    ...[...fleet.workers, ...fleet.lost].map(
-      (one) => !["ready", "draining"].includes(one.state) && { state: one.state, subject: one.worker, text: one.reason },
-    ),
+    ...allWorkers(fleet).flatMap(workerProblems),
     ...deployments.flatMap(ofDeployment),
     ...sweeps.filter(isRecent).flatMap(ofSweep),
     ...failedRuns.runs.map((run) => ({ state: "failed", subject: link(run.href, run.name), text: when(run.ended ?? run.started) })),
@@ -197,7 +215,7 @@ const WORKER_COLUMNS = [
         .map((pair) => pair.join("="))
         .join(", "),
   },
-  { name: "Reason", class: "prose", get: (worker) => worker.reason },
+  { name: "Reason", class: "prose", get: (worker) => worker.reason ?? worker.set_aside[0]?.state, show: workerReasons },
 ];
 
 export function overviewPage() {
@@ -262,7 +280,7 @@ export function overviewPage() {
       found.length > 0 && problemsCard(found),
       (ended || sweeps.length === 0) && card("Recent sweeps", ended || noSweeps(), link("/sweeps", "All sweeps")),
       runsCard(newest, experiments, sweeps),
-      card("Workers", table("Workers", WORKER_COLUMNS, [...fleet.workers, ...fleet.lost], { none, size: 20 })),
+      card("Workers", table("Workers", WORKER_COLUMNS, allWorkers(fleet), { none, size: 20 })),
     ];
   }
 

@@ -43,8 +43,8 @@ export const problem = (text) => text && h("p", { class: "problem", role: "alert
 const TONES = {
   busy: ["running"],
   good: ["completed", "finished", "ready", "stable", "promoted", "serving"],
-  warn: ["paused", "draining", "waiting", "shifting", "full", "busy"],
-  bad: ["failed", "lost", "unreachable", "quarantined", "disk-full", "diverged", "changed", "rolled back"],
+  warn: ["paused", "draining", "closed", "checking", "occupied", "avoided", "away", "waiting", "shifting", "full", "busy"],
+  bad: ["failed", "lost", "unreachable", "quarantined", "unhealthy", "no-driver", "disk-full", "diverged", "changed", "rolled back"],
 };
 
 /** A state, as a word in a colour. */

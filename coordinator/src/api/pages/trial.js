@@ -36,10 +36,11 @@ const CHECKPOINT_COLUMNS = [
 const ATTEMPT_COLUMNS = [
   { name: "Attempt", get: (one) => one.attempt },
   { name: "Worker", get: (one) => one.worker },
+  { name: "GPUs", get: (one) => one.gpus?.map((gpu) => (gpu.worker === one.worker ? gpu.device : `${gpu.worker} ${gpu.device}`)).join(", ") },
   { name: "From step", get: (one) => one.from_step },
   { name: "Started", get: (one) => one.started, show: (one) => when(one.started) },
   { name: "Ended", get: (one) => one.ended, show: (one) => when(one.ended) },
-  { name: "Reason", class: "prose", get: (one) => one.end },
+  { name: "Reason", class: "prose", get: (one) => (one.not_counted ? `${one.end} (not counted: ${one.not_counted})` : one.end) },
 ];
 
 function logCard(lines) {

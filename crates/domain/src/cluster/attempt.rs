@@ -29,6 +29,7 @@ impl Cluster {
         let first = places.first().ok_or(Refusal::NoSuchWorker)?.first();
         for place in places {
             self.check_free(id, place, places)?;
+            self.check_open(place)?;
         }
         self.check_slots_fit(id.sweep, places)?;
         let worker = self.fleet.workers.get(&first.worker);
@@ -81,6 +82,9 @@ impl Cluster {
         sweep.running_since.get_or_insert(at); // after `Command::StopClock`
         sweep.kept.notes.remove(&id.number);
         let id = AttemptId { trial: id, attempt };
+        for place in places {
+            self.note_gpus(id, place);
+        }
         let members = (0..).zip(places);
         let start = |(member, place): (u16, &Place)| self.fleet.occupy(place, id.of_member(member));
         Ok(members.map(start).collect())
@@ -121,6 +125,7 @@ impl Cluster {
         let rungs = sweep.scheduler.rungs();
         let has_population = sweep.scheduler.kind().population().is_some();
         let is_program = sweep.spec.program.is_some();
+        let is_excused = sweep.is_excused(id.number, attempt);
         let Ok(trial) = sweep.live_mut(id.number) else {
             return vec![];
         };
@@ -174,12 +179,12 @@ impl Cluster {
                         true => TrialState::Failed,
                         false => state_after_failure(trial, trial.lost > retry.lost),
                     }
-                } else if failure.fault().retry == Retry::Never {
+                } else if failure.fault().retry == Retry::Never && !is_excused {
                     trial.reason = Some(end.to_string().into());
                     TrialState::Failed
                 } else {
                     trial.reason = Some(end.to_string().into());
-                    let no_retry_left = if failure.fault().blame == Blame::Infra {
+                    let no_retry_left = if failure.fault().blame == Blame::Infra || is_excused {
                         trial.lost += 1;
                         trial.lost > retry.lost
                     } else {

@@ -9,7 +9,9 @@ use super::{Cluster, Outcome};
 use crate::command::Admission;
 use crate::effect::{Effect, Refusal};
 use crate::fault::{AttemptEnd, LostCause};
+use crate::hold::Closure;
 use crate::id::{AttemptId, Slot, SlotId, TrialId, WallMs, WorkerId};
+use crate::job::JOB_LABEL;
 use crate::order::{Order, WorkerInfo};
 use crate::placement::Place;
 
@@ -64,6 +66,9 @@ pub struct Fleet {
     /// Snapshots store it in a section.
     #[serde(skip)]
     pub(super) gpu_use: super::gpu_use::GpuUse,
+    /// Stored in the same way.
+    #[serde(skip)]
+    pub(super) closures: Vec<Closure>,
 }
 
 impl Fleet {
@@ -162,6 +167,10 @@ impl Cluster {
             .ok_or(Refusal::NoSuchWorker)?;
         let name = state.info.name.clone();
         let attempts: Vec<(Slot, AttemptId)> = state.attempts().collect();
+        // A job does not come back.
+        if state.info.labels.contains_key(JOB_LABEL) {
+            self.fleet.closures.retain(|one| one.worker != worker);
+        }
         let mut effects = Vec::new();
         for (_, id) in attempts {
             effects.extend(self.end_member(worker, id, AttemptEnd::Lost(cause), at));
@@ -184,20 +193,26 @@ impl Cluster {
         let mut effects = vec![Effect::WorkerChanged { worker }];
         if state.admission == Admission::Draining {
             let attempts: Vec<(Slot, AttemptId)> = state.attempts().collect();
-            for (slot, id) in attempts {
-                let members = self.fleet.members(id).into_iter();
-                let others = members.filter(|(_, slot)| slot.worker != worker).count();
-                let slot = SlotId { worker, slot };
-                match self.can_continue_with(others, id.trial, &AttemptEnd::Yielded) {
-                    // The attempt continues without this member.
-                    true => effects.push(Effect::Order {
-                        worker,
-                        order: Order::Stop { id, save: true },
-                    }),
-                    false => effects.extend(self.yield_slot(id.trial, slot)),
-                }
-            }
+            effects.extend(self.evict(worker, &attempts));
         }
         Ok(effects)
+    }
+
+    /// Tells these members to save and leave their worker.
+    pub(super) fn evict(&mut self, worker: WorkerId, leaving: &[(Slot, AttemptId)]) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        for &(slot, id) in leaving {
+            let members = self.fleet.members(id).into_iter();
+            let others = members.filter(|(id, _)| leaving.iter().all(|(_, other)| other != id));
+            match self.can_continue_with(others.count(), id.trial, &AttemptEnd::Yielded) {
+                // The attempt continues without this member.
+                true => effects.push(Effect::Order {
+                    worker,
+                    order: Order::Stop { id, save: true },
+                }),
+                false => effects.extend(self.yield_slot(id.trial, SlotId { worker, slot })),
+            }
+        }
+        effects
     }
 }

@@ -71,6 +71,7 @@ pub(super) fn workers_of(command: &Command) -> Option<(Vec<WorkerId>, WallMs)> {
         Command::StartScattered { places, at, .. } => {
             (places.iter().map(|place| place.worker).collect(), *at)
         }
+        Command::ResumeAttempt { members, at } => (vec![members.first()?.1.worker], *at),
         Command::Report { worker, at, .. }
         | Command::Lose { worker, at }
         | Command::EndJob { worker, at } => (vec![*worker], *at),

@@ -64,6 +64,7 @@ impl Cluster {
         let workers = self.fleet.worker_names(slots);
         let place = self.adjacent_place(id.trial, slot);
         self.check_free(id.trial, &place, &[])?;
+        self.check_open(&place)?;
         let sweep = self.sweep_mut(id.trial.sweep)?;
         let workers_max = sweep.spec.resources.workers;
         let is_running = sweep.state == SweepState::Running;
@@ -83,6 +84,7 @@ impl Cluster {
         }
         record.attempt = record.attempt.of_member(number);
         record.worker = workers;
+        self.note_gpus(id, &place);
         Ok(vec![self.fleet.occupy(&place, id.of_member(number))])
     }
 

@@ -7,8 +7,10 @@
 mod acts;
 mod artifacts;
 mod attempt;
+mod attempt_notes;
 mod blobs;
 mod canonical;
+mod closures;
 mod confirm;
 mod control;
 mod dataset_use;
@@ -39,6 +41,7 @@ mod report;
 mod resources;
 mod restore;
 mod retry;
+mod returned;
 mod servers;
 mod snapshot;
 mod source;
@@ -54,6 +57,7 @@ use serde::{Deserialize, Serialize};
 
 pub use acts::{Act, act_of};
 pub use artifacts::{ARTIFACT_NAME_BYTES_MAX, ARTIFACTS_MAX, Artifact, check_artifact_name};
+pub use attempt_notes::{AttemptGpu, AttemptNote};
 pub use blobs::Blobs;
 pub use edit::{PlannedEdit, plan_edit};
 pub use external::INTERMEDIATE_VALUES_MAX;
@@ -126,6 +130,17 @@ impl Cluster {
             Command::Admit {
                 worker, admission, ..
             } => self.admit(worker, admission),
+            Command::Close(closure) => Ok(self.close(closure)),
+            Command::Reopen { worker, device } => self.reopen_worker(worker, device),
+            Command::KeepClosed { from, to, name } => {
+                self.keep_closed(from, to, &name);
+                Ok(vec![])
+            }
+            Command::Excuse { id, reason } => {
+                self.excuse(id, reason);
+                Ok(vec![])
+            }
+            Command::ResumeAttempt { members, at } => self.resume_attempt(&members, at),
             Command::CreateSweep {
                 request,
                 name,

@@ -39,6 +39,10 @@ const GPU_USE: u16 = 18;
 const DATASET_OWNERS: u16 = 19;
 /// Tag of the section with the times at which datasets were updated.
 const DATASET_TIMES: u16 = 20;
+/// Tag of the section with the workers and GPUs that users have closed.
+const CLOSURES: u16 = 21;
+/// Tag of the section with the GPUs of attempts, and the failures that do not count.
+const ATTEMPT_NOTES: u16 = 22;
 /// The last format without sections.
 const WITH_STEERING: u16 = 8;
 /// The format without edits, interruptions and repeats. It is written while there are none, so that the last release can read the snapshot.
@@ -108,6 +112,8 @@ impl Cluster {
         ));
         let updated = Vec::from_iter(&self.library.updated);
         newer.extend(section(DATASET_TIMES, &updated));
+        newer.extend(section(CLOSURES, self.closures()));
+        newer.extend(section(ATTEMPT_NOTES, &self.attempt_notes()));
         let gpu_use = Some(&self.fleet.gpu_use).filter(|used| **used != GpuUse::default());
         newer.extend(gpu_use.map(|used| (GPU_USE, postcard::to_stdvec(used).unwrap_or_default())));
         let format = if !kept.is_empty() || !newer.is_empty() {
@@ -188,6 +194,8 @@ impl Cluster {
                     OWNERS => cluster.set_owners(decode_whole(bytes)?),
                     DATASET_OWNERS => cluster.library.owners = decode_whole(bytes)?,
                     DATASET_TIMES => cluster.library.updated = decode_whole(bytes)?,
+                    CLOSURES => cluster.fleet.closures = decode_whole(bytes)?,
+                    ATTEMPT_NOTES => cluster.set_attempt_notes(decode_whole(bytes)?),
                     GPU_USE => cluster.fleet.gpu_use = decode_whole(bytes)?,
                     tag => return Err(SnapshotError::Section { tag }),
                 }

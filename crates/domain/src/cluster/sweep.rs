@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bonfire_search::{Scheduler, SchedulerKind};
 use serde::{Deserialize, Serialize};
 
+use super::attempt_notes::AttemptNotes;
 use super::findings::Findings;
 use super::history::{History, PACKED_TRIALS, PackedTrials};
 use super::kept::Kept;
@@ -125,6 +126,9 @@ pub struct Sweep {
     /// Trials whose checkpoints `checkpoint.keep.trials` has deleted. Stored in the same way.
     #[serde(skip)]
     pub(crate) outranked: BTreeSet<u32>,
+    /// Stored in the same way.
+    #[serde(skip)]
+    pub(crate) attempt_notes: AttemptNotes,
     /// See `owners.rs`.
     #[serde(skip)]
     pub(crate) owner: Option<Arc<str>>,
@@ -417,6 +421,7 @@ impl Cluster {
             steering: Steering::default(),
             kept: Kept::default(),
             outranked: BTreeSet::new(),
+            attempt_notes: AttemptNotes::new(),
             owner: None,
         };
         self.sweeps.insert(sweep, self.applied);

@@ -41,6 +41,7 @@ fn of_sweep(sweep: &Sweep) -> Vec<Digest> {
         live: _, packed: _, // `trials` reads these
         findings: _,
         outranked: _,
+        attempt_notes: _,
         owner: _,
         id: _, name: _, request: _, spec_text: _, dataset: _, state: _, reason: _, started: _, ended: _, running_since: _, ran_ms: _,
         next: _, sampled: _, exhausted: _, best: _, scheduler: _, counts: _, waiting: _, running: _, requests: _, last_event: _,

@@ -41,7 +41,10 @@ impl Leader {
                 }
             }
         }
-        let load = self.load(cluster);
+        let mut load = self.load(cluster);
+        for slot in self.slots_set_aside(cluster) {
+            load.block(slot);
+        }
         let lost = self.lost_workers(cluster);
         let lost = lost.filter_map(|lost| lost.info.labels.get(JOB_LABEL).cloned());
         Situation {

@@ -135,7 +135,7 @@ impl Leader {
                     cluster,
                     self.abilities(),
                     &sweep.spec,
-                    load,
+                    &self.load_with_holds(cluster, sweep, load),
                     *first,
                     reachable,
                 );
@@ -180,6 +180,7 @@ impl Leader {
             return None;
         }
         others.sort_by_key(|other| other.id);
+        let barred = self.barred_slots(cluster, sweep);
         for other in others {
             let members_min = usize::from(other.spec.resources.min_workers());
             for number in other.running() {
@@ -188,6 +189,7 @@ impl Leader {
                 let members = cluster.fleet().members(id);
                 let last = members
                     .iter()
+                    .filter(|(_, slot)| !barred.contains(slot))
                     .rfind(|(_, slot)| can_use(cluster, self.abilities(), &sweep.spec, *slot));
                 let Some((last, slot)) = last.filter(|_| members.len() > members_min) else {
                     continue;

@@ -33,6 +33,8 @@ pub struct Contact {
     pub is_job: bool,
     /// Whether another worker has started in its data directory since its last heartbeat.
     pub is_replaced: bool,
+    /// The earlier process whose closures it takes over when it joins.
+    pub predecessor: Option<WorkerId>,
 }
 
 impl Contact {
@@ -46,6 +48,7 @@ impl Contact {
             status: WorkerStatus::default(),
             is_job: false,
             is_replaced: false,
+            predecessor: None,
             disk_full_since: None,
         }
     }
@@ -83,6 +86,7 @@ impl Leader {
             status: status.clone(),
             is_job: info.labels.contains_key(JOB_LABEL),
             is_replaced: false,
+            predecessor: self.closed_predecessor(cluster, &info, status.replaces),
             disk_full_since: None,
         };
         self.contacts.insert(worker, contact);
@@ -98,7 +102,7 @@ impl Leader {
             }
         }
         if !has_joined {
-            actions.push(self.join(time, info, status.first_unacknowledged));
+            actions.push(self.join(time, cluster, info, status.first_unacknowledged));
         }
         actions.extend(self.heartbeat(time, cluster, worker, status));
         actions.extend(self.schedule(time, cluster));
@@ -111,7 +115,7 @@ impl Leader {
         time: Time,
         cluster: &Cluster,
         worker: WorkerId,
-        status: WorkerStatus,
+        mut status: WorkerStatus,
     ) -> Vec<Action> {
         let Some(contact) = self.contacts.get_mut(&worker) else {
             return vec![];
@@ -122,6 +126,7 @@ impl Leader {
         let since = contact.disk_full_since.unwrap_or(time.now);
         contact.disk_full_since = status.disk_full.then_some(since);
         let info = contact.info.clone();
+        self.health.record_heartbeat(time, worker, &status);
         let must_join = match cluster.worker(worker) {
             // It was declared lost.
             None => !status.leaving,
@@ -130,7 +135,12 @@ impl Leader {
         };
         let must_join = must_join && !self.is_changing(worker);
         if let Some(info) = info.filter(|_| must_join) {
-            return vec![self.join(time, info, status.first_unacknowledged)];
+            return vec![self.join(time, cluster, info, status.first_unacknowledged)];
+        }
+        match cluster.worker(worker) {
+            None if !status.leaving => self.hide_resumable(cluster, worker, &mut status),
+            Some(_) if !self.is_changing(worker) => drop(self.stranded.remove(&worker)),
+            _ => {}
         }
         let mut actions = orders::reconcile(cluster, worker, &status);
         if let Some(state) = cluster.worker(worker) {
@@ -157,14 +167,21 @@ impl Leader {
         self.propose(commands, pending)
     }
 
-    fn join(&mut self, time: Time, info: WorkerInfo, first_unacknowledged: u64) -> Action {
-        let worker = info.worker;
-        let command = Command::Join {
+    fn join(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        info: WorkerInfo,
+        first_unacknowledged: u64,
+    ) -> Action {
+        let (worker, mut commands) = (info.worker, self.give_back(time, cluster, &info));
+        let join = Command::Join {
             info,
             first_unacknowledged,
             at: time.wall,
         };
-        self.change_worker(worker, vec![command])
+        commands.insert(0, join);
+        self.change_worker(worker, commands)
     }
 
     /// Drains a worker that wants to leave, and lets it exit when it has no attempts left.
@@ -248,6 +265,7 @@ impl Leader {
             if is_silent && !self.is_changing(id) {
                 if !is_replaced {
                     self.record_loss(time, worker, loss);
+                    self.record_stranded(time, cluster, worker);
                 }
                 actions.push(self.remove(time, cluster, id));
             }
@@ -318,6 +336,9 @@ impl Leader {
         let mut commands = Vec::with_capacity(events.len());
         let is_ending_job = |contact: &Contact| contact.is_job && contact.status.leaving;
         for (sequence, mut event) in events {
+            // `check_progress` may turn such an end into a failure, which says nothing about the machine.
+            let has_yielded =
+                matches!(&event, WorkerEvent::Ended { end, .. } if *end == AttemptEnd::Yielded);
             self.check_progress(time, cluster, worker, &mut event);
             if let WorkerEvent::Ended {
                 end: AttemptEnd::Lost(cause),
@@ -341,6 +362,9 @@ impl Leader {
             keep_earlier_files(cluster, &mut event);
             if let WorkerEvent::Ended { id, end } = &mut event {
                 commands.extend(judge_member_end(cluster, *id, end, time.wall));
+                if !has_yielded {
+                    commands.extend(self.judge_end(time, cluster, (worker, *id), end));
+                }
             }
             commands.push(Command::Report {
                 worker,

@@ -104,5 +104,7 @@ impl Leader {
             .retain(|lost| time.now.since(lost.since) < REMEMBERED_MS);
         self.away
             .retain(|(_, since)| time.now.since(*since) < AWAY_MS);
+        self.stranded
+            .retain(|_, all| all.iter().any(|one| time.now.since(one.since) < AWAY_MS));
     }
 }

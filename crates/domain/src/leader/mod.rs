@@ -5,6 +5,7 @@
 
 mod agenda;
 mod asks;
+mod blame;
 mod demand;
 mod deployments;
 mod disks;
@@ -13,8 +14,10 @@ mod files;
 mod fill;
 mod finish;
 mod groups;
+mod holds;
 mod input;
 mod job_time;
+mod judge;
 mod line;
 mod liveness;
 mod loading;
@@ -23,6 +26,7 @@ mod member_ends;
 mod orders;
 mod place;
 mod preempt;
+mod returns;
 mod room;
 mod round;
 mod servers;
@@ -35,12 +39,13 @@ mod why;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use deployments::Review;
+pub use holds::holds;
 pub use input::{Action, Answer, Input, Time};
 pub use liveness::Contact;
 pub use lost::{Loss, LostWorker};
 
 use crate::cluster::{Cluster, Sweep};
-use crate::command::{Admission, Command};
+use crate::command::Command;
 use crate::effect::Effect;
 use crate::id::{AttemptId, Digest, Now, SlotId, SweepId, TrialId, WorkerId};
 use crate::order::WorkerInfo;
@@ -74,6 +79,8 @@ pub struct LeaderConfig {
     pub interrupts: bool,
     /// A job that runs for less is short. Not 0. The other times of the order and of reservations are multiples of it.
     pub short_ms: u64,
+    /// A trial that fails early may be tried on another machine. False where machines cannot be the cause.
+    pub blames_machines: bool,
 }
 
 impl Default for LeaderConfig {
@@ -91,6 +98,7 @@ impl Default for LeaderConfig {
             outages_move_deadlines: true,
             interrupts: false,
             short_ms: 1_800_000,
+            blames_machines: true,
         }
     }
 }
@@ -142,6 +150,9 @@ pub struct Leader {
     lost: VecDeque<LostWorker>,
     /// Workers that were lost or have left, and since when, oldest first.
     away: VecDeque<(WorkerInfo, Now)>,
+    /// The attempts that lost workers may still run.
+    stranded: BTreeMap<WorkerId, Vec<returns::Stranded>>,
+    health: judge::Health,
     /// Sweeps whose sampler was asked for trials, until these are created.
     suggesting: BTreeSet<SweepId>,
     /// Open sweeps that have had a turn, and whether their sampler uses results.
@@ -187,6 +198,8 @@ impl Leader {
             contacts: BTreeMap::new(),
             lost: VecDeque::new(),
             away: VecDeque::new(),
+            stranded: BTreeMap::new(),
+            health: judge::Health::default(),
             suggesting: BTreeSet::new(),
             uses_results: BTreeMap::new(),
             agenda: Agenda::new(config),
@@ -227,6 +240,7 @@ impl Leader {
             Input::Tick => {
                 let mut actions = self.remove_silent_workers(time, cluster);
                 self.forget_old_losses(time);
+                actions.extend(self.review_health(time, cluster));
                 actions.extend(self.stop_overdue_sweeps(time, cluster));
                 actions.extend(self.condemn_garbage(cluster));
                 if !self.unreported.is_empty() {
@@ -367,6 +381,7 @@ impl Leader {
             }
             Effect::TrialEnded { trial } => {
                 self.agenda.usage.record_end(cluster, trial);
+                self.health.record_trial_end(cluster, trial);
                 self.made_way.remove(&trial);
                 self.stalls.remove(&trial);
                 self.not_before.remove(&trial);
@@ -385,17 +400,15 @@ impl Leader {
                     .collect()
             }
             Effect::Suspect { worker, reason } => {
-                let admission = Admission::Quarantined { reason };
-                vec![self.propose(
-                    vec![Command::Admit {
-                        worker,
-                        admission,
-                        at: time.wall,
-                    }],
-                    Pending::default(),
-                )]
+                self.judge_crashes(time, cluster, worker, reason);
+                vec![]
+            }
+            Effect::Reopened { worker, device } => {
+                self.health.ledger.forgive(worker, device.as_deref());
+                vec![]
             }
             Effect::WorkerLost { worker, .. } => {
+                self.health.forget(worker);
                 // A connected worker joins again with its next heartbeat.
                 let is_disconnected = |c: &Contact| !c.connected;
                 if self.contacts.get(&worker).is_some_and(is_disconnected) {

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use super::{Action, Leader};
 use crate::ability::RAISED_LIMITS;
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, WorkerState};
-use crate::command::Admission;
 use crate::id::{AttemptId, SlotId, SweepId, WorkerId};
 use crate::order::{Member, Order, StartOrder, Uploading, WorkerStatus};
 use crate::spec::{AttemptLimits, Millis, hidden_address, with_notify_address};
@@ -118,7 +117,7 @@ pub(super) fn reconcile(cluster: &Cluster, worker: WorkerId, status: &WorkerStat
             if !status.attempts.contains(&id) {
                 actions.extend(start(cluster, SlotId { worker, slot }, id));
             }
-            let is_draining = state.admission == Admission::Draining;
+            let is_draining = cluster.is_drained(state, id);
             let save = match cluster.current(id) {
                 Some(_) if cluster.has_only_idle_members(id) => Some(false),
                 Some(trial) if trial.is_failing() => Some(false),

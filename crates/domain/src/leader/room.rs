@@ -100,7 +100,18 @@ impl Leader {
 
     /// Whether a trial of this sweep could start if all others ended. Servers do not end, and waiting for a full disk is useless.
     pub(super) fn can_ever_start(&self, cluster: &Cluster, sweep: &Sweep) -> bool {
+        self.can_start_without(cluster, sweep, &self.unusable_slots(cluster))
+    }
+
+    /// Like [`Leader::can_ever_start`], if just these slots are set aside.
+    pub(super) fn can_start_without(
+        &self,
+        cluster: &Cluster,
+        sweep: &Sweep,
+        barred: &[SlotId],
+    ) -> bool {
         let mut servers = Load::new();
+        barred.iter().for_each(|slot| servers.block(*slot));
         for (_, other, place) in cluster.workers().flat_map(|w| cluster.places_on(w)) {
             if is_server(&other.spec) {
                 servers.add(&other.spec, &place);
@@ -197,6 +208,7 @@ impl<'a> Round<'a> {
 
     fn has_idle_slot(&self, sweep: &Sweep, load: &Load) -> bool {
         let on_gpus = Account::of(sweep).on_gpus;
+        let load = self.leader.load_with_holds(self.cluster, sweep, load);
         self.cluster.workers().any(|state| {
             let mut slots = state.slots.keys().zip(&state.info.slots);
             slots.any(|(&slot, info)| {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 use super::agenda::Queue;
 use super::fill::{Fill, Need};
@@ -150,6 +151,8 @@ impl<'a> Round<'a> {
         let size = match turn {
             Turn::Served(size) => size,
             Turn::Passed => 0,
+            // The next sweep may use the slots that this one stays away from.
+            Turn::Blocked if self.leader.has_own_holds(id) => 0,
             Turn::Blocked => {
                 self.blocked.insert(queue);
                 return None;
@@ -252,7 +255,20 @@ impl<'a> Round<'a> {
         {
             let proposed = self.leader.pending.values().chain([&fill.pending]);
             let others = (history, &crowding(cluster, sweep, proposed));
-            let places = take_slots(cluster, spec, &self.load, &mut free, others);
+            let take = |free: &mut IntoIter<_>| take_slots(cluster, spec, &self.load, free, others);
+            let shunned = match self.peek(fill) {
+                Some(Need::Start(trial)) => self.leader.shunned(cluster, sweep, trial.number),
+                _ => None,
+            };
+            let places = match shunned {
+                Some(shunned) => shunned.choose(&mut free, take),
+                None => take(&mut free),
+            };
+            // What is left is not for this trial, but the next one may use it.
+            if places.is_none() && free.len() > 0 {
+                fill.skip();
+                continue;
+            }
             let Some((mut places, need)) = places.and_then(|on| Some((on, fill.take()?))) else {
                 break;
             };

@@ -71,6 +71,7 @@ impl Leader {
         if let Some(name) = self.awaited_worker(cluster, spec) {
             return Err(Skip::Away { name });
         }
+        let load = &*self.load_with_holds(cluster, sweep, load);
         // The time of a sweep would count while its first trial waits behind that of another sweep.
         let has_time_limit = spec.search.as_ref().is_some_and(|s| s.limit.time.is_some());
         let may_queue = self.may_queue(sweep) && !(has_time_limit && sweep.running().is_empty());

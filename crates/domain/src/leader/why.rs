@@ -44,7 +44,7 @@ impl Leader {
             if !self.agenda.is_queued(id) || !sweep.running().is_empty() || starting.contains(&id) {
                 return None;
             }
-            let reason = by_needs.entry((self.agenda.queue(id), keepers.get(&id)));
+            let reason = by_needs.entry((self.agenda.queue(id), self.if_special(&keepers, id)));
             let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
             Some((id, format!("waits: {}", reason.as_ref()?)))
         };
@@ -70,12 +70,18 @@ impl Leader {
         {
             let members = usize::from(sweep.spec.resources.min_workers());
             lines.serve(&next, size(&sweep.spec, members));
-            let reason = by_needs.entry((self.agenda.queue(sweep.id), keepers.get(&sweep.id)));
+            let special = self.if_special(&keepers, sweep.id);
+            let reason = by_needs.entry((self.agenda.queue(sweep.id), special));
             let reason = reason.or_insert_with(|| self.why_no_slot(cluster, sweep, &load));
             let reason = reason.as_deref().unwrap_or(STARTS_SOON);
             queue.push((sweep.id, reason.to_owned()));
         }
         queue
+    }
+
+    /// The sweep, if its reason to wait may differ from that of the others in its queue.
+    fn if_special(&self, keepers: &BTreeSet<SweepId>, id: SweepId) -> Option<SweepId> {
+        (keepers.contains(&id) || self.has_own_holds(id)).then_some(id)
     }
 
     /// The idle slots that are kept, each with the sweep that waits for it.
@@ -113,24 +119,36 @@ impl Leader {
                 self.why_disk_full(cluster, worker.id())
             })
         };
+        let shunned = self.why_shunned(cluster, sweep);
+        let mut set_aside = self.why_set_aside(cluster, sweep);
+        let is_shut_out = || {
+            !self.can_start_without(cluster, sweep, &self.barred_slots(cluster, sweep))
+                && self.can_start_without(cluster, sweep, &[])
+        };
         let reason = match self.free_slots(cluster, sweep, load) {
-            Ok(free) => return self.why_kept(cluster, sweep, load, &free),
+            Ok(free) => return self.why_kept(cluster, sweep, load, &free).or(shunned),
+            Err(Skip::AllBusy { .. } | Skip::TooFew { .. })
+                if set_aside.is_some() && is_shut_out() =>
+            {
+                let holds = set_aside.take().unwrap_or_default();
+                format!("what it needs is set aside: {holds}")
+            }
             Err(Skip::AllBusy {
                 what: Busy::Slots { .. },
             }) if slots > 1 => {
                 format!("it needs {slots} slots of one worker, and some are busy; {WHEN_BUSY}")
             }
             Err(skip @ Skip::AllBusy { .. }) => format!("{skip}; {WHEN_BUSY}"),
-            Err(skip @ (Skip::TooFew { .. } | Skip::AllDraining | Skip::AllQuarantined { .. })) => {
+            Err(skip @ Skip::TooFew { .. }) => skip.to_string(),
+            Err(skip @ (Skip::AllDraining | Skip::AllQuarantined { .. })) => {
+                set_aside = None;
                 skip.to_string()
             }
             // These say that no worker fits, which is not true of one with a full disk.
             Err(skip) => return Some(full_disk().unwrap_or_else(|| skip.to_string())),
         };
-        Some(match full_disk() {
-            Some(full_disk) => format!("{reason}; {full_disk}"),
-            None => reason,
-        })
+        let parts = [shunned, Some(reason), set_aside, full_disk()];
+        Some(Vec::from_iter(parts.into_iter().flatten()).join("; "))
     }
 
     /// Names the sweep for which the free slots are kept, unless enough are left.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::time_text;
-use crate::cluster::Trial;
+use crate::cluster::{AttemptGpu, Sweep, Trial};
 use crate::fault::{AttemptEnd, SAVED_NOTHING};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -15,10 +15,30 @@ pub struct AttemptDocument {
     pub started: String,
     pub ended: Option<String>,
     pub end: Option<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gpus: Vec<AttemptGpu>,
+    /// Why its failure does not count against `retry.attempts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_counted: Option<String>,
+}
+
+impl AttemptDocument {
+    /// Its worker, with the GPUs that it had there, such as `node7 (cuda:0, cuda:1)`.
+    pub fn place(&self) -> String {
+        let own = self.gpus.iter().filter(|gpu| gpu.worker == self.worker);
+        let devices: Vec<&str> = own.map(|gpu| gpu.device.as_str()).collect();
+        match (devices.len(), self.gpus.len()) {
+            (_, 0) => self.worker.clone(),
+            (here @ 1..=2, all) if here == all => {
+                format!("{} ({})", self.worker, devices.join(", "))
+            }
+            (_, all) => format!("{} ({all} GPUs)", self.worker),
+        }
+    }
 }
 
 /// The documents of all attempts, oldest first.
-pub(super) fn attempts(trial: &Trial) -> Vec<AttemptDocument> {
+pub(super) fn attempts(sweep: &Sweep, trial: &Trial) -> Vec<AttemptDocument> {
     let mut attempts = Vec::new();
     for (i, record) in trial.history.iter().enumerate() {
         let next = trial.history.get(i + 1);
@@ -35,6 +55,7 @@ pub(super) fn attempts(trial: &Trial) -> Vec<AttemptDocument> {
             AttemptEnd::Yielded if !has_progress => SAVED_NOTHING.to_owned(),
             end => end.to_string(),
         });
+        let note = sweep.attempt_note(trial.number, record.attempt);
         attempts.push(AttemptDocument {
             attempt: record.attempt.without_member().0,
             worker: record.worker.clone(),
@@ -43,6 +64,8 @@ pub(super) fn attempts(trial: &Trial) -> Vec<AttemptDocument> {
             started: time_text(record.started),
             ended: record.ended.as_ref().map(|(at, _)| time_text(*at)),
             end,
+            gpus: note.map(|note| note.gpus.clone()).unwrap_or_default(),
+            not_counted: note.and_then(|note| note.excuse.clone()),
         });
     }
     attempts

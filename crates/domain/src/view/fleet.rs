@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{PoolDocument, time_text};
+use super::holds::unsaved;
+use super::{HoldDocument, PoolDocument, UnsavedDocument, time_text};
 use crate::cluster::{Cluster, WorkerState};
-use crate::command::Admission;
-use crate::leader::{Leader, LostWorker};
+use crate::hold::{Closure, Hold, HoldKind};
+use crate::id::WorkerId;
+use crate::leader::{Leader, LostWorker, holds};
 use crate::order::{GpuLoad, WorkerInfo};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,6 +33,12 @@ pub struct WorkerDocument {
     /// When it was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
+    /// The holds on it and on its GPUs.
+    #[serde(default)]
+    pub set_aside: Vec<HoldDocument>,
+    /// What a drain would lose.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unsaved: Vec<UnsavedDocument>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -53,6 +61,9 @@ pub struct FleetDocument {
     /// Workers that were lost or have left, and for which trials wait instead of being refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub away: Vec<WorkerDocument>,
+    /// Other workers that are away, and will be closed when they are back. `None` from coordinators that cannot close workers.
+    #[serde(default)]
+    pub closed: Option<Vec<WorkerDocument>>,
     /// What may keep workers from joining, with the remedy.
     #[serde(default)]
     pub notices: Vec<String>,
@@ -65,16 +76,26 @@ pub struct FleetDocument {
 
 /// The workers. Only the leader knows which are connected, and how busy their GPUs are.
 pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
+    let mut by_worker: BTreeMap<WorkerId, Vec<Hold<'_>>> = BTreeMap::new();
+    for hold in holds(cluster, leader) {
+        by_worker.entry(hold.worker).or_default().push(hold);
+    }
     let row = |w: &WorkerState| {
+        let holds = by_worker.get(&w.id()).map_or(&[][..], Vec::as_slice);
         let contact = leader.and_then(|leader| leader.contact(w.id()));
         let status = contact.filter(|c| c.connected).map(|c| &c.status);
         let disk_full = leader.and_then(|leader| leader.why_disk_full(cluster, w.id()));
-        let (state, reason) = match &w.admission {
-            Admission::Quarantined { reason } => ("quarantined", Some(reason.clone())),
-            Admission::Draining => ("draining", None),
-            Admission::Open if disk_full.is_some() => ("disk-full", disk_full),
-            Admission::Open if status.is_some() => ("ready", None),
-            Admission::Open => ("unreachable", None),
+        let whole = holds.iter().filter(|hold| match hold.kind {
+            HoldKind::Avoided | HoldKind::NoDriver => false,
+            // What it has reported may be outdated.
+            HoldKind::Unhealthy | HoldKind::Checking if status.is_none() => false,
+            _ => hold.device.is_none(),
+        });
+        let (state, reason) = match whole.min_by_key(|hold| hold.kind) {
+            Some(hold) => (hold.kind.name(), HoldDocument::of(cluster, hold).reason),
+            None if disk_full.is_some() => ("disk-full", disk_full),
+            None if status.is_some() => ("ready", None),
+            None => ("unreachable", None),
         };
         let running = w.attempts().filter_map(|(_, id)| {
             let sweep = cluster.sweep(id.trial.sweep)?;
@@ -85,6 +106,8 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
         WorkerDocument {
             used: crate::placement::used_slots(cluster, w) as u32,
             running,
+            set_aside: Vec::from_iter(holds.iter().map(|hold| HoldDocument::of(cluster, hold))),
+            unsaved: unsaved(cluster, w),
             gpus: status.map(|status| status.gpus.clone()).unwrap_or_default(),
             ..idle_worker(&w.info, state, reason)
         }
@@ -96,6 +119,7 @@ pub fn workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument
 pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
     let row = |lost: &LostWorker| WorkerDocument {
         lost: Some(time_text(lost.at)),
+        set_aside: closures_of(cluster, lost.info.worker),
         ..idle_worker(&lost.info, "lost", Some(lost.loss.to_string()))
     };
     leader.lost_workers(cluster).map(row).collect()
@@ -104,6 +128,36 @@ pub fn lost_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
 pub fn away_workers(cluster: &Cluster, leader: &Leader) -> Vec<WorkerDocument> {
     let away = leader.away_workers(cluster);
     away.map(|info| idle_worker(info, "away", None)).collect()
+}
+
+/// The closed workers that are neither in the fleet nor among the lost ones. Only their names are known.
+pub fn closed_workers(cluster: &Cluster, leader: Option<&Leader>) -> Vec<WorkerDocument> {
+    let is_lost = |id| leader.is_some_and(|l| l.lost_workers(cluster).any(|w| w.info.worker == id));
+    let is_away = |one: &&Closure| cluster.worker(one.worker).is_none() && !is_lost(one.worker);
+    let away = cluster.closures().iter().filter(is_away);
+    let names: BTreeMap<WorkerId, &String> = away.map(|one| (one.worker, &one.name)).collect();
+    let row = |(worker, name): (WorkerId, &String)| {
+        let info = WorkerInfo {
+            worker,
+            name: name.clone(),
+            slots: Vec::new(),
+            labels: BTreeMap::new(),
+            memory: 0,
+            version: String::new(),
+            numerics: String::new(),
+        };
+        WorkerDocument {
+            set_aside: closures_of(cluster, worker),
+            ..idle_worker(&info, "away", None)
+        }
+    };
+    names.into_iter().map(row).collect()
+}
+
+fn closures_of(cluster: &Cluster, worker: WorkerId) -> Vec<HoldDocument> {
+    let own = cluster.closures().iter().filter(|one| one.worker == worker);
+    own.map(|one| HoldDocument::of(cluster, &one.hold()))
+        .collect()
 }
 
 fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> WorkerDocument {
@@ -122,5 +176,7 @@ fn idle_worker(info: &WorkerInfo, state: &str, reason: Option<String>) -> Worker
         devices: info.slots.iter().map(|s| s.device.clone()).collect(),
         gpus: Vec::new(),
         lost: None,
+        set_aside: Vec::new(),
+        unsaved: Vec::new(),
     }
 }

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::time_text;
 use crate::cluster::{Cluster, Sweep, WorkerState};
-use crate::command::Admission;
 use crate::id::{SlotId, SweepId, WallMs};
 use crate::leader::Leader;
 use crate::placement::gpu_share;
@@ -87,14 +86,25 @@ pub fn queue(
     for entry in waiting.iter().filter(|entry| entry.gpus > 0.0) {
         users.entry(entry.owner.clone()).or_default();
     }
+    let mut holds = crate::leader::holds(cluster, Some(leader));
+    holds.retain(|hold| hold.sweep.is_none());
+    // A GPU that is set aside only counts while it is in use.
     let gpus_of = |worker: &WorkerState| {
+        let is_open = |device: &str| {
+            let mut own = holds.iter().filter(|hold| hold.worker == worker.id());
+            !own.any(|hold| hold.covers(&[device]))
+        };
+        let is_used = |device: &str| {
+            let mut places = cluster.places_on(worker);
+            places.any(|(.., place)| place.devices(&worker.info).contains(&device))
+        };
         let devices = worker.info.slots.iter().map(|slot| slot.device.as_str());
-        BTreeSet::from_iter(devices.filter(|device| *device != "cpu")).len() as u32
+        let gpus = BTreeSet::from_iter(devices.filter(|device| *device != "cpu")).into_iter();
+        gpus.filter(|gpu| is_open(gpu) || is_used(gpu)).count() as u32
     };
-    let counts = |w: &&WorkerState| w.admission == Admission::Open || w.attempts().next().is_some();
     let used = users.values().fold(0.0, |sum, gpus| sum + gpus.now);
     QueueDocument {
-        gpus: cluster.workers().filter(counts).map(gpus_of).sum(),
+        gpus: cluster.workers().map(gpus_of).sum(),
         gpus_used: (used * 100.0).round() / 100.0,
         running,
         waiting,

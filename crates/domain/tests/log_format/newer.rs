@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bonfire_domain::command::Command;
 use bonfire_domain::dataset::BlobRef;
 use bonfire_domain::fault::{Failure, failed};
+use bonfire_domain::hold::Closure;
 use bonfire_domain::order::WorkerEvent;
 use bonfire_domain::placement::Place;
 use bonfire_domain::{Attempt, AttemptId, Digest, Slot, SweepId, TrialId, WallMs, WorkerId};
@@ -57,7 +58,26 @@ pub fn examples() -> Vec<(&'static str, Command)> {
         slots: vec![Slot(4), Slot(12)],
     }];
     let end = failed(Failure::Command, "exit code 1");
+    let (worker, gpu) = (WorkerId(0xfeed), || Some("cuda:1".to_owned()));
+    let closure = Closure {
+        worker,
+        name: "host-1234".to_owned(),
+        machine: "host".to_owned(),
+        device: gpu(),
+        drains: true,
+        reason: "new fan".to_owned(),
+        by: Some("ann".to_owned()),
+        since: at,
+    };
+    let (from, to, name) = (worker, WorkerId(7), "host-0007".to_owned());
+    let (device, reason) = (gpu(), "it runs elsewhere".to_owned());
+    let members = vec![(id, places[0].clone())];
     vec![
+        ("close", Command::Close(closure)),
+        ("reopen", Command::Reopen { worker, device }),
+        ("keep-closed", Command::KeepClosed { from, to, name }),
+        ("excuse", Command::Excuse { id, reason }),
+        ("resume-attempt", Command::ResumeAttempt { members, at }),
         ("postpone-event", postponed),
         ("report-replaced", report(replaced)),
         ("report-kept-large", report(kept)),

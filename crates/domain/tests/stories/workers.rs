@@ -363,45 +363,6 @@ fn a_failed_trial_starts_again_on_another_worker() {
     assert_eq!(fail_to_store(&mut story), 4, "{}", story.text);
 }
 
-/// Executors of three different trials must crash on it. A single trial that crashes three times is probably the cause itself.
-#[test]
-fn a_worker_is_quarantined_after_three_trials_have_crashed() {
-    const MANY: &str = "retry: { attempts: 9 }\nsearch:\n  sampler: { kind: sobol, seed: 1 }\n  limit: { trials: 3 }\n  \
-        parameters:\n    model.x: { min: 0.0, max: 1.0 }\n";
-    let crashed = || AttemptEnd::Failed {
-        failure: Failure::Crashed { signal: 6 },
-        detail: "abort".to_owned(),
-    };
-    let admission = |story: &Story| {
-        let worker = story.cluster.worker(WorkerId(1)).unwrap();
-        worker.admission.clone()
-    };
-    let mut story = Story::new();
-    story.join(1, 3);
-    story.submit(&noop(MANY));
-    for _ in 0..3 {
-        story.end(1, 0, crashed());
-        story.pass(1_000);
-        assert_eq!(story.cluster.trial(id(0)).unwrap().state.name(), "running");
-    }
-    assert_eq!(
-        admission(&story),
-        Admission::Open,
-        "one trial is not enough"
-    );
-    story.end(1, 1, crashed());
-    assert_eq!(admission(&story), Admission::Open);
-    story.end(1, 2, crashed());
-    assert!(
-        matches!(admission(&story), Admission::Quarantined { .. }),
-        "{}",
-        story.text
-    );
-    let why = story.leader.why_trial(story.time(), &story.cluster, id(2));
-    let expected = "every suitable worker is quarantined: executors of 3 different trials crashed on it within 10 minutes";
-    assert!(why.join("; ").contains(expected), "{why:?}");
-}
-
 /// A single SIGKILL does not end a trial. A trial that needs too much memory is killed every time.
 #[test]
 fn a_trial_that_is_killed_each_time_fails_for_lack_of_memory() {

@@ -77,16 +77,12 @@ fn requests_round_trip() {
         trial: "a/1".into(),
         step: 3,
     });
-    for admission in [
-        Admission::Open,
-        Admission::Draining,
-        Admission::Quarantined {
-            reason: "three crashes".into(),
-        },
-    ] {
+    for admit in [Admit::Open, Admit::Close, Admit::Drain, Admit::Quarantine] {
         check_round_trip::<SetAdmission, pb::AdmitRequest>(SetAdmission {
             worker: "host".into(),
-            admission,
+            gpu: (admit == Admit::Close).then(|| "1".into()),
+            admit,
+            reason: "three crashes".into(),
         });
     }
 }

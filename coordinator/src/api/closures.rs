@@ -1,0 +1,120 @@
+//! Closes, drains and reopens workers and their GPUs.
+
+use std::collections::BTreeSet;
+
+use bonfire_domain::command::{Admission, Command};
+use bonfire_domain::hold::{Closure, machine_of};
+use bonfire_domain::order::WorkerInfo;
+use bonfire_domain::placement::CPU;
+use bonfire_domain::{WorkerId, select};
+use bonfire_proto::wire::{Admit, SetAdmission};
+
+use crate::access::caller::user;
+use crate::api::commands::CommandError;
+use crate::api::context::Context;
+use crate::app::View;
+
+/// A worker that a request can name. One that is away can be closed before it comes back.
+struct Target {
+    worker: WorkerId,
+    name: String,
+    machine: String,
+    gpus: BTreeSet<String>,
+}
+
+/// Returns the name of the worker, or of the pool.
+pub(crate) async fn set_admission(
+    context: &Context,
+    request: SetAdmission,
+) -> Result<String, CommandError> {
+    let SetAdmission {
+        worker: text,
+        gpu,
+        admit,
+        reason,
+    } = request;
+    if admit == Admit::Open && gpu.is_none() && context.pools.resume(&text) {
+        return Ok(text);
+    }
+    let target = context.app.read(move |view| find(view, &text)).await??;
+    let device = gpu.map(|gpu| find_gpu(&target, &gpu)).transpose()?;
+    let (worker, at) = (target.worker, context.clock.wall());
+    let command = match admit {
+        Admit::Open => Command::Reopen { worker, device },
+        Admit::Quarantine => Command::Admit {
+            worker,
+            admission: Admission::Quarantined { reason },
+            at,
+        },
+        Admit::Close | Admit::Drain => Command::Close(Closure {
+            worker,
+            name: target.name.clone(),
+            machine: target.machine,
+            device,
+            drains: admit == Admit::Drain,
+            reason,
+            by: user(),
+            since: at,
+        }),
+    };
+    context.app.propose(command).await?;
+    Ok(target.name)
+}
+
+fn find(view: &View<'_>, text: &str) -> Result<Target, select::SelectError> {
+    let cluster = view.cluster;
+    let of_info = |info: &WorkerInfo| Target {
+        worker: info.worker,
+        name: info.name.clone(),
+        machine: machine_of(info).to_owned(),
+        gpus: info.slots.iter().map(|slot| slot.device.clone()).collect(),
+    };
+    let mut all: Vec<Target> = cluster.workers().map(|one| of_info(&one.info)).collect();
+    let away = view
+        .leader
+        .into_iter()
+        .flat_map(|l| l.away_workers(cluster));
+    all.extend(away.map(of_info));
+    for closure in cluster.closures() {
+        match all.iter_mut().find(|one| one.worker == closure.worker) {
+            // A closed GPU may be missing since the worker was started again.
+            Some(known) => known.gpus.extend(closure.device.clone()),
+            None => all.push(Target {
+                worker: closure.worker,
+                name: closure.name.clone(),
+                machine: closure.machine.clone(),
+                gpus: closure.device.iter().cloned().collect(),
+            }),
+        }
+    }
+    let id = match all.iter().find(|one| one.worker.to_string() == text) {
+        Some(one) => one.worker,
+        None => {
+            let names: BTreeSet<&str> = all.iter().map(|one| one.name.as_str()).collect();
+            let name = select::choose("worker", text, names.into_iter())?;
+            // Those in the fleet come first, and several of them may have this name.
+            match all.iter().find(|one| one.name == name) {
+                Some(one) if cluster.worker(one.worker).is_none() => one.worker,
+                _ => select::worker(cluster, name)?,
+            }
+        }
+    };
+    let found = all.into_iter().find(|one| one.worker == id);
+    found.ok_or_else(|| select::SelectError::None {
+        kind: "worker",
+        text: text.to_owned(),
+    })
+}
+
+fn find_gpu(target: &Target, text: &str) -> Result<String, CommandError> {
+    let gpus = target.gpus.iter().map(String::as_str);
+    let gpus: Vec<&str> = gpus.filter(|device| *device != CPU).collect();
+    let found = gpus.iter().find(|gpu| select::names_gpu(text, gpu));
+    found.map(|gpu| (*gpu).to_owned()).ok_or_else(|| {
+        let known = match gpus.is_empty() {
+            true => "none is known".to_owned(),
+            false => format!("it has {}", gpus.join(", ")),
+        };
+        CommandError::InvalidRequest(format!("{} has no GPU {text}: {known}", target.name))
+    })
+}

@@ -1,0 +1,126 @@
+//! Closes, drains and resumes a worker or one of its GPUs, and says what that means for its trials.
+
+use bonfire_domain::select;
+use bonfire_domain::view::{FleetDocument, HoldDocument, UnsavedDocument, WorkerDocument};
+
+use crate::Error;
+
+/// A worker, or one of its GPUs, as a user has named it.
+#[derive(Clone, Copy, Debug)]
+pub struct Target<'a> {
+    pub worker: &'a str,
+    pub gpu: Option<&'a str>,
+}
+
+/// The workers that `fleet list` shows.
+pub fn listed(fleet: &FleetDocument) -> Vec<WorkerDocument> {
+    let closed = fleet.closed.as_deref().unwrap_or_default();
+    [&fleet.workers[..], &fleet.lost[..], closed].concat()
+}
+
+/// Checks that the coordinator knows closures. An earlier one would drain a whole worker instead of one GPU.
+///
+/// # Errors
+/// It is too old.
+pub fn check_coordinator(fleet: &FleetDocument) -> Result<(), Error> {
+    match fleet.closed {
+        Some(_) => Ok(()),
+        None => Err(Error::invalid(
+            "the coordinator is an older version of bonfire, which can only drain and resume whole workers",
+        )
+        .hint("upgrade it, or use fleet drain without --gpu, --reason and --dry-run")),
+    }
+}
+
+/// What a program loses if it is told to stop.
+pub fn describe_loss(one: &UnsavedDocument) -> String {
+    let (trial, time) = (&one.trial, one.since.get(..19).unwrap_or_default());
+    let time = time.replace('T', " ");
+    match one.has_checkpoint {
+        true => format!(
+            "{trial} loses its work since {time} UTC, unless it saves when it is told to stop"
+        ),
+        false => format!(
+            "{trial} has no checkpoint: unless it saves when it is told to stop, it loses all its work since {time} UTC, and starts from the beginning"
+        ),
+    }
+}
+
+impl Target<'_> {
+    /// Finds the worker as the coordinator does.
+    ///
+    /// # Errors
+    /// No worker has this name, or several have names that begin with it.
+    pub fn find(self, fleet: &FleetDocument) -> Result<WorkerDocument, Error> {
+        let mut all = listed(fleet);
+        all.extend(fleet.away.iter().cloned());
+        if let Some(found) = all.iter().find(|one| one.id == self.worker) {
+            return Ok(found.clone());
+        }
+        let mut names: Vec<&str> = all.iter().map(|one| one.worker.as_str()).collect();
+        names.sort_unstable();
+        names.dedup();
+        let name = select::choose("worker", self.worker, names.into_iter());
+        let name = name.map_err(|error| match error.is_wrong_request() {
+            true => Error::invalid(error.to_string()),
+            false => Error::not_found(error.to_string()),
+        })?;
+        let found = all.iter().find(|one| one.worker == name).cloned();
+        found.ok_or_else(|| Error::not_found(format!("no worker is named {name}")))
+    }
+
+    /// Such as `GPU 1 of node7`.
+    pub fn name(self, worker: &str) -> String {
+        match self.gpu {
+            Some(gpu) => format!("GPU {gpu} of {worker}"),
+            None => worker.to_owned(),
+        }
+    }
+
+    /// The programs that a drain would interrupt.
+    ///
+    /// # Errors
+    /// The worker has no such GPU.
+    pub fn unsaved(self, worker: &WorkerDocument) -> Result<Vec<UnsavedDocument>, Error> {
+        let has_any = |devices: &[String]| devices.iter().any(|device| self.includes(device));
+        if let Some(gpu) = self.gpu.filter(|_| !has_any(&worker.devices)) {
+            let text = format!("{} has no GPU {gpu}", worker.worker);
+            return Err(Error::invalid(text).hint_command("see bonfire fleet list -o json"));
+        }
+        let all = worker.unsaved.iter();
+        Ok(all.filter(|one| has_any(&one.devices)).cloned().collect())
+    }
+
+    /// The trials that still run there; `None` if it is neither closed nor draining.
+    pub fn running(self, worker: &WorkerDocument) -> Option<&[String]> {
+        let is_closed = |state: &str| matches!(state, "closed" | "draining");
+        if self.gpu.is_none() {
+            return (is_closed(&worker.state) || worker.running.is_empty())
+                .then_some(&worker.running[..]);
+        }
+        let mut holds = worker.set_aside.iter();
+        let hold = holds.find(|hold| is_closed(&hold.state) && self.is_part(hold))?;
+        Some(&hold.running)
+    }
+
+    /// The holds on it or on a part of it, each as a line, and whether it bars all of it.
+    pub fn holds(self, worker: &WorkerDocument) -> Vec<(String, bool)> {
+        let mut holds = Vec::new();
+        for hold in &worker.set_aside {
+            let bars = !matches!(hold.state.as_str(), "checking" | "no-driver");
+            if bars && (hold.device.is_none() || self.is_part(hold)) {
+                let is_whole = hold.device.is_none() || self.gpu.is_some();
+                holds.push((hold.line(&worker.worker), is_whole));
+            }
+        }
+        holds
+    }
+
+    fn is_part(self, hold: &HoldDocument) -> bool {
+        hold.device.as_ref().is_some_and(|one| self.includes(one))
+    }
+
+    fn includes(self, device: &str) -> bool {
+        self.gpu.is_none_or(|gpu| select::names_gpu(gpu, device))
+    }
+}

@@ -1,0 +1,425 @@
+//! Tells the ledger of `blame.rs` which attempts have failed early and which run well, and decides which failures do not count.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::blame::{Charge, Incident, Ledger, SAME_START_MS, Site, Verdict};
+use super::{Action, Leader, Pending, Time};
+use crate::cluster::{Cluster, StopRequest, Sweep, Trial, TrialState};
+use crate::command::Command;
+use crate::fault::{AttemptEnd, Blame, EARLIER_LINES, Failure, Retry};
+use crate::hold::{HoldKind, machine_of};
+use crate::id::{AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
+use crate::order::WorkerStatus;
+use crate::placement::{CPU, is_server};
+use crate::view::HoldDocument;
+
+/// An attempt runs well once it has saved a checkpoint, or has lasted this long after its downloads.
+const EARLY_MS: u64 = 600_000;
+/// Most failures are bugs, and their users wait. So a trial waits only this long for another machine, unless its own is suspect.
+const PATIENCE_MS: u64 = 300_000;
+/// The same for a worker that has run nothing well yet, as after a restart of its machine.
+const NEW_WORKER_PATIENCE_MS: u64 = 3_600_000;
+/// The most failures in a row that are excused without proof.
+const EXCUSES_MAX: usize = 3;
+const REVIEW_MS: u64 = 1_000;
+const ERROR_CHARS_MAX: usize = 200;
+
+/// What the leader knows about the health of workers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Health {
+    pub(super) ledger: Ledger,
+    /// The workers whose last heartbeat has troubles.
+    pub(super) troubled: BTreeSet<WorkerId>,
+    /// The workers on which an attempt has reached its target.
+    proven: BTreeSet<WorkerId>,
+    /// When running attempts were last seen to download or prepare something.
+    loaded: BTreeMap<AttemptId, WallMs>,
+    reviewed: Now,
+}
+
+impl Health {
+    pub(super) fn record_heartbeat(&mut self, time: Time, worker: WorkerId, status: &WorkerStatus) {
+        match status.troubles.is_empty() {
+            true => self.troubled.remove(&worker),
+            false => self.troubled.insert(worker),
+        };
+        let loading = status.loading.iter();
+        self.loaded
+            .extend(loading.map(|one| (one.id.without_member(), time.wall)));
+    }
+
+    pub(super) fn record_trial_end(&mut self, cluster: &Cluster, id: TrialId) {
+        if self.ledger.of_trial(id).next().is_some() {
+            let state = cluster.trial(id).map(|trial| trial.state);
+            let has_failed = state == Some(TrialState::Failed);
+            self.ledger.record_end(id, has_failed);
+        }
+    }
+
+    pub(super) fn forget(&mut self, worker: WorkerId) {
+        self.troubled.remove(&worker);
+        self.proven.remove(&worker);
+        self.ledger.forgive(worker, None);
+    }
+
+    /// For how long the attempt of a running trial has worked.
+    fn lasted_ms(&self, time: Time, sweep: &Sweep, trial: &Trial) -> u64 {
+        let loaded = self.loaded.get(&sweep.attempt_of(trial)).copied();
+        let began = loaded.max(trial.limit_start()).unwrap_or(time.wall);
+        time.wall.0.saturating_sub(began.0)
+    }
+
+    fn runs_well(&self, time: Time, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> bool {
+        let last = trial.last_checkpoint();
+        // A fork begins with a checkpoint that has the attempt of its parent.
+        let is_inherited = |step| trial.parent.is_some_and(|(_, start)| start == step);
+        last.is_some_and(|saved| saved.attempt == trial.attempt && !is_inherited(saved.step))
+            || (self.lasted_ms(time, sweep, trial) >= EARLY_MS && !cluster.is_queued(sweep, trial))
+    }
+
+    /// Whether other trials of a sweep get clearly further than that of an incident.
+    fn works(&self, time: Time, sweep: &Sweep, incident: &Incident) -> bool {
+        let results = [
+            TrialState::Completed,
+            TrialState::Pruned,
+            TrialState::Paused,
+        ];
+        let enough_ms = 2 * incident.lasted_ms + 60_000;
+        let mut running = sweep.running().iter().filter_map(|n| sweep.live_trial(*n));
+        results.iter().any(|state| sweep.count(*state) > 0)
+            || running.any(|trial| self.lasted_ms(time, sweep, trial) > enough_ms)
+    }
+}
+
+impl Leader {
+    /// Returns the commands that must come before the report of this end of a member.
+    pub(super) fn judge_end(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        (worker, member): (WorkerId, AttemptId),
+        end: &AttemptEnd,
+    ) -> Vec<Command> {
+        let id = member.without_member();
+        let (Some(sweep), Some(trial)) = (cluster.sweep(id.trial.sweep), cluster.current(id))
+        else {
+            return vec![];
+        };
+        self.health.ledger.now = time.now;
+        let has_failed = matches!(end, AttemptEnd::Failed { .. });
+        if has_failed || (trial.is_failing() && trial.has_failed()) {
+            let reason = self.judge_failure(time, cluster, (worker, sweep, trial), end);
+            return Vec::from_iter(reason.map(|reason| Command::Excuse { id, reason }));
+        }
+        let is_judged = matches!(
+            trial.stop_request,
+            Some(StopRequest::Prune { .. } | StopRequest::Converge { .. })
+        );
+        // Another member may end without an error while the first one fails.
+        let has_reached = *end == AttemptEnd::Reached && member.attempt.member() == 0;
+        if trial.is_failing() || !(has_reached || is_judged) {
+            return vec![];
+        }
+        self.health.proven.insert(worker);
+        self.record_success(time, cluster, id)
+    }
+
+    /// Returns why a failure does not count.
+    fn judge_failure(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        (worker, sweep, trial): (WorkerId, &Sweep, &Trial),
+        end: &AttemptEnd,
+    ) -> Option<String> {
+        let id = sweep.attempt_of(trial);
+        let others = cluster.fleet().members(id).len().saturating_sub(1);
+        if cluster.can_continue_with(others, id.trial, end) {
+            return None;
+        }
+        let may_restart = trial.lost < sweep.spec.retry.lost;
+        let failure = match end {
+            AttemptEnd::Failed { failure, .. } => Some(failure),
+            _ => None,
+        };
+        if failure.is_some_and(|failure| failure.fault().blame == Blame::Infra) {
+            return None;
+        }
+        if let Some(trouble) = self.trouble_of(cluster, id) {
+            return may_restart.then_some(trouble);
+        }
+        // Of the members of a group, the first one that fails is the suspect. Events may also be repeated.
+        if !self.health.ledger.incidents.contains_key(&id) {
+            let failure = failure.filter(|failure| may_be_the_machine(sweep, failure))?;
+            if trial.is_failing()
+                || !self.config.blames_machines
+                || self.health.runs_well(time, cluster, sweep, trial)
+            {
+                return None;
+            }
+            let is_last = failure.fault().retry == Retry::Never
+                || trial.faults + 1 >= sweep.spec.retry.attempts;
+            let incident = self.incident(time, cluster, (worker, sweep, trial), end)?;
+            self.record_incident(time, cluster, id, incident, is_last && may_restart)?;
+        }
+        let incident = self.health.ledger.incidents.get(&id)?;
+        let text = "it is tried elsewhere, in case the machine is the cause";
+        incident.is_excused.then(|| text.to_owned())
+    }
+
+    /// What a worker reports about the machines and GPUs of an attempt.
+    fn trouble_of(&self, cluster: &Cluster, id: AttemptId) -> Option<String> {
+        let mut holds = self.troubles(cluster);
+        holds.retain(|hold| matches!(hold.kind, HoldKind::Unhealthy | HoldKind::Occupied));
+        let hold = holds.iter().find(|hold| {
+            let places = cluster.places_of(id);
+            let mut here = places.iter().filter(|place| place.worker == hold.worker);
+            let worker = cluster.worker(hold.worker);
+            worker.is_some_and(|worker| here.any(|on| hold.covers(&on.devices(&worker.info))))
+        })?;
+        Some(HoldDocument::of(cluster, hold).line(hold.name))
+    }
+
+    fn incident(
+        &self,
+        time: Time,
+        cluster: &Cluster,
+        (worker, sweep, trial): (WorkerId, &Sweep, &Trial),
+        end: &AttemptEnd,
+    ) -> Option<Incident> {
+        let mut sites = sites_of(cluster, sweep.attempt_of(trial)).into_iter();
+        let error = end.to_string().replace('\n', " ");
+        let error = error.split(EARLIER_LINES).next().unwrap_or_default().trim();
+        Some(Incident {
+            site: sites.find(|site| site.worker == worker)?,
+            machine: machine_of(&cluster.worker(worker)?.info).to_owned(),
+            owner: sweep.owner.clone(),
+            started: trial.limit_start()?,
+            lasted_ms: self.health.lasted_ms(time, sweep, trial),
+            at: time.now,
+            error: error.chars().take(ERROR_CHARS_MAX).collect(),
+            verdict: Verdict::Open,
+            is_excused: false,
+            keeps_away: false,
+            is_of_gpus: false,
+            others_ran: false,
+        })
+    }
+
+    /// `needs_excuse`: the trial would fail otherwise.
+    fn record_incident(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        id: AttemptId,
+        mut incident: Incident,
+        needs_excuse: bool,
+    ) -> Option<()> {
+        let (sweep, ledger) = (cluster.sweep(id.trial.sweep)?, &self.health.ledger);
+        let earlier = ledger.of_trial(id.trial).map(|(_, one)| one);
+        let earlier: Vec<&Incident> = earlier.filter(|one| one.is_undecided()).collect();
+        let can_move = |latest: &Incident| {
+            let open = earlier.iter().filter(|one| one.verdict == Verdict::Open);
+            let all: Vec<&Incident> = open.copied().chain([latest]).collect();
+            self.slots_at_incidents(cluster, sweep, &all).is_some()
+        };
+        let has_machine = can_move(&incident);
+        let has_moved = earlier.iter().any(|one| one.machine != incident.machine);
+        incident.is_of_gpus = !has_machine && !has_moved && !incident.site.gpus.is_empty();
+        let has_gpu = incident.is_of_gpus && can_move(&incident);
+        if !has_machine && !has_gpu && earlier.is_empty() {
+            return None; // there is nothing to compare with
+        }
+        let excuses = earlier.iter().filter(|one| one.is_excused).count();
+        let is_worth_a_try = || {
+            if !has_machine {
+                return has_gpu && self.is_gpu_suspect(cluster, id, &incident);
+            }
+            let works = self.health.works(time, sweep, &incident);
+            let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
+            (excuses == 0 && !has_moved && !seems_broken) || ledger.is_suspect(id, &incident, works)
+        };
+        let is_excused = needs_excuse && excuses < EXCUSES_MAX && is_worth_a_try();
+        (incident.is_excused, incident.keeps_away) = (is_excused, is_excused);
+        self.health.ledger.incidents.insert(id, incident);
+        Some(())
+    }
+
+    /// Whether another trial has failed on the same GPU before, while another GPU of the worker did better. Without that sign, a failure
+    /// on the only machine counts.
+    fn is_gpu_suspect(&self, cluster: &Cluster, id: AttemptId, incident: &Incident) -> bool {
+        let (ledger, site) = (&self.health.ledger, &incident.site);
+        let workers = cluster.worker(site.worker).into_iter();
+        let running = workers.flat_map(|worker| cluster.running_on(worker));
+        let on_other_gpus = running.filter(|(other, sweep, _)| {
+            sweep.spec.resources.gpu > 0.0
+                && !sites_of(cluster, *other).iter().any(|at| site.includes(at))
+        });
+        let starts = on_other_gpus.filter_map(|(other, ..)| cluster.current(other)?.limit_start());
+        let oldest = starts.min();
+        ledger.incidents.iter().any(|(other, one)| {
+            let is_outlived = oldest.is_some_and(|start| {
+                let ended = one.started.0 + one.lasted_ms;
+                start.0 <= ended && ended <= incident.started.0 + SAME_START_MS
+            });
+            other.trial != id.trial
+                && one.site.includes(site)
+                && !one.others_ran
+                && match one.verdict {
+                    Verdict::Cleared => false,
+                    Verdict::Confirmed => true,
+                    Verdict::Open | Verdict::Unknown => is_outlived || ledger.has_worked_since(one),
+                }
+        })
+    }
+
+    /// An attempt has run well. Returns the commands that excuse the failures of its trial at other sites.
+    fn record_success(&mut self, time: Time, cluster: &Cluster, id: AttemptId) -> Vec<Command> {
+        let started = cluster.current(id).and_then(Trial::limit_start);
+        let Some(started) = started.filter(|_| !self.health.ledger.is_empty()) else {
+            return vec![];
+        };
+        let (sites, mut commands) = (sites_of(cluster, id), Vec::new());
+        for id in self.health.ledger.record_success(id, &sites, started) {
+            let ledger = &self.health.ledger;
+            if ledger.incidents.get(&id).is_some_and(|one| !one.is_excused) {
+                let reason = "it runs elsewhere".to_owned();
+                commands.push(Command::Excuse { id, reason });
+            }
+            if let Some(charge) = ledger.charge(id) {
+                self.quarantine(time, cluster, id.trial.sweep, charge);
+            }
+        }
+        commands
+    }
+
+    /// Executors of several trials have crashed on a worker, however late.
+    pub(super) fn judge_crashes(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        worker: WorkerId,
+        reason: String,
+    ) -> Option<()> {
+        let crashes = &cluster.worker(worker)?.crashes;
+        let sweep = crashes.last()?.0.sweep;
+        let is_alone = crashes.iter().all(|(trial, _)| trial.sweep == sweep);
+        let gpus = Vec::new();
+        let charge = Charge {
+            site: Site { worker, gpus },
+            sweep: is_alone.then_some(sweep),
+            reason,
+            at: time.now,
+        };
+        self.quarantine(time, cluster, sweep, charge)
+    }
+
+    /// Sets a site aside, unless it is the last one on which this sweep can run.
+    fn quarantine(
+        &mut self,
+        time: Time,
+        cluster: &Cluster,
+        sweep: SweepId,
+        mut charge: Charge,
+    ) -> Option<()> {
+        let slots = cluster.worker(charge.site.worker)?.info.slots.iter();
+        let mut gpus = slots.filter(|slot| slot.device != CPU);
+        if gpus.all(|slot| charge.site.gpus.contains(&slot.device)) {
+            charge.site.gpus.clear();
+        }
+        self.health.ledger.now = time.now;
+        self.can_spare(cluster, cluster.sweep(sweep)?, &charge.site)
+            .then(|| self.health.ledger.quarantine(charge, time.wall))
+    }
+
+    /// Looks for attempts that have come to run well, and ends waits and quarantines.
+    pub(super) fn review_health(&mut self, time: Time, cluster: &Cluster) -> Option<Action> {
+        let health = &mut self.health;
+        health.ledger.now = time.now;
+        if time.now.since(health.reviewed) < REVIEW_MS {
+            return None;
+        }
+        health.reviewed = time.now;
+        health.loaded.retain(|id, _| cluster.current(*id).is_some());
+        if health.ledger.is_empty() {
+            return None;
+        }
+        let runs = |id| cluster.sweep(id).is_some_and(Sweep::runs_on_workers);
+        health.ledger.tidy(runs);
+        let mut commands = Vec::new();
+        for id in self.well_running(time, cluster) {
+            commands.extend(self.record_success(time, cluster, id));
+        }
+        self.review_waits(time, cluster);
+        (!commands.is_empty()).then(|| self.propose(commands, Pending::default()))
+    }
+
+    /// The attempts that run well, on workers or of trials with incidents.
+    fn well_running(&mut self, time: Time, cluster: &Cluster) -> BTreeSet<AttemptId> {
+        let (workers, mut found) = (self.health.ledger.workers(), BTreeSet::new());
+        for worker in cluster.workers() {
+            for (_, id) in worker.attempts() {
+                let ledger = &self.health.ledger;
+                if (workers.contains(&worker.id()) || ledger.of_trial(id.trial).next().is_some())
+                    && !ledger.incidents.contains_key(&id.without_member())
+                    && let Some(sweep) = cluster.sweep(id.trial.sweep)
+                    && let Some(trial) = cluster.current(id).filter(|trial| !trial.is_failing())
+                    && self.health.runs_well(time, cluster, sweep, trial)
+                {
+                    self.health.proven.insert(worker.id());
+                    found.insert(id.without_member());
+                }
+            }
+        }
+        found
+    }
+
+    /// Decides which trials still wait for another machine.
+    fn review_waits(&mut self, time: Time, cluster: &Cluster) {
+        let (health, mut decided) = (&self.health, Vec::new());
+        for (id, one) in &health.ledger.incidents {
+            let sweep = cluster.sweep(id.trial.sweep);
+            if let Some(sweep) = sweep.filter(|_| one.is_excused && one.verdict == Verdict::Open) {
+                let patience_ms = match health.proven.contains(&one.site.worker) {
+                    true => PATIENCE_MS,
+                    false => NEW_WORKER_PATIENCE_MS,
+                };
+                let works = || health.works(time, sweep, one);
+                let waits = time.now.since(one.at) < patience_ms
+                    || health.ledger.is_suspect(*id, one, works());
+                decided.push((*id, waits));
+            }
+        }
+        for (id, waits) in decided {
+            let incident = self.health.ledger.incidents.entry(id);
+            incident.and_modify(|one| one.keeps_away = waits);
+        }
+    }
+}
+
+/// Exceeded limits, panics and values that are not finite say nothing about a machine. Servers have their own rules.
+fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
+    let may_be = match failure {
+        Failure::Command
+        | Failure::Crashed { .. }
+        | Failure::Exited { .. }
+        | Failure::OutOfGpuMemory => true,
+        // For example, its interpreter is on a disk that is not mounted.
+        Failure::Unusable => sweep.spec.program.is_some(),
+        _ => false,
+    };
+    may_be && !is_server(&sweep.spec)
+}
+
+/// One for each worker of an attempt.
+fn sites_of(cluster: &Cluster, id: AttemptId) -> Vec<Site> {
+    let mut sites: BTreeMap<WorkerId, Vec<String>> = BTreeMap::new();
+    for place in cluster.places_of(id) {
+        let worker = cluster.worker(place.worker).into_iter();
+        let devices = worker.flat_map(|worker| place.devices(&worker.info));
+        let gpus = devices.filter(|device| *device != CPU).map(str::to_owned);
+        sites.entry(place.worker).or_default().extend(gpus);
+    }
+    let site = |(worker, gpus)| Site { worker, gpus };
+    sites.into_iter().map(site).collect()
+}
