@@ -20,6 +20,8 @@
 #   by-hand  generated scripts, each by hand and as a trial with pauses, kills, rungs, limits and slow links: values, weights and files
 #          must be the same. BONFIRE_BY_HAND_SEEDS (0..300) may also be a list, such as 7,31; BONFIRE_BY_HAND_AT_ONCE (10) run at a time.
 #          BONFIRE_BIN may name a binary that is already built
+#   machines  for BONFIRE_MACHINES_MINUTES (10), jobs run on a fleet whose machines lose mounts and GPUs, and are drained, in an order
+#          that follows from BONFIRE_MACHINES_SEED. All must complete. Also a driver that hangs. BONFIRE_BIN may name a binary that is already built
 #   sharding  counts what the workers of a trial download, with BONFIRE_SHARDING_WORKERS (64) of them, and trains on sorted rows.
 #          It imports BONFIRE_SHARDING_FILES small files (1,300,000), and measures the memory.
 #          BONFIRE_RELEASED may name a released binary, whose sweeps must keep their weights; BONFIRE_BIN one that is already built
@@ -100,6 +102,12 @@ if [ "$name" = by-hand ]; then
   [ -n "$built" ] || cargo build --workspace --bins --tests --locked
   export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_BY_HAND_SEEDS="${BONFIRE_BY_HAND_SEEDS:-0..300}"
   exec scripts/python.sh -m pytest --quiet tests/by_hand "$@"
+fi
+
+if [ "$name" = machines ]; then
+  [ -n "$built" ] || cargo build --workspace --bins --tests --locked
+  export BONFIRE_BIN="${built:-$BONFIRE_BIN}" BONFIRE_MACHINES_MINUTES="${BONFIRE_MACHINES_MINUTES:-10}"
+  exec scripts/python.sh -m pytest -s tests/python/test_sick_week.py tests/python/soak_driver.py "$@"
 fi
 
 if [ "$name" = sharding ]; then
