@@ -154,6 +154,7 @@ mod tests {
         assert!(!check(&format!("{first} epoch 100"), &["a [5] after 0"]).expects_more());
         assert!(!check(&format!("{first} 6000"), &[]).expects_more());
         assert!(check(&format!("{first} 6000 signal 100"), &[]).may_miss_value());
-        assert!(!check(&format!("{first} value signal 100"), &["a [5] at 1"]).may_miss_value());
+        assert!(!check(&format!("{first} value signal 100"), &[]).may_miss_value());
+        check(&format!("{first} value signal 100 crash"), &["a [5] at 1"]);
     }
 }
