@@ -52,7 +52,8 @@ def write_paused_sweep(folder, *resume):
 
 def test_epochs_from_zero_are_counted_also_after_a_pause_and_a_fork(tmp_path):
     write_paused_sweep(tmp_path, "{resume}")
-    assert warnings_of(tmp_path, "run", "tune.yaml", "--slots=2") == {}
+    # With two slots, the worse trial may reach the rung first and go on. The fork needs its checkpoint of the rung.
+    assert warnings_of(tmp_path, "run", "tune.yaml", "--slots=1") == {}
     best = json.loads(commands_in(tmp_path)("trial", "show", "best", "-o", "json"))
     assert (best["epochs"], best["attempts"]) == (4, 2)
     assert {(one["epoch"], one["value"]) for one in best["checkpoints"]} <= {(1, 12), (2, 6), (3, 4), (4, 3)}
