@@ -219,7 +219,7 @@ def test_a_finished_trial_gives_its_memory_back(machine):
 def test_a_full_gpu_fails_the_trial_but_not_the_worker(machine, used, hidden, expected):
     machine = machine("80", STAND_IN_MIB="1024", STAND_IN_USED_MIB=used)
     with fleet(machine):
-        for _ in range(3 if used == "1024" else 1):  # three crashes would quarantine the worker
+        for _ in range(3 if used == "1024" else 1):
             assert machine.run("run", write_spec(machine.folder, "mlp"), f"--set=model.hidden={hidden}").returncode == 1
         reason = last_trial(machine)["reason"]
         assert re.search(f"out of GPU memory: {expected}.*; lower data.batch", reason), reason

@@ -4,6 +4,7 @@ mod deployments;
 mod fleet;
 mod lab;
 mod limits;
+mod machines;
 mod pools;
 mod requirements;
 mod table_fleet;

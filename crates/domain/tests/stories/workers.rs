@@ -363,6 +363,40 @@ fn a_failed_trial_starts_again_on_another_worker() {
     assert_eq!(fail_to_store(&mut story), 4, "{}", story.text);
 }
 
+/// Executors of three different trials must crash on it. A single trial that crashes three times is probably the cause itself.
+#[test]
+fn a_sweep_avoids_a_worker_after_three_trials_have_crashed_unless_it_is_the_last() {
+    const MANY: &str = "retry: { attempts: 9 }\nsearch:\n  sampler: { kind: sobol, seed: 1 }\n  limit: { trials: 3 }\n  \
+        parameters:\n    model.x: { min: 0.0, max: 1.0 }\n";
+    let crashed = || AttemptEnd::Failed {
+        failure: Failure::Crashed { signal: 6 },
+        detail: "abort".to_owned(),
+    };
+    let holds = |story: &Story| {
+        let workers = bonfire_domain::view::workers(&story.cluster, Some(&story.leader));
+        Vec::from_iter(workers[0].set_aside.iter().map(|hold| hold.line("w1")))
+    };
+    let mut story = Story::new();
+    story.join(1, 3);
+    story.submit(&noop(MANY));
+    for _ in 0..3 {
+        story.end(1, 0, crashed());
+        story.pass(1_000);
+        assert_eq!(story.cluster.trial(id(0)).unwrap().state.name(), "running");
+    }
+    story.end(1, 1, crashed());
+    story.end(1, 2, crashed());
+    assert!(holds(&story).is_empty(), "it is the last one");
+    story.pass(1_000);
+    story.join(2, 1);
+    story.end(1, 2, crashed());
+    let expected = "w1 is avoided by story until 00:26 UTC: executors of 3 different trials crashed on it within 10 minutes";
+    assert_eq!(holds(&story), [expected], "{}", story.text);
+    story.pass(1_000);
+    let slot = story.cluster.trial(id(2)).unwrap().slot;
+    assert_eq!(slot.map(|slot| slot.worker), Some(WorkerId(2)));
+}
+
 /// A single SIGKILL does not end a trial. A trial that needs too much memory is killed every time.
 #[test]
 fn a_trial_that_is_killed_each_time_fails_for_lack_of_memory() {

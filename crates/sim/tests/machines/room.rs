@@ -1,0 +1,336 @@
+//! A room of machines that break: the real cluster and leader decide, and programs only take time, or fail.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bonfire_domain::ability::Abilities;
+use bonfire_domain::cluster::Sweep;
+use bonfire_domain::command::Command;
+use bonfire_domain::effect::Effect;
+use bonfire_domain::fault::{AttemptEnd, Failure, failed};
+use bonfire_domain::hold::{Closure, machine_of};
+use bonfire_domain::leader::{Action, Input, Time};
+use bonfire_domain::order::{
+    Order, SlotInfo, Trouble, TroubleKind, WorkerEvent, WorkerInfo, WorkerStatus,
+};
+use bonfire_domain::placement::PROGRAMS;
+use bonfire_domain::{
+    AttemptId, Cluster, Leader, LeaderConfig, LogIndex, Now, Suggester, SweepId, WallMs, WorkerId,
+    invariant, spec, view,
+};
+
+/// The clock moves in such steps. A program that fails takes one.
+pub const STEP_S: u64 = 20;
+
+pub struct Machine {
+    info: WorkerInfo,
+    replaces: Option<WorkerId>,
+    next_event: u64,
+    troubles: Vec<Trouble>,
+    /// Programs that start on these GPUs fail, and the worker knows nothing of it.
+    pub failing: Vec<String>,
+}
+
+struct Run {
+    machine: usize,
+    gpus: Vec<String>,
+    end_s: u64,
+    end: AttemptEnd,
+}
+
+pub struct Room {
+    pub cluster: Cluster,
+    pub leader: Leader,
+    suggester: Suggester,
+    pub now_s: u64,
+    pub machines: Vec<Machine>,
+    /// For each sweep, the seconds that a trial takes; `None` if it fails everywhere.
+    pub jobs: Vec<Option<u64>>,
+    runs: BTreeMap<AttemptId, Run>,
+    inbox: VecDeque<Input>,
+    /// The machine and the GPU of each start.
+    pub starts: Vec<(usize, String)>,
+}
+
+impl Room {
+    /// The workers have default names, such as `m0-0001`.
+    pub fn new(machines: usize, gpus: usize) -> Room {
+        let cluster = Cluster::new();
+        let mut room = Room {
+            leader: Leader::new(Time::default(), LeaderConfig::default(), &cluster).0,
+            cluster,
+            suggester: Suggester::new(),
+            now_s: 0,
+            machines: Vec::new(),
+            jobs: Vec::new(),
+            runs: BTreeMap::new(),
+            inbox: VecDeque::new(),
+            starts: Vec::new(),
+        };
+        let slot = |gpu| SlotInfo {
+            device: format!("cuda:{gpu}"),
+        };
+        for index in 0..machines {
+            let id = 100 * index as u64 + 1;
+            room.machines.push(Machine {
+                info: WorkerInfo {
+                    worker: WorkerId(id),
+                    name: format!("m{index}-{id:04}"),
+                    slots: (0..gpus).map(slot).collect(),
+                    labels: [(PROGRAMS.to_owned(), "yes".to_owned())].into(),
+                    memory: u64::MAX,
+                    version: "simulated".to_owned(),
+                    numerics: "simulated".to_owned(),
+                },
+                replaces: None,
+                next_event: 1,
+                troubles: Vec::new(),
+                failing: Vec::new(),
+            });
+            room.connect(index);
+        }
+        room
+    }
+
+    /// `rest`: further lines of the spec.
+    pub fn submit(&mut self, user: &str, seconds: Option<u64>, rest: &str) -> SweepId {
+        let (number, who) = (self.jobs.len(), user.to_owned());
+        let text = format!("kind: sweep\nversion: 1\nname: job\ncommand: [a]\n{rest}\n");
+        let command = Box::new(Command::CreateSweep {
+            request: number as u64,
+            name: format!("job-{number}"),
+            spec: spec::check(text.as_bytes(), &[]).unwrap().canonical(),
+            dataset: None,
+            at: self.time().wall,
+        });
+        self.jobs.push(seconds);
+        self.command(Command::By { who, command });
+        SweepId(number as u32)
+    }
+
+    pub fn sweep(&self, id: SweepId) -> &Sweep {
+        self.cluster.sweep(id).unwrap()
+    }
+
+    /// What is set aside, such as `m1 cuda:0 closed`.
+    pub fn set_aside(&self) -> Vec<String> {
+        let holds = view::notable_holds(&self.cluster, &self.leader).into_keys();
+        let line = |(name, state, device, _): view::HoldKey| match device {
+            Some(device) => format!("{} {device} {state}", &name[..2]),
+            None => format!("{} {state}", &name[..2]),
+        };
+        holds.map(line).collect()
+    }
+
+    pub fn pass(&mut self, seconds: u64) {
+        self.pass_without(seconds, None);
+    }
+
+    /// The programs of the silent machine run on, but the leader hears nothing from it.
+    pub fn pass_without(&mut self, seconds: u64, silent: Option<usize>) {
+        for _ in 0..seconds.div_ceil(STEP_S) {
+            self.now_s += STEP_S;
+            for index in (0..self.machines.len()).filter(|index| Some(*index) != silent) {
+                self.heartbeat(index);
+            }
+            let due = self.runs.iter().filter(|(_, run)| run.end_s <= self.now_s);
+            let due = due.filter(|(_, run)| Some(run.machine) != silent);
+            for (id, end) in Vec::from_iter(due.map(|(id, run)| (*id, run.end.clone()))) {
+                self.end(id, end);
+                self.settle();
+            }
+            self.inbox.push_back(Input::Tick);
+            self.settle();
+        }
+    }
+
+    /// Checks the state, and that a snapshot holds all of it.
+    pub fn check(&self) {
+        invariant::check_all(&self.cluster).unwrap();
+        assert!(Cluster::decode(&self.cluster.encode()).unwrap() == self.cluster);
+    }
+
+    pub fn break_machine(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        machine.failing = Vec::from_iter(machine.info.slots.iter().map(|s| s.device.clone()));
+    }
+
+    /// The driver loses a GPU, and the programs on it fail. `None`: it is back.
+    pub fn lose_gpu(&mut self, index: usize, gpu: Option<&str>) {
+        self.machines[index].troubles = Vec::from_iter(gpu.map(|gpu| Trouble {
+            device: Some(gpu.to_owned()),
+            kind: TroubleKind::Broken,
+            text: "the GPU is lost".to_owned(),
+        }));
+        for run in self.runs.values_mut().filter(|run| run.machine == index) {
+            if run.gpus.iter().any(|own| Some(own.as_str()) == gpu) {
+                (run.end_s, run.end) = (self.now_s, failed(Failure::Command, "exit code 1"));
+            }
+        }
+        self.heartbeat(index);
+    }
+
+    pub fn close(&mut self, index: usize, gpu: Option<&str>, drains: bool) {
+        let info = &self.machines[index].info;
+        self.command(Command::Close(Closure {
+            worker: info.worker,
+            name: info.name.clone(),
+            machine: machine_of(info).to_owned(),
+            device: gpu.map(str::to_owned),
+            drains,
+            reason: "repair".to_owned(),
+            by: None,
+            since: self.time().wall,
+        }));
+    }
+
+    pub fn resume(&mut self, index: usize, gpu: Option<&str>) {
+        let (worker, device) = (self.machines[index].info.worker, gpu.map(str::to_owned));
+        self.command(Command::Reopen { worker, device });
+    }
+
+    /// The new process has another id and name. `keeps_folder`: it knows the id of the old one.
+    pub fn restart(&mut self, index: usize, keeps_folder: bool) {
+        let worker = self.machines[index].info.worker;
+        self.runs.retain(|_, run| run.machine != index);
+        self.inbox.push_back(Input::Disconnected { worker });
+        let machine = &mut self.machines[index];
+        machine.info.worker = WorkerId(worker.0 + 1);
+        machine.info.name = format!("m{index}-{:04}", worker.0 + 1);
+        (machine.replaces, machine.next_event) = (keeps_folder.then_some(worker), 1);
+        self.connect(index);
+    }
+
+    /// Another coordinator starts from a snapshot.
+    pub fn change_leader(&mut self) {
+        self.cluster = Cluster::decode(&self.cluster.encode()).unwrap();
+        self.leader = Leader::new(self.time(), LeaderConfig::default(), &self.cluster).0;
+        (0..self.machines.len()).for_each(|index| self.connect(index));
+    }
+
+    pub fn time(&self) -> Time {
+        Time {
+            now: Now(self.now_s * 1_000),
+            wall: WallMs(self.now_s * 1_000),
+        }
+    }
+
+    fn status(&self, index: usize) -> WorkerStatus {
+        let own = self.runs.iter().filter(|(_, run)| run.machine == index);
+        WorkerStatus {
+            attempts: own.map(|(id, _)| *id).collect(),
+            first_unacknowledged: self.machines[index].next_event,
+            replaces: self.machines[index].replaces,
+            troubles: self.machines[index].troubles.clone(),
+            ..WorkerStatus::default()
+        }
+    }
+
+    pub fn connect(&mut self, index: usize) {
+        self.inbox.push_back(Input::Connected {
+            info: self.machines[index].info.clone(),
+            abilities: Abilities::ALL,
+            status: self.status(index),
+        });
+        self.settle();
+    }
+
+    fn heartbeat(&mut self, index: usize) {
+        let (worker, status) = (self.machines[index].info.worker, self.status(index));
+        self.inbox.push_back(Input::Heartbeat { worker, status });
+        self.settle();
+    }
+
+    fn command(&mut self, command: Command) {
+        self.apply(None, vec![command]);
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        while let Some(input) = self.inbox.pop_front() {
+            for action in self.leader.step(self.time(), &self.cluster, input) {
+                self.perform(action);
+            }
+        }
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Propose { tag, commands } => self.apply(Some(tag), commands),
+            Action::Order { worker, order } => match order {
+                Order::Start(order) if !self.runs.contains_key(&order.id) => {
+                    self.start(worker, order.id);
+                }
+                Order::Stop { id, save } => self.end(id, AttemptEnd::on_order(save)),
+                Order::StopAfterFailure { id } => self.end(id, AttemptEnd::Stopped),
+                _ => {}
+            },
+            Action::Suggest {
+                sweep,
+                first,
+                count,
+                seen,
+            } => {
+                let (parameters, exhausted) = self.suggester.suggest(sweep, first, count);
+                self.inbox.push_back(Input::Suggested {
+                    sweep,
+                    first,
+                    seen,
+                    parameters,
+                    exhausted,
+                });
+            }
+            Action::DeleteBlobs { .. } | Action::Answer { .. } => {}
+        }
+    }
+
+    fn apply(&mut self, tag: Option<u64>, commands: Vec<Command>) {
+        let index = LogIndex(self.cluster.applied().0 + 1);
+        let apply = |command| self.cluster.apply(index, command);
+        let effects: Vec<Effect> = commands.into_iter().flat_map(apply).collect();
+        for effect in &effects {
+            match effect {
+                Effect::SweepCreated { sweep } => {
+                    self.suggester.rebuild_sweep(&self.cluster, *sweep);
+                }
+                Effect::SamplerEvent { sweep, event } => self.suggester.learn(*sweep, index, event),
+                _ => {}
+            }
+        }
+        self.inbox.push_back(Input::Applied { tag, effects });
+    }
+
+    fn start(&mut self, worker: WorkerId, id: AttemptId) {
+        let Some(index) = self.machines.iter().position(|m| m.info.worker == worker) else {
+            return;
+        };
+        let (machine, state) = (&self.machines[index], self.cluster.worker(worker).unwrap());
+        let mut places = self.cluster.places_on(state);
+        let (.., place) = places.find(|(other, ..)| *other == id).unwrap();
+        let gpus = Vec::from_iter(place.devices(&state.info).into_iter().map(str::to_owned));
+        let fails = gpus.iter().any(|gpu| machine.failing.contains(gpu));
+        let (seconds, end) = match self.jobs[id.trial.sweep.0 as usize].filter(|_| !fails) {
+            Some(seconds) => (seconds, AttemptEnd::Reached),
+            None => (STEP_S, failed(Failure::Command, "exit code 1")),
+        };
+        self.starts
+            .extend(gpus.iter().map(|gpu| (index, gpu.clone())));
+        let run = Run {
+            machine: index,
+            gpus,
+            end_s: self.now_s + seconds,
+            end,
+        };
+        self.runs.insert(id, run);
+    }
+
+    fn end(&mut self, id: AttemptId, end: AttemptEnd) {
+        let Some(run) = self.runs.remove(&id) else {
+            return;
+        };
+        let machine = &mut self.machines[run.machine];
+        let events = vec![(machine.next_event, WorkerEvent::Ended { id, end })];
+        machine.next_event += 1;
+        let worker = machine.info.worker;
+        self.inbox.push_back(Input::Events { worker, events });
+    }
+}
