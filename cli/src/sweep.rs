@@ -179,12 +179,12 @@ async fn show(global: &Global, selector: &str) -> Outcome {
         let what = format!("{} by {}", change.what, change.by);
         facts.push(("", format!("{what}, {}", table::short_time(&change.time))));
     }
-    if !document.tags.is_empty() {
-        let tags = document
-            .tags
-            .iter()
-            .map(|(key, value)| format!("{key}={value}"));
-        facts.push(("tags", tags.collect::<Vec<_>>().join(" ")));
+    // The Python module keeps digests in these.
+    let is_digest = |key: &str| matches!(key, "bonfire.call" | "bonfire.function");
+    let tags = document.tags.iter().filter(|(key, _)| !is_digest(key));
+    let tags = Vec::from_iter(tags.map(|(key, value)| format!("{key}={value}")));
+    if !tags.is_empty() {
+        facts.push(("tags", tags.join(" ")));
     }
     print(&format!(
         "{}{}\n{}",

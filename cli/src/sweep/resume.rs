@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bonfire_client::dataset::feature;
 use bonfire_client::sweep::spec_file::{DATASET, SpecFile, SpecRows, VALID};
+use bonfire_client::sweep::steering::{self, Steering};
 use bonfire_client::sweep::{own, submit};
 use bonfire_client::{Conflict, Error, documents};
 use bonfire_domain::Digest;
@@ -20,7 +21,7 @@ use crate::output::{hint, note};
 use crate::sweep::foreground::{Ending, Foreground};
 use crate::sweep::{edit, run, spec, validate};
 
-/// A sweep with the same spec, except for some limits, the ranges of parameters and `search.confirm`.
+/// A sweep with the same spec, except for some limits, the priority, the ranges of parameters and `search.confirm`.
 struct Match {
     row: SweepRow,
     spec: Spec,
@@ -30,10 +31,11 @@ struct Match {
     limits: Limits,
     /// If more than limits differ: the edit that gives the sweep the search of the file.
     edits: Option<Vec<(String, String)>>,
+    steering: Steering,
 }
 
-/// Continues the newest sweep with the same spec. If only limits were raised since, it gets the new ones first. One that has
-/// ended also gets new ranges and `search.confirm`.
+/// Continues the newest sweep with the same spec. It first gets raised limits, and another priority or number of parallel trials.
+/// One that has ended also gets new ranges and `search.confirm`.
 ///
 /// # Errors
 /// Exit 3 if there is none, 2 if limits were lowered, or the fleet's refusal.
@@ -54,12 +56,12 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, E
             "{name} continues with its original files; to use the changed ones, leave out --resume"
         ));
     }
-    let edits = matched.edits.unwrap_or_default();
+    let mut edits = matched.edits.unwrap_or_default();
     let is_same = matched.limits.is_empty() && edits.is_empty();
     if !is_same || is_open(&matched.row) {
         front.use_pools_of(&name).await?;
     }
-    if is_same {
+    if is_same && (matched.steering.edits.is_empty() || !is_open(&matched.row)) {
         return run::continue_sweep(front, &matched.row).await;
     }
     let raised = matched.limits.raise(&matched.spec);
@@ -80,6 +82,7 @@ pub async fn resume(front: &mut Foreground, file: &SpecFile) -> Result<Ending, E
             ..Limits::default()
         };
     }
+    edits.extend(matched.steering.edits);
     let changed = change(&front.link, &name, limits, edits).await;
     changed.map_err(|failure| failure.context(&name))?;
     let row = documents::find_sweep(&front.link.fleet, &name).await?;
@@ -124,7 +127,7 @@ pub async fn find_exact(
     file: &SpecFile,
 ) -> Result<Option<SweepRow>, Error> {
     let matched = find(front, file).await?;
-    let matched = matched.filter(|matched| matched.limits.is_empty() && matched.edits.is_none());
+    let matched = matched.filter(|matched| distance(matched) == (false, false, false));
     Ok(matched.map(|matched| matched.row))
 }
 
@@ -155,8 +158,12 @@ async fn find(front: &mut Foreground, file: &SpecFile) -> Result<Option<Match>, 
     if !matches.is_empty() {
         matches = with_same_data(front, file, matches, &manifests).await?;
     }
-    let distance = |matched: &Match| (matched.edits.is_some(), !matched.limits.is_empty());
     Ok(matches.into_iter().min_by_key(distance))
+}
+
+fn distance(to: &Match) -> (bool, bool, bool) {
+    let has_limits = !to.limits.is_empty();
+    (to.edits.is_some(), has_limits, to.steering.differs)
 }
 
 /// Compares the spec of a sweep with the file; `None` if it cannot continue with it. Adds the manifest of its dataset to `manifests`.
@@ -174,7 +181,7 @@ async fn compare(
     };
     let stored_dataset = spec.data.as_ref().and_then(|d| d.dataset.rsplit_once('@'));
     let names = file.training_dataset_names(row.owner.as_deref());
-    let (wanted, dataset) = match stored_dataset {
+    let (mut wanted, dataset) = match stored_dataset {
         None if names.is_empty() => (file.spec.clone(), None),
         Some((stored, version)) if names.iter().any(|name| name == stored) => {
             let manifest = documents::version_manifest(fleet, stored, Some(version)).await?;
@@ -210,6 +217,7 @@ async fn compare(
         }
         _ => return Ok(None),
     };
+    let steering = steering::take(&mut wanted, &spec, written);
     let found = match written.continues(&text, &wanted) {
         Some(limits) => Some((limits, None)),
         // Other ranges may be those from before an edit, which must not be undone while the sweep runs.
@@ -224,6 +232,7 @@ async fn compare(
         dataset,
         limits,
         edits,
+        steering,
     }))
 }
 

@@ -15,4 +15,5 @@ pub mod program;
 pub mod progress;
 pub mod space;
 pub mod spec_file;
+pub mod steering;
 pub mod submit;

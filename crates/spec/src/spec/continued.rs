@@ -138,7 +138,7 @@ impl SpecText {
     }
 
     /// Whether the text sets a field.
-    fn contains(&self, path: &str) -> bool {
+    pub fn contains(&self, path: &str) -> bool {
         self.root.find(path).is_some()
     }
 
