@@ -260,7 +260,8 @@ impl Leader {
         ledger.incidents.iter().any(|(other, one)| {
             let is_outlived = oldest.is_some_and(|start| {
                 let ended = one.started.0 + one.lasted_ms;
-                start.0 <= ended && ended <= incident.started.0 + SAME_START_MS
+                start.0 <= one.started.0 + SAME_START_MS
+                    && ended <= incident.started.0 + SAME_START_MS
             });
             other.trial != id.trial
                 && one.site.includes(site)

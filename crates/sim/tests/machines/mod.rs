@@ -136,8 +136,8 @@ fn a_quarantine_gives_way_if_no_other_machine_is_left_and_ends_on_resume() {
     room.pass(100);
     room.close(1, None, false);
     let job = room.submit("ann", Some(STEP_S), GPU);
-    room.pass(100);
-    assert_eq!(outcome(&room, job), ("failed", 1));
+    room.pass(300);
+    assert_eq!(outcome(&room, job), ("failed", 4), "it has tried each GPU");
     assert_eq!(room.set_aside(), ["m0 quarantined", "m1 closed"]);
     room.resume(0, None);
     assert_eq!(room.set_aside(), ["m1 closed"]);

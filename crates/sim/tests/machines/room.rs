@@ -18,7 +18,7 @@ use bonfire_domain::{
     invariant, spec, view,
 };
 
-/// The clock moves in such steps. A program that fails takes one.
+/// A program that fails takes this long, and by default the clock moves in such steps.
 pub const STEP_S: u64 = 20;
 
 pub struct Machine {
@@ -42,6 +42,7 @@ pub struct Room {
     pub leader: Leader,
     suggester: Suggester,
     pub now_s: u64,
+    pub step_s: u64,
     pub machines: Vec<Machine>,
     /// For each sweep, the seconds that a trial takes; `None` if it fails everywhere.
     pub jobs: Vec<Option<u64>>,
@@ -60,6 +61,7 @@ impl Room {
             cluster,
             suggester: Suggester::new(),
             now_s: 0,
+            step_s: STEP_S,
             machines: Vec::new(),
             jobs: Vec::new(),
             runs: BTreeMap::new(),
@@ -127,8 +129,8 @@ impl Room {
 
     /// The programs of the silent machine run on, but the leader hears nothing from it.
     pub fn pass_without(&mut self, seconds: u64, silent: Option<usize>) {
-        for _ in 0..seconds.div_ceil(STEP_S) {
-            self.now_s += STEP_S;
+        for _ in 0..seconds.div_ceil(self.step_s) {
+            self.now_s += self.step_s;
             for index in (0..self.machines.len()).filter(|index| Some(*index) != silent) {
                 self.heartbeat(index);
             }

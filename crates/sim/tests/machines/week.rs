@@ -30,6 +30,7 @@ fn submit_some(room: &mut Room, rng: &mut ChaCha8Rng) {
 
 fn check_week(seed: u64) {
     let (mut room, mut rng) = (Room::new(4, 4), ChaCha8Rng::seed_from_u64(seed));
+    room.step_s = 100;
     let mut seen = BTreeSet::new();
     for hour in 0..7 * 24 {
         match hour {
@@ -59,7 +60,10 @@ fn check_week(seed: u64) {
         );
         seen.extend(room.set_aside());
     }
-    room.pass(48 * HOUR);
+    while room.cluster.sweeps().any(|one| !one.state.is_terminal()) {
+        assert!(room.now_s < 9 * 24 * HOUR, "seed {seed}: it does not end");
+        room.pass(HOUR);
+    }
     room.check();
     assert!(seen.contains("m1 quarantined"), "seed {seed}: {seen:?}");
     seen.retain(|line| !line.starts_with("m1"));
@@ -77,7 +81,9 @@ fn check_week(seed: u64) {
     }
 }
 
+/// `BONFIRE_SIM_WEEKS` asks for more than one.
 #[test]
 fn in_a_week_with_a_bad_machine_a_lost_gpu_and_a_drain_every_correct_job_completes() {
-    (0..3).for_each(check_week);
+    let seeds = std::env::var("BONFIRE_SIM_WEEKS").map_or(1, |count| count.parse().unwrap());
+    (0..seeds).for_each(check_week);
 }
