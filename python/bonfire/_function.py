@@ -2,41 +2,59 @@
 
 from __future__ import annotations
 
-import ast
-import dis
 import hashlib
-import importlib
-import importlib.util
-import inspect
-import io
 import json
-import linecache
-import marshal
 import os
-import re
-import site
+import shutil
 import sys
-import sysconfig
-from collections.abc import Callable, Iterable, Iterator
+import tempfile
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
-from types import CodeType
 from typing import Any
 
+from . import _differences, _payload, _pickling
 from ._fingerprint import Fingerprint
+from ._layout import Layout
+from ._needs import ADVICE, PYTHON, CannotSend, Needs
 from ._space import Choices
+
+__all__ = ["FOLDER", "PYTHON", "SCRIPT", "CannotSend", "Packed", "identify", "pack"]
 
 # The worker knows these two names.
 FOLDER = ".bonfire-function"
-SCRIPT = f"{FOLDER}/_preload.py"
-PYTHON = "{}.{}".format(*sys.version_info)
-_NEVER_SENT = {".git", ".env", "__pycache__", ".ipynb_checkpoints"}
-# Instructions that begin a function or belong to an import. None has an effect that a module could see.
-_AROUND_IMPORTS = {
-    *("RESUME", "COPY_FREE_VARS", "MAKE_CELL", "RETURN_GENERATOR", "GEN_START"),
-    *("LOAD_CONST", "LOAD_SMALL_INT", "IMPORT_FROM", "STORE_FAST", "STORE_DEREF"),
-    *("POP_TOP", "SWAP", "ROT_TWO", "NOP"),
-}
+SCRIPT = f"{FOLDER}/{_payload.MAIN}.py"
+# Workers need neither cloudpickle nor the same version of this module.
+_PACKAGE = "bonfire_function"
+_FOR_TRIALS = ("_preload", "_trial", "_values", "_ending", "_payload", "_mirror")
+_START = f"from {_PACKAGE}._preload import start\n\nstart(globals())\n"
+# The command uploads at most 512 MiB. On one machine, each slot unpacks what is uploaded, so it pays earlier not to.
+_UPLOADED_BYTES_MAX = 511 << 20
+_LOCAL_BYTES_MIN = 16 << 20
+_STORE = "variables"
+_LOGGERS = {"log_metric", "log_metrics", "add_scalar", "Callback"}
+
+
+@dataclass
+class Packed:
+    digest: str
+    """Of all that is sent."""
+    parts: dict[str, str]
+    """Digests by names for messages, such as "the variable x"."""
+    files: list[str]
+    """For the spec."""
+    settings: dict[str, Any]
+    """Further ones for the spec, by their paths."""
+    stored: Path | None
+    """The folder with the variables, if they are not among the files."""
+
+    def release(self) -> None:
+        """For the end of the sweep. `pack` stores the variables again if it is continued."""
+        if self.stored:
+            shutil.rmtree(self.stored, ignore_errors=True)
+            with suppress(OSError):
+                self.stored.parent.rmdir()
 
 
 def pack(
@@ -44,257 +62,146 @@ def pack(
     function: Callable[..., object],
     choices: Choices,
     metrics: list[str],
-    files: dict[str, Path],
-    variables: set[str],
+    files: Iterable[str | os.PathLike[str]],
+    content: Mapping[str, Any],
     warn: Callable[[str], None],
-) -> str:
-    """Returns the fingerprint of all that is sent.
+    *,
+    nested: Mapping[str, list[str]] | None = None,
+    local_data: Path | None = None,
+) -> Packed:
+    """content: the spec so far. nested: for parameters inside an argument, the keys that lead to them.
 
-    files: by their names in a trial's folder. variables: the environment variables that trials get.
+    local_data: the data directory, unless trials run on a fleet or a pool.
     """
-    try:
-        cloudpickle = importlib.import_module("cloudpickle")
-    except ImportError:
-        raise ImportError(
-            "bonfire.tune needs cloudpickle: pip install 'bonfire-train[tune]'"
-        ) from None
+    if _payload.is_trial():
+        raise RuntimeError(
+            'a trial has called bonfire.tune; put the call below if __name__ == "__main__":'
+        )
+    needs = Needs(function, choices, Layout(files))
     own = folder / FOLDER
-    own.mkdir()
-    fingerprint = Fingerprint(cloudpickle.Pickler(io.BytesIO(), protocol=5))
-    try:
-        digest = hashlib.sha256(fingerprint.of([function, choices, metrics, PYTHON]))
-    except (TypeError, RecursionError) as error:
-        raise TypeError(
-            f"the function cannot be sent to its trials: {error}. "
-            "Create such objects inside the function"
-        ) from None
-    with (own / "function.pickle").open("wb") as file:
-        _dump(cloudpickle.Pickler, (function, choices), file)
-    imported = {name for code in fingerprint.codes for name in _imports(code)}
-    modules, libraries, text = _find_modules(fingerprint.modules | imported)
-    sources = _sources(fingerprint.codes)
-    own_lines = (line for lines in sources.values() for line in lines.values())
-    for problem in (
-        *_ignored_return(function),
-        *_changed_constants(set(modules)),
-        *_missing_variables("".join([text, *own_lines]), variables),
-    ):
-        warn(f"warning: {problem}")
-    sent = dict(_walk(files))
-    for name, source in modules.items():
-        sent.update(_walk(source, only_python=name not in _packages(source)))
-    for name, path in sorted(sent.items()):
-        digest.update(fingerprint.of([name, _digest_of(path)]))
-    # Workers need neither cloudpickle nor the same version of this module.
-    for name in ("_preload.py", "_trial.py"):
-        sent[f"{FOLDER}/{name}"] = Path(__file__).with_name(name)
-    for path in Path(cloudpickle.__path__[0]).glob("*.py"):
-        sent[f"{FOLDER}/cloudpickle/{path.name}"] = path
-    for name, path in sent.items():
-        (folder / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / name).symlink_to(path.absolute())
-    names = {name for code in fingerprint.codes for name in code.co_names}
-    uses_environment = any(w in names or w in text for w in ("environ", "putenv"))
-    plan = {
-        "python": PYTHON,
-        "metrics": metrics,
-        "modules": sorted(modules),
-        "first_imports": list(_first_imports(function)),
-        # Code that sets variables may have to do so before an import.
-        "libraries": [] if uses_environment else sorted(libraries),
-        "uses_environment": uses_environment,
-        "reads_trial_variables": "BONFIRE_" in text,
-        "sources": sources,
-    }
+    _link_code(own)
+    listed, plan = needs.layout.link(folder, FOLDER)
+    # A coordinator that is already running may have workers on other machines.
+    is_local = local_data is not None and not (local_data / "address").exists()
+    is_same_python = is_local and not {"setup", "image", "env"} & content.keys()
+    counting, settings = _count_returned(needs, metrics, content)
+    plan |= needs.plan(is_same_python)
+    plan |= {"metrics": metrics, "nested": nested or {}, **counting}
+    packed = Packed(*_identity(needs, metrics, nested), listed, settings, None)
+    arrays = needs.dump(own / _payload.PICKLE, is_local and "image" not in content)
+    size = _pickling.size_of(arrays, own)
+    room = _UPLOADED_BYTES_MAX - sum(p.stat().st_size for p in needs.layout.sent())
+    is_large = size > _LOCAL_BYTES_MIN and (is_local or size > room)
+    if local_data and is_large and "image" not in content:
+        packed.stored = _store(arrays, own, local_data / _STORE, packed.digest, content)
+    elif size > max(room, _LOCAL_BYTES_MIN):
+        raise CannotSend(_too_large(size, needs.fingerprint))
+    else:
+        _pickling.write_arrays(arrays, own)
+    plan["stored"] = packed.stored and str(packed.stored)
     (own / "plan.json").write_text(json.dumps(plan), "utf-8")
-    return digest.hexdigest()
+    for problem in needs.problems(content, counting):
+        warn(f"warning: {problem}")
+    return packed
 
 
-def _ignored_return(function: Callable[..., object]) -> Iterator[str]:
-    if not inspect.isgeneratorfunction(function):
-        return
-    code = getattr(getattr(function, "func", function), "__code__", None)
-    is_none = False
-    for step in dis.get_instructions(code) if code else ():
-        if step.opname.endswith("_CONST") or step.opname.startswith("LOAD_"):
-            is_none = step.opname.endswith("_CONST") and step.argval is None
-        if step.opname in ("RETURN_VALUE", "RETURN_CONST") and not is_none:
-            yield "the function yields, so what it returns does not count; yield that value"
-            return
-
-
-def _changed_constants(own: set[str]) -> Iterator[str]:
-    """Names in the user's modules whose value is no longer the literal in the file."""
-    for name, module in list(sys.modules.items()):
-        if name.split(".")[0] not in own:
-            continue
-        try:
-            tree = ast.parse(Path(module.__file__ or "").read_bytes())
-        except (AttributeError, OSError, SyntaxError, ValueError):
-            continue
-        names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-        assigned = [node.id for node in names if isinstance(node.ctx, ast.Store)]
-        for node in tree.body:
-            if not isinstance(node, (ast.Assign, ast.AnnAssign)):
-                continue
-            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
-            if not isinstance(target, ast.Name) or assigned.count(target.id) != 1:
-                continue
-            try:
-                written = ast.literal_eval(node.value) if node.value else {}
-            except (ValueError, TypeError):
-                continue
-            if isinstance(written, (dict, list, set)) and not written:
-                continue  # a cache or a registry
-            if repr(vars(module).get(target.id, written)) != repr(written):
-                yield (
-                    f"{name}.{target.id} was changed, but trials get the value in the file, "
-                    f"{written!r:.60}; set it inside the function"
-                )
-
-
-def _missing_variables(code: str, passed: set[str]) -> Iterator[str]:
-    read = re.findall(
-        r"""(?:environ\.get\(|getenv\(|environ\[)["'](\w+)["'](?!\] *=[^=])""", code
+def identify(
+    function: Callable[..., object],
+    choices: Choices,
+    metrics: list[str],
+    files: Iterable[str | os.PathLike[str]],
+) -> tuple[str, dict[str, str]]:
+    """`Packed.digest` and `Packed.parts` of a function that is not sent, and so may use anything."""
+    return _identity(
+        Needs(function, choices, Layout(files), is_lenient=True), metrics, None
     )
-    for name in sorted(set(read) & os.environ.keys() - passed - {"PATH", "HOME"}):
-        if not name.startswith("BONFIRE_"):
-            yield f'trials may not get the variable {name}; pass it with spec={{"env": ["{name}"]}}'
 
 
-def _dump(base: Any, value: object, file: io.BufferedWriter) -> None:
-    """cloudpickle leaves the file names out of code, but tracebacks need them."""
-
-    def reduce(pickler: Any, part: object) -> Any:
-        if isinstance(part, CodeType):
-            return marshal.loads, (marshal.dumps(part),)
-        return base.reducer_override(pickler, part)
-
-    type("Pickler", (base,), {"reducer_override": reduce})(file, protocol=5).dump(value)
-
-
-def name_files(files: Iterable[str | os.PathLike[str]]) -> dict[str, Path]:
-    """Paths below the current folder stay as they are. Others keep their last part."""
-    found = {}
-    for entry in files:
-        path = Path(os.path.abspath(entry))
-        if not path.exists():
-            raise FileNotFoundError(f"files: there is no {path}")
-        is_below = path.is_relative_to(Path.cwd())
-        found[str(path.relative_to(Path.cwd())) if is_below else path.name] = path
-    return found
+def _identity(
+    needs: Needs, metrics: list[str], nested: Mapping[str, list[str]] | None
+) -> tuple[str, dict[str, str]]:
+    parts = needs.parts() | {"the goal": repr(metrics).encode()}
+    parts |= {"the nesting of the space": repr(nested).encode()} if nested else {}
+    named = {
+        name: hashlib.sha256(part).hexdigest()[:16] for name, part in parts.items()
+    }
+    whole = needs.digest + json.dumps(named, sort_keys=True).encode()
+    return hashlib.sha256(whole).hexdigest(), named
 
 
-def _packages(source: dict[str, Path]) -> set[str]:
-    return {name for name, path in source.items() if (path / "__init__.py").exists()}
+def _too_large(size: int, fingerprint: Fingerprint) -> str:
+    largest = [(p, n) for p, n in fingerprint.sizes.most_common(3) if n * 20 > size]
+    named = ", ".join(f"{part} has {count >> 20} MiB" for part, count in largest)
+    return (
+        f"the function and its variables have {size >> 20} MiB, but a fleet, a pool or a container gets "
+        f"at most 512 MiB with its files: {named or 'no single one is large'}. "
+        f'Load the data inside the function, for example with spec={{"data.files": ...}}, {ADVICE}'
+    )
 
 
-def _walk(
-    entries: dict[str, Path], only_python: bool = False
-) -> Iterator[tuple[str, Path]]:
-    for name, path in entries.items():
-        if path.is_file():
-            if not only_python or path.suffix == ".py":
-                yield os.path.normpath(name), path
-        elif path.is_dir():
-            children = (child for child in path.iterdir() if _is_sent(child))
-            inner = {f"{name}/{child.name}": child for child in children}
-            yield from _walk(inner, only_python)
+def _link_code(own: Path) -> None:
+    cloudpickle = Path(sys.modules["cloudpickle"].__path__[0])
+    ours = (Path(__file__).with_name(f"{name}.py") for name in _FOR_TRIALS)
+    for name, paths in ((_PACKAGE, ours), ("cloudpickle", cloudpickle.glob("*.py"))):
+        (own / name).mkdir(parents=True)
+        for path in paths:
+            (own / name / path.name).symlink_to(path.absolute())
+    (own / _PACKAGE / "__init__.py").touch()
+    (own.parent / SCRIPT).write_text(_START, "utf-8")
 
 
-def _is_sent(path: Path) -> bool:
-    # A notebook changes whenever it is saved, which would start a new sweep.
-    if path.name in _NEVER_SENT or path.suffix == ".ipynb":
-        return False
-    if not path.is_dir():
-        return True
-    is_results = (path / "format").is_file() and (path / "token").exists()
-    is_environment = (path / "pyvenv.cfg").exists() or (path / "conda-meta").exists()
-    is_loop = path.parent.resolve().is_relative_to(path.resolve())
-    return not (is_results or is_environment or is_loop)
+def _count_returned(
+    needs: Needs, metrics: list[str], content: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Makes the returned value count, if the function may also log the objective. See `_values.Returned`.
 
-
-def _digest_of(path: Path) -> bytes:
-    digest = hashlib.sha256()
-    with path.open("rb") as file:
-        while chunk := file.read(1 << 20):
-            digest.update(chunk)
-    return digest.digest()
-
-
-def _imports(code: CodeType) -> Iterator[str]:
-    steps = dis.get_instructions(code)
-    return (step.argval for step in steps if step.opname == "IMPORT_NAME")
-
-
-def _first_imports(function: object) -> Iterator[tuple[str, Any]]:
-    """The imports with which a function begins: each module, and the names taken from it.
-
-    Later imports may depend on what the function has done, as in `config.lr = lr; import train`.
+    Returns what to add to the plan and to the spec.
     """
-    code = getattr(getattr(function, "func", function), "__code__", None)
-    values: list[Any] = []
-    for step in dis.get_instructions(code) if code else ():
-        # The two values before an import are its number of dots and its names.
-        if step.opname == "IMPORT_NAME" and values[-2] == 0:
-            yield step.argval, values[-1]
-        elif step.opname in _AROUND_IMPORTS:
-            values.append(step.argval)
-        else:
-            return
-
-
-def _find_modules(names: set[str]) -> tuple[dict[str, dict[str, Path]], set[str], str]:
-    """The user's own modules that these lead to, the installed ones, and the text of the former."""
-    modules: dict[str, dict[str, Path]] = {}
-    libraries, text, waiting = set(), "", sorted(filter(None, names))
-    while waiting:
-        name = waiting.pop()
-        top = name.split(".")[0]
-        if top in modules or name in libraries or top in ("bonfire", "__main__"):
-            continue
-        path = _own_path(top)
-        if path is None:
-            libraries.add(name)
-            continue
-        modules[top] = {path.name: path}
-        for _, file in _walk(modules[top], only_python=True):
-            with suppress(SyntaxError, ValueError):
-                source = file.read_bytes()
-                text += source.decode(errors="replace")
-                for node in ast.walk(ast.parse(source)):
-                    if isinstance(node, ast.Import):
-                        waiting += [alias.name for alias in node.names]
-                    elif isinstance(node, ast.ImportFrom) and not node.level:
-                        waiting.append(node.module or "")
-    return modules, libraries, text
-
-
-def _own_path(name: str) -> Path | None:
-    """The file or folder of a module, unless it is installed or unknown."""
-    try:
-        spec = importlib.util.find_spec(name)
-    except (ImportError, ValueError):
-        return None
-    places = (
-        list(spec.submodule_search_locations or [spec.origin or ""]) if spec else []
+    search = content.get("search", {})
+    objectives = search.get("objectives") or [search.get("objective", {})]
+    goals = {name: one.get("goal") for name, one in zip(metrics, objectives)}
+    has_module = "bonfire" in needs.names or "bonfire" in needs.fingerprint.modules
+    logs = needs.names & _LOGGERS or (
+        "log" in needs.names and (has_module or "bonfire" in needs.modules.text)
     )
-    if not places or not places[0] or not os.path.exists(places[0]):
-        return None
-    path = Path(places[0]).absolute()
-    installed = [sysconfig.get_path("stdlib"), *site.getsitepackages()]
-    is_installed = any(map(path.is_relative_to, installed))
-    is_installed |= bool({"site-packages", "dist-packages"} & set(path.parts))
-    return None if is_installed else path
+    returns = not needs.is_generator() and _differences.returns_value(needs.code)
+    scheduler = search.get("scheduler", {}).get("kind", "none")
+    if not (logs and returns) or "value" in objectives[0] or scheduler == "wilcoxon":
+        logged = "count"
+    elif (
+        len(objectives) == 1
+        and "stop_at" not in objectives[0]
+        and "metrics." not in str(search.get("require"))
+    ):
+        logged = "precede"
+    else:
+        logged = "renamed" if scheduler == "none" else "compete"
+    settings = {"search.objective.value": "last"} if logged == "precede" else {}
+    return {"logged": logged, "goals": goals}, settings
 
 
-def _sources(codes: list[CodeType]) -> dict[str, dict[int, str]]:
-    """The lines for tracebacks. The rest of a cell or script is not sent."""
-    found: dict[str, dict[int, str]] = {}
-    for code in codes:
-        lines = found.setdefault(code.co_filename, {})
-        starts: Any = dis.findlinestarts(code)
-        last = max((number or 0 for _, number in starts), default=0)
-        for number in range(code.co_firstlineno, last + 1):
-            lines[number] = linecache.getline(code.co_filename, number) or "\n"
-    return found
+def _store(
+    arrays: list[memoryview],
+    own: Path,
+    parent: Path,
+    digest: str,
+    content: Mapping[str, Any],
+) -> Path:
+    """Moves the pickle and its arrays to a folder in which the trials on this machine map them."""
+    search = content.get("search", {})
+    # Sweeps of one function may run at the same time, and the first one to end deletes its folder.
+    apart = [
+        search.get(key) for key in ("parameters", "objective", "sampler", "scheduler")
+    ]
+    key = json.dumps([digest, content.get("name"), apart], default=str, sort_keys=True)
+    folder = parent / hashlib.sha256(key.encode()).hexdigest()[:32]
+    if not folder.exists():
+        parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=parent) as temporary:
+            new = Path(temporary, "new")
+            new.mkdir()
+            shutil.copyfile(own / _payload.PICKLE, new / _payload.PICKLE)
+            _pickling.write_arrays(arrays, new)
+            new.rename(folder)
+    (own / _payload.PICKLE).unlink()
+    return folder

@@ -11,7 +11,6 @@ import gc
 import importlib
 import json
 import os
-import pickle
 import select
 import shutil
 import signal
@@ -21,7 +20,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-HERE = Path(__file__).absolute().parent
+import bonfire
+
+from . import _mirror, _payload, _trial
+
+# The function's folder.
+HERE = Path(__file__).absolute().parents[1]
+_SCRIPT = str(HERE / f"{_payload.MAIN}.py")
+# In a trial, this variable has the root of its mirror.
+_ROOT = "BONFIRE_MIRROR"
 # How much is loaded before the fork. If that proves unsafe, the process starts again with less.
 NOTHING, LIBRARIES, EVERYTHING = range(3)
 _OF_TRIAL = ("BONFIRE_", "MLFLOW_RUN_ID")
@@ -30,7 +37,8 @@ _GPU_FILES = ("/dev/nvidia", "/dev/kfd", "/dev/dri", "/dev/dxg")
 _SAFE_THREADS = ("jemalloc_bg_thd",)
 
 
-def main() -> None:
+def start(main: dict[str, Any]) -> None:
+    """main: the variables of the script that was started."""
     plan = json.loads((HERE / "plan.json").read_text("utf-8"))
     version = "{}.{}".format(*sys.version_info)
     if version != plan["python"]:
@@ -38,18 +46,56 @@ def main() -> None:
             f"the function needs Python {plan['python']}, "
             f"but python3 on {os.uname().nodename} is {version}"
         )
-    trial = importlib.import_module("_trial")
+    if _ROOT in os.environ:
+        _start_again(plan, main, Path(os.environ[_ROOT]))
+        return
+    # Otherwise a set of texts would have another order in each slot.
+    if "PYTHONHASHSEED" not in os.environ:
+        variables = {**os.environ, "PYTHONHASHSEED": plan["hash_seed"]}
+        os.execve(sys.executable, [sys.executable, _SCRIPT, *sys.argv[1:]], variables)
+    differences = list(_payload.differences(plan))
     payload = None
     if "--preload" in sys.argv:
-        payload = _Preloader(plan).serve()
-    if payload is None:
-        sys.path.insert(0, os.getcwd())
-    trial.run(plan, lambda: payload or _load())
+        preloader = _Preloader(plan)
+        payload = preloader.serve()
+        mirror = _enter_mirror(plan, preloader.work)
+        preloader.follow(mirror)
+    else:
+        link = Path(os.environ["BONFIRE_METRICS"]).with_name("work")
+        mirror = _enter_mirror(
+            plan, link.readlink() if link.is_symlink() else Path.cwd()
+        )
+    if plan["outside"] and mirror.work.is_symlink():
+        names = ", ".join(plan["outside"])
+        text = f"in this container, files= from outside the current folder are only in it, as {names}"
+        differences.append(("files-outside", text))
+    for topic, text in differences:
+        # Earlier workers only have the log.
+        getattr(bonfire, "_warn", lambda _, text: print(f"warning: {text}"))(
+            topic, text
+        )
+    _trial.run(plan, lambda: payload or _payload.load(plan, HERE, mirror.root), mirror)
 
 
-def _load() -> Any:
-    with (HERE / "function.pickle").open("rb") as file:
-        return pickle.load(file)
+def _enter_mirror(plan: dict[str, Any], work: Path) -> _mirror.Mirror:
+    mirror = _mirror.Mirror(work, plan, HERE)
+    os.chdir(mirror.work)
+    os.environ[_ROOT] = str(mirror.root)
+    # For `python -m`, with which libraries start `__main__` again.
+    path = [os.environ.get("PYTHONPATH"), str(HERE)]
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, path))
+    return mirror
+
+
+def _start_again(plan: dict[str, Any], main: dict[str, Any], root: Path) -> None:
+    """In a process that a trial has started in place of the user's script."""
+    if main["__name__"] == "__main__":
+        # As Lightning does for each further device. The first process reports.
+        vars(bonfire)["_is_first"] = lambda: False
+        _trial.run(plan, lambda: _payload.load(plan, HERE, root), None)
+    # multiprocessing only needs the functions and classes.
+    _payload.load(plan, HERE, root)
+    main.update(vars(sys.modules["__main__"]))
 
 
 def _open_files() -> dict[str, str]:
@@ -90,6 +136,10 @@ class _Preloader:
         self.level = int(sys.argv[-1]) if sys.argv[-1] != "--preload" else EVERYTHING
         self.variables = dict(os.environ)
         self.files = HERE.with_name("files")
+        # Modules are imported from a mirror here, and keep its path. For a trial, it becomes a link to that one's.
+        self.root = HERE.with_name(_mirror.ROOT)
+        self.folders: list[Path] = []
+        self.work = Path()
         self.learned = HERE.with_name("imported")
         # Imported modules must not read the requests.
         self.socket = os.dup(0)
@@ -114,9 +164,14 @@ class _Preloader:
             if self._fork_trial(request):
                 return payload
 
-    def _preload(self) -> Any:
-        import bonfire
+    def follow(self, mirror: _mirror.Mirror) -> None:
+        """Makes the paths that the modules have kept lead into the trial's folders."""
+        self.root.unlink(missing_ok=True)
+        self.root.symlink_to(mirror.root)
+        for folder in self.folders:
+            folder.mkdir(parents=True, exist_ok=True)
 
+    def _preload(self) -> Any:
         # A module that reads these while it is imported would keep those of one trial.
         for name in ("params", "seed", "resume", "data", "_plan", "_metrics"):
             delattr(bonfire, name)
@@ -126,7 +181,6 @@ class _Preloader:
         self.inherited = dict(os.environ)
         # With this, torch.cuda.is_available() does not start CUDA.
         os.environ.setdefault("PYTORCH_NVML_BASED_CUDA_CHECK", "1")
-        os.chdir(self.files)
         payload = self._load_function() if self.level == EVERYTHING else None
         if self.level > NOTHING:
             self._import(self.plan["libraries"])
@@ -135,11 +189,17 @@ class _Preloader:
     def _load_function(self) -> Any:
         if self.plan["reads_trial_variables"]:
             self._restart("reads the variables of its trial")
-        sys.path.insert(0, str(self.files))
+        if self.plan["has_exit_handlers"]:
+            self._restart("may register a function for its exit")
+        # A copy, because later trials get `files`.
+        work = _mirror.at(self.root, self.plan["folder"])
+        shutil.copytree(self.files, work, symlinks=True)
+        _mirror.complete(self.root, self.plan, HERE)
+        os.chdir(work)
         opened, listed = _open_files(), self._list_files()
         payload, problem = None, None
         try:
-            payload = _load()
+            payload = _payload.load(self.plan, HERE, self.root)
             with suppress(ModuleNotFoundError):  # the function may do without it
                 for module, names in self.plan["first_imports"]:
                     __import__(module, fromlist=names)
@@ -148,19 +208,26 @@ class _Preloader:
         for number, path in _open_files().items():
             # Forks would share the position in a file, or the answers of a server.
             is_shared = path.startswith("socket:") or os.path.isfile(path)
-            if number not in opened and is_shared:
-                problem = f"keeps {path} open"
-        for written in self._list_files() - listed:
-            problem = f"writes {written.name}"
-            shutil.rmtree(written, ignore_errors=True)
-            written.unlink(missing_ok=True)
+            is_mapped = os.path.basename(path) == _payload.ARRAYS
+            if number not in opened and is_shared and not is_mapped:
+                problem = f"keeps {os.path.basename(path)} open"
+        for written, _ in self._list_files() - listed:
+            if written.is_dir():
+                self.folders.append(written)
+            else:
+                problem = f"writes {written.name}"
+        os.chdir(HERE.parent)
+        shutil.rmtree(self.root)
         if problem:
             self._restart(problem)
         return payload
 
-    def _list_files(self) -> set[Path]:
-        paths = self.files.rglob("*")
-        return {path for path in paths if "__pycache__" not in path.parts}
+    def _list_files(self) -> set[tuple[Path, int]]:
+        """Files with the time of their last change, and folders."""
+        paths = (
+            path for path in self.root.rglob("*") if "__pycache__" not in path.parts
+        )
+        return {(p, 0 if p.is_dir() else p.lstat().st_mtime_ns) for p in paths}
 
     def _import(self, modules: list[str]) -> None:
         for name in modules:
@@ -187,8 +254,7 @@ class _Preloader:
             flush=True,
         )
         os.dup2(self.socket, 0)
-        script = str(HERE / Path(__file__).name)
-        arguments = [sys.executable, script, "--preload", str(self.level - 1)]
+        arguments = [sys.executable, _SCRIPT, "--preload", str(self.level - 1)]
         os.execve(sys.executable, arguments, self.variables)
 
     def _read_request(self) -> dict[str, Any]:
@@ -231,9 +297,11 @@ class _Preloader:
         return False
 
     def _enter(self, request: dict[str, Any]) -> None:
-        os.chdir(request["folder"])
+        self.work = Path(request["folder"])
         # What the imports have changed stays.
-        for name in self.inherited.keys() - request["variables"].keys():
+        for name in (
+            self.inherited.keys() - request["variables"].keys() - {"PYTHONHASHSEED"}
+        ):
             os.environ.pop(name, None)
         for name, value in request["variables"].items():
             if self.inherited.get(name) != value:
@@ -242,7 +310,3 @@ class _Preloader:
         importlib.reload(sys.modules["bonfire"])
         if self.level > NOTHING:
             self.plan["learned"] = str(self.learned)
-
-
-if __name__ == "__main__":
-    main()

@@ -2,51 +2,84 @@
 
 from __future__ import annotations
 
-import atexit
 import importlib
 import inspect
+import json
 import linecache
 import os
 import random
 import sys
-import threading
 import traceback
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from types import ModuleType
+from pathlib import Path
 from typing import Any, NoReturn
 
 import bonfire
 
+from ._ending import Ending, Stopped
+from ._mirror import ROOT, Mirror
+from ._values import Epochs, Returned, metrics_of
 
-def run(plan: dict[str, Any], load: Callable[[], Any]) -> NoReturn:
-    """load returns the function, and for each list in the space its labels and their objects."""
-    earlier = set(sys.modules)
+_metrics = metrics_of
+
+
+def run(
+    plan: dict[str, Any], load: Callable[[], Any], mirror: Mirror | None
+) -> NoReturn:
+    """load: see `_payload.load`. Further processes that the trial starts have no mirror of their own."""
+    earlier, ending = set(sys.modules), Ending()
     code: object = 0
     try:
-        _adapt_lightning()
-        if "BONFIRE_OBSERVE" in os.environ:
-            importlib.import_module("bonfire_observe")
-        function, choices = load()
-        arguments = dict(bonfire.params)
-        for name in arguments.keys() & choices.keys():
-            arguments[name] = choices[name][choice_key(arguments[name])]
-        bonfire.params.update(arguments)
-        _seed(bonfire.seed)
-        result = function(**arguments)
-        if inspect.isgenerator(result):
-            _Epochs(plan["metrics"]).report(result)
-        # After a request to stop, it is not the value of a whole training.
-        elif result is not None and not (bonfire._stop and bonfire._stop.exists()):
-            _report_result(_metrics(result, plan["metrics"]))
-    except SystemExit as ending:
-        code = ending.code or 0
+        try:
+            _adapt_lightning(plan["folder"])
+            if "BONFIRE_OBSERVE" in os.environ:
+                importlib.import_module("bonfire_observe")
+            function, choices = load()
+            _call(plan, function, choices, ending)
+        finally:
+            ending.is_running = False
+    except Stopped:
+        code = 1
+    except SystemExit as error:
+        code = error.code or 0
     except BaseException as error:  # noqa: BLE001
         _print_traceback(error, plan["sources"])
         code = 1
     if "learned" in plan:
         _note_imports(plan, earlier)
-    _exit(code)
+    ending.exit(code, plan["has_finalizers"], mirror)
+
+
+def _call(
+    plan: dict[str, Any], function: Any, choices: dict[str, Any], ending: Ending
+) -> None:
+    arguments = dict(bonfire.params)
+    for name in arguments.keys() & choices.keys():
+        labelled = {choice_key(json.loads(k)): v for k, v in choices[name].items()}
+        arguments[name] = labelled[choice_key(arguments[name])]
+    bonfire.params.update(arguments)
+    _seed(bonfire.seed)
+    returned = Returned(plan)
+    result = function(**nest(arguments, plan["nested"]))
+    returned.end()
+    if inspect.isgenerator(result):
+        Epochs(plan["metrics"]).report(result)
+    # After a request to stop, it is not the value of a whole training.
+    elif not (ending.is_signalled or (bonfire._stop and bonfire._stop.exists())):
+        returned.report(result)
+
+
+def nest(flat: Mapping[str, Any], paths: Mapping[str, list[str]]) -> dict[str, Any]:
+    """The arguments of a nested space. paths: for the name of a parameter, the keys that lead to it."""
+    found: dict[str, Any] = {}
+    for name, value in flat.items():
+        *above, key = paths.get(name, [name])
+        inner = found
+        for part in above:
+            inner = inner.setdefault(part, {})
+        inner[key] = value
+    return found
 
 
 def choice_key(label: Any) -> tuple[bool, Any]:
@@ -54,12 +87,16 @@ def choice_key(label: Any) -> tuple[bool, Any]:
     return isinstance(label, bool), label
 
 
-def _adapt_lightning() -> None:
+def _adapt_lightning(folder: str) -> None:
     """Does what `sitecustomize` does for a program that continues."""
     if bonfire.resume and "bonfire_restored_paths" not in sys.modules:
-        paths = importlib.import_module("bonfire_restored_paths")
-        for name in sys.modules.keys() & set(paths._MODULES):
-            paths._adapt(sys.modules[name])
+        imported = importlib.import_module("bonfire_restored_paths")
+        for name in sys.modules.keys() & set(imported._MODULES):
+            imported._adapt(sys.modules[name])
+    if paths := sys.modules.get("bonfire_restored_paths"):
+        # It knows an earlier working directory by its name.
+        restored, moved = paths._restored, f"/{ROOT}{folder}/"
+        vars(paths)["_restored"] = lambda path: restored(path.replace(moved, "/work/"))
 
 
 def _seed(seed: object) -> None:
@@ -72,80 +109,6 @@ def _seed(seed: object) -> None:
         sys.modules["torch"].manual_seed(number)
 
 
-def _metrics(result: Any, names: list[str]) -> dict[str, Any]:
-    """What the function has returned or yielded, by name."""
-    if isinstance(result, Mapping):
-        found = dict(result)
-    elif isinstance(result, (tuple, list)) and len(result) == len(names):
-        found = dict(zip(names, result))
-    else:
-        found = {names[0]: result}
-    for name in names:
-        try:
-            found[name] = float(found[name])
-        except (KeyError, TypeError, ValueError, RuntimeError):
-            raise TypeError(
-                f"the function gave {result!r:.200}, but goal needs a number for "
-                f"{', '.join(names)}; to name metrics, write goal={{'loss': 'minimize'}}"
-            ) from None
-    return found
-
-
-def _report_result(metrics: dict[str, Any]) -> None:
-    # It belongs to the last epoch that the function has named, and to its checkpoint.
-    last = {"epoch": bonfire._last_epoch} if bonfire._last_epoch else {}
-    bonfire.log(**{**last, **metrics})
-
-
-class _Epochs:
-    """Reports a value for each yield. What was logged or saved without a position belongs to the next."""
-
-    def __init__(self, names: list[str]) -> None:
-        self.names = names
-        self.count = 0
-        self.held: list[dict[str, Any]] = []
-        self.write = bonfire._write
-
-    def report(self, values: Iterable[Any]) -> None:
-        self._count_from_checkpoint()
-        vars(bonfire)["_write"] = self._hold
-        try:
-            for value in values:
-                metrics = _metrics(value, self.names)
-                self.count += 1
-                saves = [line for line in self.held if "checkpoint" in line]
-                self.held = [line for line in self.held if "checkpoint" not in line]
-                self._release(self.count)
-                bonfire.log(**{**metrics, "epoch": self.count})
-                self.held = saves
-                self._release(self.count)
-        finally:
-            self._release(self.count)
-
-    def _count_from_checkpoint(self) -> None:
-        """A function that never looks at `bonfire.resume` begins again with its first epoch."""
-        first = bonfire._plan.get("from_epoch", 0)
-
-        def read(module: ModuleType) -> Any:
-            self.count = self.count or first
-            return vars(module)["resume"]
-
-        bonfire.__class__ = type("module", (ModuleType,), {"resume": property(read)})
-
-    def _hold(self, line: dict[str, Any]) -> None:
-        if line.keys() & {"epoch", "step", "shard"}:
-            self.write(line)
-            return
-        if any(line.keys() & held.keys() for held in self.held):
-            self._release(None)
-        self.held.append(line)
-
-    def _release(self, epoch: int | None) -> None:
-        for line in self.held:
-            self.write({**line, "epoch": epoch} if epoch else line)
-        self.held = []
-
-
 def _print_traceback(error: BaseException, sources: dict[str, dict[str, str]]) -> None:
     # The cells of a notebook are no files on this machine.
     for name, known in sources.items():
@@ -153,7 +116,12 @@ def _print_traceback(error: BaseException, sources: dict[str, dict[str, str]]) -
         lines = [known.get(str(number + 1), "\n") for number in range(count)]
         linecache.cache[name] = (0, None, lines, name)
     frames = error.__traceback__
-    while frames and frames.tb_next and frames.tb_frame.f_code.co_filename == __file__:
+    ours = Path(__file__).parent
+    while (
+        frames
+        and frames.tb_next
+        and Path(frames.tb_frame.f_code.co_filename).parent == ours
+    ):
         frames = frames.tb_next
     traceback.print_exception(type(error), error, frames)
 
@@ -167,18 +135,3 @@ def _note_imports(plan: dict[str, Any], earlier: set[str]) -> None:
     if names := [name for name in new if name.split(".")[0] in packages]:
         with suppress(OSError), open(plan["learned"], "a", encoding="utf-8") as file:
             file.write("\n".join(names) + "\n")
-
-
-def _exit(code: object) -> NoReturn:
-    """Ends as Python does, but without unloading the modules, which takes longer than a short trial."""
-    if not isinstance(code, int):
-        print(code, file=sys.stderr)
-        code = 1
-    vars(threading)["_shutdown"]()
-    atexit._run_exitfuncs()
-    if "logging" in sys.modules:
-        sys.modules["logging"].shutdown()
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, ValueError):
-            stream.flush()
-    os._exit(code)

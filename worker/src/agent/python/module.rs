@@ -6,25 +6,35 @@ use std::path::Path;
 use crate::protocol::spool::python_dir;
 
 /// Names and contents of the files in `python/bonfire`.
-const FILES: [(&str, &str); 20] = [
+const FILES: &[(&str, &str)] = &[
     ("__init__.py", include_str!("module/__init__.py")),
     ("_command.py", include_str!("module/_command.py")),
     ("_dataset.py", include_str!("module/_dataset.py")),
+    ("_differences.py", include_str!("module/_differences.py")),
+    ("_ending.py", include_str!("module/_ending.py")),
     ("_files.py", include_str!("module/_files.py")),
     ("_fingerprint.py", include_str!("module/_fingerprint.py")),
     ("_function.py", include_str!("module/_function.py")),
+    ("_layout.py", include_str!("module/_layout.py")),
     ("_loader.py", include_str!("module/_loader.py")),
+    ("_mirror.py", include_str!("module/_mirror.py")),
+    ("_modules.py", include_str!("module/_modules.py")),
+    ("_needs.py", include_str!("module/_needs.py")),
     ("_optimizers.py", include_str!("module/_optimizers.py")),
     ("_order.py", include_str!("module/_order.py")),
+    ("_payload.py", include_str!("module/_payload.py")),
+    ("_pickling.py", include_str!("module/_pickling.py")),
     ("_preload.py", include_str!("module/_preload.py")),
     ("_progress.py", include_str!("module/_progress.py")),
     ("_results.py", include_str!("module/_results.py")),
     ("_rows.py", include_str!("module/_rows.py")),
     ("_space.py", include_str!("module/_space.py")),
+    ("_state.py", include_str!("module/_state.py")),
     ("_sweep.py", include_str!("module/_sweep.py")),
     ("_tar.py", include_str!("module/_tar.py")),
     ("_trial.py", include_str!("module/_trial.py")),
     ("_tune.py", include_str!("module/_tune.py")),
+    ("_values.py", include_str!("module/_values.py")),
     ("lightning.py", include_str!("module/lightning.py")),
     ("transformers.py", include_str!("module/transformers.py")),
 ];

@@ -1,0 +1,104 @@
+"""Warnings before the first trial, about what cannot be made equal to a direct call."""
+
+from __future__ import annotations
+
+import dis
+import os
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from types import CodeType
+
+from ._fingerprint import IN_CODE, Fingerprint
+from ._layout import Layout, is_sent
+
+_NAMED_MAX = 10
+# With these, code would not fail if a folder is missing.
+_LOOKS_INTO_FOLDERS = {
+    "glob",
+    "iglob",
+    "rglob",
+    "listdir",
+    "scandir",
+    "iterdir",
+    "walk",
+}
+
+
+def returns_value(code: CodeType | None) -> bool:
+    """Whether it has a `return` with anything but None."""
+    is_none = False
+    for step in dis.get_instructions(code) if code else ():
+        if step.opname.endswith("_CONST") or step.opname.startswith("LOAD_"):
+            is_none = step.opname.endswith("_CONST") and step.argval is None
+        if step.opname in ("RETURN_VALUE", "RETURN_CONST") and not is_none:
+            return True
+    return False
+
+
+def missing_variables(code: str, passed: set[str]) -> Iterator[str]:
+    read = re.findall(
+        r"""(?:environ\.get\(|getenv\(|environ\[)["'](\w+)["'](?!\] *=[^=])""", code
+    )
+    for name in sorted(set(read) & os.environ.keys() - passed - {"PATH", "HOME"}):
+        if not name.startswith("BONFIRE_"):
+            is_secret = re.search("TOKEN|SECRET|PASSW|_KEY", name.upper())
+            key = "secrets" if is_secret else "env"
+            yield f'trials may not get the variable {name}; pass it with spec={{"{key}": ["{name}"]}}'
+
+
+def wrong_devices(fingerprint: Fingerprint, has_gpu: bool) -> Iterator[str]:
+    """Variables are sent with their values, so a device that was chosen here stays."""
+    advice = "choose the device inside the function"
+    texts = fingerprint.texts
+    if has_gpu:
+        for part in _variables(texts.get("cpu", ())):
+            yield f'{part} has the device "cpu", also in trials with a GPU; {advice}'
+        for part, is_on in fingerprint.switches.items():
+            words = set(re.split(r"[\W_]+", part.lower()))
+            if words & {"cuda", "gpu"} and is_on == ("no" in words):
+                yield f"{part} is {is_on}, also in trials with a GPU; {advice}"
+        return
+    for text in filter(re.compile(r"cuda(:\d+)?").fullmatch, texts):
+        for part in _variables(texts[text]):
+            yield f'{part} has the device "{text}", but trials have no GPU; pass gpu=1'
+
+
+def _variables(parts: Iterable[str]) -> list[str]:
+    return sorted(p for p in parts if p != IN_CODE and p.startswith("the variable"))
+
+
+def missing_files(texts: set[str], names: set[str], layout: Layout) -> Iterator[str]:
+    """texts, names: all that the function and its modules have."""
+    sent = layout.sent()
+    above = {folder for path in sent for folder in path.parents} | layout.folders
+    # A module may look beside its own file.
+    bases = [layout.folder, *{f.parent for m in layout.modules.values() for f in m}]
+    missing = set()
+    for text in texts:
+        # Of a pattern or a format, the folder is known.
+        start, *rest = re.split(r"[*?{%]", text, maxsplit=1)
+        name = os.path.dirname(start) if rest else text
+        if not name.strip("./ ") or os.path.isabs(name):
+            continue
+        for base in bases if "__file__" in names else bases[:1]:
+            path = Path(os.path.abspath(base / name))
+            if os.path.isfile(path) and path not in sent:
+                missing.add(os.path.relpath(path))
+            elif (
+                names & _LOOKS_INTO_FOLDERS
+                and path not in above
+                and os.path.isdir(path)
+            ):
+                missing.update([os.path.relpath(path)] if is_sent(path) else [])
+    if missing:
+        shown = ", ".join(sorted(missing)[:_NAMED_MAX])
+        yield f"trials do not get {shown}; name in files= what the function reads"
+    for entry in layout.entries:
+        if layout.folder.is_relative_to(entry) and (entry / ".gitignore").exists():
+            name = os.path.relpath(entry / ".gitignore")
+            yield f"trials do not get what {name} lists, unless files= names it, too"
+    for folder in sorted(layout.folders):
+        if "load_dotenv" in names and (folder / ".env").exists():
+            name = os.path.relpath(folder / ".env")
+            yield f'{name} is never sent; pass its variables with spec={{"secrets": [...]}}'
