@@ -28,24 +28,25 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ._sweep import Result, run
-
 # Most trials do not need these, so they are imported at their first use.
 _LAZY = {
     "DataLoader": "_loader",
     "Dataset": "_dataset",
     "Range": "_space",
+    "Result": "_results",
     "Sweep": "_results",
-    "TrialError": "_tune",
+    "TrialError": "_results",
     "load": "_results",
+    "run": "_sweep",
     "tune": "_tune",
 }
 if TYPE_CHECKING:
     from ._dataset import Dataset
     from ._loader import DataLoader
-    from ._results import Sweep, load
+    from ._results import Result, Sweep, TrialError, load
     from ._space import Range
-    from ._tune import TrialError, tune
+    from ._sweep import run
+    from ._tune import tune
 else:
 
     def __getattr__(name: str) -> Any:
@@ -156,7 +157,11 @@ data: Path | None = _path("BONFIRE_DATA")
 
 
 def epochs(default: int | None = None) -> int:
-    """The planned number of epochs, or the default where the spec has none."""
+    """The planned number of epochs.
+
+    Args:
+        default: The number if the spec plans none, or the script is started by hand.
+    """
     planned = _plan.get("epochs")
     if planned is None:
         planned = default
@@ -169,9 +174,12 @@ def epochs(default: int | None = None) -> int:
 
 
 def log(*, epoch: float | None = None, step: int | None = None, **metrics: Any) -> None:
-    """Report metrics: numbers, or arrays and tensors of one number. Other values are skipped.
+    """Report metrics. Of several processes, as torchrun starts them, only the first one reports.
 
-    Of several processes, as torchrun starts them, only the first one reports.
+    Args:
+        epoch: The number of finished epochs.
+        step: The number of finished steps.
+        metrics: Numbers, or arrays and tensors of one number. Other values are skipped.
     """
     if not _is_first():
         return
@@ -200,11 +208,14 @@ def save(
 ) -> None:
     """Keep a copy of a file or folder as the trial's checkpoint.
 
-    You may change or delete the original afterwards. You can call `save` before or after `log` if
-    both get the same epoch or step. Otherwise, call `log` first.
+    You can call `save` before or after `log` if both get the same epoch or step. Otherwise, call `log` first.
 
-    Of several processes only the first one saves. With shard=True all of them do, and their files
-    together are the checkpoint. With `workdir: shared`, they wait for each other to save a folder.
+    Args:
+        path: The file or folder. You may change or delete it afterwards.
+        epoch: The number of finished epochs.
+        step: The number of finished steps.
+        shard: All processes save, and their files together are the checkpoint; otherwise only the first
+            one does. With `workdir: shared`, they wait for each other to save a folder.
     """
     if _is_first() or shard:
         _save(Path(path), _position(epoch, step), shard)
@@ -231,8 +242,10 @@ def serve(
 ) -> None:
     """Answer requests from `bonfire serve` until it ends.
 
-    predict gets rows as dictionaries and gives, for each row, a number, or with classes the
-    probability of each class. columns says of each column whether it is "number" or "text".
+    Args:
+        predict: Gets rows as dictionaries. Gives a number for each row, or the probability of each class.
+        columns: For each column, whether it is "number" or "text".
+        classes: The names of the classes, for a classifier.
     """
     answers = os.fdopen(os.dup(1), "w", encoding="utf-8")
     # stdout carries the answers, so the script's own output goes to stderr.

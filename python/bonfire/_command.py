@@ -19,6 +19,7 @@ Message = dict[str, Any]
 # Exit codes.
 _INVALID = 2
 NOT_FOUND = 3
+UNREACHABLE = 4
 _PR_SET_PDEATHSIG = 1
 
 
@@ -143,6 +144,24 @@ class Call:
         self._crash = self._stderr.read().decode(errors="replace").strip()
         if self._crash and self._has_answered:
             show({"kind": "log", "level": "error", "text": self._crash})
+
+
+def to_json(value: object, sort_keys: bool = False) -> str:
+    """The text of a spec, or of a part of one."""
+    return json.dumps(
+        value, default=plain, ensure_ascii=False, indent=1, sort_keys=sort_keys
+    )
+
+
+def plain(value: Any) -> Any:
+    """Convert what JSON does not know."""
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    raise TypeError(
+        f"a spec cannot contain {value!r}; use numbers, texts, lists and dictionaries"
+    )
 
 
 def render(message: Message) -> str:

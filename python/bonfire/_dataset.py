@@ -27,11 +27,16 @@ class Batch(list[int]):
 
 
 class Dataset:
-    """The rows of the files that match `pattern`, in which `*` stands for any text, also with `/`.
+    """The rows of some files. In a trial, the files are those of `data.files`.
 
     A row is a dictionary: the columns of a Parquet file, the members of a tar file that share a
-    name, or `path`, `bytes` and `label` of any other file. `transform` gets each row.
-    In a trial, the files are those of `data.files`. By hand, they are in the folder `local`.
+    name, or `path`, `bytes` and `label` of any other file.
+
+    Args:
+        pattern: Which files; `*` stands for any text, also with `/`.
+        transform: Gets each row, and returns what stands for it.
+        local: The folder with the files if the script is started by hand.
+        classes: The names of the folders whose numbers are the labels; by default all, sorted.
     """
 
     def __init__(

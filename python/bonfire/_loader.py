@@ -29,8 +29,13 @@ _calls_at_validation: int | None = None
 class DataLoader:
     """Like PyTorch's, but gives each process its own rows, and can continue within an epoch.
 
-    `batch_size` is for each process. `options` are passed to PyTorch's loader, such as `num_workers`
-    and `collate_fn`. Of a DistributedSampler as `sampler`, it only takes the settings and the epoch.
+    Args:
+        dataset: The rows.
+        batch_size: The rows in a batch of each process.
+        shuffle: Use another order in each epoch.
+        drop_last: Leave out the last batch if it is not full.
+        sampler: A DistributedSampler, of which it only takes the settings and the epoch.
+        options: Passed to PyTorch's loader, such as `num_workers` and `collate_fn`.
     """
 
     # It is no subclass of PyTorch's, so that Lightning and accelerate do not divide its rows again.
@@ -102,7 +107,11 @@ class DataLoader:
         return {**position, **(self._saved or batches.describe())}
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Continue at a saved position, also with another number of processes."""
+        """Continue at a saved position, also with another number of processes.
+
+        Args:
+            state: What `state_dict` has returned.
+        """
         self.sampler.seed, self.sampler.is_placed = state["seed"], True
         self.sampler.move(state["epoch"], state["rows"])
         # It is compared later, since the processes may not have met yet.

@@ -1,91 +1,119 @@
-"""The results of a sweep. Commands of `bonfire` read them; nothing here loads a pickle."""
+"""A sweep and its results. Commands of `bonfire` read them; nothing here loads a pickle."""
 
 from __future__ import annotations
 
 import atexit
 import html
-import importlib
 import json
-import os
 import shutil
-import signal
-import socket
 import tempfile
+import zipfile
+from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Union
+from typing import Any, Literal, NamedTuple
 
-from ._command import NOT_FOUND, Call, find_binary, show_warning
+from . import _charts, _frames
+from ._command import Call, Message, render, show_warning
+from ._connection import AnyPath, Connection
+from ._earlier import Record
+from ._progress import Progress
+from ._running import Document, Run
+from ._space import Choices, arguments_of
 
-AnyPath = Union[str, "os.PathLike[str]"]
+CHECKPOINT = "bonfire-checkpoint.zip"
+"""Trials in the calling process have no checkpoints, but this artifact."""
 _ROWS_SHOWN = 10
+_LOG_LINES_MAX = 100
 
 
-class Connection:
-    """Where sweeps are: on a fleet, or in a data directory."""
+class Result(NamedTuple):
+    """The tuple that each `Sweep` also is: `name, best, trials = bonfire.run(spec)`."""
 
-    def __init__(
-        self, coordinator: str | None, token_file: AnyPath | None, data: AnyPath | None
-    ) -> None:
-        self.is_remote = bool(coordinator or os.environ.get("BONFIRE_COORDINATOR"))
-        # Absolute, because the current folder may change.
-        self.data = Path(data or "bonfire-data").absolute()
-        self.command = [find_binary()]
-        if coordinator:
-            self.command.append(f"--coordinator={coordinator}")
-        if token_file:
-            self.command.append(f"--token-file={os.path.abspath(token_file)}")
-        if data or not self.is_remote:
-            self.command.append(f"--data={self.data}")
-
-    def read(self, *arguments: str) -> Any:
-        """The document that a command prints. Raises LookupError if what it names does not exist."""
-        call = Call([*self.command, *arguments])
-        if code := call.wait(show_warning):
-            kind = LookupError if code == NOT_FOUND else RuntimeError
-            raise kind(call.why_failed())
-        return call.document
-
-    def is_served(self) -> bool:
-        """Whether a coordinator runs without a command of this module."""
-        if self.is_remote:
-            return True
-        try:
-            host, port = (self.data / "address").read_text().strip().rsplit(":", 1)
-            socket.create_connection((host.strip("[]"), int(port)), 1).close()
-        except (OSError, ValueError):
-            return False
-        return True
-
-    def login(self) -> str:
-        """The address of the web interface, with the token. Serves it until this process ends, if nobody else does."""
-        call = Call([*self.command, "open", "--print"], orphan_signal=signal.SIGTERM)
-        _servers[:] = [*(one for one in _servers if one.process.poll() is None), call]
-        for message in call.messages():
-            if message["kind"] == "result":
-                call.close()
-                return str(message["text"])
-            show_warning(message)
-        call.wait(show_warning)
-        raise RuntimeError(call.why_failed())
+    sweep: str
+    """Its name."""
+    best: dict[str, Any] | None
+    """Its best trial."""
+    trials: list[dict[str, Any]]
+    """All its trials."""
 
 
-_servers: list[Call] = []
+class TrialError(RuntimeError):
+    """A sweep has failed. The message has the traceback of a trial."""
+
+    def __init__(self, message: str, sweep: Sweep) -> None:
+        super().__init__(message)
+        self.sweep: Sweep = sweep
+        """The sweep, with the logs of its trials."""
 
 
-class Sweep:
-    """A sweep, as it was when `tune` returned or `load` was called."""
+class Sweep(Result):
+    """What `tune`, `run` and `load` return. While it runs, `state`, `best` and `trials` are read anew at each use."""
 
-    def __init__(self, connection: Connection, document: dict[str, Any]) -> None:
-        self._connection = connection
-        self._document = document
-        self.name: str = document["sweep"]
+    _connection: Connection
+    _choices: Choices
+    _run: Run | None
+    _document: Document
+    _result: Result
+
+    def __new__(  # noqa: PYI034, Python 3.9 has no Self
+        cls,
+        connection: Connection,
+        document: Document,
+        choices: Choices | None = None,
+        run: Run | None = None,
+    ) -> Sweep:
+        result = _with_objects(document, choices or {})
+        self = super().__new__(cls, *result)
+        self._connection, self._choices, self._run = connection, choices or {}, run
+        self._document, self._result = document, result
+        return self
+
+    @property
+    def name(self) -> str:
         """Its whole name, for `bonfire.load` and for commands such as `bonfire sweep show`."""
-        self.state: str = document["state"]
+        return self._result.sweep
+
+    @property
+    def state(self) -> str:
         """running, paused, completed, cancelled or failed."""
-        self.best: dict[str, Any] | None = document["best"]
+        return str(self._now()._document["state"])
+
+    @property
+    def best(self) -> dict[str, Any] | None:
         """`trial`, `value` and `parameters` of the best trial; None if no trial has a value."""
-        self.trials: list[dict[str, Any]] = document["trials"]
+        return self._now()._result.best
+
+    @property
+    def trials(self) -> list[dict[str, Any]]:
         """All trials, with the fields of `bonfire trial list -o json`."""
+        return self._now()._result.trials
+
+    def wait(self, quiet: bool = False) -> Sweep:
+        """Wait until it has ended or is paused, and return it. An interrupt only ends the waiting.
+
+        Raises `TrialError` if it has failed.
+
+        Args:
+            quiet: Show only warnings, and no progress.
+        """
+        progress = Progress(quiet)
+        self._follow(progress)
+        if self._document["state"] == "running":
+            raise RuntimeError(
+                f"nothing runs the trials of {self.name}; continue it with the call that has started it"
+            )
+        return self._report(progress, ("completed", "paused", "cancelled"))
+
+    def pause(self) -> None:
+        """Pause it, and wait until its trials have saved. The same `tune` continues it, or `run` with `resume=True`."""
+        self._stop("pause")
+
+    def cancel(self) -> None:
+        """End it for good. The results and checkpoints so far stay."""
+        self._stop("cancel")
+        if self._run:
+            self._run.on_end()
 
     def table(self) -> Any:
         """A DataFrame with a row for each trial: its state, value, parameters and last metrics."""
@@ -95,21 +123,87 @@ class Sweep:
         """A DataFrame with all reported values: trial, key, step, epoch, value and time."""
         return self._export("--curves")
 
-    def checkpoint(self, trial: int | None = None, to: AnyPath | None = None) -> Path:
-        """Download the best checkpoint of a trial, by default of the best trial.
+    def plot(
+        self,
+        kind: Literal["history", "curves", "importance"] = "history",
+        *,
+        metric: str | None = None,
+        to: AnyPath | None = None,
+    ) -> str:
+        """A chart as SVG, which a notebook shows.
 
-        Without `to`, the file or folder is deleted when this process ends.
+        Args:
+            kind: `history` has the value of each trial, and the best so far. `curves` has the values
+                of all trials by epoch. `importance` shows how much each parameter matters.
+            metric: The metric of the curves; by default the objective.
+            to: Also write the chart to this file, which ends with `.svg`.
+        """
+        if kind not in ("history", "curves", "importance"):
+            raise ValueError(f"kind is history, curves or importance, not {kind!r}")
+        if metric is not None and kind != "curves":
+            raise ValueError(f"metric is only for curves; {kind} shows the objective")
+        if to is not None and Path(to).suffix.lower() != ".svg":
+            raise ValueError(f"to: {to} must end with .svg")
+        if kind == "history":
+            chart = _charts.history(self._now()._document)
+        elif kind == "importance":
+            rows = self._connection.read("sweep", "importance", self.name)
+            chart = _charts.importance(self.name, rows)
+        else:
+            with tempfile.TemporaryDirectory() as folder:
+                file = Path(folder, "curves.svg")
+                options = [f"--file={file}", *([f"--key={metric}"] if metric else [])]
+                self._connection.read("sweep", "plot", self.name, *options)
+                chart = _charts.Chart(file.read_text("utf-8"))
+        if to is not None:
+            Path(to).write_text(chart, "utf-8")
+        return chart
+
+    def predict(self, rows: Any, trial: int | None = None) -> Any:
+        """What `bonfire predict` gives for a built-in model: a DataFrame with the index of the rows.
+
+        Args:
+            rows: A DataFrame with the columns that the model was trained on; the label may be missing.
+            trial: The number of a trial; by default the best one.
+        """
+        if not _frames.is_frame(rows):
+            raise TypeError(f"rows must be a DataFrame, not {type(rows).__name__}")
+        if Record.of(self._document):
+            raise TypeError(
+                "predict needs a built-in model; load what your function has saved from checkpoint()"
+            )
+        model = self.name if trial is None else self._trial(trial)
+        with tempfile.TemporaryDirectory() as folder:
+            file = _frames.write(rows, Path(folder, "rows.parquet"), "rows")
+            output = str(Path(folder, "predictions.parquet"))
+            self._connection.read("predict", model, file, output, show=_show_finding)
+            return _frames.import_pandas().read_parquet(output).set_axis(rows.index)
+
+    def checkpoint(self, trial: int | None = None, to: AnyPath | None = None) -> Path:
+        """Download the checkpoint with the best value of a trial.
+
+        Args:
+            trial: The number of a trial; by default the best one.
+            to: Where to put the file or folder. By default, it is deleted when this process ends.
         """
         name, target = self._trial(trial), _target(to, "checkpoint")
-        saved = self._connection.read("trial", "show", name)["checkpoints"]
-        if not saved:
+        document = self._connection.read("trial", "show", name)
+        if saved := document["checkpoints"]:
+            best = ["--best"] * any(one["value"] is not None for one in saved)
+            self._connection.read("checkpoint", "export", name, str(target), *best)
+        elif any(one["name"] == CHECKPOINT for one in document["artifacts"]):
+            self._unpack_checkpoint(name, target)
+        else:
             raise LookupError(f"{name} has no checkpoint; bonfire.save makes one")
-        best = ["--best"] * any(one["value"] is not None for one in saved)
-        self._connection.read("checkpoint", "export", name, str(target), *best)
         return target
 
     def files(self, trial: int | None = None, to: AnyPath | None = None) -> Path:
-        """Download the folder with the files that a trial wrote. Otherwise like `checkpoint`."""
+        """Download the folder with the files that a trial wrote.
+
+        Args:
+            trial: The number of a trial; by default the best one.
+            to: Where to put the folder. By default, it is deleted when this process ends.
+        """
         name, target = self._trial(trial), _target(to, "files")
         try:
             self._connection.read("trial", "artifact", "get", name, ".", str(target))
@@ -120,7 +214,11 @@ class Sweep:
         return target
 
     def log(self, trial: int | None = None) -> str:
-        """What a trial has printed, by default the best one."""
+        """What a trial has printed.
+
+        Args:
+            trial: The number of a trial; by default the best one.
+        """
         lines = self._connection.read("trial", "logs", self._trial(trial))
         return "".join(f"{line['text']}\n" for line in lines)
 
@@ -139,14 +237,31 @@ class Sweep:
         webbrowser.open(f"{root}sweeps/{self.name}#{token}")
         return f"{root}sweeps/{self.name}"
 
+    # A tuple cannot change, so these use the current one.
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._now()._result)
+
+    def __getitem__(self, index: Any) -> Any:
+        return self._now()._result[index]
+
+    def _replace(self, **fields: Any) -> Result:  # type: ignore[override]
+        return self._now()._result._replace(**fields)
+
+    def __hash__(self) -> int:
+        return hash(self.name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Sweep, (self._connection, self._document, self._choices)
+
     def __repr__(self) -> str:
-        rows = self._rows()
+        rows = _rows(self._now()._document)
         widths = [max(map(len, column)) for column in zip(*rows)]
         lines = ["  ".join(map(str.rjust, row, widths)) for row in rows]
         return "\n".join([self._title(), *lines])
 
     def _repr_html_(self) -> str:
-        head, *rows = [list(map(html.escape, row)) for row in self._rows()]
+        head, *rows = [list(map(html.escape, r)) for r in _rows(self._now()._document)]
         table = f"<tr><th>{'</th><th>'.join(head)}</th></tr>"
         table += "".join(f"<tr><td>{'</td><td>'.join(r)}</td></tr>" for r in rows)
         try:
@@ -159,53 +274,111 @@ class Sweep:
         return f"<p>{html.escape(self._title())}; {link}</p><table>{table}</table>"
 
     def _title(self) -> str:
-        return f"{self.name}: {self.state}, {len(self.trials)} trials"
+        state, trials = self._document["state"], self._document["trials"]
+        return f"{self.name}: {state}, {len(trials)} trials"
 
-    def _rows(self) -> list[list[str]]:
-        """The names of the columns, and the best trials."""
-        objective, winner = self._document["objective"], (self.best or {}).get("trial")
-        sign = -1 if objective["goal"] == "maximize" else 1
+    def _now(self) -> Sweep:
+        if self._document["state"] == "running":
+            self._take(self._connection.read("sweep", "show", self.name))
+        return self
 
-        def rank(trial: dict[str, Any]) -> tuple[Any, ...]:
-            is_out = trial.get("feasible") is False or trial.get("pareto") is False
-            value = trial["value"]
-            return trial["trial"] != winner, value is None, is_out, sign * (value or 0)
+    def _take(self, document: Document) -> None:
+        self._document = document
+        self._result = _with_objects(document, self._choices)
 
-        trials = sorted(self.trials, key=rank)[:_ROWS_SHOWN]
-        names = sorted({name for trial in trials for name in trial["parameters"]})
-        metrics = [o["metric"] for o in self._document.get("objectives") or [objective]]
-        rows = [["trial", *metrics, "epochs", "state", *names]]
-        for trial in trials:
-            values = trial.get("values") or [trial["value"], *[None] * len(metrics[1:])]
-            row = [trial["number"], *values, trial["epochs"], trial["state"]]
-            row += [trial["parameters"].get(name, "") for name in names]
-            rows.append([f"{c:.6g}" if isinstance(c, float) else str(c) for c in row])
-        return rows
+    def _follow(self, progress: Progress) -> None:
+        """Until the sweep has ended, is paused, or has no workers."""
+        if self._run and not self._run.is_over():
+            return self._take(self._run.wait(progress))
+        if self._run and self._now()._document["state"] == "running":
+            self._run.wait(progress)  # raises the error that has ended the command
+
+        def show(message: Message) -> None:
+            is_progress = message["kind"] == "progress"
+            (progress.show if is_progress else show_warning)(message)
+
+        call = Call([*self._connection.command, "sweep", "watch", self.name])
+        call.wait(show)
+        if call.document is None:
+            raise RuntimeError(call.why_failed())
+        return self._take(call.document)
+
+    def _stop(self, action: str) -> None:
+        try:
+            self._connection.read("sweep", action, self.name)
+        except RuntimeError:
+            # It may have ended by itself just now.
+            self._take(self._connection.read("sweep", "show", self.name))
+            if self._document["state"] in ("running", "paused"):
+                raise
+        self._take(self._connection.read("sweep", "show", self.name))
+        trials = self._document["trials"]
+        # External trials have no worker, and only their own programs can stop them.
+        running = [trial["worker"] for trial in trials if trial["state"] == "running"]
+        if any(running) or (not running and self._run and not self._run.is_over()):
+            self._follow(Progress(quiet=True))
+
+    def _report(
+        self, progress: Progress, expected: tuple[str, ...] = ("completed",)
+    ) -> Sweep:
+        """Shows how the sweep has ended. Raises an error if its state is not expected."""
+        document, trials = self._document, self._document["trials"]
+        counts = Counter(trial["state"] for trial in trials)
+        metric = (document["objective"] or {}).get("metric")
+        progress.show({**document, "counts": counts, "metric": metric}, is_last=True)
+        failed = [trial for trial in trials if trial["state"] == "failed"]
+        first = f"\n\n{self._describe_failure(failed[0])}" if failed else ""
+        if document["state"] not in expected:
+            message = f"{self.name} is {document['state']}: {document['reason']}{first}"
+            raise TrialError(message, self) if failed else RuntimeError(message)
+        if failed:
+            count = f"{len(failed)} of {len(trials)}"
+            progress.warn(f"warning: {count} trials have failed{first}")
+        return self
+
+    def _describe_failure(self, trial: dict[str, Any]) -> str:
+        """The end of the log of its last attempt, which has the traceback if there is one."""
+        log = self._connection.read("trial", "logs", trial["trial"])
+        lines = [line["text"] for line in log if line["attempt"] == log[-1]["attempt"]]
+        if len(lines) > _LOG_LINES_MAX:
+            hint = f"... sweep.log({trial['number']}) has all"
+            lines = [hint, *lines[-_LOG_LINES_MAX:]]
+        # The log lacks the reason if the trial was killed from outside, as for its memory.
+        reason = trial["reason"] or ""
+        if reason.partition("\n")[0] not in lines:
+            lines.append(reason)
+        return "\n".join([f"{trial['trial']} with {trial['parameters']}:", *lines])
 
     def _trial(self, number: int | None) -> str:
         if number is not None:
             return f"{self.name}/{number}"
-        if self.best is None:
-            raise LookupError(f"no trial of {self.name} has a value")
-        return str(self.best["trial"])
+        if best := self.best:
+            return str(best["trial"])
+        # A spec without a search has one trial, and may have no objective.
+        if len(self._result.trials) == 1:
+            return f"{self.name}/0"
+        raise LookupError(f"no trial of {self.name} has a value")
+
+    def _unpack_checkpoint(self, trial: str, target: Path) -> None:
+        target.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=target.parent) as folder:
+            file, content = Path(folder, CHECKPOINT), Path(folder, "checkpoint")
+            get = ("trial", "artifact", "get", trial, CHECKPOINT, str(file))
+            self._connection.read(*get)
+            with zipfile.ZipFile(file) as archive:
+                archive.extractall(folder)
+            if content.is_dir():
+                move: Any = shutil.move
+                shutil.copytree(content, target, copy_function=move, dirs_exist_ok=True)
+            else:
+                content.replace(target)
 
     def _export(self, *options: str) -> Any:
-        try:
-            pandas = importlib.import_module("pandas")
-        except ImportError:
-            raise ImportError("a DataFrame needs pandas; .trials does not") from None
+        pandas = _frames.import_pandas()
         with tempfile.TemporaryDirectory() as folder:
             file = Path(folder, "rows.json")
             self._connection.read("sweep", "export", self.name, str(file), *options)
             return pandas.DataFrame(json.loads(file.read_text("utf-8")))
-
-
-def _target(path: AnyPath | None, name: str) -> Path:
-    if path is not None:
-        return Path(path).absolute()
-    folder = tempfile.mkdtemp(prefix="bonfire-")
-    atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    return Path(folder, name)
 
 
 def load(
@@ -215,9 +388,77 @@ def load(
     token_file: AnyPath | None = None,
     data: AnyPath | None = None,
 ) -> Sweep:
-    """An earlier sweep, by its whole name, or the newest one with this `name=` or function name."""
+    """An earlier sweep, or one that is running.
+
+    Args:
+        name: Its whole name. A `name=` or the name of a function means the newest such sweep.
+        coordinator: The address of its fleet.
+        token_file: The file with your token for that fleet.
+        data: Its results folder, if it is on no fleet; by default `./bonfire-data`.
+    """
     connection = Connection(coordinator, token_file, data)
     names = [row["sweep"] for row in connection.read("sweep", "list")]
     if name not in names:
         name = [name, *(one for one in names if one.rsplit("-", 1)[0] == name)][-1]
     return Sweep(connection, connection.read("sweep", "show", name))
+
+
+def sweep_of(run: Run, document: Document | None, choices: Choices) -> Sweep:
+    """What `tune` and `run` return. document: the sweep at its end; None if it is running."""
+    if document is not None:
+        return Sweep(run.connection, document, choices)._report(run.progress)
+    document = run.connection.read("sweep", "show", str(run.name))
+    return Sweep(run.connection, document, choices, run)
+
+
+def _with_objects(document: Document, choices: Choices) -> Result:
+    """Its parameters are the arguments of the function."""
+    record = Record.of(document)
+    groups = record.groups if record else []
+
+    def convert(trial: dict[str, Any]) -> dict[str, Any]:
+        arguments = arguments_of(trial["parameters"], choices, groups)
+        return {**trial, "parameters": arguments}
+
+    best = document["best"] and convert(document["best"])
+    return Result(document["sweep"], best, list(map(convert, document["trials"])))
+
+
+def _rows(document: Document) -> list[list[str]]:
+    """The names of the columns, and the best trials."""
+    objective = document["objective"] or {"metric": "", "goal": "minimize"}
+    winner = (document["best"] or {}).get("trial")
+    sign = -1 if objective["goal"] == "maximize" else 1
+
+    def rank(trial: dict[str, Any]) -> tuple[Any, ...]:
+        is_out = trial.get("feasible") is False or trial.get("pareto") is False
+        value = trial["value"]
+        return trial["trial"] != winner, value is None, is_out, sign * (value or 0)
+
+    trials = sorted(document["trials"], key=rank)[:_ROWS_SHOWN]
+    names = sorted({name for trial in trials for name in trial["parameters"]})
+    objectives = document.get("objectives") or [objective]
+    metrics = [one["metric"] or "value" for one in objectives]
+    rows = [["trial", *metrics, "epochs", "state", *names]]
+    for trial in trials:
+        values = trial.get("values") or [trial["value"], *[None] * len(metrics[1:])]
+        row = [trial["number"], *values, trial["epochs"], trial["state"]]
+        row += [trial["parameters"].get(name, "") for name in names]
+        rows.append([f"{c:.6g}" if isinstance(c, float) else str(c) for c in row])
+    return rows
+
+
+def _show_finding(message: Message) -> None:
+    """Such as a category that the model has never seen."""
+    if message["kind"] in ("note", "notice"):
+        Progress(quiet=False).note(render(message))
+    else:
+        show_warning(message)
+
+
+def _target(path: AnyPath | None, name: str) -> Path:
+    if path is not None:
+        return Path(path).absolute()
+    folder = tempfile.mkdtemp(prefix="bonfire-")
+    atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return Path(folder, name)

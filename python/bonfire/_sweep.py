@@ -1,79 +1,75 @@
-"""Runs a sweep from Python. The command `bonfire run` does the work."""
+"""Runs a spec from Python. The command `bonfire run` does the work."""
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import sys
-import time
-from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+import tempfile
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
 
-from ._command import Call, Message, find_binary, render, show_warning
+from . import _frames
+from ._command import to_json
+from ._connection import AnyPath, Connection
+from ._progress import Progress
+from ._results import Result, Sweep, sweep_of
+from ._running import Document, Run
 
-_PROGRESS_SECONDS = 5
-
-
-class Result(NamedTuple):
-    """A sweep that has ended. Its fields are those of `bonfire sweep show -o json`."""
-
-    sweep: str
-    """Its name, for commands such as `bonfire sweep show`."""
-    best: dict[str, Any] | None
-    """`trial`, `value` and `parameters` of the best trial; None if no trial has a value."""
-    trials: list[dict[str, Any]]
-    """All trials; `pandas.json_normalize` makes a table of them."""
+# Pickles of earlier versions look for `Result` here.
+__all__ = ["Result", "run"]
 
 
 def run(
-    spec: str | os.PathLike[str] | Mapping[str, Any],
+    spec: AnyPath | Mapping[str, Any],
     *,
     coordinator: str | None = None,
-    token_file: str | os.PathLike[str] | None = None,
-    data: str | os.PathLike[str] | None = None,
+    token_file: AnyPath | None = None,
+    data: AnyPath | None = None,
     workers: int | None = None,
     slots: int | None = None,
     resume: bool = False,
+    wait: bool = True,
     quiet: bool = False,
-) -> Result:
-    """Run a sweep and wait for its end. The keywords are the options of `bonfire run`.
+) -> Sweep:
+    """Run a spec, as `bonfire run` does.
 
-    spec is the path of a spec, or its content. Paths in a dictionary are relative to the current
-    folder. Raises RuntimeError if the spec is invalid or the sweep does not complete.
+    Raises RuntimeError if the spec is invalid or the sweep does not complete.
+
+    Args:
+        spec: The path of a spec, or a dictionary with its keys. Paths in a dictionary are relative
+            to the current folder, and `data.dataset` and `data.valid` may be DataFrames.
+        coordinator: The address of a fleet; by default, trials run on this machine.
+        token_file: The file with your token for that fleet.
+        data: The results folder on this machine; by default `./bonfire-data`.
+        workers: The number of workers to start on this machine.
+        slots: The number of trials that each of them runs at once; by default its cores.
+        resume: Continue the newest sweep of this spec.
+        wait: With False, return as soon as the sweep runs.
+        quiet: Show only warnings, and no progress.
     """
-    options = {
-        "coordinator": coordinator,
-        "token-file": token_file,
-        "data": data,
-        "workers": workers,
-        "slots": slots,
-    }
-    command = [find_binary(), "run"]
-    command += [
-        f"--{name}={value}" for name, value in options.items() if value is not None
-    ]
-    command += ["--resume"] * resume
-    if isinstance(spec, Mapping):
-        text = json.dumps(dict(spec), default=_plain, ensure_ascii=False, indent=1)
-        call = Call([*command, "-"], stdin=text, path=_path())
-    else:
-        call = Call([*command, "--", os.fspath(spec)], path=_path())
-    if call.wait(show_warning if quiet else _printer()) != 0:
-        raise RuntimeError(_reason(call))
-    sweep = call.document
-    return Result(sweep["sweep"], sweep["best"], sweep["trials"])
+    connection = Connection(coordinator, token_file, data)
+    options = {"workers": workers, "slots": slots}
+    arguments = [f"--{name}={n}" for name, n in options.items() if n is not None]
+    arguments += ["--resume"] * resume
+    with ExitStack() as resources:
+        if isinstance(spec, Mapping):
+            folder = tempfile.TemporaryDirectory(prefix="bonfire-")
+            files = Path(resources.enter_context(folder))
+            text, source = to_json(_frames.with_files(spec, files)), ["-"]
+        else:
+            text, source = "", ["--", os.fspath(spec)]
+        progress = Progress(quiet)
+        calls = Run(
+            connection, progress, _path(), resources.pop_all(), hides_spec=False
+        )
 
+    def work() -> Document:
+        return calls.result(calls.call([*arguments, *source], text))
 
-def _plain(value: Any) -> Any:
-    """Convert what JSON does not know."""
-    if isinstance(value, os.PathLike):
-        return os.fspath(value)
-    if hasattr(value, "tolist"):
-        return value.tolist()
-    raise TypeError(
-        f"a spec cannot contain {value!r}; use numbers, texts, lists and dictionaries"
-    )
+    return sweep_of(calls, calls.complete(work) if wait else calls.begin(work), {})
 
 
 def _path() -> list[str]:
@@ -83,30 +79,3 @@ def _path() -> list[str]:
     if os.path.dirname(shutil.which("python3") or "") != python:
         path.insert(0, python)
     return path
-
-
-def _printer() -> Callable[[Message], None]:
-    """Prints what the command would. A notebook only shows what is written to sys.stderr."""
-    due = time.monotonic()
-
-    def show(message: Message) -> None:
-        nonlocal due
-        if message["kind"] == "progress":
-            if time.monotonic() < due:
-                return
-            due = time.monotonic() + _PROGRESS_SECONDS
-        print(render(message), file=sys.stderr, flush=True)
-
-    return show
-
-
-def _reason(call: Call) -> str:
-    """Why the command has failed."""
-    sweep = call.document
-    if sweep is None:
-        return call.why_failed()
-    reason = f"{sweep['sweep']} is {sweep['state']}: {sweep['reason']}"
-    for trial in sweep["trials"]:
-        if trial["state"] == "failed":
-            return f"{reason}\n{trial['trial']}: {trial['reason']}"
-    return reason

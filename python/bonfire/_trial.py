@@ -19,9 +19,7 @@ import bonfire
 
 from ._ending import Ending, Stopped
 from ._mirror import ROOT, Mirror
-from ._values import Epochs, Returned, metrics_of
-
-_metrics = metrics_of
+from ._values import Epochs, Returned
 
 
 def run(

@@ -2,38 +2,28 @@
 
 from __future__ import annotations
 
-import hashlib
 import inspect
 import json
 import os
 import re
-import signal
 import sys
 import tempfile
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Literal
 
-from . import _function
-from ._command import NOT_FOUND, Call, Message, is_warning, render
+from . import _frames, _function
+from ._command import plain, to_json
+from ._connection import AnyPath, Connection
+from ._earlier import Earlier, Record, Spec, digest
 from ._progress import Progress
-from ._results import AnyPath, Connection, Sweep
-from ._space import Choices, describe
-from ._sweep import _plain
-from ._trial import choice_key
+from ._results import Sweep, sweep_of
+from ._running import Document, Run
+from ._space import Space, paths_of
 
 Goal = Literal["minimize", "maximize"]
 _SPEC = ".bonfire-spec"
-_LOG_LINES_MAX = 100
-
-
-class TrialError(RuntimeError):
-    """A sweep has failed. The message has the traceback of a trial."""
-
-    def __init__(self, message: str, sweep: Sweep) -> None:
-        super().__init__(message)
-        self.sweep = sweep
 
 
 def tune(
@@ -59,22 +49,49 @@ def tune(
     pool: AnyPath | None = None,
     data: AnyPath | None = None,
     resume: bool = True,
+    wait: bool = True,
+    in_process: bool = False,
     quiet: bool = False,
 ) -> Sweep:
-    """Search for the best keyword arguments of a function, and wait for the end.
+    """Search for the best keyword arguments of a function.
 
-    The function returns its value, or yields one for each epoch. space has a `Range` or a list for
-    each argument. gpu and workers are for each trial. files are relative to the current folder.
-    spec has any other settings, such as {"resources.memory": "4GiB"}.
+    An interrupt pauses the sweep, and the same call continues it. Raises `TrialError` if it fails.
 
-    An interrupt pauses the sweep, and the same call continues it, unless resume is False.
+    Args:
+        function: Returns the value of a trial, or yields one for each epoch.
+        space: For each argument a `Range`, a list of choices, or a dictionary of further spaces.
+        goal: "minimize" or "maximize", or that for each metric by its name.
+        trials: The most trials to run.
+        time: The longest time to search, such as "2h".
+        epochs: The length of a whole training, for `bonfire.epochs` and the scheduler.
+        scheduler: How to stop bad trials early: a kind such as "auto", or `search.scheduler`.
+        sampler: How to choose parameters: a kind such as "grid", or `search.sampler`.
+        require: Constraints on parameters or metrics, such as "metrics.latency < 20".
+        confirm: Repeat the best trials with other seeds, as in `{"trials": 3, "seeds": 5}`.
+        parallel: The most trials at once.
+        gpu: The GPUs of each process, or its share of one.
+        workers: The processes of each trial, for distributed training.
+        files: Files and folders that the function reads, relative to the current folder.
+        spec: Any other settings, such as `{"resources.memory": "4GiB"}`.
+        name: The name of the sweep; by default that of the function.
+        coordinator: The address of a fleet; by default, trials run on this machine.
+        token_file: The file with your token for that fleet.
+        pool: A file with the pools of a cluster, which then provide the workers.
+        data: The results folder on this machine; by default `./bonfire-data`.
+        resume: With False, start a new sweep even if the same call has made one.
+        wait: With False, return as soon as the sweep runs.
+        in_process: Call the function in this process, one trial after the other: for a debugger,
+            or if it cannot be sent.
+        quiet: Show only warnings, and no progress.
     """
-    if Path(sys.argv[0]).parent.name == _function.FOLDER:
-        raise RuntimeError(
-            'a trial has called bonfire.tune; put the call below if __name__ == "__main__":'
+    if in_process and not wait:
+        raise ValueError(
+            "in_process=True runs the trials in this call, so it must wait"
         )
-    parameters, choices = describe(space)
-    _check_arguments(function, parameters)
+    if in_process and pool:
+        raise ValueError("in_process=True needs no workers; leave out pool")
+    described = Space(space)
+    _check_arguments(function, space)
     goals = goal if isinstance(goal, Mapping) else {"value": goal}
     objectives = [{"metric": metric, "goal": way} for metric, way in goals.items()]
     settings = {
@@ -94,52 +111,169 @@ def tune(
         "resources.gpu": gpu,
         "resources.workers": workers,
     }
-    content: dict[str, Any] = {}
-    _merge(content, settings)
-    _merge(content, spec or {})
-    if taken := content.keys() & {"command", "files"}:
-        raise ValueError(f"spec cannot have {min(taken)}; tune has the keyword files")
-    content["search"]["parameters"] = parameters
-    connection = Connection(coordinator, token_file, data)
-    progress = Progress(quiet)
-    for key, entry in parameters.items():
-        if json.dumps([entry.get("min"), entry.get("max")], default=_plain) == "[0, 1]":
+    content = _content(settings, spec or {}, described)
+    connection, progress = Connection(coordinator, token_file, data), Progress(quiet)
+    for key, entry in described.parameters.items():
+        if json.dumps([entry.get("min"), entry.get("max")], default=plain) == "[0, 1]":
             progress.warn(
                 f"warning: {key} is only 0 or 1; Range(0.0, 1.0) has the numbers between them"
             )
-    if "image" not in content and "PATH" not in content.get("env", ()):
-        _merge(content, {"resources.labels": {"python3": _function.PYTHON}})
-        _check_workers(connection, progress, has_pool=pool is not None)
-    named = _function.name_files([files] if isinstance(files, str) else files)
-    with tempfile.TemporaryDirectory(prefix="bonfire-") as temporary:
-        folder = Path(temporary, "files")
-        folder.mkdir()
-        passed = [*content.get("env", ()), *content.get("secrets", ())]
-        variables = {entry.split("=")[0] for entry in passed}
-        sent = _function.pack(
-            folder, function, choices, list(goals), named, variables, progress.warn
-        )
-        # With the fingerprint in the command, --resume only finds sweeps of the same function.
-        both = json.dumps([sent, parameters], default=_plain, sort_keys=True)
-        fingerprint = hashlib.sha256(both.encode()).hexdigest()[:32]
-        content["command"] = ["python3", _function.SCRIPT, f"id-{fingerprint}"]
-        content["files"] = [
-            ".",
-            _function.FOLDER,
-            *(n for n in named if (folder / n).is_file()),
-        ]
-        _link_local_paths(content, folder)
-        text = json.dumps(content, default=_plain, ensure_ascii=False, indent=1)
+    paths: list[Any] = [files] if isinstance(files, (str, os.PathLike)) else [*files]
+    with ExitStack() as resources:
+        folder = tempfile.TemporaryDirectory(prefix="bonfire-")
+        temporary = Path(resources.enter_context(folder))
+        request = _Request(function, described, list(goals), paths, temporary)
+        if in_process:
+            request.keep_here(content, progress)
+        else:
+            request.send(content, connection, progress, pool)
+        path = _path(temporary)
+        run = Run(connection, progress, path, resources.pop_all(), hides_spec=True)
+    run.on_end = request.release
+
+    def work() -> Document:
+        return request.continue_or_start(run, resume)
+
+    document = run.complete(work) if wait and not in_process else run.begin(work)
+    if in_process and document is None:
+        from ._in_process import Trials
+
+        document = Trials(run, function, described, content).run_all()
+    return sweep_of(run, document, described.choices)
+
+
+class _Request:
+    """The spec and the files of one call. temporary: an empty folder for them."""
+
+    spec: Spec
+    record: Record
+
+    def __init__(
+        self,
+        function: Callable[..., object],
+        space: Space,
+        metrics: list[str],
+        files: list[AnyPath],
+        temporary: Path,
+    ) -> None:
+        self.function, self.space, self.metrics = function, space, metrics
+        self.files, self.temporary = files, temporary
+        self.folder = temporary / "files"
+        self.folder.mkdir()
         # Paths are relative to the spec, so it lies among the files of the trials. They do not get it.
-        (folder / _SPEC).write_text(text, "utf-8")
-        Path(temporary, ".bonfireignore").write_text(_SPEC)
-        options = [f"--pool={os.path.abspath(pool)}"] if pool else []
-        run = _Run(connection, progress, folder, options)
-        document = (run.resume() if resume else None) or run.start()
-    return _finish(connection, document, choices, progress)
+        (temporary / ".bonfireignore").write_text(_SPEC)
+        self.release: Callable[[], None] = lambda: None
+        self.options: list[str] = []
+        self.unpacked: Spec | None = None
+        """The spec before it has the function."""
+
+    def send(
+        self,
+        content: Spec,
+        connection: Connection,
+        progress: Progress,
+        pool: AnyPath | None,
+    ) -> None:
+        if "image" not in content and "PATH" not in content.get("env", ()):
+            _merge(content, {"resources.labels": {"python3": _function.PYTHON}})
+            _check_workers(connection, progress, has_pool=pool is not None)
+        content = _frames.with_files(content, self.temporary)
+        self.unpacked = json.loads(to_json(content))
+        packed = _function.pack(
+            self.folder,
+            self.function,
+            self.space.choices,
+            self.metrics,
+            self.files,
+            content,
+            progress.warn,
+            nested=paths_of(self.space.parameters, self.space.groups),
+            local_data=None if connection.is_remote or pool else connection.data,
+        )
+        _merge(content, packed.settings)
+        # With this in the command, --resume only finds sweeps of the same function.
+        both = digest([packed.digest, self.space.parameters])
+        content["command"] = ["python3", _function.SCRIPT, f"id-{both}"]
+        content["files"] = packed.files
+        _link_local_paths(content, self.folder)
+        self.spec, self.release = content, packed.release
+        self.record = Record.new(packed.parts, content, self.space.groups)
+        self.options = [f"--pool={os.path.abspath(pool)}"] if pool else []
+
+    def keep_here(self, content: Spec, progress: Progress) -> None:
+        from ._in_process import external_spec
+
+        self.spec = external_spec(content, progress.warn)
+        choices, train = self.space.choices, content.get("train", {})
+        whole, parts = _function.identify(
+            self.function, choices, self.metrics, self.files
+        )
+        # The spec has no place for these.
+        parts.update((f"the setting train.{key}", digest(train[key])) for key in train)
+        both = digest([whole, self.space.parameters, train])
+        _merge(self.spec, {"tracking.tags": {"bonfire.function": both}})
+        compared = {key: content[key] for key in self.spec.keys() & content.keys()}
+        parts["in_process"] = digest(True)
+        self.record = Record.new(parts, compared, self.space.groups)
+
+    def continue_or_start(self, run: Run, resume: bool) -> Document:
+        if resume:
+            earlier = Earlier(run, self.spec["name"], self.record)
+            for record in earlier.records():
+                arguments = self._write(record.add_to(self.spec), self.folder)
+                if document := earlier.resume(arguments):
+                    return document
+            if earlier.has_unrecorded() and (document := self._as_released(earlier)):
+                return document
+            run.on_submitted = earlier.explain
+        arguments = self._write(self.record.add_to(self.spec), self.folder)
+        return run.result(run.call(arguments))
+
+    def _as_released(self, earlier: Earlier) -> Document | None:
+        """Continues the sweep that a module before version 0.3.0 has started for this call."""
+        from . import _released
+
+        folder, spec = self.temporary / "released", self.unpacked
+        call = (self.function, self.space, self.metrics, self.files)
+        if spec is None or not _released.complete(spec, folder, *call):
+            return None
+        _link_local_paths(spec, folder)
+
+        def warn(name: str) -> None:
+            earlier.run.progress.warn(
+                f"warning: {name} is from an earlier version, whose trials do not see the script's options "
+                "or changed settings of your modules; resume=False starts a new sweep"
+            )
+
+        earlier.run.on_resumed = warn
+        document = earlier.resume(self._write(spec, folder))
+        if document and earlier.run.name is None:
+            warn(document["sweep"])
+        return document
+
+    def _write(self, spec: Spec, folder: Path) -> list[str]:
+        """Returns the arguments of `bonfire run`."""
+        (folder / _SPEC).write_text(to_json(spec), "utf-8")
+        return [*self.options, str(folder / _SPEC)]
 
 
-def _check_arguments(function: Callable[..., object], space: dict[str, Any]) -> None:
+def _content(settings: Spec, others: Mapping[str, Any], space: Space) -> Spec:
+    content: Spec = {}
+    _merge(content, settings)
+    _merge(content, others)
+    if taken := content.keys() & {"command", "files"}:
+        raise ValueError(f"spec cannot have {min(taken)}; tune has the keyword files")
+    search = content["search"]
+    search["parameters"] = space.parameters
+    if isinstance(search.get("start"), (list, tuple)):
+        search["start"] = [
+            space.with_labels(point) if isinstance(point, Mapping) else point
+            for point in search["start"]
+        ]
+    return content
+
+
+def _check_arguments(function: Callable[..., object], space: Mapping[str, Any]) -> None:
     if inspect.iscoroutinefunction(function):
         raise TypeError(
             "tune needs a function that is not async; call asyncio.run in it"
@@ -221,138 +355,10 @@ def _check_workers(connection: Connection, progress: Progress, has_pool: bool) -
     progress.warn(f"warning: {problem}; these workers get no trials")
 
 
-class _Run:
-    """Calls of `bonfire run` for one spec."""
-
-    def __init__(
-        self,
-        connection: Connection,
-        progress: Progress,
-        folder: Path,
-        options: list[str],
-    ) -> None:
-        self.connection, self.progress = connection, progress
-        self.folder, self.options = folder, options
-        self.name: str | None = None
-        self.shown: set[str] = set()
-
-    def resume(self) -> dict[str, Any] | None:
-        """The sweep of the same call at its end; None if a new one is needed."""
-        call = self._call("--resume")
-        document: dict[str, Any] | None = call.document
-        if document is None:
-            error = call.error or {}
-            if (
-                error.get("exit_code") == NOT_FOUND
-                or error.get("cause") == "lower_limits"
-            ):
-                return None
-            raise _error(call)
-        if self.name is None:
-            if document["state"] != "completed":
-                return None
-            self.progress.note(
-                f"{document['sweep']} has already done this; resume=False runs it again"
-            )
-        return document
-
-    def start(self) -> dict[str, Any]:
-        call = self._call()
-        if call.document is None:
-            raise _error(call)
-        return dict(call.document)
-
-    def _call(self, *options: str) -> Call:
-        arguments = ["run", *self.options, *options, str(self.folder / _SPEC)]
-        # After this process, the command acts as if its terminal was closed.
-        call = Call(
-            [*self.connection.command, *arguments],
-            path=self._path(),
-            orphan_signal=signal.SIGHUP,
-        )
-        try:
-            call.wait(self._show)
-        except BaseException:
-            if call.document and call.document["state"] == "paused":
-                name = call.document["sweep"]
-                self.progress.note(f"{name} is paused; the same call continues it")
-            raise
-        return call
-
-    def _path(self) -> list[str]:
-        """For workers on this machine, python3 is this Python."""
-        python = Path(sys.executable).with_name("python3")
-        if not (python.exists() and python.samefile(sys.executable)):
-            python = self.folder.with_name("python3")
-            python.unlink(missing_ok=True)
-            python.symlink_to(sys.executable)
-        return [str(python.parent), *os.get_exec_path()]
-
-    def _show(self, message: Message) -> None:
-        kind, text = message["kind"], _render(message)
-        if kind in ("submitted", "resumed"):
-            self.name = message["sweep"]
-        if kind in ("warning", "notice"):
-            # If there is nothing to resume, the second call finds the same.
-            if text in self.shown:
-                return
-            self.shown.add(text)
-        if kind == "progress":
-            self.progress.show(message)
-        elif is_warning(message):
-            self.progress.warn(text)
-        elif kind != "hint":  # hints are about commands that the user has not typed
-            self.progress.note(text)
-
-
-def _render(message: Message) -> str:
-    """Leaves out lines and columns, which are those of a spec that the user has never seen."""
-    problems = [
-        f"{problem['key']}: {problem['text']}" if problem["key"] else problem["text"]
-        for problem in message.get("problems", ())
-    ]
-    if problems:
-        message = {**message, "text": "\n".join(problems), "details": ""}
-    return render(message)
-
-
-def _error(call: Call) -> RuntimeError:
-    return RuntimeError(_render(call.error) if call.error else call.why_failed())
-
-
-def _finish(
-    connection: Connection,
-    document: dict[str, Any],
-    choices: Choices,
-    progress: Progress,
-) -> Sweep:
-    sweep = Sweep(connection, document)
-    counts = Counter(trial["state"] for trial in sweep.trials)
-    metric = document["objective"]["metric"]
-    progress.show({**document, "counts": counts, "metric": metric}, is_last=True)
-    for trial in [*sweep.trials, *filter(None, [sweep.best])]:
-        for name in trial["parameters"].keys() & choices.keys():
-            label = trial["parameters"][name]
-            trial["parameters"][name] = choices[name].get(choice_key(label), label)
-    failed = [trial for trial in sweep.trials if trial["state"] == "failed"]
-    first = f"\n\n{_describe_failure(connection, failed[0])}" if failed else ""
-    if sweep.state != "completed":
-        message = f"{sweep.name} is {sweep.state}: {document['reason']}{first}"
-        raise TrialError(message, sweep) if failed else RuntimeError(message)
-    if failed:
-        count = f"{len(failed)} of {len(sweep.trials)}"
-        progress.warn(f"warning: {count} trials have failed{first}")
-    return sweep
-
-
-def _describe_failure(connection: Connection, trial: dict[str, Any]) -> str:
-    """The end of the log of its last attempt, which has the traceback if there is one."""
-    log = connection.read("trial", "logs", trial["trial"])
-    lines = [line["text"] for line in log if line["attempt"] == log[-1]["attempt"]]
-    if len(lines) > _LOG_LINES_MAX:
-        lines = [f"... sweep.log({trial['number']}) has all", *lines[-_LOG_LINES_MAX:]]
-    # The log lacks the reason if the trial was killed from outside, as for its memory.
-    reason = trial["reason"] or ""
-    if reason.partition("\n")[0] not in lines:
-        lines.append(reason)
-    return "\n".join([f"{trial['trial']} with {trial['parameters']}:", *lines])
+def _path(temporary: Path) -> list[str]:
+    """For workers on this machine, python3 is this Python."""
+    python = Path(sys.executable).with_name("python3")
+    if not (python.exists() and python.samefile(sys.executable)):
+        python = temporary / "python3"
+        python.symlink_to(sys.executable)
+    return [str(python.parent), *os.get_exec_path()]

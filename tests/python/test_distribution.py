@@ -147,6 +147,8 @@ def test_the_notebook_survives_an_interrupt_and_a_kill_and_runs_on_a_fleet(dist,
         assert before and before.items() <= kernel.value(ended).items()
         assert kernel.value("sweep.best['value']") > 0.95
         assert "<table" in kernel.run(cells["curves"])["text/html"]
+        for kind in ("history", "curves", "importance"):
+            assert name in kernel.run(cells[f"plot-{kind}"])["image/svg+xml"]
         assert kernel.run(cells["model"])["text/plain"] == "True"
 
         monkeypatch.setenv("PATH", str(scripts), prepend=os.pathsep)

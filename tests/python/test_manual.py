@@ -87,9 +87,32 @@ def declaration(name, node):
     return f"{name}({arguments}) -> {result}"
 
 
+def arguments_of(node):
+    """The names of what a function takes, or a class that users construct."""
+    if isinstance(node, ast.FunctionDef):
+        given = [*node.args.args, node.args.vararg, *node.args.kwonlyargs, node.args.kwarg]
+        return [argument.arg for argument in given if argument and argument.arg != "self"]
+    if not isinstance(node, ast.ClassDef) or "RuntimeError" in map(ast.unparse, node.bases):
+        return []
+    if node.decorator_list:
+        return [field.target.id for field in node.body if isinstance(field, ast.AnnAssign)]
+    return [
+        name for method in node.body if getattr(method, "name", None) == "__init__" for name in arguments_of(method)
+    ]
+
+
+def split_docstring(name, node, text, indent=""):
+    """Its text, and its section `Args` as a list in Markdown. That must have each argument, in order."""
+    assert text, f"{name} has no docstring"
+    text, _, section = text.partition("\n\nArgs:\n")
+    entries = re.findall(r"^    (\w+): (.+(?:\n {8}.+)*)", section, re.M)
+    assert [argument for argument, _ in entries] == arguments_of(node), f"{name} must document each argument"
+    return text, "".join(f"{indent}- `{argument}`: {' '.join(meaning.split())}\n" for argument, meaning in entries)
+
+
 def describe_python(name, node, text, has_members=True):
     """The Markdown for a public name, and for the members of a class."""
-    assert text, f"{name} has no docstring"
+    text, arguments = split_docstring(name, node, text)
     code, members = declaration(name, node), {}
     if isinstance(node, ast.ClassDef) and has_members:
         for method in node.body:
@@ -97,11 +120,14 @@ def describe_python(name, node, text, has_members=True):
                 members |= definitions(method.body)
         members |= definitions(node.body)
         fields = [field for field in node.body if isinstance(field, ast.AnnAssign) and field.target.id not in members]
-        code += "".join(f"\n    {ast.unparse(field)}" for field in fields)
-    page = f"\n### {name}\n\n```python\n{code}\n```\n\n{text}\n" + "\n" * bool(members)
-    for member, (definition, meaning) in members.items():
-        assert meaning, f"{name}.{member} has no docstring"
-        page += f"- **`{declaration(member, definition)}`**: {' '.join(meaning.split())}\n"
+        code += "".join(f"\n    {ast.unparse(field)}" for field in fields if not field.target.id.startswith("_"))
+    page = f"\n### {name}\n\n```python\n{code}\n```\n\n{text}\n" + "\n" * bool(members or arguments) + arguments
+    for member, (definition, docstring) in members.items():
+        meaning, arguments = split_docstring(f"{name}.{member}", definition, docstring, "  ")
+        signature = re.sub(
+            r"\( |, (?=\))", lambda gap: gap[0].strip(", "), " ".join(declaration(member, definition).split())
+        )
+        page += f"- **`{signature}`**: {' '.join(meaning.split())}\n{arguments}"
     return page
 
 
