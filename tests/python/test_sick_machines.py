@@ -30,6 +30,8 @@ def test_gpus_and_drivers_with_trouble_get_no_trials_until_it_ends(lab):
     assert "version mismatch" in lab.fleet.run("fleet", "list")
     lab.submit("cpu", resources={})
     lab.complete("cpu")
+    with pytest.raises(AssertionError, match="version mismatch"):
+        lab.fleet.run("run", str(lab.folder / "cpu.yaml"), "--set=resources.gpu=1")
     lab.fault("late", "driver.mismatch").unlink()
 
     faults = [lab.fault("m", name) for name in ["GPU-0a.lost", "GPU-1a.used", "GPU-2a.damaged"]]

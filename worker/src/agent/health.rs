@@ -63,7 +63,7 @@ impl Health {
         }));
         let devices = found.gpus.iter().map(|gpu| gpu.device.clone());
         Ok(Health {
-            used_percent_max: used_percent_max().map_err(WorkerError::Refused)?,
+            used_percent_max: used_percent_max(),
             monitor: GpuMonitor::start(&found.gpus).map_err(WorkerError::Start)?,
             check: Check::start(&config.check, spool),
             usage: Mutex::new(devices.map(|device| (device, Usage::Unused)).collect()),

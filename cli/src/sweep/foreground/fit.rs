@@ -88,6 +88,11 @@ impl Foreground {
                     }
                 };
                 let text = format!("no worker here can run it: {skip}");
+                let mut holds = fleet.workers.iter().flat_map(|worker| &worker.set_aside);
+                let driver = holds.find(|hold| hold.state == "no-driver" && resources.gpu > 0.0);
+                let hint = driver
+                    .and_then(|hold| hold.reason.as_deref())
+                    .unwrap_or(hint);
                 return Err(Error::invalid(text).hint(hint));
             }
             return Ok(());

@@ -21,14 +21,16 @@ pub(super) enum Usage {
     Freed(Instant),
 }
 
-/// # Errors
-/// The variable is no percentage.
-pub(super) fn used_percent_max() -> Result<u64, String> {
+/// An invalid value is only logged, because `bonfire run` would wait for a worker that has refused to start.
+pub(super) fn used_percent_max() -> u64 {
     let Ok(text) = std::env::var(USED_VARIABLE) else {
-        return Ok(USED_PERCENT_MAX);
+        return USED_PERCENT_MAX;
     };
     let percent = text.parse::<u64>().ok().filter(|percent| *percent <= 100);
-    percent.ok_or_else(|| format!("{USED_VARIABLE} is {text:?}: write a number from 0 to 100"))
+    percent.unwrap_or_else(|| {
+        tracing::error!("{USED_VARIABLE}={text:?} is ignored: write a number from 0 to 100");
+        USED_PERCENT_MAX
+    })
 }
 
 /// `answer`: the latest one; `None` before the first.
