@@ -60,5 +60,5 @@ export BONFIRE_TORCH="${BONFIRE_TORCH:-$CARGO_TARGET_DIR/torch}"
 unset PYTHONDONTWRITEBYTECODE
 # The tests wait about half of their time. Each file stays in one process, because its tests share fleets and servers.
 part "Python tests" scripts/python.sh -m pytest --quiet --numprocesses $((2 * $(nproc))) --maxprocesses 8 --dist loadfile \
-  --no-loadscope-reorder --durations 15 -o tmp_path_retention_policy=failed tests/histories tests/by_hand tests/python || status=$?
+  --no-loadscope-reorder --durations 15 -o tmp_path_retention_policy=failed tests/histories tests/by_hand tests/functions tests/python || status=$?
 exit "$status"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dis
 import os
 import re
+import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from types import CodeType
@@ -13,6 +14,7 @@ from ._fingerprint import IN_CODE, Fingerprint
 from ._layout import Layout, is_sent
 
 _NAMED_MAX = 10
+_WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
 # With these, code would not fail if a folder is missing.
 _LOOKS_INTO_FOLDERS = {
     "glob",
@@ -68,9 +70,12 @@ def _variables(parts: Iterable[str]) -> list[str]:
     return sorted(p for p in parts if p != IN_CODE and p.startswith("the variable"))
 
 
-def missing_files(texts: set[str], names: set[str], layout: Layout) -> Iterator[str]:
-    """texts, names: all that the function and its modules have."""
-    sent = layout.sent()
+def missing_files(
+    texts: set[str], names: set[str], code: str, layout: Layout
+) -> Iterator[str]:
+    """texts, names, code: all that the function and its modules have."""
+    # argparse has the name of the script.
+    sent = layout.sent() | {Path(os.path.abspath(name)) for name in sys.argv[:1]}
     above = {folder for path in sent for folder in path.parents} | layout.folders
     # A module may look beside its own file.
     bases = [layout.folder, *{f.parent for m in layout.modules.values() for f in m}]
@@ -84,13 +89,19 @@ def missing_files(texts: set[str], names: set[str], layout: Layout) -> Iterator[
         for base in bases if "__file__" in names else bases[:1]:
             path = Path(os.path.abspath(base / name))
             if os.path.isfile(path) and path not in sent:
-                missing.add(os.path.relpath(path))
+                missing.update(
+                    [] if _is_output(text, code) else [os.path.relpath(path)]
+                )
             elif (
                 names & _LOOKS_INTO_FOLDERS
                 and path not in above
                 and os.path.isdir(path)
             ):
-                missing.update([os.path.relpath(path)] if is_sent(path) else [])
+                missing.update(
+                    [os.path.relpath(path)]
+                    if is_sent(path) and os.listdir(path)
+                    else []
+                )
     if missing:
         shown = ", ".join(sorted(missing)[:_NAMED_MAX])
         yield f"trials do not get {shown}; name in files= what the function reads"
@@ -102,3 +113,9 @@ def missing_files(texts: set[str], names: set[str], layout: Layout) -> Iterator[
         if "load_dotenv" in names and (folder / ".env").exists():
             name = os.path.relpath(folder / ".env")
             yield f'{name} is never sent; pass its variables with spec={{"secrets": [...]}}'
+
+
+def _is_output(name: str, code: str) -> bool:
+    """Whether the first line that names a file writes it. Then it is only here because of an earlier call."""
+    first = re.search(rf"""^.*["']{re.escape(name)}["'].*""", code, re.MULTILINE)
+    return bool(first and _WRITES.search(first[0]))

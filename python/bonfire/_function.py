@@ -164,10 +164,11 @@ def _count_returned(
     logs = needs.names & _LOGGERS or (
         "log" in needs.names and (has_module or "bonfire" in needs.modules.text)
     )
-    returns = not needs.is_generator() and _differences.returns_value(needs.code)
     scheduler = search.get("scheduler", {}).get("kind", "none")
-    if not (logs and returns) or "value" in objectives[0] or scheduler == "wilcoxon":
-        logged = "count"
+    if "value" in objectives[0] or scheduler == "wilcoxon":
+        logged = "chosen"
+    elif not (logs and needs.returns_number()):
+        logged = "unexpected"
     elif (
         len(objectives) == 1
         and "stop_at" not in objectives[0]

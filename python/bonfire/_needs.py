@@ -13,13 +13,13 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePath
-from types import CodeType, ModuleType
+from types import CodeType
 from typing import Any
 
 from . import _differences, _payload, _pickling, _state
 from ._fingerprint import IN_CODE, Fingerprint
 from ._layout import Layout
-from ._modules import Modules, OwnVariables, first_imports, imports
+from ._modules import Modules, OwnVariables, first_imports, imports, own_path
 from ._pickling import Rules
 from ._space import Choices
 
@@ -31,6 +31,8 @@ _OPTIONS |= {"parse_args_into_dataclasses", "from_cli", "LightningCLI", "docopt"
 _LOADERS = {"load", "loads", "read_pickle", "load_from_checkpoint", "Unpickler"}
 _PARENTS = {"parent", "parents", "dirname", "pardir"}
 _PICKLE_BYTES_READ = 16 << 20
+# Its length or the letter c comes before the name of a module or class, and no letter follows.
+_NAME_IN_PICKLE = re.compile(rb"(?:\x8c[\x00-\xff]|\n|c)([A-Za-z_][\w.]+)[\x94\n]")
 _PATHS_MAX = 10
 
 
@@ -61,7 +63,9 @@ class Needs:
         inner = inspect.unwrap(getattr(function, "func", function))
         inner = inner if hasattr(inner, "__code__") else type(inner).__call__
         self.code: CodeType | None = getattr(inner, "__code__", None)
+        self._inner = inner
         self.main: dict[str, Any] = {}
+        self.unsent: dict[str, str] = {}
         self.modules, self.state = Modules(), _state.State()
         self.fingerprint = Fingerprint(Rules(), OwnVariables(), is_lenient=is_lenient)
         self.digest = self._add("the function", function)
@@ -90,50 +94,57 @@ class Needs:
             names.update(*(name.split(".") for _, name in found.named))
             self.names, texts = self.modules.mentions(names)
             self.texts = texts | found.texts.keys()
-            computed = (
-                self.texts if {"import_module", "__import__"} & self.names else ()
-            )
-            tops = {text.split(".")[0] for text in computed}
-            if self.modules.add(
-                top for top in tops if top.isidentifier() and top.islower()
-            ):
+            pickles = self._pickles() if self.names & _LOADERS else []
+            if self.modules.add(filter(own_path, self._unnamed_modules(pickles))):
                 has_new = True
-            elif not self._add_unnamed():
+            elif not self._add_unnamed(pickles):
                 return has_new
 
-    def _add_unnamed(self) -> bool:
-        """Variables of the script that are only reached through a text or a file. Returns whether there are new ones."""
-        main, found = vars(sys.modules["__main__"]), self.fingerprint
-        steps = (s for code in found.codes for s in dis.get_instructions(code))
-        read = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
-        # As in globals()[name], or in a query of pandas.
-        pattern = r"\w+" if read & {"globals", "eval", "exec"} else r"@(\w+)"
-        wanted = {word for text in found.texts for word in re.findall(pattern, text)}
-        # A nested class is found through the outer one.
-        wanted |= {
-            d.__qualname__.split(".")[0] for d in found.definitions if _is_in_main(d)
-        }
-        if self.names & _LOADERS:
-            wanted |= self._in_pickles({n for n in main if _is_in_main(main[n])})
-        new = sorted(wanted & main.keys() - self.main.keys())
-        new = [name for name in new if not name.startswith("__")]
-        for name in new:
-            self.main[name] = main[name]
-            if not isinstance(main[name], ModuleType):
-                self._digests[name] = self._add(f"the variable {name}", main[name])
-        return bool(new)
-
-    def _in_pickles(self, names: set[str]) -> set[str]:
-        """Those of these names that a pickle has which the function may load."""
-        found: set[str] = set()
-        paths = {*map(str, self.layout.files), *filter(os.path.isabs, self.texts)}
-        for path in paths if names - self.main.keys() else ():
+    def _pickles(self) -> list[bytes]:
+        """The beginning of each pickle that the function may load. PyTorch has its own in a zip file."""
+        found = []
+        for path in {*map(str, self.layout.files), *filter(os.path.isabs, self.texts)}:
             if os.path.isfile(path):
                 with suppress(OSError), open(path, "rb") as file:
-                    start = file.read(_PICKLE_BYTES_READ)
-                    if b"__main__" in start and not path.endswith(".py"):
-                        found.update(name for name in names if name.encode() in start)
+                    if file.read(2).startswith((b"\x80", b"PK")):
+                        start = file.read(_PICKLE_BYTES_READ)
+                        found.append(b" ".join(set(_NAME_IN_PICKLE.findall(start))))
         return found
+
+    def _unnamed_modules(self, pickles: list[bytes]) -> set[str]:
+        """Top names of modules that may be imported through a text or a pickle."""
+        found = {
+            word.decode() for one in pickles for word in one.split()
+        } & sys.modules.keys()
+        if self.names & {"import_module", "__import__"}:
+            found |= {text for text in self.texts if text.split(".")[0].isidentifier()}
+        return {name.split(".")[0] for name in found}
+
+    def _add_unnamed(self, pickles: list[bytes]) -> bool:
+        """Variables of the script that are only reached through a text or a pickle. Returns whether there are new ones."""
+        main, found = vars(sys.modules["__main__"]), self.fingerprint
+        # A nested class is found through the outer one.
+        wanted = {
+            d.__qualname__.split(".")[0] for d in found.definitions if _is_in_main(d)
+        }
+        steps = (s for code in found.codes for s in dis.get_instructions(code))
+        read = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
+        if read & {"globals", "eval", "exec"}:
+            wanted.update(*(re.findall(r"\w+", text) for text in found.texts))
+        elif self.names & {"query", "eval"}:  # of pandas
+            wanted.update(*(re.findall(r"@(\w+)", text) for text in found.texts))
+        for words in (one.decode().split() for one in pickles if b"__main__" in one):
+            tops = {word.split(".")[0] for word in words}
+            wanted.update(name for name in tops if _is_in_main(main.get(name)))
+        wanted = wanted & main.keys() - self.main.keys() - self.unsent.keys()
+        new = sorted(name for name in wanted if not name.startswith("__"))
+        for name in new:
+            try:
+                self._digests[name] = found.of_part(f"the variable {name}", main[name])
+                self.main[name] = main[name]
+            except Exception as error:  # noqa: BLE001, the function may not need it
+                self.unsent[name] = str(error)
+        return bool(new)
 
     def _add_changes(self) -> None:
         for place, *value in self.state.changes:
@@ -285,6 +296,8 @@ class Needs:
                 "even if it returns a worse one; yield the values, or log them under another name"
             )
         yield from self.state.problems
+        for name, error in self.unsent.items():
+            yield f"trials do not get the variable {name}: {error}"
         for module in sorted(
             {p[0][1] for p, *_ in self.state.changes if p[-1][1] == "__code__"}
         ):
@@ -295,15 +308,30 @@ class Needs:
         lines = (line for lines in self.sources.values() for line in lines.values())
         passed = [*content.get("env", ()), *content.get("secrets", ())]
         variables = {entry.split("=")[0] for entry in passed}
-        yield from _differences.missing_variables(
-            "".join([self.modules.text, *lines]), variables
-        )
+        code = "".join([self.modules.text, *lines])
+        yield from _differences.missing_variables(code, variables)
         has_gpu = bool(content.get("resources", {}).get("gpu"))
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
-        yield from _differences.missing_files(self.texts, self.names, self.layout)
+        yield from _differences.missing_files(self.texts, self.names, code, self.layout)
 
     def is_generator(self) -> bool:
         return bool(self.code and self.code.co_flags & inspect.CO_GENERATOR)
+
+    def returns_number(self) -> bool:
+        """Whether it seems to return its value, and not a generator, as `lambda lr: train(lr, data)` may."""
+        if self.code is None or self.is_generator():
+            return False
+        names = self.code.co_names
+        used = [self._inner.__globals__.get(name) for name in names]
+        for cell in self._inner.__closure__ or ():
+            with suppress(ValueError):  # it has no value yet
+                used.append(cell.cell_contents)
+        modules = [vars(one) for one in used if inspect.ismodule(one)]
+        used += [module.get(name) for module in modules for name in names]
+        has_loop = any(s.opname == "FOR_ITER" for s in dis.get_instructions(self.code))
+        consumes = has_loop or {"max", "min", "sum", "list", "next"}.intersection(names)
+        passes_on = not consumes and any(map(inspect.isgeneratorfunction, used))
+        return _differences.returns_value(self.code) and not passes_on
 
 
 def _is_in_main(value: Any) -> bool:

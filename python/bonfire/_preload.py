@@ -22,7 +22,7 @@ from typing import Any, NoReturn
 
 import bonfire
 
-from . import _mirror, _payload, _trial
+from . import _mirror, _payload, _trial, _values
 
 # The function's folder.
 HERE = Path(__file__).absolute().parents[1]
@@ -70,10 +70,7 @@ def start(main: dict[str, Any]) -> None:
         text = f"in this container, files= from outside the current folder are only in it, as {names}"
         differences.append(("files-outside", text))
     for topic, text in differences:
-        # Earlier workers only have the log.
-        getattr(bonfire, "_warn", lambda _, text: print(f"warning: {text}"))(
-            topic, text
-        )
+        _values.warn(topic, text)
     _trial.run(plan, lambda: payload or _payload.load(plan, HERE, mirror.root), mirror)
 
 

@@ -60,11 +60,15 @@ def _call(
     _seed(bonfire.seed)
     returned = Returned(plan)
     result = function(**nest(arguments, plan["nested"]))
-    returned.end()
     if inspect.isgenerator(result):
+        # If `tune` has taken it for a plain function, its best value must also be the last.
+        if plan["logged"] != "precede":
+            returned.end()
         Epochs(plan["metrics"]).report(result)
+        result = None
+    returned.end()
     # After a request to stop, it is not the value of a whole training.
-    elif not (ending.is_signalled or (bonfire._stop and bonfire._stop.exists())):
+    if not (ending.is_signalled or (bonfire._stop and bonfire._stop.exists())):
         returned.report(result)
 
 

@@ -35,13 +35,22 @@ def metrics_of(result: Any, names: list[str]) -> dict[str, Any]:
     return found
 
 
+def warn(topic: str, text: str) -> None:
+    """Adds it to the warnings of the sweep. Earlier workers only have the log."""
+    if hasattr(bonfire, "_warn"):
+        bonfire._warn(topic, text)
+    else:
+        print(f"warning: {text}", flush=True)
+
+
 class Returned:
     """Makes the returned value count, although the function may log the objective before.
 
     plan["logged"] says what becomes of such values:
     - "precede": the sweep takes the last value, so they only count for early stopping.
     - "renamed": the sweep must take the best value, so they get another name.
-    - "count", "compete": they are values as any other.
+    - "compete", "unexpected": they count, with a warning if one is better than the returned value.
+    - "chosen": the user has said what counts.
     """
 
     def __init__(self, plan: dict[str, Any]) -> None:
@@ -56,14 +65,14 @@ class Returned:
         self.early_copy: Path | None = None
         self.best_copy: Path | None = None
         self.is_best_newest = False
-        if self.logged in ("precede", "renamed"):
-            vars(bonfire)["_write"] = self._watch
+        vars(bonfire)["_write"] = self._watch
+        self.is_decisive = self.logged in ("precede", "renamed")
 
     def end(self) -> None:
         vars(bonfire)["_write"] = self.write
 
     def report(self, result: Any) -> None:
-        if result is None and self.best is None:
+        if result is None and not (self.best and self.is_decisive):
             return
         # Without a result, the best value counts, as for any program.
         found = metrics_of(self.best if result is None else result, self.names)
@@ -73,6 +82,13 @@ class Returned:
         is_best = self.best and self.best[self.names[0]] == found[self.names[0]]
         needs_copy = is_best and self.best_copy and not self.is_best_newest
         bonfire.log(**{**last, **found})
+        name = self.names[0]
+        is_beaten = self.best and (self.best[name] - found[name]) * self.sign < 0
+        if is_beaten and self.logged in ("compete", "unexpected"):
+            warn(
+                "logged-value",
+                f"a logged {name} counts, because it is better than the returned one; log it under another name",
+            )
         # The last checkpoint counts with the last value, but this value is that of an earlier one.
         if needs_copy:
             self.write({"checkpoint": str(self.best_copy)})
@@ -101,7 +117,7 @@ class Returned:
     def _note_checkpoint(self, line: Line) -> None:
         _remove(self.early_copy)
         self.early, self.early_copy, self.is_best_newest = None, None, False
-        if "shard" in line or bonfire._saves is None:
+        if "shard" in line or not self.is_decisive:
             return
         has_place = bool(line.keys() & {"epoch", "step"})
         if self.last is None or (has_place and not _is_same_place(line, self.last)):
