@@ -17,7 +17,7 @@ if [ "${1:-}" = tables ]; then
 fi
 
 if [ "${1:-}" = function ]; then
-  # Further arguments are --pairs N and --trials N. BONFIRE_BIN may name a binary that is already built.
+  # Further arguments are --pairs N, --trials N and --tools bonfire optuna. BONFIRE_BIN may name a binary that is already built.
   [ -n "${BONFIRE_BIN:-}" ] || cargo build --release --locked --package bonfire >&2
   export BONFIRE_BIN="${BONFIRE_BIN:-$CARGO_TARGET_DIR/release/bonfire}"
   python="$(bench/peers/install.sh function)"

@@ -66,7 +66,9 @@ def seconds(tool: str, wait: str, trials: int) -> float:
         Path(folder, "main.py").write_text(script)
         variables = {name: value for name, value in os.environ.items() if name != "BONFIRE_COORDINATOR"}
         variables["PATH"] = f"{folder}/bin:{os.environ['PATH']}"
-        variables["PYTHONPATH"] = str(Path(__file__).resolve().parents[2] / "python")
+        module = str(Path(__file__).resolve().parents[2] / "python")
+        variables["PYTHONPATH"] = os.pathsep.join(filter(None, [module, os.environ.get("PYTHONPATH")]))
+        variables.pop("PYTHONDONTWRITEBYTECODE", None)  # an installed package has its bytecode
         began = time.monotonic()
         done = subprocess.run([sys.executable, "main.py"], cwd=folder, env=variables, capture_output=True, text=True)
         assert done.returncode == 0, done.stderr
@@ -77,12 +79,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--trials", type=int, default=200)
+    parser.add_argument("--tools", nargs="+", choices=SCRIPTS, default=list(SCRIPTS))
     arguments = parser.parse_args()
-    for tool in SCRIPTS:
+    tools = arguments.tools
+    for tool in tools:
         seconds(tool, WAITS["sleeps"], 2)  # fills the caches of files and bytecode
     for kind, wait in WAITS.items():
-        rounds = [{tool: seconds(tool, wait, arguments.trials) for tool in SCRIPTS} for _ in range(arguments.pairs)]
-        medians = {tool: round(statistics.median(one[tool] for one in rounds), 2) for tool in SCRIPTS}
+        rounds = [{tool: seconds(tool, wait, arguments.trials) for tool in tools} for _ in range(arguments.pairs)]
+        medians = {tool: round(statistics.median(one[tool] for one in rounds), 2) for tool in tools}
         print(json.dumps({"function": kind, "trials": arguments.trials, "seconds": medians}), flush=True)
 
 

@@ -35,6 +35,9 @@ _OF_TRIAL = ("BONFIRE_", "MLFLOW_RUN_ID")
 _GPU_FILES = ("/dev/nvidia", "/dev/kfd", "/dev/dri", "/dev/dxg")
 # These threads are prepared for a fork.
 _SAFE_THREADS = ("jemalloc_bg_thd",)
+_NAME = Path("/proc/self/comm")
+# The worker does not count processes of this name as those of a trial.
+_SPARE_NAME = b"bonfire-spare"
 
 
 def start(main: dict[str, Any]) -> None:
@@ -109,6 +112,11 @@ def _fork() -> int:
         return os.fork()
 
 
+def _rename(name: bytes) -> None:
+    with suppress(OSError):
+        _NAME.write_bytes(name)
+
+
 def _fork_problem() -> str | None:
     """What this process has done that its forks could not continue."""
     if any(path.startswith(_GPU_FILES) for path in _open_files().values()):
@@ -125,6 +133,75 @@ def _fork_problem() -> str | None:
     if len([name for name in names if name not in _SAFE_THREADS]) > 1:
         return "starts threads"
     return None
+
+
+class _Spare:
+    """The process of the next trial. It is forked while the present one runs, since that takes as long as a short trial.
+
+    Until it starts, it has a process in the middle as its parent. When that ends, it becomes a child of the executor.
+    """
+
+    def __init__(self) -> None:
+        requests, answers, release = os.pipe(), os.pipe(), os.pipe()
+        self._middle = _fork()
+        self.is_this_process = self._middle == 0
+        ours, theirs = (
+            (requests[1], answers[0], release[1]),
+            (requests[0], answers[1], release[0]),
+        )
+        if self.is_this_process:
+            ours, theirs = theirs, ours
+        for number in theirs:
+            os.close(number)
+        self._requests, self._answers, self._release = ours
+        if not self.is_this_process:
+            return
+        self._name = _NAME.read_bytes().rstrip(b"\n")
+        _rename(_SPARE_NAME)
+        if _fork() != 0:
+            os.close(self._requests)
+            os.close(self._answers)
+            os.read(self._release, 1)
+            os._exit(0)
+
+    def wait(self) -> dict[str, Any]:
+        """In the new process: the request for its trial."""
+        os.close(self._release)
+        # A rehearsal copies the pages that the start of a trial writes to.
+        importlib.reload(bonfire)
+        _trial._seed(None)
+        with open(self._requests, "rb") as file:
+            line = file.readline()
+        if not line:
+            os._exit(0)
+        request: dict[str, Any] = json.loads(line)
+        output = os.open(request["output"], os.O_WRONLY)
+        os.sched_setaffinity(0, request["cores"])
+        os.setpgid(0, 0)
+        _rename(self._name)
+        os.dup2(output, 1)
+        os.dup2(output, 2)
+        os.write(self._answers, b"%d\n" % os.getpid())
+        os.close(output)
+        os.close(self._answers)
+        return request
+
+    def start(self, request: dict[str, Any]) -> bytes:
+        """The line with the id of the process; empty if that has ended."""
+        with suppress(BrokenPipeError), open(self._requests, "wb") as file:
+            file.write(json.dumps(request).encode() + b"\n")
+        return self._let_go()
+
+    def discard(self) -> None:
+        os.close(self._requests)
+        self._let_go()
+
+    def _let_go(self) -> bytes:
+        answer = os.read(self._answers, 32)
+        os.close(self._answers)
+        os.close(self._release)
+        os.waitpid(self._middle, 0)
+        return answer
 
 
 class _Preloader:
@@ -146,20 +223,36 @@ class _Preloader:
     def serve(self) -> Any:
         """Returns only in the process of a trial: the function, if it is loaded."""
         payload = self._preload()
+        request: dict[str, Any] | None = None
         while True:
             # Otherwise the collector would make each fork copy the pages of all objects.
             gc.freeze()
-            select.select([self.socket], [], [])
-            self._import_learned()
-            request = self._read_request()
-            os.sched_setaffinity(
-                0, request["cores"] or os.sched_getaffinity(os.getppid())
-            )
+            spare = _Spare()
+            if spare.is_this_process:
+                os.close(self.socket)
+                os.close(self.null)
+                self._enter(spare.wait())
+                return payload
+            is_second_try = request is not None
+            if request is None:
+                select.select([self.socket], [], [])
+                if learned := self._read_learned():
+                    spare.discard()
+                    self._import(learned)
+                    continue
+                request = self._read_request()
+            request["cores"] = request["cores"] or [*os.sched_getaffinity(os.getppid())]
+            os.sched_setaffinity(0, request["cores"])
             # The log of a trial ends when nobody has it open.
             os.dup2(self.null, 1)
             os.dup2(self.null, 2)
-            if self._fork_trial(request):
-                return payload
+            if answer := spare.start(request):
+                os.write(self.socket, answer)
+                request = None
+            elif (
+                is_second_try
+            ):  # the first process may have been killed while it waited
+                sys.exit("cannot fork")
 
     def follow(self, mirror: _mirror.Mirror) -> None:
         """Makes the paths that the modules have kept lead into the trial's folders."""
@@ -233,15 +326,16 @@ class _Preloader:
         if problem := _fork_problem():
             self._restart(problem)
 
-    def _import_learned(self) -> None:
+    def _read_learned(self) -> list[str]:
         """Libraries import parts of themselves late, as PyTorch does for the first optimiser."""
-        if self.level > NOTHING and self.learned.exists():
-            names = self.learned.read_text("utf-8").split()
-            self.learned.unlink()
-            tried = self.plan.setdefault("tried", set())
-            if new := [name for name in names if name not in tried]:
-                tried.update(new)
-                self._import(new)
+        if self.level == NOTHING or not self.learned.exists():
+            return []
+        names = self.learned.read_text("utf-8").split()
+        self.learned.unlink()
+        tried = self.plan.setdefault("tried", set())
+        new = [name for name in names if name not in tried]
+        tried.update(new)
+        return new
 
     def _restart(self, problem: str) -> NoReturn:
         what = "the function" if self.level == EVERYTHING else "its libraries"
@@ -264,34 +358,6 @@ class _Preloader:
                 os.killpg(0, signal.SIGKILL)
             line += more
         return dict(json.loads(line))
-
-    def _fork_trial(self, request: dict[str, Any]) -> bool:
-        """True in the process of the trial."""
-        output = os.open(request["output"], os.O_WRONLY)
-        reader, writer = os.pipe()
-        middle = _fork()
-        if middle == 0:
-            pid = _fork()
-            if pid != 0:
-                os.write(writer, b"%d\n" % pid)
-                os._exit(0)
-            os.setpgid(0, 0)
-            os.dup2(output, 1)
-            os.dup2(output, 2)
-            for number in (output, reader, writer, self.socket, self.null):
-                os.close(number)
-            self._enter(request)
-            return True
-        os.close(output)
-        os.close(writer)
-        # From now on, the trial is a child of the executor.
-        os.waitpid(middle, 0)
-        answer = os.read(reader, 32)
-        os.close(reader)
-        if not answer:
-            sys.exit("cannot fork")
-        os.write(self.socket, answer)
-        return False
 
     def _enter(self, request: dict[str, Any]) -> None:
         self.work = Path(request["folder"])

@@ -1,5 +1,6 @@
 """What a notebook does around a sweep: starting, steering, continuing, drawing and predicting."""
 
+import contextlib
 import importlib
 import json
 import os
@@ -254,3 +255,26 @@ def test_trials_in_this_process_stop_early(bonfire):
     sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, epochs=4, scheduler=scheduler, in_process=True, **GRID)
     assert (min(ended), max(ended), sweep.best["value"]) == (1, 4, 1)
     assert sweep.checkpoint().read_text() == "3"
+
+
+def test_the_process_that_waits_for_the_next_trial_may_be_killed(bonfire):
+    def objective(x):
+        import signal
+        import time
+
+        def below(pid):
+            lists = Path(f"/proc/{pid}/task").glob("*/children")
+            return [one for file in lists for child in file.read_text().split() for one in [child, *below(child)]]
+
+        spares = []
+        while len(spares) < 2:
+            time.sleep(0.01)
+            with contextlib.suppress(OSError):
+                names = {pid: Path(f"/proc/{pid}/comm").read_text() for pid in below(os.getppid())}
+                spares = [pid for pid, name in names.items() if name == "bonfire-spare\n"]
+        assert Path("/proc/self/comm").read_text().startswith("python")
+        os.kill(int(spares[-1]), signal.SIGKILL)
+        return x
+
+    sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, parallel=1, **GRID)
+    assert values(sweep) == [1, 2, 3, 4] and {trial["attempts"] for trial in sweep.trials} == {1}

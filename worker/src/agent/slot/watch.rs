@@ -45,9 +45,18 @@ impl RunningProgram {
     pub fn processes(&self, executor: u32) -> Vec<u32> {
         match self.is_detached {
             true => marked(&self.spool),
-            false => descendants(executor),
+            false => Vec::from_iter(
+                descendants(executor)
+                    .into_iter()
+                    .filter(|pid| !is_spare(*pid)),
+            ),
         }
     }
+}
+
+/// Whether a process only waits for the next trial of a Python function. `_preload.py` gives it this name.
+fn is_spare(pid: u32) -> bool {
+    std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"bonfire-spare\n")
 }
 
 impl Limits {
