@@ -34,6 +34,18 @@ def write(frame: Any, file: Path, what: str) -> str:
     return str(file)
 
 
+def read_predictions(file: str) -> Any:
+    """The command writes classes as text, which would never equal labels that are integers or booleans."""
+    frame = import_pandas().read_parquet(file)
+    columns = (name for name in frame if name.startswith("probability."))
+    classes = [name.removeprefix("probability.") for name in columns]
+    if classes and all(re.fullmatch(r"0|-?[1-9][0-9]{0,17}", one) for one in classes):
+        frame["prediction"] = frame["prediction"].astype("int64")
+    elif sorted(classes) == ["false", "true"]:
+        frame["prediction"] = frame["prediction"] == "true"
+    return frame
+
+
 def with_files(spec: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     """The spec with files in this folder instead of its DataFrames."""
     found = dict(spec)

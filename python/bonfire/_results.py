@@ -176,8 +176,13 @@ class Sweep(Result):
         with tempfile.TemporaryDirectory() as folder:
             file = _frames.write(rows, Path(folder, "rows.parquet"), "rows")
             output = str(Path(folder, "predictions.parquet"))
-            self._connection.read("predict", model, file, output, show=_show_finding)
-            return _frames.import_pandas().read_parquet(output).set_axis(rows.index)
+            try:
+                self._connection.read(
+                    "predict", model, file, output, show=_show_finding
+                )
+            except RuntimeError as error:
+                raise RuntimeError(str(error).replace(file, "rows")) from None
+            return _frames.read_predictions(output).set_axis(rows.index)
 
     def checkpoint(self, trial: int | None = None, to: AnyPath | None = None) -> Path:
         """Download the checkpoint with the best value of a trial.

@@ -69,6 +69,14 @@ def test_a_table_trains_and_predicts_like_the_command(bonfire):
     assert sweep._replace(best=None) == (name, None, trials) and name in repr(sweep)
 
 
+@pytest.mark.parametrize("kind", [int, bool])
+def test_predicted_classes_equal_their_labels(bonfire, kind):
+    frame = pandas.DataFrame({"x": [-1.0, 1.0] * 50}).assign(y=lambda rows: (rows["x"] > 0).astype(kind))
+    spec = {"kind": "sweep", "version": 1, "name": "sign", "task": "classification", "model": {"kind": "trees"}}
+    sweep = bonfire.run({**spec, "train.epochs": 2, "data.dataset": frame, "data.valid": frame[:10], "data.label": "y"})
+    assert sweep.predict(frame)["prediction"].equals(frame["y"])
+
+
 def test_a_sweep_runs_in_the_background_and_continues_with_other_steering(bonfire, tmp_path, capsys):
     objective, space = held_at(str(tmp_path / "gate")), {"x": [0, 1, 2]}
     started = []
