@@ -50,7 +50,9 @@ class Room:
         return wait_until(lambda: [worker for worker in self.workers() if worker["id"] not in known])[0]
 
     def run(self, *arguments, status=0):
-        done = subprocess.run([BONFIRE, *self.flags, *arguments], cwd=self.folder / "job", capture_output=True, text=True)
+        done = subprocess.run(
+            [BONFIRE, *self.flags, *arguments], cwd=self.folder / "job", capture_output=True, text=True
+        )
         assert done.returncode == status, done.stderr
         return done.stdout + done.stderr
 
