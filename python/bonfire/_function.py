@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from . import _differences, _payload, _pickling
+from . import _payload, _pickling
 from ._fingerprint import Fingerprint
 from ._layout import Layout
 from ._needs import ADVICE, PYTHON, CannotSend, Needs
@@ -47,7 +47,7 @@ class Packed:
     settings: dict[str, Any]
     """Further ones for the spec, by their paths."""
     stored: Path | None
-    """The folder with the variables, if they are not among the files."""
+    """The folder with large variables on this machine."""
 
     def release(self) -> None:
         """For the end of the sweep. `pack` stores the variables again if it is continued."""
@@ -91,14 +91,17 @@ def pack(
     arrays = needs.dump(own / _payload.PICKLE, is_local and "image" not in content)
     size = _pickling.size_of(arrays, own)
     room = _UPLOADED_BYTES_MAX - sum(p.stat().st_size for p in needs.layout.sent())
-    is_large = size > _LOCAL_BYTES_MIN and (is_local or size > room)
-    if local_data and is_large and "image" not in content:
+    fits = size <= max(room, _LOCAL_BYTES_MIN)
+    # Also if they are uploaded: the call may continue a sweep that began without a running coordinator.
+    if local_data and size > _LOCAL_BYTES_MIN and "image" not in content:
         packed.stored = _store(arrays, own, local_data / _STORE, packed.digest, content)
-    elif size > max(room, _LOCAL_BYTES_MIN):
-        raise CannotSend(_too_large(size, needs.fingerprint))
-    else:
+    if packed.stored and (is_local or not fits):
+        plan["stored"] = str(packed.stored)
+        (own / _payload.PICKLE).unlink()
+    elif fits:
         _pickling.write_arrays(arrays, own)
-    plan["stored"] = packed.stored and str(packed.stored)
+    else:
+        raise CannotSend(_too_large(size, needs.fingerprint))
     (own / "plan.json").write_text(json.dumps(plan), "utf-8")
     for problem in needs.problems(content, counting):
         warn(f"warning: {problem}")
@@ -188,7 +191,7 @@ def _store(
     digest: str,
     content: Mapping[str, Any],
 ) -> Path:
-    """Moves the pickle and its arrays to a folder in which the trials on this machine map them."""
+    """Copies the pickle and its arrays to a folder in which the trials on this machine map them."""
     search = content.get("search", {})
     # Sweeps of one function may run at the same time, and the first one to end deletes its folder.
     apart = [
@@ -204,5 +207,4 @@ def _store(
             shutil.copyfile(own / _payload.PICKLE, new / _payload.PICKLE)
             _pickling.write_arrays(arrays, new)
             new.rename(folder)
-    (own / _payload.PICKLE).unlink()
     return folder

@@ -108,7 +108,7 @@ def load(plan: dict[str, Any], sent: Path, root: Path) -> tuple[Any, dict[str, A
             importlib.import_module(name)
     # If a module changes the folder, the caller was already in the new one.
     os.chdir(work)
-    folder = Path(plan["stored"] or sent)
+    folder = Path(plan.get("stored", sent))
     if not (folder / INDEX).exists():
         sys.exit(
             f"the function's variables are not in {folder} on {os.uname().nodename}; "

@@ -12,10 +12,9 @@ def judge(function, files, options, report):
     import traceback
     from pathlib import Path
 
+    import bonfire
     import joblib
     import numpy
-
-    import bonfire
 
     def outputs(folder, above):
         """What the function has written. Models are loaded with the classes of this process."""
@@ -42,7 +41,7 @@ def judge(function, files, options, report):
                 for file in [one for one in gc.get_objects() if type(one).__name__ == "TextIOWrapper"]:
                     if not file.closed and isinstance(file.buffer, gzip.GzipFile):
                         file.close()
-            except BaseException:  # noqa: BLE001, the fork must not go on
+            except BaseException:
                 result.write_text(traceback.format_exc())
             os._exit(0)
         os.waitpid(pid, 0)

@@ -7,9 +7,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+import needs
 import pytest
 
-import needs
 from test_functions import VARIABLES
 
 GRID = 'goal="maximize", sampler="grid"'

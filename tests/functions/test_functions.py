@@ -10,12 +10,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import needs
 import pytest
+from fleet import BONFIRE, fleet
 from jupyter_client import KernelManager
 
 import function_project
-import needs
-from fleet import BONFIRE, fleet
 
 HERE = Path(__file__).parent
 FIRST, END = map(int, os.environ.get("BONFIRE_FUNCTION_SEEDS", "0..4").split(".."))
