@@ -16,11 +16,11 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from ._pickling import Rules, bytes_of_storage
+from ._pickling import CACHED, Rules, bytes_of_storage
 
 # These change with the place of a class, or when it is first pickled.
 _INCIDENTAL = {"__dict__", "__weakref__", "__slotnames__", "__firstlineno__"}
-_INCIDENTAL |= {"_abc_impl", "__doc__"}
+_INCIDENTAL |= {"_abc_impl", "__doc__", "__static_attributes__", "__annotate_func__"}
 # These have addresses, and follow from the rest: in pydantic's models and scikit-learn's vectorisers.
 _INCIDENTAL |= {"__pydantic_core_schema__", "__pydantic_parent_namespace__"}
 _INCIDENTAL |= {"__pydantic_validator__", "__pydantic_serializer__", "__signature__"}
@@ -176,6 +176,8 @@ class Fingerprint:
             if kind is FunctionType:
                 return self._function(value, reduced[2][1]["__globals__"])
             return self._class(value)
+        if kind is CACHED and value.__module__ == "__main__":
+            return [value.__wrapped__]
         if kind.__module__ == "torch.storage":
             return self._storage(value)
         return self._reduced(value)

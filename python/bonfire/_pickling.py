@@ -26,8 +26,12 @@ _SINGLE = (
     ("numpy.random.mtrand", "_rand"),
     ("torch", "default_generator"),
     ("os", "environ"),
+    ("sys", "stdout"),
+    ("sys", "stderr"),
     ("bonfire", "params"),
 )
+# pickle would look for such a function by its name.
+CACHED = type(functools.cache(print))
 
 
 class Call:
@@ -96,6 +100,11 @@ class Rules:
             return self._function(value)
         if issubclass(kind, type) and id(value) in self.by_value:
             return self.cloudpickle._dynamic_class_reduce(value)
+        if kind is CACHED and value.__module__ == "__main__":
+            cache = Call(
+                functools.partial(functools.lru_cache, **value.cache_parameters())
+            )
+            return operator.methodcaller("__call__", value.__wrapped__), (cache,)
         if kind.__module__ == "numpy" and kind.__name__ in ("ndarray", "memmap"):
             return _array(value)
         if kind.__module__ == "torch.storage" and kind.__name__ == "TypedStorage":

@@ -49,7 +49,8 @@ HABITS = {
         "term = $limits.top + $Limits(top='2').top",
     ),
     "registry": Habit(
-        "LOSSES = {}\ndef register(f):\n    LOSSES[f.__name__] = f\n    return f\n@register\ndef square(v): return v * v",
+        "LOSSES = {}\ndef register(f):\n    LOSSES[f.__name__] = f\n    return f\n"
+        "@register\ndef square(v): return v * v",
         "@$register\ndef cube(v): return v ** 3",
         "term = sum(f(x) for f in $LOSSES.values())",
     ),
@@ -62,6 +63,25 @@ HABITS = {
         "import functools\nFACTOR = [2]\n@functools.lru_cache\ndef costly(v): return v * FACTOR[0]",
         "$FACTOR[0] = 5",
         "term = $costly(x)",
+    ),
+    "family of classes": Habit(
+        "import abc, collections, typing\nPoint = collections.namedtuple('Point', 'a b')\n"
+        "class Base(abc.ABC):\n    made = 0\n    @classmethod\n    def make(cls):\n        Base.made += 1\n"
+        "        return cls()\n    @property\n    def size(self): return Base.made\n"
+        "class Wide(Base):\n    __slots__ = ()\n    @property\n    def size(self): return 2 * super().size",
+        "$Wide.make()",
+        "term = pickle.loads(pickle.dumps($Point($Wide.make(), 1))).a.size",
+    ),
+    "logging": Habit(
+        "import logging, sys\nhandler = logging.StreamHandler(sys.stderr)\nlogger = logging.getLogger('training')\n"
+        "logger.addHandler(handler)",
+        "",
+        "$logger.info('begun')\nterm = 0",
+    ),
+    "fitted estimator": Habit(
+        "from sklearn.feature_extraction.text import TfidfVectorizer\nwords = TfidfVectorizer(stop_words='english')",
+        "$words.fit(['the parcel came late', 'a quick answer'])",
+        "term = $words.transform(['late parcel']).sum()",
     ),
     "object with a lock": Habit(
         "import threading\nclass Client:\n    def __init__(self): self.lock, self.retries = threading.Lock(), 1\n"

@@ -1,4 +1,4 @@
-"""Functions with PyTorch and Lightning, and with a variable of several GB."""
+"""Functions with PyTorch and Lightning, and with a variable of several GB, in containers, and on a released worker."""
 
 import importlib
 import json
@@ -9,6 +9,8 @@ from pathlib import Path
 
 import needs
 import pytest
+import test_containers
+from fleet import fleet
 
 from test_functions import VARIABLES
 
@@ -61,7 +63,8 @@ def train(lr):
 if __name__ == "__main__":
     sweep = bonfire.tune(train, {{"lr": [0.1]}}, {GRID})
     called = train(0.1)
-    print(json.dumps([sweep.best["value"], torch.load(sweep.files() / "net.pt", weights_only=False)(first).sum().item(), called]))
+    loaded = torch.load(sweep.files() / "net.pt", weights_only=False)
+    print(json.dumps([sweep.best["value"], loaded(first).sum().item(), called]))
 """
     tuned, loaded, called = run(text, needs.torch_python())
     assert tuned == loaded == called
@@ -104,3 +107,44 @@ print(json.dumps([sorted(trials.value - table.sum()), {{name: float(found[name])
     print(mib)
     assert values == list(range(8))
     assert mib["memory"] < 200 and mib["disk"] < MIB + 100 and mib["left"] < 100
+
+
+@pytest.mark.parametrize("place", ["container", "shared folder", "released worker"])
+def test_a_trial_elsewhere_continues_with_its_modules_and_files(run, tmp_path, place):
+    options, binary = {"files": [f"../{tmp_path.name}-data"]}, os.environ["BONFIRE_BIN"]
+    if place == "container":
+        needs.apptainer()
+        test_containers.save(tmp_path / "image.tar", *test_containers.image("one", python=True))
+        options["spec"] = {"image": "image.tar"}
+    elif place == "shared folder":
+        options |= {"workers": 2, "spec": {"workdir": "shared"}}
+    else:
+        binary = os.environ.get("BONFIRE_RELEASED") or pytest.skip("BONFIRE_RELEASED names no binary")
+    data = tmp_path.with_name(f"{tmp_path.name}-data")
+    data.mkdir()
+    (data / "rows").write_text("100")
+    (tmp_path / "training.py").write_text(f"""
+import bonfire, os, time
+from pathlib import Path
+OUT, SCALE = Path(__file__).parent / "out", 1
+def train(x):
+    done = int(bonfire.resume.read_text()) if bonfire.resume else 0
+    OUT.mkdir(exist_ok=True)
+    for epoch in range(done + 1, 5):
+        time.sleep(0.2)
+        own = OUT / f"epoch-{{os.environ.get('RANK', 0)}}"
+        own.write_text(str(epoch))
+        bonfire.save(own)
+        yield SCALE * x + epoch + int(Path("../{data.name}/rows").read_text())
+""")
+    with fleet(tmp_path / "fleet", "--slots", "2", binary=binary) as running:
+        options |= {"coordinator": running.url, "token_file": str(running.data / "token")}
+        text = f"""
+import training
+training.SCALE = 10
+scheduler = dict(kind="asha", eta=2, pause=True)
+sweep = bonfire.tune(training.train, dict(x=[1, 2]), epochs=4, scheduler=scheduler, {GRID}, **{options})
+print(json.dumps([sweep.best["value"], sweep.checkpoint().read_text(), max(t["attempts"] for t in sweep.trials) > 1]))
+"""
+        value, epoch, has_continued = run(text)
+    assert value == 120 + int(epoch) and int(epoch) >= 2 and has_continued

@@ -54,9 +54,10 @@ def image(version, python=False):
         for path in {*map(str, programs), *re.findall(r"(/\S+) \(0x", linked)}:
             archive.add(path)
         if python:
-            packages = ("collections", "encodings", "importlib", "json", "pathlib", "re", "urllib")
+            packages = ("collections", "encodings", "importlib", "json", "logging", "pathlib", "re", "urllib")
             for path in [*library.glob("*.py"), *(p for name in packages for p in library.glob(f"{name}/*.py"))]:
                 archive.add(path)
+            archive.add(PYTHON, "bin/python3")
         add(archive, "version", version.encode())
     config = {
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],

@@ -48,6 +48,8 @@ def test_a_stopped_function_cleans_up_and_its_files_are_kept(bonfire):
         files.append(open("history.txt", "w"))  # noqa: SIM115
         try:
             files[0].write("begun")
+            Path("model").touch()
+            bonfire.save("model")
             yield 1
             time.sleep(600)
         finally:
@@ -112,9 +114,9 @@ def test_a_large_array_is_stored_once_and_mapped(bonfire, tmp_path):
 
     sweep = bonfire.tune(objective, {"x": [1, 2, 3]}, **GRID)
     assert values(sweep) == [3, 4, 5] and sweep.table()["file"].nunique() == 1
-    assert sum(path.stat().st_size for path in Path("bonfire-data").rglob("*") if path.is_file()) < table.nbytes
+    assert not Path("bonfire-data/variables").exists()
     features = numpy.zeros(600 << 20, dtype="uint8")
-    with pytest.raises(TypeError, match="the variable features has 600 MiB.*in_process=True"):
+    with pytest.raises(TypeError, match=r"the variable features has 600 MiB.*in_process=True"):
         warnings_of(lambda: features, tmp_path)
 
 
@@ -138,7 +140,8 @@ def objective(kind):
     with multiprocessing.get_context("spawn").Pool(1) as pool:
         return pool.apply(work, [Job()]) + globals()[kind]()
 if __name__ == "__main__":
-    print(bonfire.tune(objective, {"kind": ["small"]}, goal="minimize", sampler="grid").best["value"], objective("small"))
+    sweep = bonfire.tune(objective, {"kind": ["small"]}, goal="minimize", sampler="grid")
+    print(sweep.best["value"], objective("small"))
 """
     assert script(text) == "13.0 13"
 
