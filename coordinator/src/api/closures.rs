@@ -91,7 +91,7 @@ fn find(view: &View<'_>, text: &str) -> Result<Target, select::SelectError> {
         Some(one) => one.worker,
         None => {
             let names: BTreeSet<&str> = all.iter().map(|one| one.name.as_str()).collect();
-            let name = select::choose("worker", text, names.into_iter())?;
+            let name = select::worker_name(text, names.into_iter())?;
             // Those in the fleet come first, and several of them may have this name.
             match all.iter().find(|one| one.name == name) {
                 Some(one) if cluster.worker(one.worker).is_none() => one.worker,

@@ -60,7 +60,7 @@ impl Target<'_> {
         let mut names: Vec<&str> = all.iter().map(|one| one.worker.as_str()).collect();
         names.sort_unstable();
         names.dedup();
-        let name = select::choose("worker", self.worker, names.into_iter());
+        let name = select::worker_name(self.worker, names.into_iter());
         let name = name.map_err(|error| match error.is_wrong_request() {
             true => Error::invalid(error.to_string()),
             false => Error::not_found(error.to_string()),

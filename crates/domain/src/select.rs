@@ -265,7 +265,7 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
         return Ok(worker.id());
     }
     let names: BTreeSet<&str> = cluster.workers().map(|w| w.info.name.as_str()).collect();
-    let name = choose("worker", text, names.into_iter())?;
+    let name = worker_name(text, names.into_iter())?;
     let named = cluster.workers().filter(|w| w.info.name == name);
     let named: Vec<WorkerId> = named.map(|w| w.id()).collect();
     match named[..] {
@@ -283,6 +283,21 @@ pub fn worker(cluster: &Cluster, text: &str) -> Result<WorkerId, SelectError> {
     }
 }
 
+/// Like [`choose`], but `node1` does not mean `node12`, which is another machine. Only the four digits of a default name may be cut.
+pub fn worker_name<'a>(
+    text: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> Result<&'a str, SelectError> {
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    let cuts_number = |name: &str| {
+        let rest = name.strip_prefix(text).unwrap_or_default();
+        let end = name.rsplit_once('-').map_or("", |(_, end)| end);
+        let is_in_suffix = end.len() == 4 && end.chars().all(is_digit) && rest.len() < 4;
+        text.ends_with(is_digit) && rest.starts_with(is_digit) && !is_in_suffix
+    };
+    choose("worker", text, names.filter(|name| !cuts_number(name)))
+}
+
 /// Whether a text such as `1` or `cuda:1` means this device.
 pub fn names_gpu(text: &str, device: &str) -> bool {
     device == text
@@ -297,6 +312,16 @@ mod tests {
     use super::*;
     use crate::command::Command;
     use crate::id::{LogIndex, WallMs};
+
+    #[test]
+    fn a_prefix_does_not_cut_the_number_of_a_machine() {
+        let names = ["node12", "gpu1-0412", "gpu10-0007", "vm-3874"];
+        let found = |text| worker_name(text, names.into_iter()).ok();
+        assert_eq!(found("node1"), None);
+        assert_eq!(found("node"), Some("node12"));
+        assert_eq!(found("gpu1"), Some("gpu1-0412"));
+        assert_eq!(found("vm-38"), Some("vm-3874"));
+    }
 
     #[test]
     fn errors_tell_a_missing_sweep_from_one_without_trials() {
