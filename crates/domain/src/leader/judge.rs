@@ -233,7 +233,9 @@ impl Leader {
         let excuses = earlier.iter().filter(|one| one.is_excused).count();
         let is_worth_a_try = || {
             if !has_machine {
-                return has_gpu && self.is_gpu_suspect(cluster, id, &incident);
+                // A job has no other trials that could show that its GPU is bad.
+                let is_first_of_job = sweep.spec.search.is_none() && earlier.is_empty();
+                return has_gpu && (is_first_of_job || self.is_gpu_suspect(cluster, id, &incident));
             }
             let works = self.health.works(time, sweep, &incident);
             let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
@@ -245,8 +247,8 @@ impl Leader {
         Some(())
     }
 
-    /// Whether another trial has failed on the same GPU before, while another GPU of the worker did better. Without that sign, a failure
-    /// on the only machine counts.
+    /// Whether another trial has failed on the same GPU before, while another GPU of the worker did better. Without that sign, the failure
+    /// of a sweep's trial on the only machine counts.
     fn is_gpu_suspect(&self, cluster: &Cluster, id: AttemptId, incident: &Incident) -> bool {
         let (ledger, site) = (&self.health.ledger, &incident.site);
         let workers = cluster.worker(site.worker).into_iter();
