@@ -4,6 +4,7 @@ import json
 import signal
 import subprocess
 import threading
+import urllib.error
 import urllib.request
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -15,7 +16,8 @@ from waiting import wait_until
 # It fails on the worker `bad`, whose data folder is above its working directory.
 JOB = """case $PWD in */bad/*) echo "no such file: /data/train" >&2; exit 1;; esac
 echo started >> "$1/starts"
-while [ ! -e "$1/end" ] && [ -d "$1" ]; do sleep 0.05; done"""
+while [ ! -e "$1/end" ] && [ -d "$1" ]; do sleep 0.05; done
+echo the last line"""
 
 
 class Room:
@@ -56,8 +58,8 @@ class Room:
         assert done.returncode == status, done.stderr
         return done.stdout + done.stderr
 
-    def get(self, path):
-        request = urllib.request.Request(f"http://{self.address}/{path}")
+    def get(self, path, headers=None):
+        request = urllib.request.Request(f"http://{self.address}/{path}", headers=headers or {})
         request.add_header("Authorization", f"Bearer {self.token}")
         with urllib.request.urlopen(request) as response:
             return response.read().decode()
@@ -131,17 +133,25 @@ def test_a_closed_worker_finishes_its_job_and_stays_closed_through_restarts(room
     assert room.start_worker("one", is_named=False)["state"] == "ready", "a drain by SIGTERM ends with its process"
 
 
-def test_a_worker_that_was_lost_keeps_its_job(room):
-    room.start_worker("one")
+@pytest.mark.parametrize("ends_meanwhile", [False, True])
+def test_a_worker_that_was_lost_keeps_its_job(room, ends_meanwhile):
+    worker_id = room.start_worker("one")["id"]
     trial = room.submit()
     wait_until(room.starts)
     room.processes["one"].send_signal(signal.SIGSTOP)
+    if ends_meanwhile:
+        (room.folder / "end").touch()
     wait_until(lambda: not room.workers())
+    # A call that the worker forwards for the job must be repeated, not refused.
+    with pytest.raises(urllib.error.HTTPError, match="503"):
+        room.get("v1/fleet", {"x-bonfire-attempt": f"{worker_id}-0-0-1"})
     room.processes["one"].send_signal(signal.SIGCONT)
-    wait_until(lambda: [worker for worker in room.workers() if worker["running"]])
-    (room.folder / "end").touch()
+    if not ends_meanwhile:
+        wait_until(lambda: [worker for worker in room.workers() if worker["running"]])
+        (room.folder / "end").touch()
     shown = room.ended(trial)
     assert (shown["state"], shown["attempts"], room.starts()) == ("completed", 1, 1)
+    assert "the last line" in room.run("trial", "logs", trial)
 
 
 def test_a_machine_on_which_jobs_fail_is_quarantined_and_they_complete(room):

@@ -172,9 +172,16 @@ async fn check(
             return Err(caller.forbid(None, "this request for a trial"));
         };
         let tokens = rules.tokens.clone();
-        let party = app.read_local(move |view| grants::party(view.cluster, &tokens, worker, id));
+        let party =
+            app.read_local(
+                move |view| match grants::may_return(view.cluster, worker, id) {
+                    // Clients repeat the request then, whereas a refusal would end the program.
+                    true => Err(AppError::Busy),
+                    false => Ok(grants::party(view.cluster, &tokens, worker, id)),
+                },
+            );
         let ended = || AuthError::Forbidden("this attempt of the trial has ended".to_owned());
-        (caller.party, caller.submitter) = party.await?.ok_or_else(ended)?;
+        (caller.party, caller.submitter) = party.await??.ok_or_else(ended)?;
     }
     let request = || format!("{method} {path}");
     match group {

@@ -11,6 +11,11 @@ use crate::access::caller::Submitter;
 use crate::access::permissions::Party;
 use crate::access::tokens::Tokens;
 
+/// Whether the worker is lost, but gets this attempt back if it joins again now. `id`: as the worker knows it.
+pub(crate) fn may_return(cluster: &Cluster, worker: WorkerId, id: AttemptId) -> bool {
+    cluster.worker(worker).is_none() && cluster.can_resume(cluster.restore_mark().attempt(id))
+}
+
 /// The attempt as a party, and its owner if that is a submitter. `None` if it has ended, or belongs to another worker. Ids of workers are
 /// random, and the role `worker` cannot list them. `id`: as the worker knows it.
 pub(crate) fn party(

@@ -8,7 +8,7 @@ use crate::placement::Place;
 
 impl Cluster {
     /// Whether nothing has happened to a trial since this attempt was lost with its worker.
-    pub(crate) fn can_resume(&self, id: AttemptId) -> bool {
+    pub fn can_resume(&self, id: AttemptId) -> bool {
         let may_start = |s: &&Sweep| s.state == SweepState::Running && s.parallel_left() > 0;
         let sweep = self.sweep(id.trial.sweep).filter(may_start);
         let Some(trial) = sweep.and_then(|sweep| sweep.live_trial(id.trial.number)) else {

@@ -128,8 +128,8 @@ impl Leader {
         let info = contact.info.clone();
         self.health.record_heartbeat(time, worker, &status);
         let must_join = match cluster.worker(worker) {
-            // It was declared lost.
-            None => !status.leaving,
+            // It was declared lost. If it is leaving, it only joins to hand over the work of its attempts.
+            None => !status.leaving || self.resumable(cluster, worker, &status).next().is_some(),
             // It joined with an old heartbeat, and no longer has the event that is expected next.
             Some(state) => state.next_event < status.first_unacknowledged,
         };
@@ -138,9 +138,9 @@ impl Leader {
             return vec![self.join(time, cluster, info, status.first_unacknowledged)];
         }
         match cluster.worker(worker) {
-            None if !status.leaving => self.hide_resumable(cluster, worker, &mut status),
+            None => self.hide_resumable(cluster, worker, &mut status),
             Some(_) if !self.is_changing(worker) => drop(self.stranded.remove(&worker)),
-            _ => {}
+            Some(_) => {}
         }
         let mut actions = orders::reconcile(cluster, worker, &status);
         if let Some(state) = cluster.worker(worker) {
@@ -331,6 +331,10 @@ impl Leader {
     ) -> Vec<Action> {
         if let Some(contact) = self.contacts.get_mut(&worker) {
             contact.last_message = time.now;
+        }
+        // Its attempts seem to have ended, but may be back by the time that these events are applied. The worker sends them again.
+        if self.may_get_attempts_back(cluster, worker) {
+            return vec![];
         }
         let mut pending = Pending::default();
         let mut commands = Vec::with_capacity(events.len());

@@ -17,7 +17,7 @@ use crate::placement::Place;
 pub(super) struct Stranded {
     id: AttemptId,
     members: Vec<(AttemptId, Place)>,
-    /// With other ones, the worker would not do what the trial should.
+    /// The attempt is only given back while these two are unchanged.
     spec: Arc<str>,
     target_epoch: u64,
     pub(super) since: Now,
@@ -79,8 +79,14 @@ impl Leader {
             .insert(worker.id(), ids.filter_map(stranded).collect());
     }
 
+    /// Whether a worker is lost, and has left attempts behind.
+    pub(super) fn may_get_attempts_back(&self, cluster: &Cluster, worker: WorkerId) -> bool {
+        let stranded = self.stranded.get(&worker);
+        cluster.worker(worker).is_none() && stranded.is_some_and(|all| !all.is_empty())
+    }
+
     /// The attempts that a lost worker may keep, because it still runs them and their trials have not started elsewhere.
-    fn resumable<'a>(
+    pub(super) fn resumable<'a>(
         &'a self,
         cluster: &'a Cluster,
         worker: WorkerId,
