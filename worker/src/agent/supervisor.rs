@@ -80,6 +80,8 @@ struct SlotSupervisor {
     orders: mpsc::Sender<SlotOrder>,
     attempt: Option<ActiveAttempt>,
     preparing: Option<Preparing>,
+    /// How many attempts in a row it has handed back.
+    hand_backs: u32,
 }
 
 /// Data that an executor prepares, and who waits for it.
@@ -102,6 +104,7 @@ impl SlotSupervisors {
             orders,
             attempt: None,
             preparing: None,
+            hand_backs: 0,
         };
         SlotSupervisors {
             supervisors: orders.into_iter().map(supervisor).collect(),
@@ -125,6 +128,7 @@ impl SlotSupervisors {
         let Some(supervisor) = self.supervisors.get_mut(usize::from(slot.0)) else {
             return vec![];
         };
+        let hand_backs = supervisor.hand_backs;
         let attempt = supervisor.attempt.insert(ActiveAttempt {
             id,
             limits: Limits::default(),
@@ -194,7 +198,7 @@ impl SlotSupervisors {
         let task = tokio::spawn(async move {
             let result = match loader.load(order, &spec).await {
                 Ok(loaded) => {
-                    let allowed = allow_start(&health, &devices, &reports, id).await;
+                    let allowed = allow_start(&health, &devices, &reports, id, hand_backs).await;
                     allowed.map(|()| loaded)
                 }
                 failed => failed,

@@ -12,8 +12,10 @@ use crate::agent::health::Health;
 use crate::agent::link::SharedReports;
 use crate::machine::clock;
 
-/// An earlier coordinator does not know about trouble, and sends the same trial again at once.
-const HAND_BACK_PAUSE: Duration = Duration::from_secs(1);
+/// An earlier coordinator does not know about trouble, and sends a trial again at once. So each further one in a row waits twice as long for
+/// the trouble to end, up to about a minute.
+const WAIT_DOUBLINGS_MAX: u32 = 6;
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the machine was looked at after an attempt has failed. Its end waits for that, because the coordinator does not count a failure
 /// on a machine with trouble.
@@ -27,6 +29,8 @@ pub(super) enum Diagnosis {
     Done,
 }
 
+/// `hand_backs`: how many attempts in a row the slot has handed back.
+///
 /// # Errors
 /// The end with which the attempt is handed back. It costs the trial nothing.
 pub(super) async fn allow_start(
@@ -34,15 +38,20 @@ pub(super) async fn allow_start(
     devices: &[String],
     reports: &SharedReports,
     id: AttemptId,
+    hand_backs: u32,
 ) -> Result<(), AttemptEnd> {
-    let Some(problem) = health.before_start(devices).await else {
-        return Ok(());
-    };
-    let text = format!("not started on this worker: {problem}");
-    let time = clock::wall();
-    reports.with(|reports| reports.add_log(id, LogLine { time, text }));
-    tokio::time::sleep(HAND_BACK_PAUSE).await;
-    Err(AttemptEnd::Yielded)
+    let mut looks_left = 1_u32 << hand_backs.min(WAIT_DOUBLINGS_MAX);
+    while let Some(problem) = health.before_start(devices).await {
+        looks_left -= 1;
+        if looks_left == 0 {
+            let text = format!("not started on this worker: {problem}");
+            let time = clock::wall();
+            reports.with(|reports| reports.add_log(id, LogLine { time, text }));
+            return Err(AttemptEnd::Yielded);
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+    Ok(())
 }
 
 impl SlotSupervisor {

@@ -179,6 +179,10 @@ impl SlotSupervisors {
             attempt.end.is_some() && attempt.loading.is_none() && !is_busy
         };
         if let Some(attempt) = supervisor.attempt.take_if(is_over) {
+            supervisor.hand_backs = match attempt.progress.is_handed_back {
+                true => supervisor.hand_backs.saturating_add(1),
+                false => 0,
+            };
             inputs.extend(
                 self.report_end(attempt)
                     .map(|event| event_input(slot, event)),
