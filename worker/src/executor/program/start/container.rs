@@ -72,8 +72,11 @@ impl Runtime {
         let own_socket = format!("{}/docker.sock", variable("XDG_RUNTIME_DIR"));
         let is_rootless =
             variable("DOCKER_HOST").contains("/run/user/") || Path::new(&own_socket).exists();
+        // In a user namespace, as in an unprivileged LXC container, not even root may raise a limit.
+        let users = std::fs::read_to_string("/proc/self/uid_map");
+        let is_in_namespace = users.is_ok_and(|map| !map.contains(&u32::MAX.to_string()));
         // Only a daemon of root can allow more than the worker has. Other runtimes would refuse to start the container.
-        let has_daemon = self == Runtime::Docker && !is_rootless;
+        let has_daemon = self == Runtime::Docker && !is_rootless && !is_in_namespace;
         let limit = locked_memory::bytes_max().filter(|_| !has_daemon);
         let limit = limit.map_or("-1".to_owned(), |bytes| bytes.to_string());
         let mut options = vec![format!("--ulimit=memlock={limit}:{limit}")];
