@@ -4,21 +4,19 @@
 
 mod trace;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bonfire_domain::ability::Abilities;
 use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::command::Command;
-use bonfire_domain::effect::Effect;
 use bonfire_domain::fault::AttemptEnd;
-use bonfire_domain::leader::{Action, Input, Time};
+use bonfire_domain::leader::{Input, Time};
 use bonfire_domain::order::{Order, SlotInfo, StartOrder, WorkerEvent, WorkerInfo, WorkerStatus};
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::spec::Spec;
-use bonfire_domain::{
-    AttemptId, Cluster, Leader, LeaderConfig, LogIndex, Now, Suggester, WallMs, WorkerId,
-};
+use bonfire_domain::{AttemptId, LeaderConfig, Now, WallMs, WorkerId};
 
+use crate::coordinator::Coordinator;
 use crate::queue::Queue;
 
 pub use trace::{TraceError, schedule_trace};
@@ -63,10 +61,7 @@ enum Event {
 struct Lab<'a> {
     jobs: &'a [LabJob],
     queue: Queue<Event>,
-    cluster: Cluster,
-    leader: Leader,
-    suggester: Suggester,
-    inbox: VecDeque<Input>,
+    coordinator: Coordinator,
     /// The number of the next event of each machine.
     sequences: Vec<u64>,
     /// The job of each sweep.
@@ -82,14 +77,12 @@ pub fn run_lab(jobs: &[LabJob], machines: u64, interrupts: bool, end_s: u64) -> 
         interrupts,
         ..LeaderConfig::default()
     };
-    let cluster = Cluster::new();
+    let mut coordinator = Coordinator::new(config);
+    coordinator.inbox.extend((0..machines).map(connect));
     let mut lab = Lab {
         jobs,
         queue: Queue::new(),
-        leader: Leader::new(Time::default(), config, &cluster).0,
-        cluster,
-        suggester: Suggester::new(),
-        inbox: (0..machines).map(connect).collect(),
+        coordinator,
         sequences: (0..machines).map(|_| 1).collect(),
         submitted: Vec::new(),
         running: BTreeMap::new(),
@@ -158,61 +151,19 @@ impl Lab<'_> {
         });
         let who = job.user.clone();
         self.submitted.push(index);
-        self.apply(None, vec![Command::By { who, command }]);
+        self.coordinator
+            .apply(None, vec![Command::By { who, command }]);
     }
 
-    /// Lets the leader handle all inputs, also those that follow from them.
     fn settle(&mut self) {
-        while let Some(input) = self.inbox.pop_front() {
-            for action in self.leader.step(self.time(), &self.cluster, input) {
-                self.perform(action);
-            }
-        }
-    }
-
-    fn perform(&mut self, action: Action) {
-        match action {
-            Action::Propose { tag, commands } => self.apply(Some(tag), commands),
-            Action::Order { order, .. } => match order {
+        while let Some((_, order)) = self.coordinator.next_order(self.time()) {
+            match order {
                 Order::Start(order) if order.id.attempt.member() == 0 => self.start(&order),
                 Order::Stop { id, save: true } => self.end(id, vec![], &AttemptEnd::Yielded),
                 Order::Stop { id, .. } => self.end(id, vec![], &AttemptEnd::Stopped),
                 _ => {}
-            },
-            Action::Suggest {
-                sweep,
-                first,
-                count,
-                seen,
-            } => {
-                let (parameters, exhausted) = self.suggester.suggest(sweep, first, count);
-                self.inbox.push_back(Input::Suggested {
-                    sweep,
-                    first,
-                    seen,
-                    parameters,
-                    exhausted,
-                });
-            }
-            // There are neither files nor clients.
-            Action::DeleteBlobs { .. } | Action::Answer { .. } => {}
-        }
-    }
-
-    fn apply(&mut self, tag: Option<u64>, commands: Vec<Command>) {
-        let index = LogIndex(self.cluster.applied().0 + 1);
-        let apply = |command| self.cluster.apply(index, command);
-        let effects: Vec<Effect> = commands.into_iter().flat_map(apply).collect();
-        for effect in &effects {
-            match effect {
-                Effect::SweepCreated { sweep } => {
-                    self.suggester.rebuild_sweep(&self.cluster, *sweep);
-                }
-                Effect::SamplerEvent { sweep, event } => self.suggester.learn(*sweep, index, event),
-                _ => {}
             }
         }
-        self.inbox.push_back(Input::Applied { tag, effects });
     }
 
     fn start(&mut self, order: &StartOrder) {
@@ -225,7 +176,7 @@ impl Lab<'_> {
                 .duration_s
                 .min(order.target_epoch.saturating_mul(every_s)),
         };
-        let places = self.cluster.places_of(id).into_iter();
+        let places = self.coordinator.cluster.places_of(id).into_iter();
         let places = places.map(|on| (on.worker.0, on.slots.iter().map(|slot| slot.0).collect()));
         self.running.insert(id, (self.runs.len(), target_s));
         self.runs.push(LabRun {
@@ -300,7 +251,12 @@ impl Lab<'_> {
         };
         self.runs[run].end_s = self.now_s();
         self.runs[run].is_interrupted = *end == AttemptEnd::Yielded;
-        for (id, slot) in self.cluster.fleet().members(id.without_member()) {
+        for (id, slot) in self
+            .coordinator
+            .cluster
+            .fleet()
+            .members(id.without_member())
+        {
             let end = end.clone();
             events.push(WorkerEvent::Ended { id, end });
             self.report(slot.worker, std::mem::take(&mut events));
@@ -311,6 +267,8 @@ impl Lab<'_> {
         let next = &mut self.sequences[worker.0 as usize];
         let events: Vec<(u64, WorkerEvent)> = (*next..).zip(events).collect();
         *next += events.len() as u64;
-        self.inbox.push_back(Input::Events { worker, events });
+        self.coordinator
+            .inbox
+            .push_back(Input::Events { worker, events });
     }
 }

@@ -7,6 +7,7 @@
 //! This crate must not use a real clock, thread, socket or file.
 
 mod check;
+mod coordinator;
 mod executor;
 mod fleet;
 mod lab;
@@ -19,6 +20,7 @@ mod table;
 mod worker;
 mod world;
 
+pub use coordinator::Coordinator;
 pub use fleet::{
     BestAt, FleetError, FleetProgress, FleetSetting, RETURN_MS, START_MS, SimDocument, TableFleet,
     WORKERS_MAX,

@@ -4,8 +4,12 @@
 mod room;
 mod week;
 
+use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::{SweepId, view};
+use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::leader::Input;
+use bonfire_domain::order::WorkerEvent;
+use bonfire_domain::{SweepId, WorkerId, view};
 
 use room::{Room, STEP_S};
 
@@ -27,12 +31,15 @@ fn outcome(room: &Room, id: SweepId) -> (&'static str, u32) {
 }
 
 fn attempts(room: &Room, id: SweepId) -> Vec<view::AttemptDocument> {
-    let trial = view::trial(&room.cluster, room.sweep(id).id_of(0));
+    let trial = view::trial(&room.coordinator.cluster, room.sweep(id).id_of(0));
     trial.unwrap().attempt_history
 }
 
 fn why(room: &Room, id: SweepId) -> String {
-    let why = room.leader.why_sweep(&room.cluster, room.sweep(id));
+    let why = room
+        .coordinator
+        .leader
+        .why_sweep(&room.coordinator.cluster, room.sweep(id));
     why.unwrap_or_default()
 }
 
@@ -53,9 +60,24 @@ fn a_job_that_fails_on_one_machine_completes_on_another() {
 }
 
 #[test]
+fn a_job_that_fails_on_one_gpu_of_the_only_machine_completes_on_another() {
+    for busy_s in [0, 200] {
+        let mut room = Room::new(1, 2);
+        room.submit("ann", Some(STEP_S), GPU);
+        room.submit("ann", Some(STEP_S + busy_s), GPU);
+        room.pass(2 * STEP_S);
+        room.machines[0].failing = vec!["cuda:0".to_owned()];
+        let job = room.submit("bob", Some(60), GPU);
+        room.pass(400);
+        assert_eq!(outcome(&room, job), ("completed", 2), "{busy_s}");
+    }
+}
+
+#[test]
 fn a_program_that_fails_everywhere_closes_nothing() {
     for (machines, rest, attempts) in [
-        (1, GPU.to_owned(), 1),
+        (1, GPU.to_owned(), 2),
+        (1, "resources: { gpu: 4 }".to_owned(), 1),
         (4, GPU.to_owned(), 2),
         (4, format!("{GPU}\nretry: {{ attempts: 3 }}"), 3),
         (4, format!("{GPU}\nretry: {{ lost: 0 }}"), 1),
@@ -120,7 +142,8 @@ fn several_sweeps_quarantine_a_machine_for_longer_each_time() {
         assert_eq!(room.set_aside(), [""; 0], "{minutes}");
     }
     assert!(
-        room.cluster
+        room.coordinator
+            .cluster
             .sweeps()
             .all(|s| s.state == SweepState::Completed)
     );
@@ -243,4 +266,43 @@ fn a_worker_that_returns_keeps_the_trials_that_have_not_started_elsewhere() {
         assert_eq!(outcome(&room, kept), ("completed", 1));
         assert_eq!(outcome(&room, moved), ("completed", 2));
     }
+}
+
+#[test]
+fn a_worker_that_returns_only_to_leave_may_still_save() {
+    let mut room = Room::new(1, 1);
+    let job = room.submit("ann", Some(HOUR), GPU);
+    room.pass_without(100, Some(0));
+    room.machines[0].is_leaving = true;
+    room.pass(100);
+    let trial = room.sweep(job).trial(0).unwrap();
+    let (_, end) = trial.history[0].ended.clone().unwrap();
+    assert_eq!((end, trial.lost), (AttemptEnd::Yielded, 0));
+}
+
+/// It would reach the log behind the return of its worker, and count although its blobs may be missing.
+#[test]
+fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {
+    let mut room = Room::new(1, 1);
+    let job = room.submit("ann", Some(HOUR), GPU);
+    room.pass_without(100, Some(0));
+    let (sweep, time) = (room.sweep(job), room.time());
+    let id = sweep.attempt_of(&sweep.trial(0).unwrap());
+    let checkpoint = Box::new(Checkpoint {
+        step: 1,
+        epoch: 1,
+        attempt: id.attempt,
+        manifest: None,
+        chunks: Vec::new(),
+        value: None,
+        written: time.wall,
+    });
+    let input = Input::EventWaits {
+        worker: WorkerId(1),
+        sequence: 1,
+        event: WorkerEvent::Checkpointed { id, checkpoint },
+    };
+    let coordinator = &mut room.coordinator;
+    let actions = coordinator.leader.step(time, &coordinator.cluster, input);
+    assert!(actions.is_empty());
 }

@@ -1,22 +1,21 @@
 //! A room of machines that break: the real cluster and leader decide, and programs only take time, or fail.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use bonfire_domain::ability::Abilities;
 use bonfire_domain::cluster::Sweep;
 use bonfire_domain::command::Command;
-use bonfire_domain::effect::Effect;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
 use bonfire_domain::hold::{Closure, machine_of};
-use bonfire_domain::leader::{Action, Input, Time};
+use bonfire_domain::leader::{Input, Time};
 use bonfire_domain::order::{
     Order, SlotInfo, Trouble, TroubleKind, WorkerEvent, WorkerInfo, WorkerStatus,
 };
 use bonfire_domain::placement::PROGRAMS;
 use bonfire_domain::{
-    AttemptId, Cluster, Leader, LeaderConfig, LogIndex, Now, Suggester, SweepId, WallMs, WorkerId,
-    invariant, spec, view,
+    AttemptId, Cluster, Leader, LeaderConfig, Now, SweepId, WallMs, WorkerId, invariant, spec, view,
 };
+use bonfire_sim::Coordinator;
 
 /// A program that fails takes this long, and by default the clock moves in such steps.
 pub const STEP_S: u64 = 20;
@@ -25,6 +24,8 @@ pub struct Machine {
     info: WorkerInfo,
     replaces: Option<WorkerId>,
     next_event: u64,
+    /// It has got SIGTERM.
+    pub is_leaving: bool,
     troubles: Vec<Trouble>,
     /// Programs that start on these GPUs fail, and the worker knows nothing of it.
     pub failing: Vec<String>,
@@ -38,16 +39,13 @@ struct Run {
 }
 
 pub struct Room {
-    pub cluster: Cluster,
-    pub leader: Leader,
-    suggester: Suggester,
+    pub coordinator: Coordinator,
     pub now_s: u64,
     pub step_s: u64,
     pub machines: Vec<Machine>,
     /// For each sweep, the seconds that a trial takes; `None` if it fails everywhere.
     pub jobs: Vec<Option<u64>>,
     runs: BTreeMap<AttemptId, Run>,
-    inbox: VecDeque<Input>,
     /// The machine and the GPU of each start.
     pub starts: Vec<(usize, String)>,
 }
@@ -55,17 +53,13 @@ pub struct Room {
 impl Room {
     /// The workers have default names, such as `m0-0001`.
     pub fn new(machines: usize, gpus: usize) -> Room {
-        let cluster = Cluster::new();
         let mut room = Room {
-            leader: Leader::new(Time::default(), LeaderConfig::default(), &cluster).0,
-            cluster,
-            suggester: Suggester::new(),
+            coordinator: Coordinator::new(LeaderConfig::default()),
             now_s: 0,
             step_s: STEP_S,
             machines: Vec::new(),
             jobs: Vec::new(),
             runs: BTreeMap::new(),
-            inbox: VecDeque::new(),
             starts: Vec::new(),
         };
         let slot = |gpu| SlotInfo {
@@ -85,6 +79,7 @@ impl Room {
                 },
                 replaces: None,
                 next_event: 1,
+                is_leaving: false,
                 troubles: Vec::new(),
                 failing: Vec::new(),
             });
@@ -110,12 +105,13 @@ impl Room {
     }
 
     pub fn sweep(&self, id: SweepId) -> &Sweep {
-        self.cluster.sweep(id).unwrap()
+        self.coordinator.cluster.sweep(id).unwrap()
     }
 
     /// What is set aside, such as `m1 cuda:0 closed`.
     pub fn set_aside(&self) -> Vec<String> {
-        let holds = view::notable_holds(&self.cluster, &self.leader).into_keys();
+        let holds =
+            view::notable_holds(&self.coordinator.cluster, &self.coordinator.leader).into_keys();
         let line = |(name, state, device, _): view::HoldKey| match device {
             Some(device) => format!("{} {device} {state}", &name[..2]),
             None => format!("{} {state}", &name[..2]),
@@ -140,15 +136,18 @@ impl Room {
                 self.end(id, end);
                 self.settle();
             }
-            self.inbox.push_back(Input::Tick);
+            self.coordinator.inbox.push_back(Input::Tick);
             self.settle();
         }
     }
 
     /// Checks the state, and that a snapshot holds all of it.
     pub fn check(&self) {
-        invariant::check_all(&self.cluster).unwrap();
-        assert!(Cluster::decode(&self.cluster.encode()).unwrap() == self.cluster);
+        invariant::check_all(&self.coordinator.cluster).unwrap();
+        assert!(
+            Cluster::decode(&self.coordinator.cluster.encode()).unwrap()
+                == self.coordinator.cluster
+        );
     }
 
     pub fn break_machine(&mut self, index: usize) {
@@ -194,7 +193,9 @@ impl Room {
     pub fn restart(&mut self, index: usize, keeps_folder: bool) {
         let worker = self.machines[index].info.worker;
         self.runs.retain(|_, run| run.machine != index);
-        self.inbox.push_back(Input::Disconnected { worker });
+        self.coordinator
+            .inbox
+            .push_back(Input::Disconnected { worker });
         let machine = &mut self.machines[index];
         machine.info.worker = WorkerId(worker.0 + 1);
         machine.info.name = format!("m{index}-{:04}", worker.0 + 1);
@@ -204,8 +205,13 @@ impl Room {
 
     /// Another coordinator starts from a snapshot.
     pub fn change_leader(&mut self) {
-        self.cluster = Cluster::decode(&self.cluster.encode()).unwrap();
-        self.leader = Leader::new(self.time(), LeaderConfig::default(), &self.cluster).0;
+        self.coordinator.cluster = Cluster::decode(&self.coordinator.cluster.encode()).unwrap();
+        self.coordinator.leader = Leader::new(
+            self.time(),
+            LeaderConfig::default(),
+            &self.coordinator.cluster,
+        )
+        .0;
         (0..self.machines.len()).for_each(|index| self.connect(index));
     }
 
@@ -222,13 +228,14 @@ impl Room {
             attempts: own.map(|(id, _)| *id).collect(),
             first_unacknowledged: self.machines[index].next_event,
             replaces: self.machines[index].replaces,
+            leaving: self.machines[index].is_leaving,
             troubles: self.machines[index].troubles.clone(),
             ..WorkerStatus::default()
         }
     }
 
     pub fn connect(&mut self, index: usize) {
-        self.inbox.push_back(Input::Connected {
+        self.coordinator.inbox.push_back(Input::Connected {
             info: self.machines[index].info.clone(),
             abilities: Abilities::ALL,
             status: self.status(index),
@@ -238,75 +245,39 @@ impl Room {
 
     fn heartbeat(&mut self, index: usize) {
         let (worker, status) = (self.machines[index].info.worker, self.status(index));
-        self.inbox.push_back(Input::Heartbeat { worker, status });
+        self.coordinator
+            .inbox
+            .push_back(Input::Heartbeat { worker, status });
         self.settle();
     }
 
     fn command(&mut self, command: Command) {
-        self.apply(None, vec![command]);
+        self.coordinator.apply(None, vec![command]);
         self.settle();
     }
 
     fn settle(&mut self) {
-        while let Some(input) = self.inbox.pop_front() {
-            for action in self.leader.step(self.time(), &self.cluster, input) {
-                self.perform(action);
-            }
-        }
-    }
-
-    fn perform(&mut self, action: Action) {
-        match action {
-            Action::Propose { tag, commands } => self.apply(Some(tag), commands),
-            Action::Order { worker, order } => match order {
+        while let Some((worker, order)) = self.coordinator.next_order(self.time()) {
+            match order {
                 Order::Start(order) if !self.runs.contains_key(&order.id) => {
                     self.start(worker, order.id);
                 }
                 Order::Stop { id, save } => self.end(id, AttemptEnd::on_order(save)),
                 Order::StopAfterFailure { id } => self.end(id, AttemptEnd::Stopped),
                 _ => {}
-            },
-            Action::Suggest {
-                sweep,
-                first,
-                count,
-                seen,
-            } => {
-                let (parameters, exhausted) = self.suggester.suggest(sweep, first, count);
-                self.inbox.push_back(Input::Suggested {
-                    sweep,
-                    first,
-                    seen,
-                    parameters,
-                    exhausted,
-                });
-            }
-            Action::DeleteBlobs { .. } | Action::Answer { .. } => {}
-        }
-    }
-
-    fn apply(&mut self, tag: Option<u64>, commands: Vec<Command>) {
-        let index = LogIndex(self.cluster.applied().0 + 1);
-        let apply = |command| self.cluster.apply(index, command);
-        let effects: Vec<Effect> = commands.into_iter().flat_map(apply).collect();
-        for effect in &effects {
-            match effect {
-                Effect::SweepCreated { sweep } => {
-                    self.suggester.rebuild_sweep(&self.cluster, *sweep);
-                }
-                Effect::SamplerEvent { sweep, event } => self.suggester.learn(*sweep, index, event),
-                _ => {}
             }
         }
-        self.inbox.push_back(Input::Applied { tag, effects });
     }
 
     fn start(&mut self, worker: WorkerId, id: AttemptId) {
         let Some(index) = self.machines.iter().position(|m| m.info.worker == worker) else {
             return;
         };
-        let (machine, state) = (&self.machines[index], self.cluster.worker(worker).unwrap());
-        let mut places = self.cluster.places_on(state);
+        let (machine, state) = (
+            &self.machines[index],
+            self.coordinator.cluster.worker(worker).unwrap(),
+        );
+        let mut places = self.coordinator.cluster.places_on(state);
         let (.., place) = places.find(|(other, ..)| *other == id).unwrap();
         let gpus = Vec::from_iter(place.devices(&state.info).into_iter().map(str::to_owned));
         let fails = gpus.iter().any(|gpu| machine.failing.contains(gpu));
@@ -333,6 +304,8 @@ impl Room {
         let events = vec![(machine.next_event, WorkerEvent::Ended { id, end })];
         machine.next_event += 1;
         let worker = machine.info.worker;
-        self.inbox.push_back(Input::Events { worker, events });
+        self.coordinator
+            .inbox
+            .push_back(Input::Events { worker, events });
     }
 }

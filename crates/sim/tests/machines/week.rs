@@ -60,7 +60,12 @@ fn check_week(seed: u64) {
         );
         seen.extend(room.set_aside());
     }
-    while room.cluster.sweeps().any(|one| !one.state.is_terminal()) {
+    while room
+        .coordinator
+        .cluster
+        .sweeps()
+        .any(|one| !one.state.is_terminal())
+    {
         assert!(room.now_s < 9 * 24 * HOUR, "seed {seed}: it does not end");
         room.pass(HOUR);
     }
@@ -69,7 +74,7 @@ fn check_week(seed: u64) {
     seen.retain(|line| !line.starts_with("m1"));
     let expected = ["m0 draining", "m2 cuda:1 unhealthy"];
     assert_eq!(Vec::from_iter(seen), expected, "seed {seed}");
-    for (sweep, seconds) in room.cluster.sweeps().zip(&room.jobs) {
+    for (sweep, seconds) in room.coordinator.cluster.sweeps().zip(&room.jobs) {
         let trials = sweep.trials();
         let what = || format!("seed {seed}, {}: {:?}", sweep.name, trials[0].history);
         if seconds.is_some() {
