@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import gc
+import io
 import os
 import signal
 import stat
@@ -77,6 +78,7 @@ class Ending:
         os._exit(code)
 
     def _finalize(self, code: int) -> NoReturn:
+        _complete_files()
         gc.unfreeze()
         if self.is_signalled:
             import ctypes
@@ -86,6 +88,19 @@ class Ending:
             libc["__cxa_atexit"](libc["raise"], ctypes.c_void_p(signal.SIGTERM), None)
             vars(threading)["_shutdown"] = lambda: None
         sys.exit(code)
+
+
+def _complete_files() -> None:
+    """The collector closes objects in any order, so it may close a file before the buffer or compressor above it."""
+    objects = gc.get_objects()
+    compressors = {"GzipFile", "BZ2File", "LZMAFile", "ZipFile"}
+    texts = [one for one in objects if type(one) is io.TextIOWrapper]
+    packed = [one for one in objects if type(one).__name__ in compressors]
+    buffers = [o for o in objects if type(o) in (io.BufferedWriter, io.BufferedRandom)]
+    for files, method in ((texts, "flush"), (packed, "close"), (buffers, "flush")):
+        for file in files:
+            with suppress(OSError, ValueError):
+                getattr(file, method)()
 
 
 def _written_files() -> set[tuple[str, int]]:
