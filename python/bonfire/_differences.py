@@ -67,7 +67,8 @@ def wrong_devices(fingerprint: Fingerprint, has_gpu: bool) -> Iterator[str]:
 
 
 def _variables(parts: Iterable[str]) -> list[str]:
-    return sorted(p for p in parts if p != IN_CODE and p.startswith("the variable"))
+    """Defaults and bound arguments count, too."""
+    return sorted(set(parts) - {IN_CODE, "the choices"})
 
 
 def missing_files(
