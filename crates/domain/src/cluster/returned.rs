@@ -1,6 +1,6 @@
 //! Gives a worker that was lost, and is back, the attempts that it still runs.
 
-use super::{Cluster, Outcome, Sweep, SweepState, TrialState};
+use super::{Cluster, Outcome, StopRequest, Sweep, SweepState, TrialState};
 use crate::effect::Refusal;
 use crate::fault::{AttemptEnd, LostCause};
 use crate::id::{AttemptId, WallMs};
@@ -9,18 +9,19 @@ use crate::placement::Place;
 impl Cluster {
     /// Whether nothing has happened to a trial since this attempt was lost with its worker.
     pub fn can_resume(&self, id: AttemptId) -> bool {
-        let may_start = |s: &&Sweep| s.state == SweepState::Running && s.parallel_left() > 0;
-        let sweep = self.sweep(id.trial.sweep).filter(may_start);
+        let is_open = |s: &&Sweep| matches!(s.state, SweepState::Running | SweepState::Paused);
+        let sweep = self.sweep(id.trial.sweep).filter(is_open);
         let Some(trial) = sweep.and_then(|sweep| sweep.live_trial(id.trial.number)) else {
             return false;
         };
         let end = trial.history.last().and_then(|last| last.ended.as_ref());
-        trial.state == TrialState::Pending
+        matches!(trial.state, TrialState::Pending | TrialState::Paused)
             && trial.attempt == id.attempt.without_member()
             && matches!(end, Some((_, AttemptEnd::Lost(LostCause::WorkerGone))))
     }
 
-    /// Undoes the loss of an attempt. This is no new start, so its place may be closed.
+    /// Undoes the loss of an attempt. This is no new start, so its place may be closed. If its trial may not run now, it is told to save
+    /// and end.
     pub(super) fn resume_attempt(&mut self, members: &[(AttemptId, Place)], at: WallMs) -> Outcome {
         let (id, first) = members.first().ok_or(Refusal::NoSuchWorker)?;
         if !self.can_resume(*id) {
@@ -31,6 +32,7 @@ impl Cluster {
             self.check_free(id.trial, place, &places)?;
         }
         let sweep = self.sweep_mut(id.trial.sweep)?;
+        let may_run = sweep.state == SweepState::Running && sweep.parallel_left() > 0;
         let trial = sweep.live_mut(id.trial.number)?;
         trial.slot = Some(first.first());
         trial.reason = None;
@@ -39,8 +41,13 @@ impl Cluster {
             record.ended = None;
         }
         sweep.set_state(id.trial.number, TrialState::Running);
-        sweep.running_since.get_or_insert(at); // after `Command::StopClock`
+        let stop = if may_run {
+            sweep.running_since.get_or_insert(at); // after `Command::StopClock`
+            None
+        } else {
+            sweep.stop_attempt(id.trial.number, StopRequest::Yield)
+        };
         let occupy = |(id, place): &(AttemptId, Place)| self.fleet.occupy(place, *id);
-        Ok(members.iter().map(occupy).collect())
+        Ok(members.iter().map(occupy).chain(stop).collect())
     }
 }
