@@ -144,7 +144,8 @@ def test_a_worker_that_was_lost_keeps_its_job(room, ends_meanwhile):
     wait_until(lambda: not room.workers())
     # A call that the worker forwards for the job must be repeated, not refused.
     with pytest.raises(urllib.error.HTTPError, match="503"):
-        room.get("v1/fleet", {"x-bonfire-attempt": f"{worker_id}-0-0-1"})
+        room.get("v1/fleet", {"x-bonfire-attempt": f"{int(worker_id, 16)}-0-0-1"})
+    assert "programs may still run there" in room.run("fleet", "drain", "one", "--dry-run")
     room.processes["one"].send_signal(signal.SIGCONT)
     if not ends_meanwhile:
         wait_until(lambda: [worker for worker in room.workers() if worker["running"]])

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bonfire_client::repair::{Target, check_coordinator, describe_loss};
+use bonfire_client::repair::{Target, check_coordinator, describe_loss, describe_silence};
 use bonfire_client::{Error, ErrorKind, documents, text};
 use bonfire_domain::view::FleetDocument;
 use bonfire_proto::wire::{Admit, SetAdmission};
@@ -31,6 +31,8 @@ pub async fn set_aside(
         check_coordinator(&fleet)?;
     }
     let found = target.find(&fleet);
+    let silent = found.as_ref().ok().and_then(describe_silence);
+    silent.iter().for_each(|text| warn_always(text));
     if is_dry_run {
         let found = found?;
         let unsaved = target.unsaved(&found)?;

@@ -46,6 +46,14 @@ pub fn describe_loss(one: &UnsavedDocument) -> String {
     }
 }
 
+/// A warning if the coordinator cannot know what runs on a worker.
+pub fn describe_silence(worker: &WorkerDocument) -> Option<String> {
+    let name = &worker.worker;
+    matches!(worker.state.as_str(), "lost" | "unreachable").then(|| {
+        format!("{name} does not answer: programs may still run there, and cannot be told to save until it is back")
+    })
+}
+
 impl Target<'_> {
     /// Finds the worker as the coordinator does.
     ///
