@@ -58,6 +58,8 @@ pub(super) struct Incident {
     pub(super) keeps_away: bool,
     /// Other GPUs of the machine count as elsewhere, because they work, or there is no other machine.
     pub(super) is_of_gpus: bool,
+    /// Its trial has saved its last checkpoint on a machine that is closed now, and waits for that repair if need be.
+    pub(super) awaits_repair: bool,
     /// Another sweep has run well there since.
     pub(super) others_ran: bool,
 }

@@ -149,8 +149,8 @@ impl Leader {
             }
         }
         let all = [&self.slots_out(cluster, sweep)[..], &slots[..]].concat();
-        self.can_start_without(cluster, sweep, &all)
-            .then_some(slots)
+        let awaits_repair = incidents.iter().any(|one| one.awaits_repair);
+        (awaits_repair || self.can_start_without(cluster, sweep, &all)).then_some(slots)
     }
 
     /// The incidents of a trial that waits for another machine; otherwise none.

@@ -7,7 +7,7 @@ use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, TrialState};
 use crate::command::Command;
 use crate::fault::{AttemptEnd, Blame, EARLIER_LINES, Failure, Retry};
-use crate::hold::{HoldKind, machine_of};
+use crate::hold::{Closure, HoldKind, machine_of};
 use crate::id::{AttemptId, Now, SweepId, TrialId, WallMs, WorkerId};
 use crate::order::WorkerStatus;
 use crate::placement::{CPU, is_server};
@@ -202,6 +202,7 @@ impl Leader {
             is_excused: false,
             keeps_away: false,
             is_of_gpus: false,
+            awaits_repair: has_left_for_repair(cluster, trial, worker),
             others_ran: false,
         })
     }
@@ -239,7 +240,9 @@ impl Leader {
             }
             let works = self.health.works(time, sweep, &incident);
             let seems_broken = !works && sweep.count(TrialState::Failed) > 0;
-            (excuses == 0 && !has_moved && !seems_broken) || ledger.is_suspect(id, &incident, works)
+            incident.awaits_repair
+                || (excuses == 0 && !has_moved && !seems_broken)
+                || ledger.is_suspect(id, &incident, works)
         };
         let is_excused = needs_excuse && excuses < EXCUSES_MAX && is_worth_a_try();
         (incident.is_excused, incident.keeps_away) = (is_excused, is_excused);
@@ -379,6 +382,10 @@ impl Leader {
 
     /// Decides which trials still wait for another machine.
     fn review_waits(&mut self, time: Time, cluster: &Cluster) {
+        if cluster.closures().is_empty() {
+            let incidents = self.health.ledger.incidents.values_mut();
+            incidents.for_each(|one| one.awaits_repair = false);
+        }
         let (health, mut decided) = (&self.health, Vec::new());
         for (id, one) in &health.ledger.incidents {
             let sweep = cluster.sweep(id.trial.sweep);
@@ -389,6 +396,7 @@ impl Leader {
                 };
                 let works = || health.works(time, sweep, one);
                 let waits = time.now.since(one.at) < patience_ms
+                    || one.awaits_repair
                     || health.ledger.is_suspect(*id, one, works());
                 decided.push((*id, waits));
             }
@@ -400,12 +408,26 @@ impl Leader {
     }
 }
 
-/// Exceeded limits, panics and values that are not finite say nothing about a machine. Servers have their own rules.
+/// Whether the last checkpoint of a running trial is from another worker, on which something is closed now.
+fn has_left_for_repair(cluster: &Cluster, trial: &Trial, now_on: WorkerId) -> bool {
+    let saver = trial.last_checkpoint().map(|saved| saved.attempt);
+    let mut records = trial.history.iter();
+    let record = records.find(|record| Some(record.attempt.without_member()) == saver);
+    // A worker that was started again has other digits after the name of its machine.
+    let has_saved = |one: &Closure| record.is_some_and(|on| on.worker.contains(&one.machine));
+    let mut closures = cluster.closures().iter();
+    closures.any(|one| one.worker != now_on && has_saved(one))
+}
+
+/// Too much time or memory, panics and values that are not finite say nothing about a machine. Servers have their own rules.
 fn may_be_the_machine(sweep: &Sweep, failure: &Failure) -> bool {
     let may_be = match failure {
         Failure::Command
         | Failure::Crashed { .. }
         | Failure::Exited { .. }
+        | Failure::NoProgress
+        // A script without `set -e` hides the error of its program.
+        | Failure::NoObjective
         | Failure::OutOfGpuMemory => true,
         // For example, its interpreter is on a disk that is not mounted.
         Failure::Unusable => sweep.spec.program.is_some(),

@@ -4,11 +4,10 @@
 mod room;
 mod week;
 
-use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::cluster::{SweepState, TrialState};
-use bonfire_domain::fault::AttemptEnd;
+use bonfire_domain::command::{Command, SweepAction};
+use bonfire_domain::fault::{AttemptEnd, Failure};
 use bonfire_domain::leader::Input;
-use bonfire_domain::order::WorkerEvent;
 use bonfire_domain::{SweepId, WorkerId, view};
 
 use room::{Room, STEP_S};
@@ -71,6 +70,37 @@ fn a_job_that_fails_on_one_gpu_of_the_only_machine_completes_on_another() {
         room.pass(400);
         assert_eq!(outcome(&room, job), ("completed", 2), "{busy_s}");
     }
+}
+
+#[test]
+fn a_job_that_hangs_or_reports_nothing_on_one_machine_completes_on_another() {
+    for failure in [Failure::NoProgress, Failure::NoObjective] {
+        let mut room = Room::new(2, 1);
+        room.break_machine(0);
+        room.machines[0].failure = failure;
+        let job = room.submit("ann", Some(60), GPU);
+        room.pass(200);
+        assert_eq!(outcome(&room, job), ("completed", 2));
+    }
+}
+
+#[test]
+fn a_job_that_a_drain_moves_to_a_bad_machine_waits_for_the_repair() {
+    let mut room = Room::new(2, 1);
+    room.break_machine(1);
+    let job = room.submit("ann", Some(HOUR), GPU);
+    room.save(job);
+    room.close(0, None, true);
+    room.pass(2 * HOUR);
+    assert_eq!(outcome(&room, job), ("running", 2));
+    assert!(
+        why(&room, job).contains("m0-0001 is draining"),
+        "{}",
+        why(&room, job)
+    );
+    room.resume(0, None);
+    room.pass(2 * HOUR);
+    assert_eq!(outcome(&room, job), ("completed", 3));
 }
 
 #[test]
@@ -269,15 +299,26 @@ fn a_worker_that_returns_keeps_the_trials_that_have_not_started_elsewhere() {
 }
 
 #[test]
-fn a_worker_that_returns_only_to_leave_may_still_save() {
-    let mut room = Room::new(1, 1);
-    let job = room.submit("ann", Some(HOUR), GPU);
-    room.pass_without(100, Some(0));
-    room.machines[0].is_leaving = true;
-    room.pass(100);
-    let trial = room.sweep(job).trial(0).unwrap();
-    let (_, end) = trial.history[0].ended.clone().unwrap();
-    assert_eq!((end, trial.lost), (AttemptEnd::Yielded, 0));
+fn an_attempt_that_returns_but_may_not_go_on_still_saves() {
+    for is_leaving in [false, true] {
+        let mut room = Room::new(1, 1);
+        let job = room.submit("ann", Some(HOUR), GPU);
+        room.pass_without(100, Some(0));
+        room.machines[0].is_leaving = is_leaving;
+        if !is_leaving {
+            let (action, at) = (SweepAction::Pause, room.time().wall);
+            room.command(Command::ControlSweep {
+                sweep: job,
+                action,
+                at,
+            });
+        }
+        room.pass(100);
+        let trial = room.sweep(job).trial(0).unwrap();
+        let (_, end) = trial.history[0].ended.clone().unwrap();
+        assert_eq!((end, trial.lost), (AttemptEnd::Yielded, 0));
+        room.check();
+    }
 }
 
 /// It would reach the log behind the return of its worker, and count although its blobs may be missing.
@@ -288,19 +329,10 @@ fn an_unconfirmed_checkpoint_of_a_lost_worker_is_not_proposed() {
     room.pass_without(100, Some(0));
     let (sweep, time) = (room.sweep(job), room.time());
     let id = sweep.attempt_of(&sweep.trial(0).unwrap());
-    let checkpoint = Box::new(Checkpoint {
-        step: 1,
-        epoch: 1,
-        attempt: id.attempt,
-        manifest: None,
-        chunks: Vec::new(),
-        value: None,
-        written: time.wall,
-    });
     let input = Input::EventWaits {
         worker: WorkerId(1),
         sequence: 1,
-        event: WorkerEvent::Checkpointed { id, checkpoint },
+        event: room.checkpointed(id),
     };
     let coordinator = &mut room.coordinator;
     let actions = coordinator.leader.step(time, &coordinator.cluster, input);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bonfire_domain::ability::Abilities;
+use bonfire_domain::checkpoint::Checkpoint;
 use bonfire_domain::cluster::Sweep;
 use bonfire_domain::command::Command;
 use bonfire_domain::fault::{AttemptEnd, Failure, failed};
@@ -29,6 +30,7 @@ pub struct Machine {
     troubles: Vec<Trouble>,
     /// Programs that start on these GPUs fail, and the worker knows nothing of it.
     pub failing: Vec<String>,
+    pub failure: Failure,
 }
 
 struct Run {
@@ -82,6 +84,7 @@ impl Room {
                 is_leaving: false,
                 troubles: Vec::new(),
                 failing: Vec::new(),
+                failure: Failure::Command,
             });
             room.connect(index);
         }
@@ -251,7 +254,7 @@ impl Room {
         self.settle();
     }
 
-    fn command(&mut self, command: Command) {
+    pub fn command(&mut self, command: Command) {
         self.coordinator.apply(None, vec![command]);
         self.settle();
     }
@@ -283,7 +286,7 @@ impl Room {
         let fails = gpus.iter().any(|gpu| machine.failing.contains(gpu));
         let (seconds, end) = match self.jobs[id.trial.sweep.0 as usize].filter(|_| !fails) {
             Some(seconds) => (seconds, AttemptEnd::Reached),
-            None => (STEP_S, failed(Failure::Command, "exit code 1")),
+            None => (STEP_S, failed(machine.failure.clone(), "exit code 1")),
         };
         self.starts
             .extend(gpus.iter().map(|gpu| (index, gpu.clone())));
@@ -296,12 +299,40 @@ impl Room {
         self.runs.insert(id, run);
     }
 
+    /// The program that runs for this sweep saves a checkpoint.
+    pub fn save(&mut self, sweep: SweepId) {
+        let (&id, run) = self
+            .runs
+            .iter()
+            .find(|(id, _)| id.trial.sweep == sweep)
+            .unwrap();
+        self.report(run.machine, self.checkpointed(id));
+        self.settle();
+    }
+
+    pub fn checkpointed(&self, id: AttemptId) -> WorkerEvent {
+        let checkpoint = Box::new(Checkpoint {
+            step: 1,
+            epoch: 1,
+            attempt: id.attempt,
+            manifest: None,
+            chunks: Vec::new(),
+            value: None,
+            written: self.time().wall,
+        });
+        WorkerEvent::Checkpointed { id, checkpoint }
+    }
+
     fn end(&mut self, id: AttemptId, end: AttemptEnd) {
         let Some(run) = self.runs.remove(&id) else {
             return;
         };
-        let machine = &mut self.machines[run.machine];
-        let events = vec![(machine.next_event, WorkerEvent::Ended { id, end })];
+        self.report(run.machine, WorkerEvent::Ended { id, end });
+    }
+
+    fn report(&mut self, index: usize, event: WorkerEvent) {
+        let machine = &mut self.machines[index];
+        let events = vec![(machine.next_event, event)];
         machine.next_event += 1;
         let worker = machine.info.worker;
         self.coordinator
