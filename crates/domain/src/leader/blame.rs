@@ -58,7 +58,7 @@ pub(super) struct Incident {
     pub(super) keeps_away: bool,
     /// Other GPUs of the machine count as elsewhere, because they work, or there is no other machine.
     pub(super) is_of_gpus: bool,
-    /// Its trial has saved its last checkpoint on a machine that is closed now, and waits for that repair if need be.
+    /// More speaks against this machine than against the trial, which therefore also waits for machines that are closed or away.
     pub(super) awaits_repair: bool,
     /// Another sweep has run well there since.
     pub(super) others_ran: bool,
@@ -145,6 +145,13 @@ impl Ledger {
     pub(super) fn quarantines(&self) -> impl Iterator<Item = &Quarantine> {
         let all = self.quarantines.values();
         all.filter(|one| self.now.since(one.began) < one.length_ms)
+    }
+
+    /// Whether a whole worker is or was in quarantine for this sweep, and has run nothing well since.
+    pub(super) fn has_quarantined(&self, worker: WorkerId, sweep: SweepId) -> bool {
+        let found = [None, Some(sweep)].map(|scope| self.quarantines.get(&(worker, scope)));
+        let mut found = found.into_iter().flatten();
+        found.any(|one| one.charge.site.gpus.is_empty())
     }
 
     /// The workers about which a good run says something new.

@@ -99,6 +99,14 @@ impl Leader {
         holds.flat_map(|hold| slots_held(cluster, &hold)).collect()
     }
 
+    /// Whether a worker or a GPU is closed, in trouble or away, and may come back.
+    pub(super) fn expects_repair(&self, cluster: &Cluster) -> bool {
+        !cluster.closures().is_empty()
+            || !self.unusable_slots(cluster).is_empty()
+            || cluster.workers().any(|w| w.admission != Admission::Open)
+            || self.away_workers(cluster).next().is_some()
+    }
+
     /// The slots on which pools should not count.
     pub(super) fn slots_set_aside(&self, cluster: &Cluster) -> Vec<SlotId> {
         let mut slots = self.unusable_slots(cluster);

@@ -202,7 +202,9 @@ impl Leader {
             is_excused: false,
             keeps_away: false,
             is_of_gpus: false,
-            awaits_repair: has_left_for_repair(cluster, trial, worker),
+            awaits_repair: has_left_for_repair(cluster, trial, worker)
+                || (self.health.ledger.has_quarantined(worker, sweep.id)
+                    && self.expects_repair(cluster)),
             others_ran: false,
         })
     }
@@ -382,7 +384,7 @@ impl Leader {
 
     /// Decides which trials still wait for another machine.
     fn review_waits(&mut self, time: Time, cluster: &Cluster) {
-        if cluster.closures().is_empty() {
+        if !self.expects_repair(cluster) {
             let incidents = self.health.ledger.incidents.values_mut();
             incidents.for_each(|one| one.awaits_repair = false);
         }

@@ -190,10 +190,34 @@ fn a_quarantine_gives_way_if_no_other_machine_is_left_and_ends_on_resume() {
     room.close(1, None, false);
     let job = room.submit("ann", Some(STEP_S), GPU);
     room.pass(300);
-    assert_eq!(outcome(&room, job), ("failed", 4), "it has tried each GPU");
+    assert_eq!(outcome(&room, job), ("running", 1), "that does not count");
     assert_eq!(room.set_aside(), ["m0 quarantined", "m1 closed"]);
+    room.machines[0].failing.clear();
     room.resume(0, None);
     assert_eq!(room.set_aside(), ["m1 closed"]);
+    room.pass(100);
+    assert_eq!(outcome(&room, job), ("completed", 2));
+}
+
+#[test]
+fn a_quarantined_machine_fails_no_sweep_while_the_good_one_is_closed_or_silent() {
+    for silent in [None, Some(1)] {
+        let mut room = Room::new(2, 4);
+        room.break_machine(0);
+        for _ in 0..3 {
+            room.submit("ann", Some(STEP_S), GPU);
+        }
+        room.pass(100);
+        match silent {
+            None => room.close(1, None, false),
+            Some(_) => room.pass_without(100, silent),
+        }
+        let sweep = room.submit("bob", Some(60), &array(20));
+        room.pass_without(HOUR, silent);
+        room.resume(1, None);
+        room.pass(HOUR);
+        assert_eq!(room.sweep(sweep).count(TrialState::Completed), 20);
+    }
 }
 
 #[test]
