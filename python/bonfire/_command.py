@@ -73,7 +73,7 @@ class Call:
                 stdout=subprocess.PIPE,
                 stderr=self._stderr,
                 start_new_session=orphan_signal is not None,
-                preexec_fn=_at_our_end(orphan_signal) if orphan_signal else None,  # noqa: PLW1509, it only makes a system call
+                preexec_fn=at_our_end(orphan_signal) if orphan_signal else None,  # noqa: PLW1509, it only makes a system call
             )
 
     def messages(self) -> Iterator[Message]:
@@ -185,7 +185,7 @@ def show_warning(message: Message) -> None:
         print(render(message), file=sys.stderr, flush=True)
 
 
-def _at_our_end(signal: int) -> Callable[[], None]:
+def at_our_end(signal: int) -> Callable[[], None]:
     """For `preexec_fn`: the command gets this signal when its caller ends."""
     import ctypes
 

@@ -6,9 +6,10 @@ import dis
 import os
 import re
 import sys
+import warnings
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from types import CodeType
+from types import CodeType, FunctionType
 
 from ._fingerprint import IN_CODE, Fingerprint
 from ._layout import Layout, is_sent
@@ -16,15 +17,7 @@ from ._layout import Layout, is_sent
 _NAMED_MAX = 10
 _WRITES = re.compile(r"""["'][wax][bt]?["']|\.write|save|dump\(|\.to_\w+\(""")
 # With these, code would not fail if a folder is missing.
-_LOOKS_INTO_FOLDERS = {
-    "glob",
-    "iglob",
-    "rglob",
-    "listdir",
-    "scandir",
-    "iterdir",
-    "walk",
-}
+_LISTS_FOLDERS = {"glob", "iglob", "rglob", "listdir", "scandir", "iterdir", "walk"}
 
 
 def returns_value(code: CodeType | None) -> bool:
@@ -47,6 +40,30 @@ def missing_variables(code: str, passed: set[str]) -> Iterator[str]:
             is_secret = re.search("TOKEN|SECRET|PASSW|_KEY", name.upper())
             key = "secrets" if is_secret else "env"
             yield f'trials may not get the variable {name}; pass it with spec={{"{key}": ["{name}"]}}'
+
+
+def changed_libraries(libraries: set[str], names: set[str]) -> Iterator[str]:
+    """names: those in the code of the function."""
+    main, advice = vars(sys.modules["__main__"]), "do that inside the function"
+    tops = {name.split(".")[0] for name in libraries} - {"sys", "__main__"}
+    for name, module in sorted(sys.modules.copy().items()):
+        if name.split(".")[0] not in tops:
+            continue
+        owners = {name: getattr(module, "__dict__", {})}
+        for key, value in list(owners[name].items()):
+            if issubclass(type(value), type) and vars(value).get("__module__") == name:
+                owners[f"{name}.{key}"] = vars(value)
+        for owner, members in owners.items():
+            for key, value in list(members.items()):
+                if type(value) is FunctionType and value.__globals__ is main:
+                    yield f"the script has set {owner}.{key}, but trials have the library as it is installed; {advice}"
+    errors = {
+        getattr(one[2], "__name__", "") for one in warnings.filters if one[0] == "error"
+    }
+    caught = {name for name in names if name.endswith("Warning")}
+    is_caught = errors & caught or (caught and "Warning" in errors)
+    if is_caught and not names & {"filterwarnings", "simplefilter"}:
+        yield f"the script has turned warnings into errors, but trials have not; {advice}"
 
 
 def wrong_devices(fingerprint: Fingerprint, has_gpu: bool) -> Iterator[str]:
@@ -90,19 +107,15 @@ def missing_files(
         for base in bases if "__file__" in names else bases[:1]:
             path = Path(os.path.abspath(base / name))
             if os.path.isfile(path) and path not in sent:
-                missing.update(
-                    [] if _is_output(text, code) else [os.path.relpath(path)]
+                is_missing = not _is_output(text, code)
+            elif names & _LISTS_FOLDERS and path not in above:
+                is_missing = (
+                    os.path.isdir(path) and is_sent(path) and any(path.iterdir())
                 )
-            elif (
-                names & _LOOKS_INTO_FOLDERS
-                and path not in above
-                and os.path.isdir(path)
-            ):
-                missing.update(
-                    [os.path.relpath(path)]
-                    if is_sent(path) and os.listdir(path)
-                    else []
-                )
+            else:
+                is_missing = False
+            if is_missing:
+                missing.add(os.path.relpath(path))
     if missing:
         shown = ", ".join(sorted(missing)[:_NAMED_MAX])
         yield f"trials do not get {shown}; name in files= what the function reads"

@@ -35,6 +35,8 @@ class Record(NamedTuple):
     """The arguments that are nested spaces."""
     steered: list[str]
     """Those of `_STEERING` that the call has set."""
+    variables: str = ""
+    """The folder with its large variables; see `_stored.py`."""
 
     @staticmethod
     def of(sweep: Document) -> Record | None:

@@ -5,16 +5,14 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-import shutil
 import sys
-import tempfile
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from . import _payload, _pickling
+from . import _payload, _pickling, _stored
 from ._fingerprint import Fingerprint
 from ._layout import Layout
 from ._needs import ADVICE, PYTHON, CannotSend, Needs
@@ -32,7 +30,6 @@ _START = f"from {_PACKAGE}._preload import start\n\nstart(globals())\n"
 # The command uploads at most 512 MiB. On one machine, each slot unpacks what is uploaded, so it pays earlier not to.
 _UPLOADED_BYTES_MAX = 511 << 20
 _LOCAL_BYTES_MIN = 16 << 20
-_STORE = "variables"
 _LOGGERS = {"log_metric", "log_metrics", "add_scalar", "Callback"}
 
 
@@ -46,15 +43,8 @@ class Packed:
     """For the spec."""
     settings: dict[str, Any]
     """Further ones for the spec, by their paths."""
-    stored: Path | None
-    """The folder with large variables on this machine."""
-
-    def release(self) -> None:
-        """For the end of the sweep. `pack` stores the variables again if it is continued."""
-        if self.stored:
-            shutil.rmtree(self.stored, ignore_errors=True)
-            with suppress(OSError):
-                self.stored.parent.rmdir()
+    variables: str = ""
+    """The name of the folder with its large variables, if it has one; see `_stored.py`."""
 
 
 def pack(
@@ -67,11 +57,11 @@ def pack(
     warn: Callable[[str], None],
     *,
     nested: Mapping[str, list[str]] | None = None,
-    local_data: Path | None = None,
+    local: tuple[Path, ExitStack] | None = None,
 ) -> Packed:
     """content: the spec so far. nested: for parameters inside an argument, the keys that lead to them.
 
-    local_data: the data directory, unless trials run on a fleet or a pool.
+    local: unless trials run on a fleet or a pool, the data directory, and what is closed after the sweep.
     """
     if _payload.is_trial():
         raise RuntimeError(
@@ -82,21 +72,24 @@ def pack(
     _link_code(own)
     listed, plan = needs.layout.link(folder, FOLDER)
     # A coordinator that is already running may have workers on other machines.
-    is_local = local_data is not None and not (local_data / "address").exists()
+    is_local = local is not None and not (local[0] / "address").exists()
     is_same_python = is_local and not {"setup", "image", "env"} & content.keys()
     counting, settings = _count_returned(needs, metrics, content)
     plan |= needs.plan(is_same_python)
     plan |= {"metrics": metrics, "nested": nested or {}, **counting}
-    packed = Packed(*_identity(needs, metrics, nested), listed, settings, None)
+    packed = Packed(*_identity(needs, metrics, nested), listed, settings)
     arrays = needs.dump(own / _payload.PICKLE, is_local and "image" not in content)
     size = _pickling.size_of(arrays, own)
     room = _UPLOADED_BYTES_MAX - sum(p.stat().st_size for p in needs.layout.sent())
     fits = size <= max(room, _LOCAL_BYTES_MIN)
     # Also if they are uploaded: the call may continue a sweep that began without a running coordinator.
-    if local_data and size > _LOCAL_BYTES_MIN and "image" not in content:
-        packed.stored = _store(arrays, own, local_data / _STORE, packed.digest, content)
-    if packed.stored and (is_local or not fits):
-        plan["stored"] = str(packed.stored)
+    if local and size > _LOCAL_BYTES_MIN and "image" not in content:
+        data, resources = local
+        packed.variables = packed.digest[:32]
+        storing = _stored.store(data, packed.variables, arrays, own)
+        stored = resources.enter_context(storing)
+    if packed.variables and (is_local or not fits):
+        plan["stored"] = str(stored)
         (own / _payload.PICKLE).unlink()
     elif fits:
         _pickling.write_arrays(arrays, own)
@@ -182,29 +175,3 @@ def _count_returned(
         logged = "renamed" if scheduler == "none" else "compete"
     settings = {"search.objective.value": "last"} if logged == "precede" else {}
     return {"logged": logged, "goals": goals}, settings
-
-
-def _store(
-    arrays: list[memoryview],
-    own: Path,
-    parent: Path,
-    digest: str,
-    content: Mapping[str, Any],
-) -> Path:
-    """Copies the pickle and its arrays to a folder in which the trials on this machine map them."""
-    search = content.get("search", {})
-    # Sweeps of one function may run at the same time, and the first one to end deletes its folder.
-    apart = [
-        search.get(key) for key in ("parameters", "objective", "sampler", "scheduler")
-    ]
-    key = json.dumps([digest, content.get("name"), apart], default=str, sort_keys=True)
-    folder = parent / hashlib.sha256(key.encode()).hexdigest()[:32]
-    if not folder.exists():
-        parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=parent) as temporary:
-            new = Path(temporary, "new")
-            new.mkdir()
-            shutil.copyfile(own / _payload.PICKLE, new / _payload.PICKLE)
-            _pickling.write_arrays(arrays, new)
-            new.rename(folder)
-    return folder

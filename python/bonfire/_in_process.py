@@ -210,7 +210,12 @@ class _Trial:
         if result is not None:
             self._note(metrics_of(result, self.trials.objectives))
             self.untold = []
-            self._upload(self.latest_save)
+            # As on a worker, the last checkpoint goes with the returned value, unless an earlier one has that value.
+            loss, saved = sign * self.metrics[objective], self.best_saved
+            is_earlier = saved is not None and (
+                saved == loss or (saved < loss and self._tells_at_once())
+            )
+            self._upload(self.best_save if is_earlier else self.latest_save)
         for at, metrics in self.untold:
             self._tell(metrics, f"--at={at}")
         self._upload_rest()

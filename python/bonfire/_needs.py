@@ -53,7 +53,7 @@ class Needs:
         layout: Layout,
         is_lenient: bool = False,
     ) -> None:
-        """is_lenient: see `Fingerprint`."""
+        """is_lenient: the function is only identified, and not sent."""
         self.function, self.layout = function, layout
         # As JSON, a label is not taken for a path.
         self.choices = {
@@ -73,7 +73,11 @@ class Needs:
         self._digests: dict[str, bytes] = {}
         # A changed variable may lead to further modules, which may have changes of their own.
         while self._follow():
-            self.state = _state.compare(self.modules.loaded(), layout, self.arguments())
+            loaded = self.modules.loaded()
+            if is_lenient:
+                self.state = _state.present(loaded)
+            else:
+                self.state = _state.compare(loaded, layout, self.arguments())
             self._add_changes()
         self.digest += b"".join(self._digests.values())
 
@@ -310,6 +314,7 @@ class Needs:
         variables = {entry.split("=")[0] for entry in passed}
         code = "".join([self.modules.text, *lines])
         yield from _differences.missing_variables(code, variables)
+        yield from _differences.changed_libraries(self.modules.libraries, self.names)
         has_gpu = bool(content.get("resources", {}).get("gpu"))
         yield from _differences.wrong_devices(self.fingerprint, has_gpu)
         yield from _differences.missing_files(self.texts, self.names, code, self.layout)

@@ -249,9 +249,8 @@ class _Preloader:
             if answer := spare.start(request):
                 os.write(self.socket, answer)
                 request = None
-            elif (
-                is_second_try
-            ):  # the first process may have been killed while it waited
+            # One spare may have been killed while it waited, but not two in a row.
+            elif is_second_try:
                 sys.exit("cannot fork")
 
     def follow(self, mirror: _mirror.Mirror) -> None:

@@ -49,7 +49,7 @@ def complete(
     fingerprint, python = _Fingerprint(pickler), "{}.{}".format(*sys.version_info)
     try:
         call = fingerprint.of([function, space.choices, metrics, python])
-    except (TypeError, RecursionError, pickle.PicklingError):
+    except Exception:  # noqa: BLE001, libraries raise all kinds
         return False
     imported = {name for code in fingerprint.codes for name in _imports(code)}
     named = _name_files(files)

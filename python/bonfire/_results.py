@@ -9,11 +9,10 @@ import shutil
 import tempfile
 import zipfile
 from collections import Counter
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
-from . import _charts, _frames
+from . import _charts, _frames, _stored, _summary
 from ._command import Call, Message, render, show_warning
 from ._connection import AnyPath, Connection
 from ._earlier import Record
@@ -23,12 +22,11 @@ from ._space import Choices, arguments_of
 
 CHECKPOINT = "bonfire-checkpoint.zip"
 """Trials in the calling process have no checkpoints, but this artifact."""
-_ROWS_SHOWN = 10
 _LOG_LINES_MAX = 100
 
 
 class Result(NamedTuple):
-    """The tuple that each `Sweep` also is: `name, best, trials = bonfire.run(spec)`."""
+    """The `Sweep` that `run` has waited for is also this tuple: `name, best, trials = bonfire.run(spec)`."""
 
     sweep: str
     """Its name."""
@@ -47,47 +45,50 @@ class TrialError(RuntimeError):
         """The sweep, with the logs of its trials."""
 
 
-class Sweep(Result):
-    """What `tune`, `run` and `load` return. While it runs, `state`, `best` and `trials` are read anew at each use."""
+class _Current:
+    """A field that is read anew while the sweep runs in the background. Otherwise, an attribute of the sweep hides it."""
 
-    _connection: Connection
-    _choices: Choices
-    _run: Run | None
-    _document: Document
-    _result: Result
+    def __set_name__(self, _: type, name: str) -> None:
+        self.name = name
 
-    def __new__(  # noqa: PYI034, Python 3.9 has no Self
-        cls,
+    def __get__(self, sweep: Sweep | None, _: object = None) -> Any:
+        return self if sweep is None else sweep._now()._converted()[self.name]
+
+
+def _current() -> Any:
+    return _Current()
+
+
+class Sweep:
+    """A sweep, as it was when `tune`, `run`, `load` or `wait` returned. After `wait=False`, it stays up to date."""
+
+    name: str
+    """Its whole name, for `bonfire.load` and for commands such as `bonfire sweep show`."""
+    state: str = _current()
+    """running, paused, completed, cancelled or failed."""
+    best: dict[str, Any] | None = _current()
+    """`trial`, `value` and `parameters` of the best trial; None if no trial has a value."""
+    trials: list[dict[str, Any]] = _current()
+    """All trials, with the fields of `bonfire trial list -o json`."""
+    # Pickles do not have these.
+    _choices: Choices | None = None
+    _run: Run | None = None
+
+    def __init__(
+        self,
         connection: Connection,
         document: Document,
         choices: Choices | None = None,
         run: Run | None = None,
-    ) -> Sweep:
-        result = _with_objects(document, choices or {})
-        self = super().__new__(cls, *result)
-        self._connection, self._choices, self._run = connection, choices or {}, run
-        self._document, self._result = document, result
-        return self
+    ) -> None:
+        self._connection, self._choices, self._run = connection, choices, run
+        self.name = document["sweep"]
+        self._take(document)
 
     @property
-    def name(self) -> str:
-        """Its whole name, for `bonfire.load` and for commands such as `bonfire sweep show`."""
-        return self._result.sweep
-
-    @property
-    def state(self) -> str:
-        """running, paused, completed, cancelled or failed."""
-        return str(self._now()._document["state"])
-
-    @property
-    def best(self) -> dict[str, Any] | None:
-        """`trial`, `value` and `parameters` of the best trial; None if no trial has a value."""
-        return self._now()._result.best
-
-    @property
-    def trials(self) -> list[dict[str, Any]]:
-        """All trials, with the fields of `bonfire trial list -o json`."""
-        return self._now()._result.trials
+    def sweep(self) -> str:
+        """The same as `name`."""
+        return self.name
 
     def wait(self, quiet: bool = False) -> Sweep:
         """Wait until it has ended or is paused, and return it. An interrupt only ends the waiting.
@@ -112,8 +113,7 @@ class Sweep(Result):
     def cancel(self) -> None:
         """End it for good. The results and checkpoints so far stay."""
         self._stop("cancel")
-        if self._run:
-            self._run.on_end()
+        _stored.remove_unused(self._connection)
 
     def table(self) -> Any:
         """A DataFrame with a row for each trial: its state, value, parameters and last metrics."""
@@ -193,9 +193,9 @@ class Sweep(Result):
         """
         name, target = self._trial(trial), _target(to, "checkpoint")
         document = self._connection.read("trial", "show", name)
-        if saved := document["checkpoints"]:
-            best = ["--best"] * any(one["value"] is not None for one in saved)
-            self._connection.read("checkpoint", "export", name, str(target), *best)
+        if document["checkpoints"]:
+            best = _summary.best_checkpoint(self._document, document)
+            self._connection.read("checkpoint", "export", *best, str(target))
         elif any(one["name"] == CHECKPOINT for one in document["artifacts"]):
             self._unpack_checkpoint(name, target)
         else:
@@ -242,31 +242,23 @@ class Sweep(Result):
         webbrowser.open(f"{root}sweeps/{self.name}#{token}")
         return f"{root}sweeps/{self.name}"
 
-    # A tuple cannot change, so these use the current one.
-
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._now()._result)
-
     def __getitem__(self, index: Any) -> Any:
-        return self._now()._result[index]
+        """For unpacking. With `__iter__` or `__len__`, pandas and NumPy would take a sweep for a list."""
+        return (self.name, self.best, self.trials)[index]
 
-    def _replace(self, **fields: Any) -> Result:  # type: ignore[override]
-        return self._now()._result._replace(**fields)
-
-    def __hash__(self) -> int:
-        return hash(self.name)
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return Sweep, (self._connection, self._document, self._choices)
+    def __getstate__(self) -> dict[str, Any]:
+        state = {**self._converted(), **vars(self)}
+        return {key: state[key] for key in state if key not in ("_choices", "_run")}
 
     def __repr__(self) -> str:
-        rows = _rows(self._now()._document)
+        rows = _summary.rows(self._now()._document)
         widths = [max(map(len, column)) for column in zip(*rows)]
         lines = ["  ".join(map(str.rjust, row, widths)) for row in rows]
         return "\n".join([self._title(), *lines])
 
     def _repr_html_(self) -> str:
-        head, *rows = [list(map(html.escape, r)) for r in _rows(self._now()._document)]
+        cells = _summary.rows(self._now()._document)
+        head, *rows = [list(map(html.escape, row)) for row in cells]
         table = f"<tr><th>{'</th><th>'.join(head)}</th></tr>"
         table += "".join(f"<tr><td>{'</td><td>'.join(r)}</td></tr>" for r in rows)
         try:
@@ -282,14 +274,34 @@ class Sweep(Result):
         state, trials = self._document["state"], self._document["trials"]
         return f"{self.name}: {state}, {len(trials)} trials"
 
+    def _is_live(self) -> bool:
+        return self._run is not None and self._document["state"] == "running"
+
     def _now(self) -> Sweep:
-        if self._document["state"] == "running":
+        if self._is_live():
             self._take(self._connection.read("sweep", "show", self.name))
         return self
 
     def _take(self, document: Document) -> None:
         self._document = document
-        self._result = _with_objects(document, self._choices)
+        for name, value in self._converted().items():
+            if self._is_live():
+                vars(self).pop(name, None)
+            else:
+                vars(self)[name] = value
+
+    def _converted(self) -> dict[str, Any]:
+        """The parameters of a trial are the arguments of the function."""
+        document, record = self._document, Record.of(self._document)
+        choices, groups = self._choices or {}, record.groups if record else []
+
+        def convert(trial: dict[str, Any]) -> dict[str, Any]:
+            arguments = arguments_of(trial["parameters"], choices, groups)
+            return {**trial, "parameters": arguments}
+
+        best = document["best"] and convert(document["best"])
+        trials = list(map(convert, document["trials"]))
+        return {"state": document["state"], "best": best, "trials": trials}
 
     def _follow(self, progress: Progress) -> None:
         """Until the sweep has ended, is paused, or has no workers."""
@@ -339,6 +351,8 @@ class Sweep(Result):
         if failed:
             count = f"{len(failed)} of {len(trials)}"
             progress.warn(f"warning: {count} trials have failed{first}")
+        if doubt := _summary.doubt_of_best(document):
+            progress.warn(f"warning: {doubt}")
         return self
 
     def _describe_failure(self, trial: dict[str, Any]) -> str:
@@ -360,7 +374,7 @@ class Sweep(Result):
         if best := self.best:
             return str(best["trial"])
         # A spec without a search has one trial, and may have no objective.
-        if len(self._result.trials) == 1:
+        if len(self.trials) == 1:
             return f"{self.name}/0"
         raise LookupError(f"no trial of {self.name} has a value")
 
@@ -384,6 +398,27 @@ class Sweep(Result):
             file = Path(folder, "rows.json")
             self._connection.read("sweep", "export", self.name, str(file), *options)
             return pandas.DataFrame(json.loads(file.read_text("utf-8")))
+
+
+class _Completed(Sweep, Result):
+    """What `run` returns at the end: it has always been a tuple."""
+
+    # Changed copies, such as those of `_replace` and `dataclasses.asdict`, are plain tuples.
+    _make: Any = Result._make
+
+    def __new__(cls, *fields: Any, **named: Any) -> Any:
+        return Result(*fields, **named)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        plain = Sweep.__new__(Sweep)
+        vars(plain).update(vars(self))
+        return as_tuple, (plain,)
+
+
+def as_tuple(sweep: Sweep) -> Sweep:
+    completed = tuple.__new__(_Completed, sweep[:])
+    vars(completed).update(vars(sweep))
+    return completed
 
 
 def load(
@@ -414,43 +449,6 @@ def sweep_of(run: Run, document: Document | None, choices: Choices) -> Sweep:
         return Sweep(run.connection, document, choices)._report(run.progress)
     document = run.connection.read("sweep", "show", str(run.name))
     return Sweep(run.connection, document, choices, run)
-
-
-def _with_objects(document: Document, choices: Choices) -> Result:
-    """Its parameters are the arguments of the function."""
-    record = Record.of(document)
-    groups = record.groups if record else []
-
-    def convert(trial: dict[str, Any]) -> dict[str, Any]:
-        arguments = arguments_of(trial["parameters"], choices, groups)
-        return {**trial, "parameters": arguments}
-
-    best = document["best"] and convert(document["best"])
-    return Result(document["sweep"], best, list(map(convert, document["trials"])))
-
-
-def _rows(document: Document) -> list[list[str]]:
-    """The names of the columns, and the best trials."""
-    objective = document["objective"] or {"metric": "", "goal": "minimize"}
-    winner = (document["best"] or {}).get("trial")
-    sign = -1 if objective["goal"] == "maximize" else 1
-
-    def rank(trial: dict[str, Any]) -> tuple[Any, ...]:
-        is_out = trial.get("feasible") is False or trial.get("pareto") is False
-        value = trial["value"]
-        return trial["trial"] != winner, value is None, is_out, sign * (value or 0)
-
-    trials = sorted(document["trials"], key=rank)[:_ROWS_SHOWN]
-    names = sorted({name for trial in trials for name in trial["parameters"]})
-    objectives = document.get("objectives") or [objective]
-    metrics = [one["metric"] or "value" for one in objectives]
-    rows = [["trial", *metrics, "epochs", "state", *names]]
-    for trial in trials:
-        values = trial.get("values") or [trial["value"], *[None] * len(metrics[1:])]
-        row = [trial["number"], *values, trial["epochs"], trial["state"]]
-        row += [trial["parameters"].get(name, "") for name in names]
-        rows.append([f"{c:.6g}" if isinstance(c, float) else str(c) for c in row])
-    return rows
 
 
 def _show_finding(message: Message) -> None:

@@ -39,8 +39,6 @@ class Run:
         """Its progress."""
         self.on_submitted: Callable[[str], None] = lambda name: None
         self.on_resumed: Callable[[str], None] = lambda name: None
-        self.on_end: Callable[[], None] = lambda: None
-        """For a sweep that has ended."""
         self._path, self._resources, self._hides_spec = path, resources, hides_spec
         self._call: Call | None = None
         self._shown: set[str] = set()
@@ -78,10 +76,7 @@ class Run:
     def complete(self, work: Callable[[], Document]) -> Document:
         """Does the work, which makes the calls."""
         with self._resources:
-            document = work()
-        if document["state"] not in ("running", "paused"):
-            self.on_end()
-        return document
+            return work()
 
     def begin(self, work: Callable[[], Document]) -> Document | None:
         """Like `complete`, but returns None as soon as the sweep runs."""

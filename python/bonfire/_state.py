@@ -1,6 +1,6 @@
 """Finds what the caller of `bonfire.tune` has changed in the user's own modules since their import.
 
-Another process imports them as a trial would, and the two states are compared. Only differences are
+Another process imports them as a trial would (see `_import_again.py`), and the two states are compared. Only differences are
 sent. So what an import computes, such as a device, a rank, a secret or a large table, is still
 computed in the trial.
 """
@@ -8,24 +8,17 @@ computed in the trial.
 from __future__ import annotations
 
 import argparse
-import importlib
-import json
-import os
-import pickle
-import subprocess
 import sys
-import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path, PurePath
+from pathlib import PurePath
 from types import CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
-from . import _payload
+from . import _import_again
 from ._fingerprint import Fingerprint
 from ._layout import Layout
-from ._mirror import at
 from ._payload import Place, Step
 from ._pickling import Rules
 
@@ -48,7 +41,6 @@ _VALUES = (
 # What Python or pydantic note in a class or module.
 _NOTES = ("_abc_impl", "model_fields", "model_computed_fields")
 _UNSENDABLE = "cannot be pickled"
-_START = "import json, sys; sys.path[:] = json.loads(sys.argv[1]); import bonfire._state as s; s.describe_imports()"
 
 
 @dataclass
@@ -68,13 +60,8 @@ def compare(modules: list[str], layout: Layout, arguments: list[str]) -> State:
     """modules: those that this process has imported. arguments: `sys.argv` of trials."""
     if not modules:
         return State()
-    failed, fresh = _import_elsewhere(modules, layout, arguments)
-    state = State([name for name in modules if name not in failed])
-    for name, error in failed.items():
-        state.problems.append(
-            f"the module {name} cannot be imported with the files that trials get ({error}), "
-            "and they do not get what was changed in it"
-        )
+    imported, fresh, problems = _import_again.ask(modules, layout, arguments)
+    state = State(imported, problems=problems)
     earlier: dict[Place, list[Step]] = {}
     for place in fresh:
         earlier.setdefault(place[:-1], []).append(place[-1])
@@ -115,47 +102,27 @@ def name_of(place: Place) -> str:
     return f"{place[0][1]}{''.join(steps)}"
 
 
-def _import_elsewhere(
-    modules: list[str], layout: Layout, arguments: list[str]
-) -> tuple[dict[str, str], dict[Place, str]]:
-    """Returns the errors by module, and the mark of each place."""
-    with tempfile.TemporaryDirectory(prefix="bonfire-") as temporary:
-        # What an import writes must not replace the user's files.
-        root, exchange = Path(temporary).resolve() / "root", Path(temporary, "exchange")
-        layout.copy(root)
-        exchange.write_text(json.dumps([modules, str(root), arguments]), "utf-8")
-        path = [str(at(root, folder)) for folder in layout.import_path()]
-        path += [*map(os.path.abspath, sys.path), str(Path(__file__).parents[1])]
-        command = [sys.executable, "-B", "-c", _START, json.dumps(path), str(exchange)]
-        quiet: Any = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
-        done = subprocess.run(
-            command, cwd=at(root, layout.folder), check=False, **quiet
-        )
-        if done.returncode:
-            return dict.fromkeys(modules, f"exit code {done.returncode}"), {}
-        failed, marks = pickle.loads(exchange.read_bytes())
-        return failed, marks
-
-
-def describe_imports() -> None:
-    """The other process."""
-    exchange = Path(sys.argv[2])
-    modules, root, arguments = json.loads(exchange.read_text("utf-8"))
-    _payload.become_main(_payload.arguments(arguments, Path(root)))
-    failed, marks = {}, {}
-    for name in modules:
-        try:
-            importlib.import_module(name)
-        except BaseException as error:  # noqa: BLE001, argparse exits
-            failed[name] = f"{type(error).__name__}: {error}".replace(root, "")
+def marks_of(modules: list[str], prefix: str = "") -> dict[Place, str]:
+    """That of each place in these modules. prefix: is left out of texts and paths."""
+    marks = {}
 
     def visit(place: Place, value: Any, mark: str, steps: list[Step] | None) -> bool:
         marks[place] = mark
         return True
 
-    _Walk([name for name in modules if name not in failed], root).run(visit)
-    exchange.write_bytes(pickle.dumps((failed, marks)))
-    os._exit(0)  # without waiting for threads of the modules
+    _Walk(modules, prefix).run(visit)
+    return marks
+
+
+def present(modules: list[str]) -> State:
+    """For a function that is not sent: each variable counts as changed, so no second import is needed."""
+    variables: dict[Place, list[str]] = {}
+    for place, mark in marks_of(modules).items():
+        if len(place) > 1:
+            variables.setdefault(place[:2], []).append(f"{place[2:]} {mark}")
+    return State(
+        changes=[(p, "".join(marks).encode()) for p, marks in variables.items()]
+    )
 
 
 class _Plain:

@@ -15,7 +15,7 @@ from . import _frames
 from ._command import to_json
 from ._connection import AnyPath, Connection
 from ._progress import Progress
-from ._results import Result, Sweep, sweep_of
+from ._results import Result, Sweep, as_tuple, sweep_of
 from ._running import Document, Run
 
 # Pickles of earlier versions look for `Result` here.
@@ -69,7 +69,9 @@ def run(
     def work() -> Document:
         return calls.result(calls.call([*arguments, *source], text))
 
-    return sweep_of(calls, calls.complete(work) if wait else calls.begin(work), {})
+    if wait:
+        return as_tuple(sweep_of(calls, calls.complete(work), {}))
+    return sweep_of(calls, calls.begin(work), {})
 
 
 def _path() -> list[str]:

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Literal
 
-from . import _frames, _function
+from . import _frames, _function, _stored
 from ._command import plain, to_json
 from ._connection import AnyPath, Connection
 from ._earlier import Earlier, Record, Spec, digest
@@ -122,14 +122,16 @@ def tune(
     with ExitStack() as resources:
         folder = tempfile.TemporaryDirectory(prefix="bonfire-")
         temporary = Path(resources.enter_context(folder))
+        _stored.remove_unused(connection)
+        # Added before the variables of this call are stored, so it runs after their lock is released.
+        resources.callback(_stored.remove_unused, connection)
         request = _Request(function, described, list(goals), paths, temporary)
         if in_process:
             request.keep_here(content, progress)
         else:
-            request.send(content, connection, progress, pool)
+            request.send(content, connection, progress, pool, resources)
         path = _path(temporary)
         run = Run(connection, progress, path, resources.pop_all(), hides_spec=True)
-    run.on_end = request.release
 
     def work() -> Document:
         return request.continue_or_start(run, resume)
@@ -162,10 +164,9 @@ class _Request:
         self.folder.mkdir()
         # Paths are relative to the spec, so it lies among the files of the trials. They do not get it.
         (temporary / ".bonfireignore").write_text(_SPEC)
-        self.release: Callable[[], None] = lambda: None
         self.options: list[str] = []
         self.unpacked: Spec | None = None
-        """The spec before it has the function."""
+        """The spec before it has the function, for `_as_released`."""
 
     def send(
         self,
@@ -173,6 +174,7 @@ class _Request:
         connection: Connection,
         progress: Progress,
         pool: AnyPath | None,
+        resources: ExitStack,
     ) -> None:
         if "image" not in content and "PATH" not in content.get("env", ()):
             _merge(content, {"resources.labels": {"python3": _function.PYTHON}})
@@ -188,7 +190,9 @@ class _Request:
             content,
             progress.warn,
             nested=paths_of(self.space.parameters, self.space.groups),
-            local_data=None if connection.is_remote or pool else connection.data,
+            local=None
+            if connection.is_remote or pool
+            else (connection.data, resources),
         )
         _merge(content, packed.settings)
         # With this in the command, --resume only finds sweeps of the same function.
@@ -196,8 +200,8 @@ class _Request:
         content["command"] = ["python3", _function.SCRIPT, f"id-{both}"]
         content["files"] = packed.files
         _link_local_paths(content, self.folder)
-        self.spec, self.release = content, packed.release
-        self.record = Record.new(packed.parts, content, self.space.groups)
+        record = Record.new(packed.parts, content, self.space.groups)
+        self.spec, self.record = content, record._replace(variables=packed.variables)
         self.options = [f"--pool={os.path.abspath(pool)}"] if pool else []
 
     def keep_here(self, content: Spec, progress: Progress) -> None:

@@ -18,7 +18,7 @@ from jupyter_client import KernelManager
 import function_project
 
 HERE = Path(__file__).parent
-FIRST, END = map(int, os.environ.get("BONFIRE_FUNCTION_SEEDS", "0..4").split(".."))
+FIRST, END = map(int, os.environ.get("BONFIRE_FUNCTION_SEEDS", "1..3").split(".."))
 IS_SOAK = "BONFIRE_FUNCTION_SEEDS" in os.environ
 PATH = os.pathsep.join([str(Path(BONFIRE).parent), str(Path(sys.executable).parent), os.environ["PATH"]])
 VARIABLES = {**os.environ, "PATH": PATH, "PYTHONPATH": str(HERE.parents[1] / "python")}

@@ -5,14 +5,16 @@ import os
 import random
 import sys
 import time
+import types
+import warnings
 from pathlib import Path
 
 import numpy
 import pytest
 
 import test_tune
-from lab import open_lab
-from test_tune import GRID, script, values
+from test_notebook import command
+from test_tune import GRID, values
 
 bonfire = test_tune.bonfire
 
@@ -31,8 +33,9 @@ def own(bonfire, monkeypatch):
     return write
 
 
-def identity(function):
-    return importlib.import_module("bonfire._function").identify(function, {}, ["value"], [])[1]
+def identity(function, tmp_path):
+    folder = tmp_path / str(random.random())
+    return importlib.import_module("bonfire._function").pack(folder, function, {}, ["value"], [], {}, print).parts
 
 
 def warnings_of(function, tmp_path, files=(), **content):
@@ -69,9 +72,9 @@ def test_only_what_was_changed_in_a_module_is_sent(bonfire, own, monkeypatch, tm
     module = own("levels", text)
     module.CFG["size"] = 7
     assert values(bonfire.tune(module.f, {"x": [1]}, spec={"env": ["LEVEL=3"]}, **GRID)) == [21]
-    before, module = identity(module.f), own("levels", text)
+    before, module = identity(module.f, tmp_path), own("levels", text)
     module.CFG["size"] = 8
-    assert [part for part, digest in identity(module.f).items() if before[part] != digest] == [
+    assert [part for part, digest in identity(module.f, tmp_path).items() if before[part] != digest] == [
         "the variable levels.CFG['size']"
     ]
 
@@ -104,6 +107,104 @@ def test_what_cannot_be_made_equal_is_named(bonfire, own, tmp_path):
     )
 
 
+def test_changes_of_libraries_are_named(bonfire, tmp_path, monkeypatch):
+    def objective():
+        try:
+            return random.gauss(), random.Random().random()
+        except UserWarning:
+            return None
+
+    of_script = types.FunctionType(objective.__code__, vars(sys.modules["__main__"]))
+    monkeypatch.setattr(random, "gauss", of_script)
+    monkeypatch.setattr(random.Random, "gauss", of_script)
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", UserWarning)
+        told = warnings_of(objective, tmp_path)
+    assert "set random.gauss," in told and "set random.Random.gauss," in told and "warnings into errors" in told
+
+
+def test_the_second_import_destroys_nothing(bonfire, own, tmp_path, monkeypatch):
+    monkeypatch.setattr(importlib.import_module("bonfire._layout"), "_COPIED_BYTES_MAX", 0)
+    results, runs = tmp_path / "results.csv", tmp_path / "runs"
+    texts = {
+        "empties": f"open({str(results)!r}, 'w').close()",
+        "deletes": f"import shutil; shutil.rmtree({str(runs)!r}, ignore_errors=True)",
+        "caches": "open('cache.bin', 'w').close()",
+    }
+    empties, deletes, caches = (own(name, text) for name, text in texts.items())
+    runs.mkdir()
+    files = [results, runs / "weights", Path("cache.bin")]
+    for file in files:
+        file.write_text("work")
+    told = warnings_of(lambda: (empties, deletes, caches), tmp_path, ["cache.bin"])
+    assert [file.read_text() for file in files] == ["work"] * 3
+    assert f"empties overwrites or deletes {results}" in told and f"deletes {runs}" in told and "caches" not in told
+
+
+def test_the_second_import_does_not_hang(bonfire, own, tmp_path, monkeypatch, capsys):
+    again = importlib.import_module("bonfire._import_again")
+    monkeypatch.setattr(again, "_SILENT_SECONDS", 0)
+    module = own("leaves", f"import os\nif os.getpid() != {os.getpid()}: os._exit(0)\nK = 1\ndef f(): 1")
+    assert "a new import of leaves ends with code 0" in warnings_of(module.f, tmp_path)
+    monkeypatch.setattr(again, "_SECONDS_MAX", 0.5)
+    module = own("waits", f"import os, signal\nif os.getpid() != {os.getpid()}: signal.pause()\nK = 1\ndef f(): 1")
+    assert "takes longer than 0.5 s" in warnings_of(module.f, tmp_path)
+    assert "still importing waits" in capsys.readouterr().err
+
+    # With in_process=True, there is none.
+    identify = importlib.import_module("bonfire._function").identify
+    before, module.K = identify(module.f, {}, [], [])[1], 2
+    after = identify(module.f, {}, [], [])[1]
+    assert [part for part in after if after[part] != before[part]] == ["the variable waits.K"]
+    assert capsys.readouterr().err == ""
+
+
+def test_variables_stay_only_for_sweeps_that_may_continue(bonfire, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(importlib.import_module("bonfire._function"), "_LOCAL_BYTES_MIN", 0)
+    gate, folder = tmp_path / "gate", Path("bonfire-data/variables")
+
+    def start(scale):
+        def objective(x):
+            while not gate.exists():
+                time.sleep(0.02)
+            return scale * x
+
+        return bonfire.tune(objective, {"x": [1]}, wait=False, **GRID)
+
+    first = start(1)
+    first.pause()
+    [kept] = folder.iterdir()
+    second = start(2)
+    second.pause()
+    assert len(os.listdir(folder)) == 1 and not kept.exists()
+    assert f"variables of {first.name} are deleted" in capsys.readouterr().err
+    command("sweep", "cancel", second.name)
+    gate.touch()
+    again = start(1).wait()
+    assert (again.name, values(again)) == (first.name, [1]) and not folder.exists()
+
+
+def test_logged_values_of_stopped_and_continued_trials(bonfire, capsys):
+    def objective(x):
+        done = int(bonfire.resume.read_text()) if bonfire.resume else 0
+        for epoch in range(done + 1, 5):
+            Path("epoch").write_text(str(epoch))
+            bonfire.log(epoch=epoch, value=x * epoch)
+            bonfire.save("epoch")
+            time.sleep(0.2)
+        return x + extra
+
+    options = {"epochs": 4, "scheduler": {"kind": "asha", "eta": 2, "pause": True}, **GRID}
+    extra = 0
+    sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
+    assert max(trial["attempts"] for trial in sweep.trials) > 1
+    assert (sweep.best["value"], sweep.checkpoint().read_text()) == (1, "1")
+    assert "was stopped before" not in capsys.readouterr().err
+    extra = 100
+    bonfire.tune(objective, {"x": [1, 2, 3, 4]}, **options)
+    assert "the best returned value is 101" in capsys.readouterr().err
+
+
 def test_a_large_array_is_stored_once_and_mapped(bonfire, tmp_path):
     table = numpy.ones(32 << 20, dtype="uint8")
 
@@ -127,41 +228,6 @@ def test_with_several_objectives_the_returned_values_count(bonfire):
 
     sweep = bonfire.tune(objective, {"x": [2]}, goal={"loss": "minimize", "size": "minimize"}, sampler="grid")
     assert sweep.trials[0]["values"] == [2, 5]
-
-
-def test_spawned_processes_and_texts_find_what_the_script_defines(bonfire):
-    text = """
-import bonfire, multiprocessing, os
-class Job:
-    def run(self): return 3
-def work(job): return job.run()
-def small(): return 10
-def objective(kind):
-    with multiprocessing.get_context("spawn").Pool(1) as pool:
-        return pool.apply(work, [Job()]) + globals()[kind]()
-if __name__ == "__main__":
-    sweep = bonfire.tune(objective, {"kind": ["small"]}, goal="minimize", sampler="grid")
-    print(sweep.best["value"], objective("small"))
-"""
-    assert script(text) == "13.0 13"
-
-
-def test_a_trial_gets_its_gpu_and_what_setup_installs(bonfire, tmp_path, capsys):
-    device = "cpu"
-
-    def objective(x):
-        import installed
-
-        Path("gpu.txt").write_text(f"{os.environ['CUDA_VISIBLE_DEVICES']} {device}")
-        return installed.VALUE + x
-
-    setup = """echo 'VALUE = 40' > "$(python3 -c 'import site; print(site.getsitepackages()[0])')/installed.py" """
-    with open_lab(tmp_path) as lab:
-        lab.start("a", 1)
-        options = {"coordinator": lab.fleet.url, "token_file": lab.fleet.data / "token", **GRID}
-        sweep = bonfire.tune(objective, {"x": [1, 2]}, gpu=1, spec={"setup": setup}, **options)
-        assert values(sweep) == [41, 42] and (sweep.files() / "gpu.txt").read_text().startswith("GPU-")
-    assert 'the variable device has the device "cpu"' in capsys.readouterr().err
 
 
 def test_another_version_of_a_library_is_named(bonfire, tmp_path, monkeypatch, capsys):

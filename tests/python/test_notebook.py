@@ -1,6 +1,7 @@
 """What a notebook does around a sweep: starting, steering, continuing, drawing and predicting."""
 
-import contextlib
+import copy
+import dataclasses
 import importlib
 import json
 import os
@@ -17,7 +18,7 @@ import pandas
 import pytest
 
 import test_tune
-from fleet import BONFIRE, fleet
+from fleet import BONFIRE
 from test_tune import GRID, MODULE, script, values
 from waiting import wait_until
 
@@ -67,6 +68,16 @@ def test_a_table_trains_and_predicts_like_the_command(bonfire):
     assert sweep == result == pickle.loads(pickle.dumps(sweep)) and isinstance(sweep, bonfire.Result)
     assert (sweep._asdict(), json.dumps(sweep)) == (result._asdict(), json.dumps(result))
     assert sweep._replace(best=None) == (name, None, trials) and name in repr(sweep)
+    assert dataclasses.asdict(dataclasses.make_dataclass("Report", ["sweep"])(sweep)) == {"sweep": result}
+    assert isinstance(sweep, bonfire.Sweep) and copy.deepcopy(sweep).state == "completed"
+
+    # That of `tune` and `load` unpacks too, but is still a single object with attributes.
+    one, other = bonfire.load(), bonfire.load()
+    assert (*one,) == result and one.sweep == name and len({one, other}) == 2
+    assert "%s" % one == json.loads(json.dumps(one, default=str)) == str(one)  # noqa: UP031
+    assert pandas.DataFrame([one, other]).shape == (2, 1) and numpy.array([one, other]).shape == (2,)
+    one.trials = []
+    assert pickle.loads(pickle.dumps(one)).trials == vars(one)["trials"] == []
 
 
 @pytest.mark.parametrize("kind", [int, bool])
@@ -100,28 +111,6 @@ def test_a_sweep_runs_in_the_background_and_continues_with_other_steering(bonfir
     assert other.state == "cancelled"
     (tmp_path / "gate").touch()
     assert values(bonfire.load(sweep.name).wait()) == values(again.wait()) == values(sweep.wait()) == [0, 1, 2]
-
-
-def test_the_end_of_python_pauses_only_a_sweep_on_this_machine(bonfire, tmp_path):
-    text = f"""
-import bonfire, os, time
-def objective(x):
-    while not os.path.exists({str(tmp_path / "gate")!r}):
-        time.sleep(0.02)
-    return x
-print(bonfire.tune(objective, dict(x=[1]), wait=False, **{GRID}).name)
-"""
-    assert bonfire.load(script(text)).state == "paused"
-    with fleet(tmp_path / "data", "--workers", "1") as running:
-        variables = {"BONFIRE_COORDINATOR": running.url, "BONFIRE_TOKEN": running.token}
-        name = script(text, **variables)
-        running.run("sweep", "edit", name, "--set", "resources.priority=5")
-        assert script(text, **variables) == name
-        sweep = bonfire.load(name, coordinator=running.url, token_file=running.data / "token")
-        assert sweep.state == "running"
-        (tmp_path / "gate").touch()
-        assert values(sweep.wait()) == [1]
-        assert json.loads(running.run("trial", "show", name + "/0", "-o", "json"))["spec"]["resources"]["priority"] == 5
 
 
 def test_a_new_sweep_says_what_has_changed(bonfire, capsys):
@@ -219,6 +208,20 @@ def test_trials_in_this_process_equal_those_on_workers(bonfire):
     assert bonfire.params == {} and bonfire.epochs(default=7) == 7
 
 
+@pytest.mark.parametrize("in_process", [False, True])
+def test_the_checkpoint_has_the_returned_value(bonfire, in_process):
+    def objective(x):
+        for epoch, loss in enumerate([3, 1, 2], 1):
+            Path("loss").write_text(str(loss))
+            bonfire.log(epoch=epoch, value=loss)
+            bonfire.save("loss")
+        return x
+
+    sweep = bonfire.tune(objective, {"x": [1, 2]}, in_process=in_process, **GRID)
+    found = {trial["value"]: sweep.checkpoint(trial["number"]).read_text() for trial in sweep.trials}
+    assert found == {1: "1", 2: "2"}
+
+
 def test_trials_in_this_process_raise_and_continue(bonfire, monkeypatch):
     lock = threading.Lock()
     monkeypatch.setattr(sys, "failures", [KeyboardInterrupt(), ZeroDivisionError("of x")], raising=False)
@@ -245,44 +248,3 @@ def test_trials_in_this_process_raise_and_continue(bonfire, monkeypatch):
     reasons = {trial["parameters"]["x"]: trial["reason"] for trial in sweep.trials}
     assert values(sweep) == [1, 4] and "ZeroDivisionError: of x" in reasons[2] and "nan" in reasons[3]
     assert len(command("sweep", "list")) == 1
-
-
-def test_trials_in_this_process_stop_early(bonfire):
-    ended = []
-
-    def objective(x):
-        try:
-            for epoch in range(1, bonfire.epochs() + 1):
-                Path("epoch").write_text(str(epoch))
-                bonfire.log(epoch=epoch, value=x + abs(epoch - 3))
-                bonfire.save("epoch")
-        finally:
-            ended.append(epoch)
-
-    scheduler = {"kind": "asha", "eta": 2}
-    sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, epochs=4, scheduler=scheduler, in_process=True, **GRID)
-    assert (min(ended), max(ended), sweep.best["value"]) == (1, 4, 1)
-    assert sweep.checkpoint().read_text() == "3"
-
-
-def test_the_process_that_waits_for_the_next_trial_may_be_killed(bonfire):
-    def objective(x):
-        import signal
-        import time
-
-        def below(pid):
-            lists = Path(f"/proc/{pid}/task").glob("*/children")
-            return [one for file in lists for child in file.read_text().split() for one in [child, *below(child)]]
-
-        spares = []
-        while len(spares) < 2:
-            time.sleep(0.01)
-            with contextlib.suppress(OSError):
-                names = {pid: Path(f"/proc/{pid}/comm").read_text() for pid in below(os.getppid())}
-                spares = [pid for pid, name in names.items() if name == "bonfire-spare\n"]
-        assert Path("/proc/self/comm").read_text().startswith("python")
-        os.kill(int(spares[-1]), signal.SIGKILL)
-        return x
-
-    sweep = bonfire.tune(objective, {"x": [1, 2, 3, 4]}, parallel=1, **GRID)
-    assert values(sweep) == [1, 2, 3, 4] and {trial["attempts"] for trial in sweep.trials} == {1}

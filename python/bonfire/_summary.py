@@ -1,0 +1,68 @@
+"""What the documents of a sweep and its trials say: the best trials, and the best checkpoint."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ._earlier import Record
+from ._running import Document
+
+_ROWS_SHOWN = 10
+
+
+def doubt_of_best(document: Document) -> str | None:
+    """If a function logs and returns values, those of a stopped trial may be of another kind, such as that of one fold."""
+    objective, best = document["objective"], document["best"]
+    if not (best and _counts_returned(document)):
+        return None
+    rated = [trial for trial in document["trials"] if trial["value"] is not None]
+    completed = [trial for trial in rated if trial["state"] == "completed"]
+    if not completed or any(trial["trial"] == best["trial"] for trial in completed):
+        return None
+    choose = max if objective["goal"] == "maximize" else min
+    other = choose(completed, key=lambda trial: trial["value"])
+    return (
+        f"the best trial, {best['trial']}, was stopped before it returned, so it has its last logged value; "
+        f"the best returned value is {other['value']:.6g}, of {other['trial']}"
+    )
+
+
+def rows(document: Document) -> list[list[str]]:
+    """The names of the columns, and the best trials."""
+    objective = document["objective"] or {"metric": "", "goal": "minimize"}
+    winner = (document["best"] or {}).get("trial")
+    sign = -1 if objective["goal"] == "maximize" else 1
+
+    def rank(trial: dict[str, Any]) -> tuple[Any, ...]:
+        is_out = trial.get("feasible") is False or trial.get("pareto") is False
+        value = trial["value"]
+        return trial["trial"] != winner, value is None, is_out, sign * (value or 0)
+
+    trials = sorted(document["trials"], key=rank)[:_ROWS_SHOWN]
+    names = sorted({name for trial in trials for name in trial["parameters"]})
+    objectives = document.get("objectives") or [objective]
+    metrics = [one["metric"] or "value" for one in objectives]
+    rows = [["trial", *metrics, "epochs", "state", *names]]
+    for trial in trials:
+        values = trial.get("values") or [trial["value"], *[None] * len(metrics[1:])]
+        row = [trial["number"], *values, trial["epochs"], trial["state"]]
+        row += [trial["parameters"].get(name, "") for name in names]
+        rows.append([f"{c:.6g}" if isinstance(c, float) else str(c) for c in row])
+    return rows
+
+
+def best_checkpoint(sweep: Document, trial: Document) -> list[str]:
+    """How `checkpoint export` names it."""
+    rated = [one for one in trial["checkpoints"] if one["value"] is not None]
+    if rated and _counts_returned(sweep):
+        # `--best` would give the last one. But a function may return a value from before a pause, and a failed one returns none.
+        sign = -1 if sweep["objective"]["goal"] == "maximize" else 1
+        best = min(rated, key=lambda one: (sign * one["value"], one["step"]))
+        if trial["value"] in (None, best["value"]):
+            return [f"{trial['trial']}@{best['step']}"]
+    return [trial["trial"], "--best"] if rated else [trial["trial"]]
+
+
+def _counts_returned(sweep: Document) -> bool:
+    """Whether it is one of a function, whose last value is the returned one."""
+    return bool(Record.of(sweep)) and sweep["objective"].get("value") == "last"

@@ -1,0 +1,1 @@
+../../../../../python/bonfire/_import_again.py

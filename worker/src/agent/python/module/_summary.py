@@ -1,0 +1,1 @@
+../../../../../python/bonfire/_summary.py
