@@ -16,15 +16,16 @@ const QUARANTINE_TRIALS: usize = 3;
 /// The length of the first quarantine. Each further one is twice as long, until a trial runs well there.
 const QUARANTINE_MS: u64 = 600_000;
 const QUARANTINE_MS_MAX: u64 = 4 * 3_600_000;
-/// For how long a sweep leaves a worker alone on which two of its trials have just failed. It doubles with each further one.
-const PAUSE_MS: u64 = 10_000;
-const PAUSE_DOUBLINGS_MAX: usize = 9;
+/// A sweep leaves a worker alone on which two of its trials have just failed, for as long as they have been failing there, within these
+/// bounds. They are short, because the cause may also be the parameters of those trials.
+const PAUSE_MS_MIN: u64 = 10_000;
+const PAUSE_MS_MAX: u64 = 120_000;
 /// Attempts whose starts are this close have met the same machine.
 pub(super) const SAME_START_MS: u64 = 1_000;
-const REMEMBERED_MS: u64 = 24 * 3_600_000;
+pub(super) const REMEMBERED_MS: u64 = 24 * 3_600_000;
 
 /// Where an attempt has run on one worker.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Site {
     pub(super) worker: WorkerId,
     /// None: the whole worker.
@@ -56,6 +57,8 @@ pub(super) struct Incident {
     pub(super) is_excused: bool,
     /// That attempt waits for a slot elsewhere.
     pub(super) keeps_away: bool,
+    /// For how long after the failure it does, as things stand.
+    pub(super) patience_ms: u64,
     /// Other GPUs of the machine count as elsewhere, because they work, or there is no other machine.
     pub(super) is_of_gpus: bool,
     /// More speaks against this machine than against the trial, which therefore also waits for machines that are closed or away.
@@ -200,10 +203,9 @@ impl Ledger {
             by_worker.entry(one.site.worker).or_default().push(one);
         }
         let is_recent = |all: &Vec<&Incident>| {
-            all.len().checked_sub(SWEEP_TRIALS).is_some_and(|more| {
-                let pause_ms = PAUSE_MS << more.min(PAUSE_DOUBLINGS_MAX);
-                all.iter().any(|one| self.now.since(one.at) < pause_ms)
-            })
+            let ages = all.iter().map(|one| self.now.since(one.at));
+            let (latest, first) = (ages.clone().min().unwrap_or(0), ages.max().unwrap_or(0));
+            all.len() >= SWEEP_TRIALS && latest < (first - latest).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX)
         };
         by_worker
             .into_values()

@@ -219,6 +219,19 @@ impl Leader {
                 .any(|one| one.charge.sweep == Some(sweep))
     }
 
+    /// Where the only trial of a job does not want to run; empty for a search. Jobs of one queue with the same answer fit the same slots.
+    pub(super) fn shunned_by_job(&self, sweep: &Sweep) -> Vec<(Site, bool)> {
+        let site = |one: &Incident| {
+            let mut site = one.site.clone();
+            site.gpus.retain(|_| one.is_of_gpus);
+            (site, one.awaits_repair)
+        };
+        match sweep.spec.search {
+            None => self.awaited(sweep.id_of(0)).into_iter().map(site).collect(),
+            Some(_) => Vec::new(),
+        }
+    }
+
     /// `None` unless the trial has failed early.
     pub(super) fn shunned(&self, cluster: &Cluster, sweep: &Sweep, number: u32) -> Option<Shunned> {
         let trial = sweep.id_of(number);
@@ -260,8 +273,10 @@ impl Leader {
         let name = &cluster.worker(one.site.worker)?.info.name;
         let what = if one.is_of_gpus { "GPU" } else { "machine" };
         Some(format!(
-            "{trial} failed on {name} ({}), and is tried on another {what} in case that one is the cause",
-            one.error
+            "{trial} failed on {name} ({}), and is tried on another {what} in case that one is the cause; it waits up to {} minutes for \
+             one, so cancel it if the error is its own",
+            one.error,
+            one.patience_ms / 60_000
         ))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::blame::{Charge, Incident, Ledger, SAME_START_MS, Site, Verdict};
+use super::blame::{Charge, Incident, Ledger, REMEMBERED_MS, SAME_START_MS, Site, Verdict};
 use super::{Action, Leader, Pending, Time};
 use crate::cluster::{Cluster, StopRequest, Sweep, Trial, TrialState};
 use crate::command::Command;
@@ -13,7 +13,7 @@ use crate::order::WorkerStatus;
 use crate::placement::{CPU, is_server};
 use crate::view::HoldDocument;
 
-/// An attempt runs well once it has saved a checkpoint, or has lasted this long after its downloads.
+/// An attempt runs well once it has lasted this long after its downloads. A checkpoint proves nothing: a bad GPU may last for a few epochs.
 const EARLY_MS: u64 = 600_000;
 /// Most failures are bugs, and their users wait. So a trial waits only this long for another machine, unless its own is suspect.
 const PATIENCE_MS: u64 = 300_000;
@@ -70,11 +70,7 @@ impl Health {
     }
 
     fn runs_well(&self, time: Time, cluster: &Cluster, sweep: &Sweep, trial: &Trial) -> bool {
-        let last = trial.last_checkpoint();
-        // A fork begins with a checkpoint that has the attempt of its parent.
-        let is_inherited = |step| trial.parent.is_some_and(|(_, start)| start == step);
-        last.is_some_and(|saved| saved.attempt == trial.attempt && !is_inherited(saved.step))
-            || (self.lasted_ms(time, sweep, trial) >= EARLY_MS && !cluster.is_queued(sweep, trial))
+        self.lasted_ms(time, sweep, trial) >= EARLY_MS && !cluster.is_queued(sweep, trial)
     }
 
     /// Whether other trials of a sweep get clearly further than that of an incident.
@@ -201,6 +197,7 @@ impl Leader {
             verdict: Verdict::Open,
             is_excused: false,
             keeps_away: false,
+            patience_ms: PATIENCE_MS,
             is_of_gpus: false,
             awaits_repair: has_left_for_repair(cluster, trial, worker)
                 || (self.health.ledger.has_quarantined(worker, sweep.id)
@@ -392,20 +389,23 @@ impl Leader {
         for (id, one) in &health.ledger.incidents {
             let sweep = cluster.sweep(id.trial.sweep);
             if let Some(sweep) = sweep.filter(|_| one.is_excused && one.verdict == Verdict::Open) {
-                let patience_ms = match health.proven.contains(&one.site.worker) {
-                    true => PATIENCE_MS,
-                    false => NEW_WORKER_PATIENCE_MS,
+                let works = health.works(time, sweep, one);
+                let patience_ms = if one.awaits_repair || health.ledger.is_suspect(*id, one, works)
+                {
+                    REMEMBERED_MS
+                } else if health.proven.contains(&one.site.worker) {
+                    PATIENCE_MS
+                } else {
+                    NEW_WORKER_PATIENCE_MS
                 };
-                let works = || health.works(time, sweep, one);
-                let waits = time.now.since(one.at) < patience_ms
-                    || one.awaits_repair
-                    || health.ledger.is_suspect(*id, one, works());
-                decided.push((*id, waits));
+                decided.push((*id, patience_ms));
             }
         }
-        for (id, waits) in decided {
-            let incident = self.health.ledger.incidents.entry(id);
-            incident.and_modify(|one| one.keeps_away = waits);
+        for (id, patience_ms) in decided {
+            if let Some(one) = self.health.ledger.incidents.get_mut(&id) {
+                one.patience_ms = patience_ms;
+                one.keeps_away = time.now.since(one.at) < patience_ms;
+            }
         }
     }
 }

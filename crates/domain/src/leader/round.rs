@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 use super::agenda::Queue;
+use super::blame::Site;
 use super::fill::{Fill, Need};
 use super::line::{Account, Lines, Position, Rank, size};
 use super::room::{Holder, Kept};
@@ -56,6 +57,8 @@ pub(super) struct Round<'a> {
     /// The sweeps that were put into the lines.
     offered: BTreeSet<SweepId>,
     blocked: BTreeSet<Arc<Queue>>,
+    /// The same for the jobs of a queue that stay away from the same sites. A bad machine may leave hundreds of them.
+    blocked_jobs: BTreeSet<(Arc<Queue>, Vec<(Site, bool)>)>,
     /// What each user has got. It counts towards their limit.
     promised: BTreeMap<Account, u64>,
     fills: BTreeMap<Rank, Fill<'a>>,
@@ -88,6 +91,7 @@ impl<'a> Round<'a> {
             lines,
             offered: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            blocked_jobs: BTreeSet::new(),
             promised: BTreeMap::new(),
             fills: BTreeMap::new(),
             actions: Vec::new(),
@@ -144,6 +148,11 @@ impl<'a> Round<'a> {
             return None;
         }
         let (sweep, behind) = (self.cluster.sweep(id)?, agenda.behind(rank));
+        let job = (Arc::clone(&queue), self.leader.shunned_by_job(sweep));
+        if self.blocked_jobs.contains(&job) {
+            self.offer(behind?);
+            return None;
+        }
         let fill = self.fills.remove(&rank);
         let mut fill = fill.unwrap_or_else(|| Fill::new(self.leader, sweep));
         let turn = self.serve(sweep, position, &mut fill);
@@ -152,7 +161,10 @@ impl<'a> Round<'a> {
             Turn::Served(size) => size,
             Turn::Passed => 0,
             // The next sweep may use the slots that this one stays away from.
-            Turn::Blocked if self.leader.has_own_holds(id) => 0,
+            Turn::Blocked if self.leader.has_own_holds(id) => {
+                self.blocked_jobs.extend((!job.1.is_empty()).then_some(job));
+                0
+            }
             Turn::Blocked => {
                 self.blocked.insert(queue);
                 return None;

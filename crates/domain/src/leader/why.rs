@@ -138,6 +138,8 @@ impl Leader {
             }) if slots > 1 => {
                 format!("it needs {slots} slots of one worker, and some are busy; {WHEN_BUSY}")
             }
+            // Those that it stays away from may be idle.
+            Err(Skip::AllBusy { .. }) if shunned.is_some() => "the others are busy".to_owned(),
             Err(skip @ Skip::AllBusy { .. }) => format!("{skip}; {WHEN_BUSY}"),
             Err(skip @ Skip::TooFew { .. }) => skip.to_string(),
             Err(skip @ (Skip::AllDraining | Skip::AllQuarantined { .. })) => {

@@ -104,6 +104,27 @@ fn a_job_that_a_drain_moves_to_a_bad_machine_waits_for_the_repair() {
 }
 
 #[test]
+fn a_job_that_fails_after_a_checkpoint_on_one_machine_completes_on_another() {
+    let mut room = Room::new(2, 1);
+    room.break_machine(0);
+    let job = room.submit("ann", Some(60), GPU);
+    room.save(job);
+    room.pass(200);
+    assert_eq!(outcome(&room, job), ("completed", 2));
+}
+
+#[test]
+fn a_grid_with_bad_points_goes_on_while_the_other_machine_is_busy() {
+    let mut room = Room::new(2, 4);
+    room.submit("bob", Some(100 * HOUR), "resources: { gpu: 4 }");
+    room.bad_trials = 4..16;
+    let sweep = room.submit("ann", Some(STEP_S), &array(40));
+    room.pass(300);
+    let completed = room.sweep(sweep).count(TrialState::Completed);
+    assert!(completed > 4, "{}", why(&room, sweep));
+}
+
+#[test]
 fn a_program_that_fails_everywhere_closes_nothing() {
     for (machines, rest, attempts) in [
         (1, GPU.to_owned(), 2),

@@ -1,6 +1,7 @@
 //! A room of machines that break: the real cluster and leader decide, and programs only take time, or fail.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bonfire_domain::ability::Abilities;
 use bonfire_domain::checkpoint::Checkpoint;
@@ -47,6 +48,8 @@ pub struct Room {
     pub machines: Vec<Machine>,
     /// For each sweep, the seconds that a trial takes; `None` if it fails everywhere.
     pub jobs: Vec<Option<u64>>,
+    /// The trials with these numbers fail everywhere.
+    pub bad_trials: Range<u32>,
     runs: BTreeMap<AttemptId, Run>,
     /// The machine and the GPU of each start.
     pub starts: Vec<(usize, String)>,
@@ -61,6 +64,7 @@ impl Room {
             step_s: STEP_S,
             machines: Vec::new(),
             jobs: Vec::new(),
+            bad_trials: 0..0,
             runs: BTreeMap::new(),
             starts: Vec::new(),
         };
@@ -284,6 +288,7 @@ impl Room {
         let (.., place) = places.find(|(other, ..)| *other == id).unwrap();
         let gpus = Vec::from_iter(place.devices(&state.info).into_iter().map(str::to_owned));
         let fails = gpus.iter().any(|gpu| machine.failing.contains(gpu));
+        let fails = fails || self.bad_trials.contains(&id.trial.number);
         let (seconds, end) = match self.jobs[id.trial.sweep.0 as usize].filter(|_| !fails) {
             Some(seconds) => (seconds, AttemptEnd::Reached),
             None => (STEP_S, failed(machine.failure.clone(), "exit code 1")),
